@@ -39,14 +39,15 @@ pub(crate) struct SegmentHeader {
 }
 
 pub(crate) const HEADER_BYTES: u64 = 3 * PAGE_BYTES;
-const PAGE_BYTES: u64 = 4096;
+pub(crate) const PAGE_BYTES: u64 = 4096;
 const WATERMARK_BYTES: usize = 12;
 const MAGIC: [u8; 8] = *b"PICCOLOG";
 const VERSION: (u16, u16) = (1, 0);
 const FIELD_BYTES: usize = 44;
 
-/// What is written at once when a file is filled with zeros.
-const FILL_BYTES: usize = 1 << 20;
+/// What is written at once when a file is filled with zeros. Linux caches a file in pieces as large as they were written, and
+/// each later write and sync goes through all of the piece that it touches.
+const FILL_BYTES: usize = 64 << 10;
 /// How much of a fill may be on its way to the disk at once: a sync of the log meanwhile waits behind it.
 const FILL_SYNC_BYTES: u64 = 4 << 20;
 

@@ -268,7 +268,7 @@ impl<D: Disk> Wal<D> {
     /// Writes a block of which `front` has the room for the header and what comes first.
     fn write(
         &mut self,
-        front: &mut [u8],
+        front: &mut Vec<u8>,
         others: &[&[u8]],
         previous: LogPosition,
     ) -> Result<(), WalError> {
@@ -281,12 +281,20 @@ impl<D: Disk> Wal<D> {
                 .expect("an append and what a segment repeats are far below 4 GiB"),
         };
         header.seal(self.current.header.sequence, front, others);
-        for piece in [&*front].into_iter().chain(others.iter().copied()) {
+        let end = self.offset + header.block_length();
+        let pages_end = end.next_multiple_of(segment::PAGE_BYTES);
+        if others.is_empty() && pages_end - self.offset >= segment::PAGE_BYTES {
+            // A page is written whole the first time: for a part of one that is not in its cache, the system reads the rest from
+            // the disk, and the writer waits for that.
+            front.resize((pages_end - self.offset) as usize, 0);
+        }
+        for piece in [&front[..]].into_iter().chain(others.iter().copied()) {
             let written = self.current.file.write_at(piece, self.offset);
             self.stock
                 .guard(written.map_err(|e| WalError::io("write", &self.current.path, e)))?;
             self.offset += piece.len() as u64;
         }
+        self.offset = end;
         self.end = self.current.position(self.offset);
         self.ledger.note_block(self.end);
         Ok(())

@@ -157,6 +157,7 @@ fn recycled_victim() -> Victim {
         support::upkeep(&mut wal);
     }
     // Some way into a segment, so that old bytes remain behind it.
+    let before = disk.duplicate();
     let turned = wal.log_bytes();
     while wal.log_bytes() == turned {
         append(&mut wal, 500);
@@ -175,9 +176,12 @@ fn recycled_victim() -> Victim {
         .rfind(|name| name.starts_with("log-"))
         .unwrap();
     let last: u64 = name[4..14].parse().unwrap();
-    let bytes = disk.contents(&segment(last));
+    let mut bytes = disk.contents(&segment(last));
     assert_eq!(bytes[12], 1, "recycled");
     let offset = (place.0 - (last - 1) * SMALL.segment_size_bytes) as usize;
+    // Right behind it, as where a block ends with its page and no zeros are written.
+    bytes[offset..].copy_from_slice(&before.contents(&segment(last))[offset..]);
+    disk.set_contents(&segment(last), &bytes);
     assert!(
         bytes[offset..].windows(4).any(|bytes| bytes == b"pBlk"),
         "old blocks are there"

@@ -112,3 +112,13 @@ fn nothing_is_read_past_damage() {
     assert!(!before.is_empty() && before.len() < 49, "{before:?}");
     assert_eq!(read(&wal, 100, usize::MAX).unwrap().len(), 40);
 }
+
+#[test]
+fn a_page_that_a_block_begins_is_written_whole() {
+    let disk = Arc::new(MemDisk::new());
+    let (mut wal, _, _) = support::open(&disk).unwrap();
+    let (name, last) = (support::segment(1), 4 * 4096 - 1);
+    disk.flip(&name, last, 1);
+    wal.append([&support::entry(0, 1, 10)[..]]).unwrap();
+    assert_eq!(disk.contents(&name)[last], 0);
+}
