@@ -127,7 +127,8 @@ pub(crate) fn visit_records<D: Disk>(
         while at < place.end.min(header.end()) {
             let offset = at.0 - header.start.0;
             let Some((found, block)) = window.block(offset)? else {
-                // A segment ends where the next block did not fit.
+                // A segment ends where the next block did not fit. If that is not why, the next one tells.
+                last = last.or(Some(at));
                 break;
             };
             if last.is_some_and(|last| last != found.previous) {

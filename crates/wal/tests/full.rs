@@ -163,22 +163,22 @@ fn what_no_snapshot_has_does_not_keep_a_full_log_from_being_cut() {
 #[test]
 fn what_came_while_they_were_read_counts() {
     let disk = Arc::new(MemDisk::new());
-    let (mut wal, _) = held_by(&disk, &[(5, 10), (6, 10), (7, 10)]);
+    let (mut wal, _) = held_by(&disk, &[(1, 10), (2, 10), (3, 10)]);
     let mut carry = wal.carry().unwrap();
     carry.read().unwrap();
-    wal.append([&entry(3, 6, 30)[..]]).unwrap();
+    wal.append([&entry(3, 2, 30)[..]]).unwrap();
     assert!(wal.carry_over(carry).unwrap());
     drop(wal);
     let (_, _, seen) = open(&disk).unwrap();
     let carried: Vec<_> = seen.entries.iter().rev().take(2).collect();
-    assert_eq!((carried[1].2, carried[1].3.len()), (5, 10));
-    assert_eq!((carried[0].2, carried[0].3.len()), (6, 30));
+    assert_eq!((carried[1].2, carried[1].3.len()), (1, 10));
+    assert_eq!((carried[0].2, carried[0].3.len()), (2, 30));
 }
 
 #[test]
 fn what_has_no_room_stays_where_it_is() {
     let disk = Arc::new(MemDisk::new());
-    let (mut wal, _) = held_by(&disk, &[(5, 3500)]);
+    let (mut wal, _) = held_by(&disk, &[(1, 3500)]);
     let end = wal.end();
     assert!(!carry_over(&mut wal));
     assert_eq!(wal.end(), end);
@@ -195,4 +195,26 @@ fn damage_is_not_taken_for_the_end_of_what_is_needed() {
     bytes[last] ^= 1;
     disk.set_contents(&name, &bytes);
     assert!(wal.carry().unwrap().read().is_err());
+}
+
+#[test]
+fn damage_to_the_first_block_of_all_is_seen_too() {
+    let disk = Arc::new(MemDisk::new());
+    let (wal, _) = held_by(&disk, &[(1, 10)]);
+    disk.flip(&support::segment(1), 3 * 4096 + 40, 1);
+    assert!(wal.carry().unwrap().read().is_err());
+}
+
+#[test]
+fn nothing_is_written_again_that_would_not_let_the_segment_go() {
+    let disk = Arc::new(MemDisk::new());
+    let (mut wal, _) = held_by(&disk, &[(5, 10)]);
+    assert!(!carry_over(&mut wal), "nobody has said that 1 to 4 may go");
+}
+
+#[test]
+fn what_was_replaced_needs_no_room() {
+    let disk = Arc::new(MemDisk::new());
+    let (mut wal, _) = held_by(&disk, &[(1, 10), (2, 3000), (2, 10)]);
+    assert!(carry_over(&mut wal));
 }

@@ -31,7 +31,6 @@ pub struct Carry<D: Disk> {
     /// Empty once it is too much.
     replicas: BTreeMap<(ShardId, ReplicaId), Needed>,
     bytes: u64,
-    limit: u64,
 }
 
 #[derive(Default)]
@@ -52,18 +51,18 @@ impl<D: Disk> Carry<D> {
         if self.replicas.is_empty() {
             return Ok(());
         }
-        let (replicas, bytes, limit) = (&mut self.replicas, &mut self.bytes, self.limit);
+        let (replicas, bytes) = (&mut self.replicas, &mut self.bytes);
         let place = self.read_upto..self.end;
         visit_records(&self.stock, &self.segments, place, |record| {
             if let Some(needed) = replicas.get_mut(&(record.shard, record.replica)) {
                 needed.note(record, bytes);
             }
-            match *bytes > limit {
+            match *bytes > MOST_BYTES {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),
             }
         })?;
-        if self.bytes > self.limit {
+        if self.bytes > MOST_BYTES {
             self.replicas.clear();
         }
         self.read_upto = self.end;
@@ -131,7 +130,6 @@ impl<D: Disk> Wal<D> {
                 .map(|(key, upto)| (key, needed(upto)))
                 .collect(),
             bytes: 0,
-            limit: self.left().min(MOST_BYTES),
         })
     }
 
@@ -146,6 +144,11 @@ impl<D: Disk> Wal<D> {
         carry.read()?;
         let mut records = Vec::new();
         for (&(shard, replica), needed) in &carry.replicas {
+            let first = needed.entries.first();
+            if first.is_some_and(|first| first.index != needed.purged + 1) {
+                // For all that the ledger knows those before it are in the oldest segment, which would stay.
+                return Ok(false);
+            }
             for entry in &needed.entries {
                 let body = Body::Entry {
                     term: entry.term,
