@@ -319,6 +319,20 @@ def test_a_disk_is_full(make_cluster, small_disk, tmp_path, whose):
     heal_and_judge(cluster, load, tmp_path)
 
 
+def test_a_node_starts_on_a_disk_that_is_full(make_cluster, small_disk):
+    disk = small_disk(96)
+    cluster = make_cluster(1, **SMALL)
+    [node] = cluster.nodes
+    node.settings["node.data_dir"] = str(disk.folder / "data")
+    cluster.start()
+    fill(node, 0, 100)
+    for _ in range(3):
+        disk.fill()
+        node.kill()
+        cluster.start()
+        assert node.client().dbsize() == 100
+
+
 def test_from_three_nodes_to_five_and_back(make_cluster, tmp_path):
     # No leader is lost here: a machine that is busy for a second must not look as if one were.
     patient = {"cluster__election_ms": 3_000, "cluster__patience_ms": 10_000}

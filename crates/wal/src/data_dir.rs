@@ -1,7 +1,7 @@
 //! A node's folder: its lock, its identity, and where the log and the snapshots are.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -124,7 +124,7 @@ impl DataDir {
             .create_dir(path)
             .map_err(|e| DataDirError::io("create", path, e))?;
         let lock_path = path.join(LOCK);
-        let mut lock = OpenOptions::new()
+        let lock = OpenOptions::new()
             .read(true)
             .write(true)
             .create(true)
@@ -153,8 +153,10 @@ impl DataDir {
             }
             Err(TryLockError::Error(e)) => return Err(DataDirError::io("lock", &lock_path, e)),
         }
-        lock.set_len(0)
-            .and_then(|()| writeln!(lock, "{}", std::process::id()))
+        // Over what is there, which takes no room that a full disk lacks.
+        let text = format!("{}\n", std::process::id());
+        lock.write_all_at(text.as_bytes(), 0)
+            .and_then(|()| lock.set_len(text.len() as u64))
             .map_err(|e| DataDirError::io("write", &lock_path, e))?;
         Ok(DataDir {
             path: path.to_owned(),

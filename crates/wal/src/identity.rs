@@ -8,7 +8,7 @@ use std::str::FromStr;
 use base::{ClusterId, Incarnation, Lineage, NodeId};
 
 use crate::data_dir::DataDirError;
-use crate::kept::replace;
+use crate::kept::{keep_room, replace};
 use crate::{Disk, DiskFile};
 
 /// What a node must know before it speaks.
@@ -68,7 +68,10 @@ impl Identity {
     /// # Errors
     /// [`DataDirError::Io`]: which of both is there is unknown until a restart.
     pub fn store<D: Disk>(&self, disk: &D, data_dir: &Path) -> Result<(), DataDirError> {
-        replace(disk, data_dir, FILE, self.encode().as_bytes())
+        replace(disk, data_dir, FILE, self.encode().as_bytes())?;
+        // Each start writes it, on a full disk too. If somebody else has taken the room, this one has succeeded all the same.
+        drop(keep_room(disk, data_dir, FILE));
+        Ok(())
     }
 
     fn encode(&self) -> String {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::block::{u32_at, u64_at};
 use crate::data_dir::DataDirError;
-use crate::segment::temporary;
+use crate::segment::{PAGE_BYTES, temporary};
 use crate::{Disk, DiskFile};
 
 /// A small file in a data folder whose content is opaque here.
@@ -135,12 +135,22 @@ pub(crate) fn replace<D: Disk>(
         let temporary = &temporary;
         move |error| DataDirError::io(operation, temporary, error)
     };
-    let file = disk.create(&temporary).map_err(io("create"))?;
+    // One that is there has its room on the disk already: see `keep_room`.
+    let file = disk.open(&temporary).or_else(|_| disk.create(&temporary));
+    let file = file.map_err(io("create"))?;
     file.write_at(bytes, 0).map_err(io("write"))?;
+    file.set_length(bytes.len() as u64).map_err(io("cut"))?;
     file.sync().map_err(io("sync"))?;
     disk.rename(&temporary, &path).map_err(io("rename"))?;
     disk.sync_dir(data_dir)
         .map_err(|error| DataDirError::io("sync", data_dir, error))
+}
+
+/// Sets room aside in which [`replace`] can write a page for that file when the disk is full. Right after a replacement there is
+/// that of the file before.
+pub(crate) fn keep_room<D: Disk>(disk: &D, data_dir: &Path, name: &str) -> io::Result<()> {
+    let file = disk.create(&temporary(&data_dir.join(name)))?;
+    file.write_at(&[b'\n'; PAGE_BYTES as usize], 0)
 }
 
 #[cfg(test)]
