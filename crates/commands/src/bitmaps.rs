@@ -3,6 +3,9 @@
 
 pub(crate) mod fields;
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
@@ -306,14 +309,18 @@ fn bitop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
         name if is(name, "NOT") => |strings| strings[0].iter().map(|byte| !byte).collect(),
         _ => return Err(SYNTAX),
     };
-    let strings = sources.iter().map(|key| {
-        let Some(entry) = keyspace.entry(context.db, key) else {
-            return Ok(&b""[..]);
-        };
-        entry.touch(context.stamp);
-        string_of(&entry)
-    });
-    let result = combine(&strings.collect::<Result<Vec<_>, _>>()?);
+    // Each string with how often it counts. To none of the operations three times differ from once.
+    let mut named = BTreeMap::new();
+    for key in sources {
+        let entry = keyspace.entry(context.db, key);
+        let entry = entry.inspect(|entry| entry.touch(context.stamp));
+        let string = entry.map_or(Ok(&b""[..]), |entry| string_of(&entry))?;
+        let (_, times) = named.entry(key).or_insert((string, 0));
+        *times = *times % 2 + 1;
+    }
+    let strings = named.into_values();
+    let strings = strings.flat_map(|(string, times)| std::iter::repeat_n(string, times));
+    let result = combine(&strings.collect::<Vec<_>>());
     if !result.is_empty() {
         keyspace.set(context.db, destination, &result, Expiry::Clear);
         keyspace.notice(Class::String, "set", context.db, destination);
@@ -325,12 +332,13 @@ fn bitop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
 
 /// All strings combined byte by byte; the shorter ones end in zeros.
 fn fold(strings: &[&[u8]], with: impl Fn(u8, u8) -> u8) -> Vec<u8> {
-    let len = strings.iter().map(|string| string.len()).max();
+    let mut strings = strings.to_vec();
+    strings.sort_unstable_by_key(|string| Reverse(string.len()));
     let mut result = strings[0].to_vec();
-    result.resize(len.unwrap_or(0), 0);
-    for string in &strings[1..] {
-        let (both, rest) = result.split_at_mut(string.len());
-        for (byte, other) in both.iter_mut().zip(*string) {
+    for pair in strings.windows(2) {
+        // What lies beyond the one before has met zeros, and more of them change nothing.
+        let (both, rest) = result[..pair[0].len()].split_at_mut(pair[1].len());
+        for (byte, other) in both.iter_mut().zip(pair[1]) {
             *byte = with(*byte, *other);
         }
         for byte in rest {

@@ -237,3 +237,28 @@ fn replies_that_repeat_their_data_have_a_limit() {
     };
     assert_eq!(streams.len(), 128);
 }
+
+/// Each of them would keep all replicas busy for many minutes if a key were looked at as often as it is named.
+#[test]
+fn a_key_that_is_named_again_and_again_is_looked_at_once() {
+    let mut process = process();
+    let members: Vec<String> = (0..50_000).map(|number| format!("m{number}")).collect();
+    run(&mut process, &format!("SADD s {}", members.join(" ")));
+    run(&mut process, "SADD one m1");
+    run(&mut process, "SETBIT b 99999999 1");
+    let [sets, bits] = ["s ", "b absent "].map(|keys| keys.repeat(200_000));
+    for (call, count) in [
+        (format!("SUNIONSTORE to {sets}"), 50_000),
+        (format!("SINTERSTORE to {sets}"), 50_000),
+        (format!("SDIFFSTORE to {sets}"), 0),
+        (format!("SDIFFSTORE to s {}", "one ".repeat(9)), 49_999),
+    ] {
+        assert_eq!(run(&mut process, &call), format!("(integer) {count}"));
+    }
+    for (operation, count) in [("OR to", 1), ("AND to", 0), ("XOR to", 0), ("XOR to b", 1)] {
+        let stored = run(&mut process, &format!("BITOP {operation} {bits}"));
+        assert_eq!(stored, "(integer) 12500000");
+        let counted = run(&mut process, "BITCOUNT to");
+        assert_eq!(counted, format!("(integer) {count}"), "{operation}");
+    }
+}

@@ -131,15 +131,22 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// The sets at keys, absent ones as none.
+/// The sets at keys, absent ones as none. After the first each comes once, however often it is named: more would change nothing
+/// but the time that it takes.
 fn sets<'k>(
     keyspace: &'k Keyspace,
     db: Db,
     keys: &[&[u8]],
     now: Timestamp,
 ) -> Result<Vec<Option<Set<'k>>>, Reply<'static>> {
-    let set = |key: &&[u8]| Ok(keyspace.members(db, key, now)?);
-    keys.iter().map(set).collect()
+    let (mut sets, mut seen) = (Vec::new(), BTreeSet::new());
+    for key in keys {
+        let set = keyspace.members(db, key, now)?;
+        if sets.is_empty() || seen.insert(key) {
+            sets.push(set);
+        }
+    }
+    Ok(sets)
 }
 
 /// A way to make one set of several.
