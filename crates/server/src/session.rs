@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use base::Db;
 use cluster::ReadGuard;
-use commands::{Flags, Reply};
+use commands::{Flags, Reply, Spec};
 use keyspace::Lookups;
 use resp::{Parser, Protocol, ProtocolError};
 
@@ -166,6 +166,14 @@ struct Taking<'s> {
     /// Asked after reads and before anybody sees them.
     still_valid: fn(&ReadGuard<'_>) -> bool,
     batch: Batch,
+}
+
+impl Taking<'_> {
+    /// A command of the session was found fit to run.
+    fn begin(&mut self, spec: &'static Spec, last: &mut Option<&'static str>) {
+        *last = Some(spec.name);
+        self.current = Some(Counted::of(spec));
+    }
 }
 
 impl Session {
@@ -502,8 +510,7 @@ impl Session {
         if let Some(data) = session_commands::on_data(command, args) {
             return match self.check(&command.spec, args) {
                 Ok(spec) => {
-                    *last = Some(spec.name);
-                    taking.current = Some(Counted::of(spec));
+                    taking.begin(spec, last);
                     self.take_data(data, args, taking)
                 }
                 Err(refusal) => self.reply_in_order(&refusal, taking),
@@ -512,12 +519,21 @@ impl Session {
         if command.spec.name == "multi" && command.spec.arity_matches(args.len()) {
             return match self.check(&command.spec, args) {
                 Ok(spec) => {
-                    *last = Some(spec.name);
-                    taking.current = Some(Counted::of(spec));
+                    taking.begin(spec, last);
                     self.multi(taking)
                 }
                 Err(refusal) => self.reply_in_order(&refusal, taking),
             };
+        }
+        if !taking.batch.is_empty() && session_commands::is_independent(command) {
+            let reply = match self.check(&command.spec, args) {
+                Ok(spec) => {
+                    taking.begin(spec, last);
+                    (command.run)(self, args, taking.server)
+                }
+                Err(refusal) => refusal,
+            };
+            return self.reply_among(reply, taking);
         }
         // It may look at the keyspace itself, and change what the commands before it went by.
         if !taking.batch.is_empty() || !taking.end_reading() {
@@ -527,8 +543,7 @@ impl Session {
         let mut alone = None;
         let reply = match self.check(&command.spec, args) {
             Ok(spec) => {
-                *last = Some(spec.name);
-                taking.current = Some(Counted::of(spec));
+                taking.begin(spec, last);
                 self.client.note_input(taking.input.len() - taking.consumed);
                 if !spec.flags.contains(Flags::FAST) {
                     alone = Some(self.begin_alone(taking));

@@ -101,6 +101,11 @@ pub(crate) fn on_data(command: &SessionCommand, args: &[&[u8]]) -> Option<&'stat
     is_usage.then_some(&commands::memory::USAGE)
 }
 
+/// Whether it neither sees nor changes what becomes of the commands before it: then the writes around it share an entry.
+pub(crate) fn is_independent(command: &SessionCommand) -> bool {
+    matches!(command.spec.name, "select" | "ping" | "echo")
+}
+
 /// Whether that command publishes something.
 pub(crate) fn publishes(name: &[u8]) -> bool {
     [&b"publish"[..], b"spublish"]

@@ -248,3 +248,18 @@ fn the_last_command_of_a_client_is_shown_with_its_subcommand() {
         "{list}"
     );
 }
+
+#[test]
+fn writes_share_an_entry_with_select_and_ping_between_them() {
+    let data = DataNode::new();
+    let mut talk = data.node.connect();
+    let applied = || data.node.core.core.store().statuses()[0].applied;
+    let before = applied();
+    let lines = "INCR n\nSELECT 1\nINCR n\nPING\nSELECT 99\nECHO\nINCR n\nECHO e";
+    assert_eq!(
+        data.say(&mut talk, lines),
+        ":1\r\n+OK\r\n:1\r\n+PONG\r\n-ERR DB index is out of range\r\n\
+         -ERR wrong number of arguments for 'echo' command\r\n:2\r\n$1\r\ne\r\n"
+    );
+    assert_eq!(applied(), before + 1);
+}
