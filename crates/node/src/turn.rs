@@ -180,6 +180,12 @@ impl Turn {
         !self.guests.is_empty() || self.shard.as_ref().is_some_and(|shard| !shard.is_idle())
     }
 
+    /// Once the log is durable up to there, a turn is to come.
+    pub fn awaited_of_log(&self) -> Option<LogNumber> {
+        let first = self.unpersisted.front()?;
+        (self.log_state != LogState::Failed).then_some(first.number)
+    }
+
     /// The replica of this node, if it has one.
     pub fn shard(&self) -> Option<&Shard> {
         self.shard.as_ref()
@@ -232,10 +238,10 @@ impl Turn {
         outside: &mut impl Outside,
         out: &mut Outputs,
     ) -> bool {
+        out.next_turn = None;
         if self.log_state == LogState::Failed {
             return false;
         }
-        out.next_turn = None;
         self.limit_bytes =
             (self.config.forward_limit_bytes).saturating_sub(outside.waiting_elsewhere());
         let mut clock = TurnClock::default();
@@ -247,6 +253,9 @@ impl Turn {
         if let Some(shard) = &mut self.shard {
             let is_full = outside.is_full();
             shard.note_disk(is_full, is_full && !outside.has_room(ON_ITS_WAY_BYTES));
+            if shard.holds_back_until().is_some() {
+                shard.release(clock.now(outside).monotonic);
+            }
         }
         if !inputs.from_peers.is_empty() {
             let now = clock.now(outside).monotonic;
@@ -317,6 +326,7 @@ impl Turn {
             self.routes
                 .send(now, followed, || outside.draw(), &mut out.outbox);
         }
+        out.next_turn = self.shard.as_ref().and_then(Shard::holds_back_until);
         self.has_more(&inputs.requests, &mut clock, outside, out)
     }
 
@@ -335,7 +345,8 @@ impl Turn {
             return false;
         }
         let gathers = self.gathers(requests, clock, outside);
-        out.next_turn = gathers.then(|| self.gathers_until());
+        let until = gathers.then(|| self.gathers_until());
+        out.next_turn = out.next_turn.into_iter().chain(until).min();
         !gathers
     }
 

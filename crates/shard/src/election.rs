@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::shard::Config;
+use crate::config::Config;
 
 /// The clock of elections of one replica that does not lead.
 #[derive(Debug)]

@@ -19,6 +19,7 @@
 //! - A request gets one response: its replies, or the reason why it was not taken.
 
 mod apply;
+mod config;
 mod effects;
 mod election;
 mod entry;
@@ -35,6 +36,7 @@ mod request;
 mod shard;
 mod snapshot;
 
+pub use config::Config;
 pub use effects::{ChangeOutcome, Effects, Mark};
 pub use entry::{MemberChange, batch_of};
 pub use long::{LongReads, LongReadsDone};
@@ -42,5 +44,5 @@ pub use message::{MessageError, is_urgent};
 pub use origins::Origin;
 pub use recovery::{Recovery, RecoveryError, Replayed};
 pub use request::{Commands, CommandsError, Refusal, Request, Response, Ticket};
-pub use shard::{ChangeRefused, Config, Incoming, Progress, Shard, WantedEntries};
+pub use shard::{ChangeRefused, Incoming, Progress, Shard, WantedEntries};
 pub use snapshot::{SnapshotMeta, SnapshotMetaError};

@@ -8,7 +8,7 @@
 //! | 1 byte | format, [`FORMAT`] |
 //! | 1 byte | type, below |
 //! | to, from | replicas |
-//! | term, log term, index, commit, commit term, reject (0 or 1), reject hint | as in Raft; but the hint of a heartbeat's response is the election timeout of the sender in ms, 0 if it does not tell; and the commit term of an answer to entries or a heartbeat is 1 if the sender's disk is full |
+//! | term, log term, index, commit, commit term, reject (0 or 1), reject hint | as in Raft; but the hint of a heartbeat's response is the election timeout of the sender in ms, 0 if it does not tell; and the commit term of an answer to entries or a heartbeat is 1 if the sender's disk is full, its log term, unless it rejects, 1 if nothing is to be held back from the sender |
 //! | context | length, bytes |
 //! | entries | count, then for each: term, index, length, payload (see `entry`) |
 //! | snapshot | in a message of that type alone: term, index, size of its file in bytes, length, members |
@@ -24,6 +24,8 @@ use crate::entry;
 /// The format that this program writes.
 const FORMAT: u8 = 1;
 
+/// More than what most messages take beside their entries.
+const HEAD_BYTES: usize = 48;
 /// More than what an entry takes beside its payload.
 const ENTRY_HEAD_BYTES: usize = 30;
 
@@ -95,6 +97,9 @@ pub(crate) fn encode(message: &Message, offer: Option<&Offer>, out: &mut Vec<u8>
         .iter()
         .position(|&kind| kind == message.get_msg_type())
         .expect("Raft sends no other type");
+    let payloads = message.entries.iter().map(entry::payload);
+    let entries = payloads.map(|payload| payload.len() + ENTRY_HEAD_BYTES);
+    out.reserve(HEAD_BYTES + entries.sum::<usize>());
     out.extend_from_slice(&[FORMAT, kind as u8]);
     for number in [
         message.to,
@@ -110,12 +115,6 @@ pub(crate) fn encode(message: &Message, offer: Option<&Offer>, out: &mut Vec<u8>
         put(out, number);
     }
     put_bytes(out, &message.context);
-    let payloads = message.entries.iter().map(entry::payload);
-    out.reserve(
-        payloads
-            .map(|payload| payload.len() + ENTRY_HEAD_BYTES)
-            .sum(),
-    );
     put(out, message.entries.len() as u64);
     for entry in &message.entries {
         put(out, entry.term);

@@ -10,10 +10,11 @@ use thiserror::Error;
 use wal::Body;
 
 use crate::apply::apply_batch;
+use crate::config::Config;
 use crate::effects::Effects;
 use crate::entry::{self, Content};
 use crate::log_store::LogStore;
-use crate::shard::{self, Config, Shard};
+use crate::shard::{self, Shard};
 use crate::snapshot::SnapshotMeta;
 
 /// Takes a shard's records in the order of the log and applies what is known to be committed, so

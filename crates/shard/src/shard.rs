@@ -11,6 +11,7 @@ mod snapshots;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod thrift;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -23,6 +24,7 @@ use raft::{NO_LIMIT, RawNode, StateRole};
 use wal::{Body, Record};
 
 use crate::apply::{apply_batch, apply_learning};
+use crate::config::Config;
 use crate::effects::{Effects, Mark};
 use crate::election::Election;
 use crate::entry::{self, Content};
@@ -36,43 +38,6 @@ pub(crate) use members::change as change_membership;
 pub use members::{ChangeRefused, Progress};
 pub use snapshots::Incoming;
 pub use stored::WantedEntries;
-
-/// What a shard is told when it starts.
-#[derive(Clone, Copy, Debug)]
-pub struct Config {
-    /// Which shard this is.
-    pub shard: ShardId,
-    /// Which replica of it. Never used before for another copy.
-    pub replica: ReplicaId,
-    /// Where the replica is.
-    pub node: NodeId,
-    /// How often a leader is heard from.
-    pub heartbeat: Duration,
-    /// The least time without a leader after which another is elected; several heartbeats.
-    pub election: Duration,
-    /// So long after this replica was deposed those who wait for its entries are told that what became of
-    /// them is uncertain, unless that is known before.
-    pub patience: Duration,
-    /// What election timeouts are drawn from. Replicas of a shard need different ones.
-    pub seed: u64,
-    /// Whether a leader may read under a lease; otherwise it asks a majority each time.
-    pub lease: bool,
-}
-
-impl Config {
-    /// When the next heartbeat after `now` is due. All that a node leads beats in the same moments, so that what it has for
-    /// another node, and what that answers, travels together.
-    fn beat_after(&self, now: Duration) -> Duration {
-        let heartbeat = self.heartbeat.as_micros().max(1);
-        Duration::from_micros(((now.as_micros() / heartbeat + 1) * heartbeat) as u64)
-    }
-
-    /// Raft's clock: a tick is a heartbeat.
-    fn election_ticks(&self) -> usize {
-        let ticks = self.election.as_micros() / self.heartbeat.as_micros().max(1);
-        (ticks as usize).max(2)
-    }
-}
 
 /// One replica of a shard.
 pub struct Shard {
@@ -101,6 +66,7 @@ pub struct Shard {
     held: VecDeque<(Mark, Vec<Message>)>,
     /// Messages that may leave.
     outgoing: Vec<Message>,
+    thrift: thrift::Thrift,
     election: Election,
     /// When a leader sends its next heartbeat.
     next_beat: Duration,
@@ -185,6 +151,7 @@ impl Shard {
             members_recorded: Mark(0),
             held: VecDeque::new(),
             outgoing: Vec::new(),
+            thrift: thrift::Thrift::default(),
             election: Election::new(&config, now),
             next_beat: now,
             now,
@@ -347,6 +314,7 @@ impl Shard {
             self.next_beat = self.config.beat_after(self.now);
         }
         self.forget_offers();
+        self.thrift.forget_others();
         self.disks.forget_others(self.now);
         Self::refuse(self.reads.reset(), self.not_leader(), effects);
     }
@@ -442,6 +410,7 @@ impl Shard {
     ) {
         self.finish_install(keyspace, effects);
         keyspace.heed(self.heeded);
+        self.thrift.is_watched = keyspace.wanted_notices() != Classes::default();
         keyspace.answer_clients(self.is_leader());
         let mut committed = std::mem::take(&mut self.committed);
         for entry in committed.drain(..) {
@@ -476,6 +445,9 @@ impl Shard {
         }
         self.committed = committed;
         self.forget_old_news(keyspace, effects);
+        if !effects.notices.is_empty() {
+            self.thrift.note_notices(self.now);
+        }
         effects.touched.append(&mut keyspace.take_touched());
         self.time.note(keyspace.stamp(), self.now);
         self.raft.advance_apply_to(self.applied);

@@ -73,6 +73,8 @@ struct ShardHost {
     inputs: Inputs,
     keyspace: Keyspace,
     is_due: bool,
+    /// See [`Outputs::next_turn`].
+    next_turn: Option<Duration>,
     /// Under way elsewhere.
     long_reads: Option<LongReads>,
     /// To be read from the log.
@@ -243,7 +245,8 @@ impl Process {
             }
             scene.witness.durable(&records);
             for host in self.shards.values_mut() {
-                host.is_due = true;
+                let awaited = host.turn.awaited_of_log();
+                host.is_due |= awaited.is_some_and(|number| number <= log.durable());
             }
         }
         self.work(clock, scene);
@@ -319,6 +322,7 @@ impl Process {
             inputs,
             keyspace,
             is_due: true,
+            next_turn: None,
             long_reads: None,
             wanted_entries: None,
             lease_until: Duration::ZERO,
@@ -411,6 +415,9 @@ impl Process {
     }
 
     fn pass_time(&mut self, now: Moment, scene: &mut Scene) {
+        for host in self.shards.values_mut() {
+            host.is_due |= host.next_turn.take_if(|at| *at <= now.monotonic).is_some();
+        }
         if now.monotonic >= self.next_tick {
             // As a timer that is late: it does not ring twice at once.
             self.next_tick = now.monotonic + self.settings.heartbeat / 2;
@@ -494,6 +501,7 @@ impl Process {
             Some(self.peers.deadline()),
             self.idle_since.map(|since| since + IDLE),
             self.retry_log,
+            self.shards.values().filter_map(|host| host.next_turn).min(),
             self.transfers.as_ref().and_then(Transfers::due),
         ];
         for other in others.into_iter().flatten() {

@@ -27,8 +27,8 @@ pub struct Outputs {
     /// ([`Inputs::long_reads`](crate::Inputs::long_reads)) no turn changes the keyspace, and nothing else may,
     /// nor wait for the right to.
     pub long_reads: Option<LongReads>,
-    /// By this monotonic time at the latest another turn is to come, for the sake of writes that gather. Set anew
-    /// by each turn.
+    /// By this monotonic time at the latest another turn is to come, for the sake of writes that gather and of messages
+    /// that are held back. Set anew by each turn.
     pub next_turn: Option<Duration>,
     /// What goes to other nodes.
     pub outbox: Outbox,

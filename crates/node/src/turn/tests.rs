@@ -13,5 +13,6 @@ mod replicas;
 mod serving;
 mod sole;
 mod storms;
+mod thrift;
 mod waiting;
 mod world;

@@ -11,6 +11,8 @@ use crate::wire::{Kind, Outcome, VERSION, WaitNews};
 /// A payload is begun anew once it is this large, so that replies that are large one by one do not
 /// grow over what a connection takes at once.
 const PARCEL_BYTES: usize = 64 << 20;
+/// A payload begins with room for a few small items.
+const FIRST_BYTES: usize = 256;
 
 /// Items for other nodes, gathered into payloads.
 #[derive(Debug, Default)]
@@ -140,9 +142,11 @@ impl Outbox {
         let found = self.parcels.iter().rposition(of_node);
         let found = found.filter(|&at| self.parcels[at].payload.len() < PARCEL_BYTES);
         let at = found.unwrap_or_else(|| {
+            let mut payload = Vec::with_capacity(FIRST_BYTES);
+            payload.push(VERSION);
             self.parcels.push(Parcel {
                 to,
-                payload: vec![VERSION],
+                payload,
                 forwards: 0..0,
                 is_urgent,
             });

@@ -69,6 +69,8 @@ impl Shard {
         );
         // Raft makes nothing of this field in an answer.
         let is_full = answers && std::mem::take(&mut message.commit_term) != 0;
+        // Nor of this one, but in a rejection; who rejects is not spared either.
+        let is_watched = message.reject || message.log_term != 0;
         // Raft refuses what comes from one that is no member; such is dropped.
         drop(self.raft.step(message));
         let from_leader = matches!(
@@ -78,7 +80,11 @@ impl Shard {
         if from_leader && self.term() == term && self.raft.raft.leader_id == sender {
             self.election.heard(now);
         }
-        if answers && self.is_leader() && self.raft.raft.prs().get(sender).is_some() {
+        if answers
+            && self.is_leader()
+            && let Some(progress) = self.raft.raft.prs().get(sender)
+        {
+            self.thrift.heard(sender, progress.matched, is_watched);
             self.answered.insert(sender, now);
             self.disks.heard(sender, is_full);
         }
@@ -112,6 +118,7 @@ impl Shard {
     /// Hands out what may leave.
     pub(super) fn send(&mut self, effects: &mut Effects) {
         let mut outgoing = std::mem::take(&mut self.outgoing);
+        self.hold_back(&mut outgoing);
         for message in &mut outgoing {
             match message.get_msg_type() {
                 MessageType::MsgHeartbeatResponse => {
@@ -121,6 +128,9 @@ impl Shard {
                 _ => continue,
             }
             message.commit_term = u64::from(self.disks.is_used_up);
+            if !message.reject {
+                message.log_term = u64::from(self.thrift.is_watched);
+            }
         }
         for (at, message) in outgoing.iter().enumerate() {
             let kind = message.get_msg_type();
@@ -145,6 +155,8 @@ impl Shard {
             }
             effects.messages.push((node, bytes));
         }
+        outgoing.clear();
+        self.outgoing = outgoing;
     }
 
     fn node_of(&self, replica: u64) -> Option<NodeId> {

@@ -26,6 +26,11 @@ impl Shard {
         effects: &mut Effects,
     ) {
         let stamp = self.time.at(now);
+        let overlap = requests.len() > 1 || !self.in_flight.is_empty();
+        if overlap && self.membership().members().len() > 1 {
+            self.now = now.monotonic;
+            self.thrift.note_overlap();
+        }
         let (mut origins, mut before) = (Vec::new(), 0);
         for request in &requests {
             origins.extend(origin(request.ticket).map(|origin| (before, origin)));

@@ -49,6 +49,7 @@ impl Process {
             records: Vec::new(),
         };
         host.is_due = host.turn.run(&mut host.inputs, &mut outside, &mut out);
+        host.next_turn = out.next_turn;
         let (paused, records) = (outside.paused, outside.records);
         if host.turn.leads() && log.is_full() {
             scene.note_no_room();

@@ -57,7 +57,8 @@ fn a_turn_is_asked_for_when_nothing_else_would_bring_one() {
     world.now += Duration::from_millis(2);
     world.turn(leader);
     assert_eq!(last_index(&world, leader), before + 1);
-    assert_eq!(world.nodes[leader].out.next_turn, None);
+    let shard = world.nodes[leader].turn.shard().unwrap();
+    assert_eq!(world.nodes[leader].out.next_turn, shard.holds_back_until());
 }
 
 #[test]
