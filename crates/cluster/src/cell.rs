@@ -48,6 +48,8 @@ pub(crate) struct Cell {
     inbox: Mutex<Inbox>,
     ticked: AtomicBool,
     work: AtomicBool,
+    /// [`Turn::awaited_of_log`]; the greatest number for none.
+    awaited_of_log: AtomicU64,
     turn: Mutex<Holder>,
     /// Closed while long reads are under way.
     pub(crate) gate: Gate,
@@ -195,6 +197,7 @@ impl Cell {
             inbox: Mutex::default(),
             ticked: AtomicBool::new(false),
             work: AtomicBool::new(true),
+            awaited_of_log: AtomicU64::new(u64::MAX),
             turn: Mutex::new(Holder {
                 turn,
                 random,
@@ -364,6 +367,12 @@ impl Cell {
         fence(Ordering::SeqCst);
     }
 
+    /// Whether a turn is due as the log is durable up to there. Both the log's thread and who has taken a turn ask, each behind a
+    /// fence: so one of them sees what the other has done.
+    pub(crate) fn awaits_log(&self, durable: LogNumber) -> bool {
+        self.awaited_of_log.load(Ordering::Relaxed) <= durable.0
+    }
+
     /// Takes one turn, if no other thread has it, and has `carry_out` deal with what it wants done
     /// before the next one; the responses are for later.
     pub(crate) fn turn(
@@ -387,6 +396,9 @@ impl Cell {
         }
         // See `note_work`.
         fence(Ordering::SeqCst);
+        if ran && self.awaits_log(log.durable()) {
+            self.note_work();
+        }
         let more = self.work.load(Ordering::Acquire);
         Taken { ran, more }
     }
@@ -412,6 +424,8 @@ impl Cell {
         if turn.run(inputs, &mut surroundings, out) {
             self.note_work();
         }
+        let awaited = turn.awaited_of_log().map_or(u64::MAX, |number| number.0);
+        self.awaited_of_log.store(awaited, Ordering::Relaxed);
         self.waiting.note(turn.waiting_bytes(inputs));
         self.publish(turn, tick);
     }

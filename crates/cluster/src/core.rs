@@ -5,17 +5,17 @@
 //! all that queued up into one turn.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
-use std::time::Duration;
 
 use node::{Leave, Outputs};
 use shard::{Commands, Request, Response, Ticket};
 
+use crate::Fsync;
+use crate::alarms::Alarms;
 use crate::cell::Taken;
 use crate::mailbox::Message;
 use crate::store::Store;
@@ -137,9 +137,13 @@ impl Core {
         let mut messages = Vec::new();
         let mut due = Vec::new();
         let mut out = Outputs::default();
-        let mut alarms = BTreeMap::new();
+        let mut alarms = Alarms::new();
         loop {
             self.arrival_or(&mut alarms, &mut due).await;
+            if self.store.fsync() == Fsync::Always {
+                // One more look at the sockets is cheap beside a sync that what has come meanwhile would need for itself.
+                tokio::task::yield_now().await;
+            }
             self.woken.set(false);
             self.store.mailbox(self.index).take(&mut messages);
             due.append(&mut self.queued.borrow_mut());
@@ -154,10 +158,7 @@ impl Core {
                 let Taken { ran, more } = self.store.turn(shard, &mut out);
                 // Who took another turn of it has an alarm of its own; this one does no harm then.
                 if ran {
-                    match out.next_turn.take() {
-                        Some(at) => alarms.insert(shard, at),
-                        None => alarms.remove(&shard),
-                    };
+                    alarms.set(shard, out.next_turn.take());
                 }
                 self.hand_out(&mut out.responses);
                 if more {
@@ -165,20 +166,19 @@ impl Core {
                     self.store.mailbox(self.index).post(Message::Turn(shard));
                 }
             }
+            self.store.flush_log();
         }
     }
 
     /// Waits until there may be a message, or until a shard is to have a turn though nobody asks for one.
-    async fn arrival_or(&self, alarms: &mut BTreeMap<usize, Duration>, due: &mut Vec<usize>) {
-        let arrival = self.store.mailbox(self.index).arrival();
-        let Some(&next) = alarms.values().min() else {
-            return arrival.await;
-        };
-        let wait = next.saturating_sub(self.store.monotonic());
-        // Whichever it was: on a busy core there is always a message.
-        drop(tokio::time::timeout(wait, arrival).await);
-        let now = self.store.monotonic();
-        for (shard, _) in alarms.extract_if(.., |_, at| *at <= now) {
+    async fn arrival_or(&self, alarms: &mut Alarms, due: &mut Vec<usize>) {
+        tokio::select! {
+            // On a busy core there is always a message.
+            biased;
+            () = alarms.ringing() => {}
+            () = self.store.mailbox(self.index).arrival() => return,
+        }
+        for shard in alarms.take_due() {
             self.store.cell(shard).note_work();
             due.push(shard);
         }

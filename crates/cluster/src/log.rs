@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base::{ReplicaId, ShardId};
 use keyspace::{Discarded, Keyspace};
@@ -37,8 +37,16 @@ pub(crate) struct LogWriter {
     upkeep_requested: AtomicBool,
     chores: Mutex<Option<Sender<Chore>>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    on_durable: Box<dyn Fn() + Send + Sync>,
+    wake: Box<dyn Fn(Woken) + Send + Sync>,
     on_failure: Box<dyn Fn(&str) + Send + Sync>,
+}
+
+/// Which shards are to take a turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Woken {
+    /// Those that wait for the log, of which more is durable.
+    Waiting,
+    All,
 }
 
 #[derive(Default)]
@@ -47,6 +55,8 @@ struct Pending {
     /// Where in them the records of each append end.
     ends: Vec<usize>,
     number: u64,
+    /// The log's thread sleeps until it is told of them.
+    is_awaited: bool,
     stopping: bool,
 }
 
@@ -76,6 +86,9 @@ const CONGESTED_BYTES: u64 = 64 << 20;
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// With nothing to write for this long, the log notes down that all it holds is synced.
 const IDLE: Duration = Duration::from_millis(20);
+/// To find what keeps a full log may take reading all of it, and purges wait meanwhile: attempts are so many times as far apart as
+/// they take.
+const CARRY_SPACING: u32 = 10;
 const EVERY_SECOND: Duration = Duration::from_secs(1);
 
 impl std::fmt::Debug for LogWriter {
@@ -87,13 +100,13 @@ impl std::fmt::Debug for LogWriter {
 }
 
 impl LogWriter {
-    /// Takes the opened log over and starts its threads. `on_durable` is called by the log's thread
+    /// Takes the opened log over and starts its threads. `wake` is called by the log's thread
     /// when more has become durable, `on_failure` by any thread when the log can no longer be
     /// written: nothing may be acknowledged from then on, and the process must end.
     pub(crate) fn start(
         wal: Wal<RealDisk>,
         fsync: Fsync,
-        on_durable: impl Fn() + Send + Sync + 'static,
+        wake: impl Fn(Woken) + Send + Sync + 'static,
         on_failure: impl Fn(&str) + Send + Sync + 'static,
     ) -> std::io::Result<Arc<LogWriter>> {
         let (chores, incoming) = channel();
@@ -110,7 +123,7 @@ impl LogWriter {
             upkeep_requested: AtomicBool::new(false),
             chores: Mutex::new(Some(chores)),
             threads: Mutex::default(),
-            on_durable: Box::new(on_durable),
+            wake: Box::new(wake),
             on_failure: Box::new(on_failure),
         });
         let writer = Arc::clone(&log);
@@ -136,7 +149,7 @@ impl LogWriter {
     }
 
     /// Takes the records, in order, and leaves the buffer empty. Tells their number and whether they
-    /// are durable already, as far as the setting asks.
+    /// are durable already, as far as the setting asks. If not, they may wait until [`LogWriter::flush`].
     ///
     /// # Errors
     /// With [`WalError::NoRoom`] nothing was taken and the same may be tried again. After any other
@@ -146,9 +159,8 @@ impl LogWriter {
             self.pending_bytes
                 .fetch_add(records.len() as u64, Ordering::Relaxed);
             let mut pending = lock(&self.pending);
-            let was_empty = pending.records.is_empty();
             pending.number += 1;
-            if was_empty {
+            if pending.records.is_empty() {
                 std::mem::swap(&mut pending.records, records);
             } else {
                 pending.records.extend_from_slice(records);
@@ -156,12 +168,7 @@ impl LogWriter {
             records.clear();
             let end = pending.records.len();
             pending.ends.push(end);
-            let number = LogNumber(pending.number);
-            drop(pending);
-            if was_empty {
-                self.pending_changed.notify_one();
-            }
-            return Ok((number, false));
+            return Ok((LogNumber(pending.number), false));
         }
         let mut wal = lock(&self.wal);
         let outcome = wal.append([records.as_slice()]);
@@ -176,6 +183,16 @@ impl LogWriter {
         Ok((LogNumber(0), true))
     }
 
+    /// Has what was appended made durable, and does not wait for it. Apart from appending, so that the records of shards that take
+    /// their turns one after the other share a sync.
+    pub(crate) fn flush(&self) {
+        let mut pending = lock(&self.pending);
+        if !pending.records.is_empty() && std::mem::take(&mut pending.is_awaited) {
+            drop(pending);
+            self.pending_changed.notify_one();
+        }
+    }
+
     /// The log can no longer be written: nothing may be acknowledged from now on, and the process ends.
     pub(crate) fn fail(&self, failure: &WalError) {
         (self.on_failure)(&failure.to_string());
@@ -186,9 +203,9 @@ impl LogWriter {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Has the shards take a turn, as when more is durable.
+    /// Has all shards take a turn.
     pub(crate) fn wake_shards(&self) {
-        (self.on_durable)();
+        (self.wake)(Woken::All);
     }
 
     /// Whether so much waits for the log that more should wait elsewhere.
@@ -303,6 +320,7 @@ impl LogWriter {
                 if pending.stopping {
                     return Ok(());
                 }
+                pending.is_awaited = true;
                 if marked {
                     pending = self.wait(pending);
                 } else {
@@ -319,6 +337,7 @@ impl LogWriter {
                     }
                 }
             }
+            pending.is_awaited = false;
             std::mem::swap(&mut pending.records, &mut records);
             std::mem::swap(&mut pending.ends, &mut ends);
             let mut number = pending.number - ends.len() as u64;
@@ -328,6 +347,11 @@ impl LogWriter {
                 let end = part[part.len() - 1];
                 self.append_patiently(&records[start..end])?;
                 let mut wal = lock(&self.wal);
+                // Shards that have nothing in it wait for such a log too.
+                let woken = match self.is_congested() {
+                    true => Woken::All,
+                    false => Woken::Waiting,
+                };
                 self.pending_bytes
                     .fetch_sub((end - start) as u64, Ordering::Relaxed);
                 wal.sync()?;
@@ -335,7 +359,7 @@ impl LogWriter {
                 start = end;
                 number += part.len() as u64;
                 self.durable.store(number, Ordering::Release);
-                self.wake_shards();
+                (self.wake)(woken);
             }
             marked = false;
             records.clear();
@@ -397,6 +421,7 @@ impl LogWriter {
 
     fn do_chores(&self, incoming: &Receiver<Chore>) {
         let mut full = false;
+        let mut next_carry = Instant::now();
         loop {
             // While the disk is full, look again now and then.
             let chore = if full {
@@ -422,7 +447,7 @@ impl LogWriter {
                             .map(|()| lock(&self.wal).purge(shard, replica, index)),
                         _ => Ok(()),
                     };
-                    let outcome = purged.and_then(|()| self.keep_up());
+                    let outcome = purged.and_then(|()| self.keep_up(&mut next_carry));
                     if let Err(failure) = &outcome
                         && !matches!(failure, WalError::NoRoom { .. })
                     {
@@ -446,11 +471,14 @@ impl LogWriter {
         }
     }
 
-    fn keep_up(&self) -> Result<(), WalError> {
+    fn keep_up(&self, next_carry: &mut Instant) -> Result<(), WalError> {
         self.upkeep_requested.store(false, Ordering::Relaxed);
         let mut outcome = self.run_upkeep();
-        if matches!(outcome, Err(WalError::NoRoom { .. })) {
-            match self.carry_over() {
+        let began = Instant::now();
+        if matches!(outcome, Err(WalError::NoRoom { .. })) && began >= *next_carry {
+            let carried = self.carry_over();
+            *next_carry = began + began.elapsed() * CARRY_SPACING;
+            match carried {
                 Ok(true) => outcome = self.run_upkeep(),
                 Ok(false) => {}
                 // If it is the log that failed, the next append finds out.

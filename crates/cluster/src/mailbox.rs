@@ -24,12 +24,18 @@ pub(crate) struct Mailbox {
 impl Mailbox {
     /// Puts a message in, from any thread.
     pub(crate) fn post(&self, message: Message) {
-        let was_empty = {
+        self.post_all([message]);
+    }
+
+    /// Puts messages in, which the core gets together.
+    pub(crate) fn post_all(&self, posted: impl IntoIterator<Item = Message>) {
+        let are_first = {
             let mut messages = self.messages.lock().expect("no holder of this lock panics");
-            messages.push(message);
-            messages.len() == 1
+            let was_empty = messages.is_empty();
+            messages.extend(posted);
+            was_empty && !messages.is_empty()
         };
-        if was_empty {
+        if are_first {
             self.arrived.notify_one();
         }
     }

@@ -261,8 +261,10 @@ impl Worker {
         let shard = pin.filter(|pin| due && !pin.has_snapshot)?.shard;
         // What is not applied yet no snapshot has.
         let cell = &self.running.cells[shard.0 as usize];
-        cell.between_turns(|shard, _| shard.is_some_and(Shard::has_outgrown_snapshot))
-            .then_some(shard)
+        let has_outgrown =
+            cell.between_turns(|shard, _| shard.is_some_and(Shard::has_outgrown_snapshot));
+        log.wake_shards();
+        has_outgrown.then_some(shard)
     }
 
     /// The log is to leave room for the next snapshot of any shard.
@@ -360,6 +362,7 @@ impl Worker {
             shard.snapshot_meta()?;
             Some(log.append(&mut records))
         });
+        log.flush();
         log.wake_shards();
         let Some(appended) = appended else {
             self.snapshots.remove(id)?;
@@ -383,9 +386,15 @@ impl Worker {
 /// Reads entries back for followers that need them.
 fn read_entries(log: &LogWriter, shard: ShardId, wanted: &WantedEntries) -> Order {
     let replica = wanted.replica;
-    let reader = log.with_wal(|wal| wal.entries(shard, replica, wanted.first));
-    let read = reader.map(|reader| reader.read(wanted.bytes, |index| wanted.term(index)));
-    let entries = read.unwrap_or_else(|| Ok(Vec::new()));
+    let read = || match log.with_wal(|wal| wal.entries(shard, replica, wanted.first)) {
+        Some(reader) => reader.read(wanted.bytes, |index| wanted.term(index)),
+        None => Ok(Vec::new()),
+    };
+    let entries = match read() {
+        Ok(entries) if !entries.is_empty() => Ok(entries),
+        // A full log may have moved them meanwhile.
+        _ => read(),
+    };
     let entries = entries.unwrap_or_else(|error| {
         warn!(shard = shard.0, %error, "entries cannot be read back: a follower is sent a snapshot instead");
         Vec::new()

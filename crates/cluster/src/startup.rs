@@ -181,9 +181,9 @@ impl Store {
         let log = LogWriter::start(
             recovered.wal,
             self.fsync(),
-            move || {
+            move |woken| {
                 if let Some(store) = store.upgrade() {
-                    store.on_durable();
+                    store.wake(woken);
                 }
             },
             on_failure,

@@ -1,7 +1,7 @@
 //! What all threads of a node share: its shards, once it has some, and the way to them.
 
 use std::ops::Deref;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::Fsync;
 use crate::calls::Calls;
 use crate::cell::{Cell, ShardStatus, Taken};
 use crate::clock::SystemClock;
-use crate::log::LogWriter;
+use crate::log::{LogWriter, Woken};
 use crate::long_reads;
 use crate::mailbox::{Mailbox, Message};
 use crate::notices::Notices;
@@ -289,10 +289,6 @@ impl Store {
         }
     }
 
-    pub(crate) fn monotonic(&self) -> Duration {
-        self.clock.monotonic()
-    }
-
     pub(crate) fn mailbox(&self, core: usize) -> &Mailbox {
         &self.mailboxes[core]
     }
@@ -318,9 +314,30 @@ impl Store {
         self.order_settings();
     }
 
-    /// More of the log is durable: the shards that wait for it take a turn.
-    pub(crate) fn on_durable(&self) {
-        self.for_each_cell(Cell::note_work);
+    /// Has shards take a turn. Each core is woken once, when all that it is to do is there.
+    pub(crate) fn wake(&self, woken: Woken) {
+        let Some(running) = self.running() else {
+            return;
+        };
+        // See `Cell::awaits_log`.
+        fence(Ordering::SeqCst);
+        let durable = running.log.durable();
+        let active = self.active_cores.load(Ordering::Relaxed);
+        for (core, mailbox) in self.mailboxes[..active].iter().enumerate() {
+            let cells = running.cells.iter().enumerate().skip(core).step_by(active);
+            let due = cells.filter(|(_, cell)| woken == Woken::All || cell.awaits_log(durable));
+            mailbox.post_all(due.map(|(shard, cell)| {
+                cell.note_work();
+                Message::Turn(shard)
+            }));
+        }
+    }
+
+    /// What turns have handed to the log is made durable.
+    pub(crate) fn flush_log(&self) {
+        if let Some(running) = self.running() {
+            running.log.flush();
+        }
     }
 
     /// Does something to each shard, and has it take a turn.
