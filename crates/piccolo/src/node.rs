@@ -366,8 +366,6 @@ fn control_config(
 /// How long a node that would found a cluster alone waits for one that knows its address: it may have lost its disk. Who tries
 /// a first node on one machine need not wait.
 fn listens_first(config: &Config, peer: SocketAddr) -> Duration {
-    /// Others dial again each second or two.
-    const LONG_ENOUGH: Duration = Duration::from_secs(4);
     let own = config.node_dir(peer);
     let nodes_beside = fs::read_dir(&config.node.data_dir)
         .into_iter()
@@ -377,7 +375,7 @@ fn listens_first(config: &Config, peer: SocketAddr) -> Duration {
     if peer.ip().is_loopback() && !nodes_beside {
         Duration::ZERO
     } else {
-        LONG_ENOUGH
+        cluster::ControlConfig::LISTENING
     }
 }
 

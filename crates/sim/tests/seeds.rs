@@ -125,3 +125,8 @@ fn who_had_no_room_for_a_snapshot_gets_it_soon_after_there_is_some() {
 fn a_pause_that_begins_late_ends_with_the_faults() {
     holds(80311);
 }
+
+#[test]
+fn a_sole_founder_that_has_lost_its_disk_joins_those_who_came_since() {
+    holds(3805);
+}

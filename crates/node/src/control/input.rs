@@ -31,6 +31,11 @@ pub struct ControlConfig {
     pub seed: u64,
 }
 
+impl ControlConfig {
+    /// [`ControlConfig::listens_first`] of a node that may have been a member before. Others dial again each second or two.
+    pub const LISTENING: Duration = Duration::from_secs(4);
+}
+
 /// What the folder of this node says of its cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {

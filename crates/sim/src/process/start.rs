@@ -159,7 +159,10 @@ impl Process {
             replicas: settings.replicas,
             down_after: settings.down_after,
             election: settings.election,
-            listens_first: Duration::ZERO,
+            listens_first: match home.disk {
+                0 => Duration::ZERO,
+                _ => ControlConfig::LISTENING,
+            },
             seed: chance.draw(),
         };
         let restored = Restored {
