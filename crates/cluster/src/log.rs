@@ -110,6 +110,8 @@ impl LogWriter {
         on_failure: impl Fn(&str) + Send + Sync + 'static,
     ) -> std::io::Result<Arc<LogWriter>> {
         let (chores, incoming) = channel();
+        // Known before the first write: until the first upkeep tells, writes would use up what is kept for those that free.
+        let is_full = !wal.has_spare() && !wal.room_on_disk().fits(0);
         let log = Arc::new(LogWriter {
             fsync,
             room: AtomicU64::new(wal.room()),
@@ -119,7 +121,7 @@ impl LogWriter {
             pending_changed: Condvar::new(),
             durable: AtomicU64::new(0),
             pending_bytes: AtomicU64::new(0),
-            full: AtomicBool::new(false),
+            full: AtomicBool::new(is_full),
             upkeep_requested: AtomicBool::new(false),
             chores: Mutex::new(Some(chores)),
             threads: Mutex::default(),
