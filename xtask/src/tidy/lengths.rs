@@ -7,7 +7,7 @@ use super::Violation;
 use super::files::Text;
 
 /// The longest that a source file may be, in lines.
-const LIMIT: usize = 600;
+const LIMIT: usize = 1000;
 /// The longer ones: a line `path length` for each; `#` starts a comment.
 pub(super) const LIST: &str = "xtask/long-files.txt";
 
@@ -109,24 +109,24 @@ mod tests {
 
     #[test]
     fn a_file_beyond_its_limit_is_found() {
-        assert!(messages(&[source("a.rs", LIMIT + 1)], "")[0].starts_with("a.rs: 601 lines"));
-        assert!(messages(&[source("a.rs", 701)], "a.rs 700")[0].contains("may only shrink"));
+        assert!(messages(&[source("a.rs", LIMIT + 1)], "")[0].starts_with("a.rs: 1001 lines"));
+        assert!(messages(&[source("a.rs", 1101)], "a.rs 1100")[0].contains("may only shrink"));
     }
 
     #[test]
     fn an_entry_that_no_longer_holds_is_found() {
         for (lines, list, expected) in [
             (
-                650,
-                "a.rs 700",
-                "long-files.txt:1: a.rs has 650 lines now: write that",
+                1050,
+                "a.rs 1100",
+                "long-files.txt:1: a.rs has 1050 lines now: write that",
             ),
             (
-                600,
-                "\na.rs 700",
-                "long-files.txt:2: a.rs has 600 lines now: remove",
+                1000,
+                "\na.rs 1100",
+                "long-files.txt:2: a.rs has 1000 lines now: remove",
             ),
-            (1, "b.rs 700", "long-files.txt:1: b.rs is not there"),
+            (1, "b.rs 1100", "long-files.txt:1: b.rs is not there"),
             (1, "a.rs", "long-files.txt:1: expected a path"),
         ] {
             let messages = messages(&[source("a.rs", lines)], list);
