@@ -3,11 +3,13 @@
 //! Owns no behaviour beyond what makes each type what it is. It imports nothing but `std` and it is
 //! no place for helpers.
 
+mod format;
 mod id;
 mod lineage;
 mod slot;
 mod time;
 
+pub use format::Format;
 pub use id::{ClusterId, Db, DbOutOfRange, Incarnation, NodeId, ReplicaId, ShardId};
 pub use lineage::Lineage;
 pub use slot::Slot;

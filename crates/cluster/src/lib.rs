@@ -50,7 +50,7 @@ pub use store::{Config, ReadGuard, Store};
 
 /// The newest formats that this version reads, as nodes tell each other: one number for all that replicas must
 /// understand alike. The map of the cluster has those that are in use.
-pub const FORMATS: u32 = 1;
+pub const FORMATS: u32 = base::Format::LATEST.number() as u32;
 
 /// When the log is synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

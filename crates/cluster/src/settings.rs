@@ -3,8 +3,10 @@
 //! Shard 0 has them, and the map brings them to all nodes. Who changes them tells the other nodes at once, which spares
 //! them the wait for the map. However they come, older ones never replace newer ones.
 
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use base::Format;
 use keyspace::Settings;
 use meta::ClusterMap;
 use node::Order;
@@ -17,6 +19,8 @@ use crate::store::Store;
 pub(crate) struct Known {
     settings: Mutex<Arc<Settings>>,
     follower: OnceLock<Follower>,
+    /// The number of the format in use; 0 without a map.
+    format: AtomicU8,
 }
 
 type Follower = Box<dyn Fn(&Arc<Settings>) + Send + Sync>;
@@ -28,6 +32,13 @@ impl Known {
 }
 
 impl Store {
+    /// The format that the cluster uses, as far as this node knows. Commands and settings of a later format must be
+    /// refused, because some node would not understand them.
+    pub fn format(&self) -> Format {
+        let number = self.known.format.load(Ordering::Relaxed);
+        Format::from_number(number.into()).unwrap_or(Format::V1)
+    }
+
     /// The newest settings that this node knows.
     pub fn settings(&self) -> Arc<Settings> {
         Arc::clone(&self.known.lock())
@@ -59,6 +70,8 @@ impl Store {
     }
 
     pub(crate) fn hear_settings_of(&self, map: &ClusterMap) {
+        let format = map.format().number();
+        self.known.format.fetch_max(format, Ordering::Relaxed);
         if map.settings.version > self.known.lock().version() {
             match Settings::decode(&map.settings.bytes) {
                 Ok(settings) => self.hear_settings(settings),

@@ -387,6 +387,7 @@ impl Store {
             election: config.election,
             lease: config.lease,
             hash_seed: map.hash_seed,
+            format: self.format().max(map.format()),
             short_read_bytes: commands::SHORT_BYTES,
             forward_limit_bytes: config.forward_limit_bytes,
             catch_up_bytes: (config.catch_up_bytes / map.shards as usize).max(1 << 20),

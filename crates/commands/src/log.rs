@@ -13,7 +13,7 @@
 //! ids never change meaning. Decoding refuses whatever encoding does not write; that what it
 //! accepts is what was written is the log's checksum to say.
 
-use base::{Db, Timestamp};
+use base::{Db, Format, Timestamp};
 
 use crate::scripts::guarded;
 use crate::varint::{self, VarintError};
@@ -30,7 +30,8 @@ pub enum LogError {
     Malformed,
     /// Another version wrote the batch.
     #[error(
-        "the entry has format version {0}, and this program reads version {VERSION}: was it written by a newer one?"
+        "the entry has format version {0}, and this program reads up to version {latest}: was it written by a newer one?",
+        latest = Format::LATEST
     )]
     Version(u8),
     /// No command of this program has that id.
@@ -60,15 +61,12 @@ impl From<VarintError> for LogError {
     }
 }
 
-/// The format that this program writes.
-pub const VERSION: u8 = 1;
-
-/// What the commands of an entry have in common: one version byte, then stamp and seed as
+/// What the commands of an entry have in common: the format as one byte, then stamp and seed as
 /// little-endian 64-bit numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// The format, [`VERSION`] for what is written now.
-    pub version: u8,
+    /// The format whose semantics apply to the commands.
+    pub format: Format,
     /// The leader's wall clock, never going back within a shard.
     pub stamp: Timestamp,
     /// What picks where a command picks at random; see [`WriteContext`](crate::WriteContext).
@@ -79,10 +77,10 @@ impl BatchHeader {
     /// The encoded size in bytes.
     pub const SIZE: usize = 17;
 
-    /// A header of the present version.
+    /// A header of the latest format.
     pub const fn new(stamp: Timestamp, seed: u64) -> BatchHeader {
         BatchHeader {
-            version: VERSION,
+            format: Format::LATEST,
             stamp,
             seed,
         }
@@ -90,7 +88,7 @@ impl BatchHeader {
 
     /// Appends the header.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(self.version);
+        out.push(self.format.number());
         out.extend_from_slice(&self.stamp.millis().to_le_bytes());
         out.extend_from_slice(&self.seed.to_le_bytes());
     }
@@ -98,12 +96,10 @@ impl BatchHeader {
     /// Takes a header from the front of `bytes`.
     ///
     /// # Errors
-    /// When there is none or it is of another version.
+    /// When there is none or its format is not supported.
     pub fn decode(bytes: &mut &[u8]) -> Result<BatchHeader, LogError> {
         let (&version, _) = bytes.split_first().ok_or(LogError::Truncated)?;
-        if version != VERSION {
-            return Err(LogError::Version(version));
-        }
+        let format = Format::from_number(version.into()).ok_or(LogError::Version(version))?;
         let (head, rest) = bytes
             .split_first_chunk::<{ BatchHeader::SIZE }>()
             .ok_or(LogError::Truncated)?;
@@ -116,7 +112,7 @@ impl BatchHeader {
         };
         *bytes = rest;
         Ok(BatchHeader {
-            version,
+            format,
             stamp: Timestamp::from_millis(number(1)),
             seed: number(9),
         })
@@ -270,10 +266,10 @@ mod tests {
                 Err(LogError::Truncated)
             );
         }
-        bytes[0] = 2;
+        bytes[0] = 99;
         assert_eq!(
             BatchHeader::decode(&mut bytes.as_slice()),
-            Err(LogError::Version(2))
+            Err(LogError::Version(99))
         );
     }
 

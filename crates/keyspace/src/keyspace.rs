@@ -1,6 +1,6 @@
 //! The keyspace and how it is read.
 
-use base::{Db, Slot, Timestamp};
+use base::{Db, Format, Slot, Timestamp};
 
 use crate::database::Database;
 use crate::entry::{Entry, Item};
@@ -19,6 +19,8 @@ use crate::versions::Versions;
 pub struct Keyspace {
     pub(crate) hasher: Hasher,
     pub(crate) stamp: Timestamp,
+    /// Not part of the state: each entry sets it.
+    format: Format,
     pub(crate) databases: [Database; Db::COUNT],
     /// The number of the last snapshot, modulo 256. Entries that it has written, or that are newer,
     /// carry it.
@@ -93,6 +95,7 @@ impl Keyspace {
         Keyspace {
             hasher: Hasher { seed: hash_seed },
             stamp: Timestamp::ZERO,
+            format: Format::LATEST,
             databases: std::array::from_fn(|_| Database::default()),
             epoch: 0,
             stale_epochs: 0,
@@ -112,6 +115,16 @@ impl Keyspace {
             figures: Figures::default(),
             expected: None,
         }
+    }
+
+    /// The format whose semantics commands follow: that of the entry being applied, and the latest between entries.
+    pub fn format(&self) -> Format {
+        self.format
+    }
+
+    /// Sets what [`Keyspace::format`] returns.
+    pub fn set_format(&mut self, format: Format) {
+        self.format = format;
     }
 
     /// The stamp of the last applied entry. Part of the state.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
+use base::{ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
 use thiserror::Error;
 
 use crate::{Member, Membership, Role};
@@ -207,6 +207,11 @@ impl ClusterMap {
     pub fn set_settings(&mut self, version: u64, bytes: Vec<u8>) {
         self.settings = Settings { version, bytes };
         self.epoch += 1;
+    }
+
+    /// The format that leaders write: the newest that all nodes, and this version, support.
+    pub fn format(&self) -> Format {
+        Format::from_number(self.formats).unwrap_or(Format::LATEST)
     }
 
     /// Raises the formats in use to what all nodes read by now.

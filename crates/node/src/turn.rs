@@ -39,7 +39,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{NodeId, ReplicaId, ShardId};
+use base::{Format, NodeId, ReplicaId, ShardId};
 use keyspace::Settings;
 use meta::{ReplicaProgress, ReplicaStatus};
 use shard::{Effects, Mark, Origin, Request, Shard};
@@ -70,6 +70,8 @@ pub struct TurnConfig {
     pub lease: bool,
     /// The seed of the hash of the keyspaces of replicas that are created here.
     pub hash_seed: u64,
+    /// The format that the cluster uses; [`Order::Format`] raises it.
+    pub format: Format,
     /// Reads that may look at more of the data are run elsewhere.
     pub short_read_bytes: usize,
     /// Requests of sessions that wait for the leader, or for its answer, may take so many bytes, all shards of the node
@@ -170,6 +172,7 @@ impl Turn {
     pub fn set_replica(&mut self, mut shard: Shard) {
         assert!(self.shard.is_none(), "a node has one replica of a shard");
         shard.set_catch_up_bytes(self.config.catch_up_bytes);
+        shard.raise_format(self.config.format);
         self.shard = Some(shard);
         self.seen = None;
     }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use base::{Db, Timestamp};
+use base::{Db, Format, Timestamp};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, apply_unheard};
 use commands::{Applied, Command, Handler, ReadContext, Reply, WriteContext, apply};
@@ -94,6 +94,7 @@ impl<'e> Batch<'e> {
         let header = BatchHeader::decode(&mut bytes)
             .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
         keyspace.set_stamp(header.stamp);
+        keyspace.set_format(header.format);
         let (decoded, args) = (Vec::with_capacity(DECODE_AT_ONCE), Vec::new());
         Batch {
             header,
@@ -144,6 +145,7 @@ impl<'e> Batch<'e> {
             self.apply_next(keyspace, apply_unheard, effects);
         }
         keyspace.sweep(SWEEP_LIMIT.max(2 * self.position as usize));
+        keyspace.set_format(Format::LATEST);
         effects.discarded.extend(keyspace.take_discarded());
         let notices = keyspace.take_notices();
         if !notices.is_empty() {

@@ -5,7 +5,7 @@
 //!
 //! | byte | then |
 //! | --- | --- |
-//! | 1 | a batch of commands: [`commands::log::BatchHeader`], whose version the byte is, and commands |
+//! | 1, 2 | a batch of commands: [`commands::log::BatchHeader`], whose format the byte is, and commands |
 //! | 0xB1 | a batch of which other nodes forwarded a part: whose ([`Origins`]), then as above |
 //! | 0xC1 | a [`MemberChange`]: kind u8 (1 add learner, 2 promote, 3 remove), replica u64, node u64, little-endian |
 //! | 0xD1 | a [`meta::Change`], encoded; in the log of shard 0 alone |

@@ -16,7 +16,7 @@ mod thrift;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use base::{Moment, NodeId, ReplicaId, ShardId, Timestamp};
+use base::{Format, Moment, NodeId, ReplicaId, ShardId, Timestamp};
 use keyspace::{Classes, Keyspace, REPLICA_GONE};
 use meta::{Change, ClusterMap, Member, Membership, Outcome, Rejected, Role};
 use raft::eraftpb::{Entry, HardState, Message};
@@ -55,6 +55,8 @@ pub struct Shard {
     /// The last term in which the leadership was offered to another: no lease in it.
     offered_in: u64,
     time: LogTime,
+    /// The format of the entries that this replica proposes.
+    format: Format,
     /// What was last handed out to be persisted, and what of it is.
     handed_out: Mark,
     persisted: Mark,
@@ -145,6 +147,7 @@ impl Shard {
             led: (0, false),
             offered_in: 0,
             time: LogTime::new(stamp, now),
+            format: Format::V1,
             handed_out: Mark(0),
             persisted: Mark(0),
             commit_unrecorded: false,

@@ -15,7 +15,7 @@
 
 use std::path::Path;
 
-use base::{ReplicaId, ShardId};
+use base::{Format, ReplicaId, ShardId};
 use peer::frame::{self, Decoder, Kind, PAYLOAD_LIMIT};
 use shard::SnapshotMeta;
 use wal::testing::MemDisk;
@@ -28,9 +28,14 @@ const FRAME: Kind = Kind(200);
 const ITEM: u8 = 200;
 const SLICE: u8 = 200;
 
-/// The formats that a node tells that it reads.
-pub fn formats(is_newer: bool) -> u32 {
-    if is_newer { 2 } else { 1 }
+/// The newest format that a node reports. Where versions are mixed, the older nodes hold the cluster at format 1.
+pub fn formats(is_newest: bool) -> u32 {
+    let format = if is_newest {
+        Format::LATEST
+    } else {
+        Format::V1
+    };
+    format.number().into()
 }
 
 /// Whole frames, but payloads.

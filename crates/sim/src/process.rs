@@ -340,6 +340,10 @@ impl Process {
             election: self.settings.election,
             lease: self.settings.lease,
             hash_seed: 0,
+            format: self
+                .control
+                .map()
+                .map_or(base::Format::V1, meta::ClusterMap::format),
             forward_limit_bytes: Settings::FORWARD_LIMIT_BYTES,
             catch_up_bytes: Settings::CATCH_UP_BYTES,
         }

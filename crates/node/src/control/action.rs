@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
+use base::{ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
 use meta::{Change, ClusterMap};
 use shard::Ticket;
 
@@ -141,6 +141,8 @@ pub enum ShardOrder {
     },
     /// The nodes that have replicas, as far as the map knows: one of them can tell who leads.
     Placed(Vec<NodeId>),
+    /// All nodes support this format: new entries use it.
+    Format(Format),
 }
 
 /// How a cluster is doing, as a node sees it.

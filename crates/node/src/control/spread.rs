@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{Incarnation, NodeId, ReplicaId, ShardId};
+use base::{Format, Incarnation, NodeId, ReplicaId, ShardId};
 use meta::{ClusterMap, Membership, NodeStatus, Rejected, ReplicaStatus, Role};
 
 use super::action::{Action, ClusterState, ShardOrder};
@@ -77,6 +77,7 @@ impl Control {
             }
         }
         actions.push(Action::KeepMap(map.clone()));
+        self.announce_format(&map, actions);
         self.map = Some(map);
         self.balance_is_due = true;
         self.dial(actions);
@@ -86,6 +87,25 @@ impl Control {
         self.welcome(actions);
         if self.leads_meta() {
             self.push_map(actions);
+        }
+    }
+
+    /// Passes the format of a new map on to the shards, if it has risen.
+    fn announce_format(&self, map: &ClusterMap, actions: &mut Vec<Action>) {
+        let (before, format) = (self.map.as_ref().map(ClusterMap::format), map.format());
+        if before.unwrap_or(Format::V1) >= format {
+            return;
+        }
+        let order = |shard| Action::Shard {
+            shard,
+            order: ShardOrder::Format(format),
+        };
+        actions.extend(map.shard_ids().map(order));
+        if before.is_some() {
+            let text = format!(
+                "all nodes support format {format}: the cluster uses it now, and nodes can no longer be rolled back"
+            );
+            self.log(false, text, actions);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use base::{NodeId, ReplicaId};
+use base::{Format, NodeId, ReplicaId};
 use keyspace::{Keyspace, Settings};
 use meta::Change;
 use shard::{Commands, LongReadsDone, MemberChange, Request, SnapshotMeta, Ticket};
@@ -123,6 +123,8 @@ pub enum Order {
     },
     /// The nodes that have replicas, as far as the map knows: one of them can tell who leads.
     Placed(Vec<NodeId>),
+    /// All nodes support this format: new entries use it.
+    Format(Format),
     /// A snapshot of the replica is complete on this node's disk.
     SnapshotMade {
         /// Whose.
@@ -207,6 +209,7 @@ impl From<ShardOrder> for Order {
             ShardOrder::Change { ticket, change } => Order::Change { ticket, change },
             ShardOrder::Hint { leader } => Order::Hint { leader },
             ShardOrder::Placed(nodes) => Order::Placed(nodes),
+            ShardOrder::Format(format) => Order::Format(format),
         }
     }
 }

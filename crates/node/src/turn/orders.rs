@@ -25,6 +25,12 @@ impl Turn {
                 }
             }
             Order::Placed(nodes) => self.routes.set_placed(nodes),
+            Order::Format(format) => {
+                self.config.format = self.config.format.max(format);
+                if let Some(shard) = &mut self.shard {
+                    shard.raise_format(format);
+                }
+            }
             Order::Settings(settings) => self.settings = Some(settings),
             Order::Change { ticket, change } => match &mut self.shard {
                 Some(shard) => shard.propose_change(ticket, &change, &mut self.effects),

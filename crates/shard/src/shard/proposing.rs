@@ -1,6 +1,6 @@
 //! From requests to entries.
 
-use base::Moment;
+use base::{Format, Moment, Timestamp};
 use commands::log::BatchHeader;
 use meta::Change;
 
@@ -12,6 +12,19 @@ use crate::origins::{Origin, Origins};
 use crate::request::{Commands, Refusal, Request, Ticket};
 
 impl Shard {
+    /// All nodes support `format`, so entries are proposed in it from now on.
+    pub fn raise_format(&mut self, format: Format) {
+        self.format = self.format.max(format);
+    }
+
+    fn header(&self, stamp: Timestamp, seed: u64) -> BatchHeader {
+        BatchHeader {
+            format: self.format,
+            stamp,
+            seed,
+        }
+    }
+
     /// Puts the requests into one entry, stamped with the time of the log (`log_time.rs`).
     /// `seed` is what the entry's commands draw their chance from, `origin` tells which node forwarded a request. No
     /// requests make an entry that only sweeps.
@@ -37,7 +50,7 @@ impl Shard {
             before += request.commands.count_writes();
         }
         let writes = requests.iter().map(|request| &request.commands.writes[..]);
-        let data = batch(&origins, BatchHeader::new(stamp, seed), writes);
+        let data = batch(&origins, self.header(stamp, seed), writes);
         if self.propose_data(data, Waiting::Requests(requests), effects) {
             self.time.note(stamp, now.monotonic);
         }
@@ -54,7 +67,7 @@ impl Shard {
         let stamp = self.time.at(now);
         let data = batch(
             &[],
-            BatchHeader::new(stamp, seed),
+            self.header(stamp, seed),
             [&commands.writes[..]].into_iter(),
         );
         if self.propose_data(data, Waiting::Requests(Vec::new()), effects) {

@@ -428,7 +428,7 @@ impl Network {
             ShardOrder::Hint { leader } => {
                 self.machines[at].hints.insert(shard, leader);
             }
-            ShardOrder::Placed(_) => {}
+            ShardOrder::Format(_) | ShardOrder::Placed(_) => {}
             ShardOrder::Change { ticket, change } => {
                 assert_eq!(shard, META);
                 let outcome = if leads {

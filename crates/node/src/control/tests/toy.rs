@@ -130,6 +130,7 @@ impl Toy {
             | ShardOrder::Destroy { .. }
             | ShardOrder::Change { .. }
             | ShardOrder::Hint { .. }
+            | ShardOrder::Format(_)
             | ShardOrder::Placed(_) => panic!("{order:?} is no order for a leader"),
         }
     }

@@ -163,6 +163,7 @@ pub(super) fn turn_config(node: At) -> TurnConfig {
         election: ELECTION,
         lease: true,
         hash_seed: 7,
+        format: base::Format::LATEST,
         forward_limit_bytes: 10_000,
         catch_up_bytes: 1 << 20,
     }
