@@ -9,6 +9,9 @@ use script::Interpreter;
 #[allow(dead_code, reason = "another target uses the rest")]
 #[path = "../../crates/script/tests/feed/mod.rs"]
 mod feed;
+#[allow(dead_code, reason = "others use more of it")]
+#[path = "../../crates/script/tests/support/mod.rs"]
+mod support;
 
 thread_local! {
     static USED: RefCell<Interpreter> = RefCell::new(Interpreter::new());

@@ -1,7 +1,5 @@
 //! `piccolo status`, `node` and `shard` against a toy node.
 
-mod toy;
-
 use std::io::Write;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -12,7 +10,7 @@ use clap::Parser;
 use cli::admin::{self, Ended, NodeArgs, ShardArgs, StatusArgs};
 use resp::encode;
 
-use self::toy::toy;
+use crate::toy::toy;
 
 #[derive(Parser)]
 enum Command {

@@ -1,7 +1,5 @@
 //! The load generator against a toy server in a thread of the test.
 
-mod toy;
-
 use std::cell::Cell;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -10,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use clap::Parser;
 use resp::encode;
 
-use self::toy::toy;
+use crate::toy::toy;
 
 #[derive(Parser)]
 struct Command {

@@ -1,16 +1,13 @@
 //! The same entries give the same state, whatever way a replica came to its own: all of them applied,
 //! or a snapshot from some moment and the rest applied.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-mod random_calls;
-
 use base::{Db, Timestamp};
 use commands::log::{self, BatchHeader};
 use commands::transaction::{EXEC, Watched};
 use commands::{Reply, WriteContext, apply, by_name};
 use keyspace::{Keyspace, SnapshotLoader};
-use random_calls::{Random, RandomCalls};
+
+use crate::random_calls::{Random, RandomCalls};
 
 /// Random entries as they stand in the log, and an empty one now and then, which sweeps alone.
 fn entries(seed: u64, count: usize) -> Vec<Vec<u8>> {

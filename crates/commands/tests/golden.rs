@@ -1,14 +1,11 @@
 //! The golden scripts, in this process. The crate `golden` runs them against a real Redis.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-mod in_process;
-
 use std::path::Path;
 
 use base::Timestamp;
 use golden::{Action, parse};
-use in_process::InProcess;
+
+use crate::in_process::InProcess;
 
 /// Where the time of a script starts: 2025-06-15T15:06:40Z.
 const START: Timestamp = Timestamp::from_millis(1_750_000_000_000);

@@ -1,13 +1,10 @@
 //! Holes that were found in Redis's commands, each with its number, and calls that would take all memory. A replica that ended of
 //! one would end again whenever it reads its log.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-mod in_process;
-
 use base::Timestamp;
 use golden::{Value, split_words};
-use in_process::InProcess;
+
+use crate::in_process::InProcess;
 
 fn process() -> InProcess {
     InProcess::new(Timestamp::from_millis(1_750_000_000_000))

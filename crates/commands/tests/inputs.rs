@@ -1,18 +1,8 @@
 //! Short, repeatable runs of what the fuzz targets `commands`, `restore` and `dump_file` look for.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-mod feed;
-mod payloads;
-#[allow(dead_code, reason = "others use more of it")]
-mod random_calls;
-#[allow(dead_code, reason = "others use more of it")]
-#[path = "../../rdb/tests/samples/mod.rs"]
-mod samples;
-
 use std::fs;
 
-use random_calls::Random;
+use crate::random_calls::Random;
 
 /// The calls of all golden scripts, as they stand there.
 fn calls() -> Vec<String> {
@@ -77,7 +67,7 @@ fn any_arguments_are_taken_or_refused() {
             lines.push_str(&words.join(" "));
             lines.push('\n');
         }
-        feed::check(lines.as_bytes());
+        crate::feed::check(lines.as_bytes());
     }
 }
 
@@ -86,7 +76,9 @@ const SPARSE: &[u8] = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xfd\x80\xfc";
 
 /// Values of all kinds in all forms.
 fn values() -> Vec<Vec<u8>> {
-    let samples = samples::samples().into_iter().map(|sample| sample.value);
+    let samples = crate::samples::samples()
+        .into_iter()
+        .map(|sample| sample.value);
     let string = |bytes: &[u8]| {
         let mut payload = rdb::Writer::of_string(bytes);
         payload.truncate(payload.len() - 10);
@@ -99,12 +91,12 @@ fn values() -> Vec<Vec<u8>> {
 #[test]
 fn damaged_values_are_taken_or_refused() {
     for value in values() {
-        payloads::check(&value);
+        crate::payloads::check(&value);
         for at in 0..value.len().min(300) {
             for byte in [0, 1, 0x3f, 0x40, 0x7f, 0x80, 0xc3, 0xfe, 0xff] {
                 let mut damaged = value.clone();
                 damaged[at] = byte;
-                payloads::check(&damaged);
+                crate::payloads::check(&damaged);
             }
         }
     }
@@ -119,11 +111,11 @@ fn damaged_files_are_read_up_to_there() {
         file.extend_from_slice(&value[1..]);
     }
     file.extend_from_slice(b"\xff\0\0\0\0\0\0\0\0");
-    payloads::check_file(&file);
+    crate::payloads::check_file(&file);
     let mut random = Random::new(1);
     for _ in 0..1000 {
         let mut damaged = file.clone();
         damaged[random.below(file.len())] = random.next() as u8;
-        payloads::check_file(&damaged);
+        crate::payloads::check_file(&damaged);
     }
 }

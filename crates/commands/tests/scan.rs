@@ -1,14 +1,11 @@
 //! SCAN over many calls: what is there all the time is found.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-mod in_process;
-
 use std::collections::BTreeSet;
 
 use base::Timestamp;
 use golden::Value;
-use in_process::InProcess;
+
+use crate::in_process::InProcess;
 
 const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
 

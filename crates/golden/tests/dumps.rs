@@ -1,21 +1,14 @@
 //! Values in Redis's own form, there and back between a keyspace in this process and a real Redis.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-#[path = "../../commands/tests/in_process/mod.rs"]
-mod in_process;
-mod redis;
-#[path = "../../rdb/tests/samples/mod.rs"]
-mod samples;
-
 use std::time::SystemTime;
 
 use base::Timestamp;
 use golden::Value;
 use golden::socket::Client;
-use in_process::InProcess;
-use redis::Redis;
-use samples::{is_of_redis_7_2, samples};
+
+use crate::in_process::InProcess;
+use crate::redis::Redis;
+use crate::samples::{is_of_redis_7_2, samples};
 
 /// A value on Redis: what it is, its size, the call that adds the part of a number to `key`, and how it is read.
 type Case = (&'static str, u32, fn(u32) -> String, &'static str);

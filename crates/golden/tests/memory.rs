@@ -1,16 +1,11 @@
 //! What collections take, beside what they take in a real Redis: never more.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-#[path = "../../commands/tests/in_process/mod.rs"]
-mod in_process;
-mod redis;
-
 use base::{Db, Timestamp};
 use golden::Value;
 use golden::socket::Client;
-use in_process::InProcess;
-use redis::Redis;
+
+use crate::in_process::InProcess;
+use crate::redis::Redis;
 
 /// A collection: its name, its size, and the command that adds the element of a number to `key`.
 struct Case {

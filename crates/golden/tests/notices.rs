@@ -1,20 +1,15 @@
 //! What keyspaces say of the calls of the golden scripts, against the keyspace events of a real Redis.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-#[path = "../../commands/tests/in_process/mod.rs"]
-mod in_process;
-mod redis;
-
 use std::path::Path;
 use std::time::SystemTime;
 
 use base::Timestamp;
 use golden::socket::Client;
 use golden::{Action, Value, parse};
-use in_process::InProcess;
 use keyspace::{Class, Classes};
-use redis::Redis;
+
+use crate::in_process::InProcess;
+use crate::redis::Redis;
 
 const MARK: &str = "end of a call";
 

@@ -1,15 +1,12 @@
 //! The golden scripts of the commands against a real Redis 7, which is the oracle: what the scripts
 //! expect is what it answers. With `GOLDEN_UPDATE=1` the scripts are rewritten to what it answers.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-mod redis;
-
 use std::path::{Path, PathBuf};
 
 use commands::COMMANDS;
 use golden::socket::{Target, record, run_against};
-use redis::Redis;
+
+use crate::redis::Redis;
 
 fn scripts() -> Vec<PathBuf> {
     let mut all = Vec::new();

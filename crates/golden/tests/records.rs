@@ -1,13 +1,10 @@
 //! What the records of the commands tell against what a real Redis tells of its own.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-mod redis;
-
 use commands::{Argument, ArgumentKind, Begin, COMMANDS, Find, KeySpec, Spec};
 use golden::Value;
 use golden::socket::Client;
-use redis::Redis;
+
+use crate::redis::Redis;
 
 fn bulk(text: &str) -> Value {
     Value::bulk(text)

@@ -1,7 +1,5 @@
 //! What becomes of the map, and what people are told when a change is rejected.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
 use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
 use meta::{
     Change, ClusterMap, FindNodeError, Founder, NODES_MAX, NodeState, Outcome, Rejected, Role,

@@ -1,7 +1,5 @@
 //! What is written is read back; nothing else is read, and nothing makes a reader panic.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
 use std::fmt::Debug;
 
 use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};

@@ -1,11 +1,8 @@
 //! Dump files are read entry by entry, and whatever is wrong with one is noticed.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-mod samples;
-
 use rdb::{File, FileError, Foreign, Part};
-use samples::samples;
+
+use crate::samples::samples;
 
 /// A file with that content, and its checksum.
 fn file(content: &[u8]) -> Vec<u8> {

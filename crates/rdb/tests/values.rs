@@ -1,13 +1,10 @@
 //! Values in every form are read, and whatever else bytes are, they are read or refused.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-mod samples;
-
 use proptest::collection::vec;
 use proptest::prelude::*;
 use rdb::{Corrupt, EntriesRead, StreamPart, Value, Writer, open};
-use samples::samples;
+
+use crate::samples::samples;
 
 /// What a value holds, in words.
 fn content(value: &[u8]) -> Result<Vec<String>, Corrupt> {

@@ -1,10 +1,9 @@
 //! The parser against the protocol: every error, every cut, bytes of every kind.
 
-mod feed;
-
-use feed::{check, feed, limits};
 use proptest::prelude::*;
 use resp::{Limits, Parser, ProtocolError, client};
+
+use crate::feed::{check, feed, limits};
 
 fn commands(bytes: &[u8]) -> Vec<Vec<String>> {
     let outcome = check(bytes, &Limits::default());

@@ -1,13 +1,10 @@
 //! Holes that were found in Redis's scripts, each with its number, and ways to keep an interpreter busy.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
-mod support;
-
 use std::time::Duration;
 
 use script::{Failure, Interpreter};
-use support::{LIMITS, run_on};
+
+use crate::support::{LIMITS, run_on};
 
 fn run(text: &str) -> Result<String, Failure> {
     run_on(&mut Interpreter::new(), text, LIMITS)

@@ -1,7 +1,5 @@
 //! Whatever bytes a script hands to the libraries: they are taken or refused, within the limits, and nothing panics.
 
-mod feed;
-
 use proptest::prelude::*;
 use script::Interpreter;
 
@@ -66,13 +64,13 @@ proptest! {
     #[test]
     fn any_bytes_are_taken_or_refused(one in bytes(), other in bytes()) {
         let mut interpreter = Interpreter::new();
-        for text in feed::SCRIPTS {
-            feed::check_libraries(&mut interpreter, text, [&one, &other]);
+        for text in crate::feed::SCRIPTS {
+            crate::feed::check_libraries(&mut interpreter, text, [&one, &other]);
         }
     }
 
     #[test]
     fn any_text_is_a_script_or_none(text in bytes()) {
-        feed::check_source(&mut Interpreter::new(), &text);
+        crate::feed::check_source(&mut Interpreter::new(), &text);
     }
 }

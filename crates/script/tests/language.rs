@@ -1,9 +1,8 @@
 //! Lua as scripts know it: each line of a table is a script and what it gives.
 
-mod support;
-
 use script::{Failure, Interpreter};
-use support::{LIMITS, run_on};
+
+use crate::support::{LIMITS, run_on};
 
 fn run(text: &str) -> String {
     match run_on(&mut Interpreter::new(), text, LIMITS) {

@@ -1,9 +1,8 @@
 //! Replicas run the same scripts after different histories, and must agree about every byte and every step.
 
-mod support;
-
 use script::{Failure, Interpreter, Limits};
-use support::{LIMITS, run_on};
+
+use crate::support::{LIMITS, run_on};
 
 /// What may leave something behind: in memory, in settings, in what is shared.
 const HISTORIES: &[&str] = &[

@@ -1,16 +1,13 @@
 //! Random work, random power cuts: what comes back is a prefix that holds everything synced.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use support::{Seen, encode, entry, files, open, upkeep};
 use wal::testing::MemDisk;
 use wal::{Body, LogPosition, SyncJob};
+
+use crate::support::{Seen, encode, entry, files, open, upkeep};
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -1,15 +1,12 @@
 //! Rot and torn tails: the last segment damaged at every byte.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
-mod support;
-
 use std::path::Path;
 use std::sync::Arc;
 
-use support::{SMALL, Seen, dir, entry, files, open, segment};
 use wal::testing::MemDisk;
 use wal::{Body, Record, Wal, WalError};
+
+use crate::support::{SMALL, Seen, dir, entry, files, open, segment};
 
 /// A log of some segments, and what it must and may still hold after damage to the last one.
 struct Victim {
@@ -23,7 +20,7 @@ struct Victim {
 fn victim(records: u64, synced: u64) -> Victim {
     let disk = Arc::new(MemDisk::new());
     let (mut wal, _, _) = open(&disk).unwrap();
-    let hard_state = support::encode(
+    let hard_state = crate::support::encode(
         0,
         Body::HardState {
             term: 3,
@@ -146,7 +143,7 @@ fn recycled_victim() -> Victim {
     };
     for _ in 0..60 {
         let index = append(&mut wal, 500);
-        wal.append([&support::encode(
+        wal.append([&crate::support::encode(
             0,
             Body::Purge {
                 index: index.saturating_sub(3),
@@ -154,7 +151,7 @@ fn recycled_victim() -> Victim {
         )[..]])
             .unwrap();
         wal.sync().unwrap();
-        support::upkeep(&mut wal);
+        crate::support::upkeep(&mut wal);
     }
     // Some way into a segment, so that old bytes remain behind it.
     let before = disk.duplicate();
@@ -222,7 +219,7 @@ fn with_an_unsynced_tail_no_damage_to_any_byte_loses_a_synced_record() {
 fn synced_end(victim: &Victim) -> usize {
     let disk = Arc::new(MemDisk::new());
     let (mut wal, _, _) = open(&disk).unwrap();
-    let hard_state = support::encode(
+    let hard_state = crate::support::encode(
         0,
         Body::HardState {
             term: 3,
@@ -289,7 +286,7 @@ fn a_later_minor_format_is_read_without_what_it_adds() {
     let disk = Arc::new(MemDisk::new());
     let (mut wal, _, _) = open(&disk).unwrap();
     let kind = Record::OPTIONAL_KINDS;
-    let other = support::encode(
+    let other = crate::support::encode(
         0,
         Body::Other {
             kind,
@@ -297,7 +294,7 @@ fn a_later_minor_format_is_read_without_what_it_adds() {
         },
     );
     let (term, vote, commit) = (3, 1, 0);
-    let hard_state = support::encode(0, Body::HardState { term, vote, commit });
+    let hard_state = crate::support::encode(0, Body::HardState { term, vote, commit });
     wal.append([&other[..], &hard_state[..]]).unwrap();
     wal.sync().unwrap();
     drop(wal);
@@ -376,13 +373,13 @@ fn the_oldest_segment_is_never_believed_to_be_empty_unless_it_is_the_first() {
     let (mut wal, _, _) = open(&disk).unwrap();
     wal.append([
         &entry(0, 1, 3000)[..],
-        &support::encode(0, Body::Purge { index: 1 })[..],
+        &crate::support::encode(0, Body::Purge { index: 1 })[..],
     ])
     .unwrap();
     wal.sync().unwrap();
     wal.append([&entry(0, 2, 3000)[..]]).unwrap();
     wal.sync().unwrap();
-    support::upkeep(&mut wal);
+    crate::support::upkeep(&mut wal);
     drop(wal);
     disk.kill();
     assert!(!files(&disk).contains(&"log-0000000001.seg".to_owned()));

@@ -1,15 +1,12 @@
 //! Entries that are read back while the log is in use.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
-mod support;
-
 use std::sync::Arc;
 
 use base::{ReplicaId, ShardId};
-use support::{encode, open, segment, upkeep};
 use wal::testing::MemDisk;
 use wal::{Body, Disk, DiskFile, Wal, WalError};
+
+use crate::support::{encode, open, segment, upkeep};
 
 const REPLICA: ReplicaId = ReplicaId(7);
 
@@ -116,9 +113,9 @@ fn nothing_is_read_past_damage() {
 #[test]
 fn a_page_that_a_block_begins_is_written_whole() {
     let disk = Arc::new(MemDisk::new());
-    let (mut wal, _, _) = support::open(&disk).unwrap();
-    let (name, last) = (support::segment(1), 4 * 4096 - 1);
+    let (mut wal, _, _) = crate::support::open(&disk).unwrap();
+    let (name, last) = (crate::support::segment(1), 4 * 4096 - 1);
     disk.flip(&name, last, 1);
-    wal.append([&support::entry(0, 1, 10)[..]]).unwrap();
+    wal.append([&crate::support::entry(0, 1, 10)[..]]).unwrap();
     assert_eq!(disk.contents(&name)[last], 0);
 }

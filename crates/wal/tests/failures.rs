@@ -1,15 +1,12 @@
 //! Disks that fail or are full.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
-mod support;
-
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use support::{Seen, dir, entry, files, open, upkeep};
 use wal::testing::{Fault, MemDisk, Operation};
 use wal::{Disk, MAX_APPEND_BYTES, Wal, WalError};
+
+use crate::support::{Seen, dir, entry, files, open, upkeep};
 
 fn fail(disk: &MemDisk, operation: Operation, after: u64, kind: ErrorKind) {
     disk.inject(Fault {
@@ -156,7 +153,7 @@ fn what_room_promises_holds_on_a_full_disk() {
                 vote: 1,
                 commit: index,
             };
-            let state = support::encode(index as u32, state);
+            let state = crate::support::encode(index as u32, state);
             wal.append([&entry(0, index, 300)[..], &state[..]]).unwrap();
         }
         let record = entry(0, before + 1, 0);
@@ -237,7 +234,7 @@ fn work(disk: &Arc<MemDisk>) -> u64 {
         for index in 1..=60 {
             wal.append([&entry(0, index, 500)[..]])?;
             if index % 10 == 0 {
-                let purge = support::encode(0, wal::Body::Purge { index: index - 5 });
+                let purge = crate::support::encode(0, wal::Body::Purge { index: index - 5 });
                 wal.append([&purge[..]])?;
             }
             wal.sync()?;

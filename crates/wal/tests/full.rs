@@ -1,15 +1,12 @@
 //! A disk that the log itself has filled.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
-mod support;
-
 use std::sync::Arc;
 
 use base::{ReplicaId, ShardId};
-use support::{SMALL, encode, entry, files, open, upkeep};
 use wal::testing::MemDisk;
 use wal::{Body, Disk, Wal, WalError};
+
+use crate::support::{SMALL, encode, entry, files, open, upkeep};
 
 const SEGMENT: u64 = SMALL.segment_size_bytes;
 
@@ -87,7 +84,7 @@ fn the_log_leaves_room_for_the_snapshot_that_lets_it_be_cut() {
             .contains("the next snapshot needs 98304"),
         "{refused}"
     );
-    let free = disk.free_bytes(support::dir()).unwrap();
+    let free = disk.free_bytes(crate::support::dir()).unwrap();
     assert_eq!((files(&disk).len(), free), (5, 6 * SEGMENT));
     // A file that is used again takes no more room.
     wal.sync().unwrap();
@@ -189,7 +186,7 @@ fn what_has_no_room_stays_where_it_is() {
 fn damage_is_not_taken_for_the_end_of_what_is_needed() {
     let disk = Arc::new(MemDisk::new());
     let (wal, _) = held_by(&disk, &[(5, 10), (6, 10), (7, 10)]);
-    let name = support::segment(1);
+    let name = crate::support::segment(1);
     let mut bytes = disk.contents(&name);
     let last = bytes.iter().rposition(|&byte| byte != 0).unwrap();
     bytes[last] ^= 1;
@@ -201,7 +198,7 @@ fn damage_is_not_taken_for_the_end_of_what_is_needed() {
 fn damage_to_the_first_block_of_all_is_seen_too() {
     let disk = Arc::new(MemDisk::new());
     let (wal, _) = held_by(&disk, &[(1, 10)]);
-    disk.flip(&support::segment(1), 3 * 4096 + 40, 1);
+    disk.flip(&crate::support::segment(1), 3 * 4096 + 40, 1);
     assert!(wal.carry().unwrap().read().is_err());
 }
 

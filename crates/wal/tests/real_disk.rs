@@ -1,7 +1,5 @@
 //! The whole round on the file system of this machine.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
 use std::path::Path;
 use std::sync::Arc;
 

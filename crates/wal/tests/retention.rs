@@ -1,15 +1,12 @@
 //! Which segments stay, which go, and what becomes of their files.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
-mod support;
-
 use std::sync::Arc;
 
 use base::{ReplicaId, ShardId};
-use support::{encode, entry, files, open, segment, upkeep};
 use wal::testing::MemDisk;
 use wal::{Body, Wal};
+
+use crate::support::{encode, entry, files, open, segment, upkeep};
 
 fn append(wal: &mut Wal<MemDisk>, bytes: &[u8]) {
     wal.append([bytes]).unwrap();
@@ -18,7 +15,7 @@ fn append(wal: &mut Wal<MemDisk>, bytes: &[u8]) {
 /// Appends entries of shard 0 until that many segments are in use; the last index.
 fn fill(wal: &mut Wal<MemDisk>, from: u64, segments: u64) -> u64 {
     let mut index = from;
-    while wal.log_bytes() < segments * support::SMALL.segment_size_bytes {
+    while wal.log_bytes() < segments * crate::support::SMALL.segment_size_bytes {
         append(wal, &entry(0, index, 700));
         index += 1;
     }
@@ -108,7 +105,7 @@ fn a_cold_shard_is_named_and_holds_the_log_until_it_is_purged() {
     wal.sync().unwrap();
     upkeep(&mut wal);
     assert_eq!(segments(&disk), 2, "the current one and the spare");
-    assert_eq!(wal.log_bytes(), support::SMALL.segment_size_bytes);
+    assert_eq!(wal.log_bytes(), crate::support::SMALL.segment_size_bytes);
 }
 
 #[test]
@@ -192,7 +189,7 @@ fn retired_files_are_used_again_and_their_old_bytes_never_come_back() {
             .into_iter()
             .rfind(|name| name.starts_with("log-"))
             .unwrap();
-        let header = disk.contents(&support::dir().join(newest));
+        let header = disk.contents(&crate::support::dir().join(newest));
         recycled += usize::from(header[12] == 1);
         assert!(files(&disk).len() < 8, "{:?}", files(&disk));
         if round % 3 == 0 {

@@ -1,7 +1,5 @@
 //! Snapshot files: whole or not there at all.
 
-#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
-
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -2,15 +2,12 @@
 //!
 //! Shared by the tests and by the fuzz target `commands`.
 
-#[allow(dead_code, reason = "others use more of it")]
-#[path = "../in_process/mod.rs"]
-mod in_process;
-
 use base::{Db, Timestamp};
 use commands::{by_name, effort, split, wire};
 use golden::split_words;
-use in_process::InProcess;
 use keyspace::{Keyspace, SnapshotLoader};
+
+use crate::in_process::InProcess;
 
 /// Collections are large from so many elements on, so that a few lines reach all forms.
 const THRESHOLDS: &[&str] = &[

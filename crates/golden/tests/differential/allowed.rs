@@ -3,7 +3,7 @@
 use commands::{Flags, Spec};
 use golden::Value;
 
-use crate::steps::Call;
+use super::steps::Call;
 
 /// Whether both replies to a call are as equal as its command allows.
 pub(crate) fn alike(call: &Call, ours: &Value, redis: &Value) -> bool {

@@ -1,6 +1,6 @@
 //! What is done on both sides: random calls, alone, in transactions and in scripts, and values that change places.
 
-use crate::allowed::{definite, is_comparable, waits};
+use super::allowed::{definite, is_comparable, waits};
 use crate::random_calls::{Random, RandomCalls};
 
 /// A command with its arguments.

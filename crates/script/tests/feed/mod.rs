@@ -2,12 +2,9 @@
 //!
 //! Shared by the tests and by the fuzz targets `script_libraries` and `script_source`.
 
-#[allow(dead_code, reason = "others use more of it")]
-#[path = "../support/mod.rs"]
-mod support;
-
 use script::{Failure, Interpreter, Limits, Run};
-use support::{Echo, shown};
+
+use crate::support::{Echo, shown};
 
 const LIMITS: Limits = Limits {
     steps: 200_000,

@@ -4,15 +4,7 @@
 //! where they begin. They come in rounds that begin with nothing. Where replies differ, the shortest steps that show it are told,
 //! as a golden script with the replies of Redis.
 
-#![allow(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-
 mod allowed;
-#[path = "../../../commands/tests/in_process/mod.rs"]
-mod in_process;
-#[path = "../../../commands/tests/random_calls/mod.rs"]
-mod random_calls;
-#[path = "../redis/mod.rs"]
-mod redis;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -22,9 +14,10 @@ use allowed::{alike, called, definite, ends_round};
 use base::Timestamp;
 use golden::Value;
 use golden::socket::Client;
-use in_process::InProcess;
-use redis::Redis;
 use steps::{Call, Step, Thresholds, round};
+
+use crate::in_process::InProcess;
+use crate::redis::Redis;
 
 /// Deep enough for large values, short enough to be made shorter.
 const ROUND: usize = 5000;

@@ -1,0 +1,5 @@
+//! The integration tests of this crate, in one binary to keep the build short.
+
+mod admin;
+mod bench;
+mod toy;

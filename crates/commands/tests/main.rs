@@ -1,0 +1,16 @@
+//! The integration tests of this crate, in one binary to keep the build short.
+
+#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
+
+mod determinism;
+mod feed;
+mod golden;
+mod holes;
+mod in_process;
+mod inputs;
+mod payloads;
+mod random_calls;
+#[allow(dead_code, reason = "others use more of it")]
+#[path = "../../rdb/tests/samples/mod.rs"]
+mod samples;
+mod scan;

@@ -1,0 +1,6 @@
+//! The integration tests of this crate, in one binary to keep the build short.
+
+mod planted;
+mod seeds;
+mod settings;
+mod versions;
