@@ -2,13 +2,13 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, TryLockError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base::{Clock, Moment, NodeId, ShardId};
 use keyspace::{Classes, Keyspace};
 use meta::ReplicaStatus;
 use node::transfer::Wanted;
-use node::{FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, Turn};
+use node::{FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, ReplayCost, Turn};
 use shard::{LongReadsDone, Request, Shard};
 use tokio::sync::Notify;
 use wal::WalError;
@@ -55,6 +55,8 @@ pub(crate) struct Cell {
     pub(crate) gate: Gate,
     /// What the data takes, as of the last tick.
     memory: Share,
+    /// The time spent applying entries since the last snapshot began.
+    replay_nanos: AtomicU64,
     /// What requests take that wait.
     waiting: Share,
     /// Which notices the keyspace is to gather.
@@ -206,6 +208,7 @@ impl Cell {
             }),
             gate: Gate::default(),
             memory,
+            replay_nanos: AtomicU64::new(0),
             waiting,
             notices: AtomicU16::default(),
         }
@@ -295,6 +298,26 @@ impl Cell {
                 return self.change_keyspace(|keyspace| work(holder.turn.shard(), keyspace));
             }
         }
+    }
+
+    /// What a snapshot of the replica would save and cost.
+    pub(crate) fn replay_cost(&self) -> ReplayCost {
+        ReplayCost {
+            shard: self.shard,
+            replay: Duration::from_nanos(self.replay_nanos.load(Ordering::Relaxed)),
+            memory_bytes: self.memory.here.load(Ordering::Relaxed) as u64,
+        }
+    }
+
+    /// Entries that no snapshot covers took this long to apply.
+    pub(crate) fn add_replay_cost(&self, time: Duration) {
+        self.replay_nanos
+            .fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
+    }
+
+    /// A snapshot of all applied entries begins.
+    pub(crate) fn reset_replay_cost(&self) {
+        self.replay_nanos.store(0, Ordering::Relaxed);
     }
 
     /// What long reads gave is for the next turn.
@@ -548,7 +571,12 @@ impl Outside for Surroundings<'_> {
     }
 
     fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut Keyspace) -> R) -> R {
-        self.cell.change_keyspace(work)
+        self.cell.change_keyspace(|keyspace| {
+            let started = Instant::now();
+            let outcome = work(keyspace);
+            self.cell.add_replay_cost(started.elapsed());
+            outcome
+        })
     }
 
     fn read_keyspace<R>(&mut self, work: impl FnOnce(&Keyspace) -> R) -> R {

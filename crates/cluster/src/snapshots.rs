@@ -1,6 +1,6 @@
 //! The threads that make, send and receive snapshots.
 //!
-//! One makes them: when the log is to be cut behind them, and at once for a replica that needs one. The
+//! One makes them: when [`SnapshotPolicy`] says so, on request, and for a replica that needs one. The
 //! other ([`Transfers`]) sends and receives. So neither waits for the other, and no core for
 //! either.
 
@@ -10,50 +10,36 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use base::ShardId;
-use node::Order;
 use node::transfer::{Letter, Making, Settings, Step};
+use node::{Order, SnapshotPolicy};
 use shard::{Shard, SnapshotMeta, WantedEntries};
+use tokio::sync::oneshot;
 use tracing::{error, info, warn};
 use wal::{Body, RealDisk, Record, SnapshotError, SnapshotId, Snapshots, WalError};
 
 use crate::cell::Cell;
 use crate::log::LogWriter;
 use crate::news::News;
+use crate::saves::{DurableSnapshot, SnapshotFailure};
 use crate::store::Running;
 use crate::transfers::{Event, Transfers};
 
-/// How often the size of the log is looked at.
+/// How often the policy is consulted.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// After a failure, so long nothing is tried.
 const PAUSE: Duration = Duration::from_secs(10);
-/// The next snapshot may be larger than the last one by one part in so many: the log leaves that much of the disk free.
-const GROWTH: u64 = 4;
 /// After a snapshot that was due for the sake of the log.
 const NEXT_LOOK: Duration = Duration::from_millis(10);
 /// The longest pause between two steps.
 const PAUSE_MOST: Duration = Duration::from_millis(2);
+/// A snapshot that waited for the keyspace takes one more step for each such time that it waited. With a single step between two
+/// long scripts it would never finish.
+const WAIT_PER_STEP: Duration = Duration::from_millis(4);
+/// The most additional steps in a row: 8 MiB.
+const EXTRA_STEPS: u128 = 128;
 
-/// When a snapshot is due.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Policy {
-    /// The log may grow this large, if a size is set.
-    pub(crate) every_bytes: Option<u64>,
-    /// The size of a log segment.
-    pub(crate) segment_size_bytes: u64,
-}
-
-impl Policy {
-    /// Whether a log of that size calls for a snapshot. Where no size is set, the log may grow to four
-    /// segments or to the size of the newest snapshots of all shards, whichever is more: so at most half of what is
-    /// written to the disk is snapshots.
-    fn is_due(self, log_bytes: u64, snapshot_bytes: u64) -> bool {
-        let limit = self
-            .every_bytes
-            .unwrap_or_else(|| (4 * self.segment_size_bytes).max(snapshot_bytes));
-        // The segment in use cannot go anyway.
-        log_bytes > limit.saturating_add(self.segment_size_bytes)
-    }
-}
+/// A caller of [`Store::snapshot`](crate::Store::snapshot).
+type Waiter = oneshot::Sender<Result<DurableSnapshot, SnapshotFailure>>;
 
 /// The two threads.
 pub(crate) struct SnapshotThreads {
@@ -73,6 +59,8 @@ struct Demands {
 struct DemandState {
     /// Of these one is wanted at once.
     shards: BTreeSet<ShardId>,
+    /// At most one for each client.
+    waiters: BTreeMap<ShardId, Vec<Waiter>>,
     stopping: bool,
 }
 
@@ -83,7 +71,9 @@ impl Demands {
     }
 
     fn stop(&self) {
-        lock(&self.state).stopping = true;
+        let mut state = lock(&self.state);
+        state.stopping = true;
+        state.waiters.clear();
         self.changed.notify_one();
     }
 
@@ -94,7 +84,9 @@ impl Demands {
     /// Waits for a demand, or until that has passed; none once all is to stop.
     fn wait(&self, timeout: Duration) -> Option<BTreeSet<ShardId>> {
         let state = lock(&self.state);
-        let idle = |state: &mut DemandState| state.shards.is_empty() && !state.stopping;
+        let idle = |state: &mut DemandState| {
+            state.shards.is_empty() && state.waiters.is_empty() && !state.stopping
+        };
         let waited = self.changed.wait_timeout_while(state, timeout, idle);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
         (!state.stopping).then(|| std::mem::take(&mut state.shards))
@@ -106,8 +98,7 @@ impl SnapshotThreads {
     pub(crate) fn start(
         running: Arc<Running>,
         snapshots: &Arc<Snapshots<RealDisk>>,
-        policy: Policy,
-        sizes: BTreeMap<ShardId, u64>,
+        policy: SnapshotPolicy,
         settings: Settings,
         send: impl Fn(Letter) + Send + 'static,
     ) -> std::io::Result<SnapshotThreads> {
@@ -116,7 +107,6 @@ impl SnapshotThreads {
             running: Arc::clone(&running),
             snapshots: Arc::clone(snapshots),
             policy,
-            sizes,
             demands: Arc::clone(&demands),
         };
         let maker = std::thread::Builder::new()
@@ -147,6 +137,22 @@ impl SnapshotThreads {
             maker: Mutex::new(Some(maker)),
             transfers,
         })
+    }
+
+    /// Requests a snapshot of the shard. The channel is closed if the node stops first.
+    pub(crate) fn request(
+        &self,
+        shard: ShardId,
+    ) -> oneshot::Receiver<Result<DurableSnapshot, SnapshotFailure>> {
+        let (waiter, done) = oneshot::channel();
+        let mut state = lock(&self.demands.state);
+        if !state.stopping {
+            let waiters = state.waiters.entry(shard).or_default();
+            waiters.retain(|waiter| !waiter.is_closed());
+            waiters.push(waiter);
+            self.demands.changed.notify_one();
+        }
+        done
     }
 
     /// Takes what is about snapshots; what others should hear as well, or alone, is given back.
@@ -185,9 +191,7 @@ impl SnapshotThreads {
 struct Worker {
     running: Arc<Running>,
     snapshots: Arc<Snapshots<RealDisk>>,
-    policy: Policy,
-    /// How large the newest snapshot of each shard is.
-    sizes: BTreeMap<ShardId, u64>,
+    policy: SnapshotPolicy,
     demands: Arc<Demands>,
 }
 
@@ -226,59 +230,113 @@ impl Worker {
                 (wait, made) = (NEXT_LOOK, Some(shard));
             }
             wanted.append(&mut again);
-            for shard in wanted {
-                match self.make(shard) {
-                    Ok(()) | Err(Failure::Void) => {}
-                    Err(Failure::Stopped) => return,
-                    Err(Failure::Log(failure)) => {
-                        self.running.log.fail(&failure);
-                        return;
-                    }
-                    Err(Failure::Snapshot(error)) => {
-                        if matches!(error, SnapshotError::NoRoom { .. }) {
-                            let given = self.running.log.with_wal(|wal| wal.give_room());
-                            if let Err(failure) = given {
-                                self.running.log.fail(&failure);
-                                return;
-                            }
-                        }
-                        warn!(shard = shard.0, %error, "the snapshot failed; trying again later");
+            let mut waiters = std::mem::take(&mut lock(&self.demands.state).waiters);
+            for &shard in &wanted {
+                waiters.entry(shard).or_default();
+            }
+            for (shard, waiters) in waiters {
+                let reusable = (!wanted.contains(&shard)).then(|| self.current(shard));
+                let outcome = reusable.flatten().map_or_else(|| self.make(shard), Ok);
+                let outcome = outcome.map_err(|failure| self.handle(shard, failure));
+                match outcome {
+                    Ok(_) | Err(SnapshotFailure::NoReplica) => {}
+                    Err(SnapshotFailure::Stopping) => return self.demands.stop(),
+                    Err(SnapshotFailure::Disk(_)) => {
                         again.insert(shard);
                         wait = PAUSE;
                     }
+                }
+                for waiter in waiters {
+                    // The caller may have gone.
+                    drop(waiter.send(outcome.clone().and_then(|id| self.open(id))));
                 }
             }
         }
     }
 
-    /// The shard whose snapshot would let the log be cut, if that is due.
-    fn due(&self) -> Option<ShardId> {
+    /// Deals with a failure, and returns what callers are told of it.
+    fn handle(&self, shard: ShardId, failure: Failure) -> SnapshotFailure {
         let log = &self.running.log;
-        let (log_bytes, pin) = log.with_wal(|wal| (wal.log_bytes(), wal.pinned()));
-        // On a full disk it may be the log that takes the room.
-        let due = log.is_full() || self.policy.is_due(log_bytes, self.sizes.values().sum());
-        // What a snapshot has already is kept for a replica that is being filled.
-        let shard = pin.filter(|pin| due && !pin.has_snapshot)?.shard;
-        // What is not applied yet no snapshot has.
-        let cell = &self.running.cells[shard.0 as usize];
-        let has_outgrown =
-            cell.between_turns(|shard, _| shard.is_some_and(Shard::has_outgrown_snapshot));
-        log.wake_shards();
-        has_outgrown.then_some(shard)
+        match failure {
+            Failure::Void => SnapshotFailure::NoReplica,
+            Failure::Stopped => SnapshotFailure::Stopping,
+            Failure::Log(failure) => {
+                log.fail(&failure);
+                SnapshotFailure::Stopping
+            }
+            Failure::Snapshot(error) => {
+                if matches!(error, SnapshotError::NoRoom { .. })
+                    && let Err(failure) = log.with_wal(|wal| wal.give_room())
+                {
+                    return self.handle(shard, Failure::Log(failure));
+                }
+                warn!(shard = shard.0, %error, "the snapshot failed; trying again later");
+                SnapshotFailure::Disk(error.to_string())
+            }
+        }
+    }
+
+    fn open(&self, id: SnapshotId) -> Result<DurableSnapshot, SnapshotFailure> {
+        match self.snapshots.read(id) {
+            Ok(reader) => Ok(DurableSnapshot { id, reader }),
+            Err(error) => Err(SnapshotFailure::Disk(error.to_string())),
+        }
+    }
+
+    /// The snapshot of the replica's present state, if its file is there and intact.
+    fn current(&self, shard: ShardId) -> Option<SnapshotId> {
+        let id = self.running.cells[shard.0 as usize].between_turns(|replica, _| {
+            let SnapshotMeta { term, index, .. } = replica?.snapshot_meta()?;
+            let replica = replica?.replica();
+            Some(SnapshotId {
+                shard,
+                replica,
+                term,
+                index,
+            })
+        });
+        self.running.log.wake_shards();
+        let mut reader = self.snapshots.read(id?).ok()?;
+        while reader.next_chunk().ok()?.is_some() {}
+        id
+    }
+
+    /// The shard of which the policy wants a snapshot.
+    fn due(&self) -> Option<ShardId> {
+        let Running { log, cells, .. } = &*self.running;
+        let has_outgrown = |shard: &ShardId| {
+            let cell = &cells[shard.0 as usize];
+            let has_outgrown = cell.between_turns(|shard, _| {
+                let has_outgrown = shard.is_some_and(Shard::has_outgrown_snapshot);
+                if !has_outgrown {
+                    // The replica was removed, or has caught up by snapshot.
+                    cell.reset_replay_cost();
+                }
+                has_outgrown
+            });
+            log.wake_shards();
+            has_outgrown
+        };
+        let pin = log.with_wal(|wal| wal.pinned());
+        let by_size = self.policy.due_by_size(pin, log.is_full());
+        by_size.filter(has_outgrown).or_else(|| {
+            SnapshotPolicy::due_by_replay(cells.iter().map(Cell::replay_cost)).filter(has_outgrown)
+        })
     }
 
     /// The log is to leave room for the next snapshot of any shard.
     fn reserve(&self) {
-        let most = self.sizes.values().copied().max().unwrap_or(0);
-        let bytes = most + most / GROWTH;
+        let bytes = self.policy.reserve_bytes();
         self.running.log.with_wal(|wal| wal.leave_free(bytes));
     }
 
-    fn make(&mut self, shard: ShardId) -> Result<(), Failure> {
+    fn make(&mut self, shard: ShardId) -> Result<SnapshotId, Failure> {
         let started = Instant::now();
         let running = Arc::clone(&self.running);
         let cell = &running.cells[shard.0 as usize];
         let begun = cell.between_turns(|shard, keyspace| {
+            // A snapshot that fails is retried whatever the cost.
+            cell.reset_replay_cost();
             // One that was never filled has nothing to tell.
             let shard = shard.filter(|shard| shard.applied() > 0)?;
             Making::begin(shard, keyspace)
@@ -289,7 +347,7 @@ impl Worker {
         let (meta, bytes) = self.write(cell, making)?;
         self.mark(cell, id, meta, bytes)?;
         self.snapshots.remove_older(id)?;
-        self.sizes.insert(shard, bytes);
+        self.policy.note_snapshot(shard, bytes);
         self.reserve();
         info!(
             shard = shard.0,
@@ -298,7 +356,7 @@ impl Worker {
             millis = started.elapsed().as_millis() as u64,
             "made a snapshot"
         );
-        Ok(())
+        Ok(id)
     }
 
     /// Takes and writes all of it.
@@ -312,7 +370,11 @@ impl Worker {
                 break Failure::Stopped;
             }
             let began = Instant::now();
-            let step = cell.with_keyspace(|keyspace| making.step(keyspace));
+            let step = cell.with_keyspace(|keyspace| {
+                let extra = began.elapsed().as_micros() / WAIT_PER_STEP.as_micros();
+                let mut steps = (0..=extra.min(EXTRA_STEPS)).map(|_| making.step(keyspace));
+                steps.find(|step| *step != Step::More).unwrap_or(Step::More)
+            });
             if step == Step::Void {
                 break Failure::Void;
             }
@@ -405,31 +467,4 @@ fn read_entries(log: &LogWriter, shard: ShardId, wanted: &WantedEntries) -> Orde
 /// The lock guards plain data that is whole between any two statements.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_data_decides_where_no_size_is_set() {
-        let policy = Policy {
-            every_bytes: None,
-            segment_size_bytes: 64,
-        };
-        assert!(!policy.is_due(320, 0));
-        assert!(policy.is_due(321, 0));
-        assert!(!policy.is_due(1064, 1000));
-        assert!(policy.is_due(1065, 1000));
-    }
-
-    #[test]
-    fn a_set_size_decides_alone() {
-        let policy = Policy {
-            every_bytes: Some(100),
-            segment_size_bytes: 64,
-        };
-        assert!(!policy.is_due(164, 1_000_000));
-        assert!(policy.is_due(165, 1_000_000));
-    }
 }

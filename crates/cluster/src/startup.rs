@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use base::{Clock, NodeId, ShardId};
 use keyspace::Keyspace;
 use meta::ClusterMap;
-use node::Turn;
 use node::startup::{self, Dirs, Progress, Recovered, RecoveredReplica};
+use node::{SnapshotPolicy, Turn};
+use shard::Shard;
 use thiserror::Error;
 use tracing::{info, warn};
 use wal::RealDisk;
@@ -17,7 +18,7 @@ use crate::cell::{Cell, Share};
 use crate::clock::SystemClock;
 use crate::log::LogWriter;
 use crate::random::Random;
-use crate::snapshots::{Policy, SnapshotThreads};
+use crate::snapshots::SnapshotThreads;
 use crate::store::{Running, Store};
 
 /// What takes longer than this tells how far it is.
@@ -49,6 +50,8 @@ pub enum OpenError {
 pub struct Opened {
     recovered: Recovered<RealDisk>,
     random: Random,
+    /// How long the replay of the log took, all shards together.
+    replay: Duration,
 }
 
 impl std::fmt::Debug for Opened {
@@ -104,7 +107,7 @@ impl Store {
         let config = self.config();
         let mut random = Random::new(config.random_seed);
         let started = Instant::now();
-        let mut told = started;
+        let (mut told, mut loaded) = (started, started);
         let recovered = startup::recover(
             &Arc::new(RealDisk),
             dirs,
@@ -123,6 +126,9 @@ impl Store {
                 lease: config.lease,
             },
             &mut |progress| {
+                if matches!(progress, Progress::Snapshot { .. }) {
+                    loaded = Instant::now();
+                }
                 if told.elapsed() >= TELL_EVERY {
                     told = Instant::now();
                     tell_progress(progress);
@@ -130,7 +136,11 @@ impl Store {
             },
         )?;
         tell_found(&recovered, started);
-        Ok(Opened { recovered, random })
+        Ok(Opened {
+            recovered,
+            random,
+            replay: loaded.elapsed(),
+        })
     }
 
     /// Starts the shards of the cluster, with the replicas that were found, and their threads.
@@ -151,8 +161,14 @@ impl Store {
         let Opened {
             recovered,
             mut random,
+            replay,
         } = opened;
-        let snapshot_sizes = snapshot_sizes(&recovered);
+        let config = self.config();
+        let mut policy =
+            SnapshotPolicy::new(config.snapshot_every_bytes, config.segment_size_bytes);
+        for (shard, bytes) in snapshot_sizes(&recovered) {
+            policy.note_snapshot(shard, bytes);
+        }
         let mut replicas: BTreeMap<ShardId, RecoveredReplica> = recovered
             .replicas
             .into_iter()
@@ -170,7 +186,13 @@ impl Store {
             };
             let random = Random::new(random.draw());
             let shares = [&memory, &waiting].map(Share::of);
-            cells.push(Cell::new(turn, keyspace, random, shares));
+            let was_replayed = turn.shard().is_some_and(Shard::has_outgrown_snapshot);
+            let cell = Cell::new(turn, keyspace, random, shares);
+            if was_replayed {
+                // Any one of them may have taken all of the time.
+                cell.add_replay_cost(replay);
+            }
+            cells.push(cell);
         }
         if let Some((&shard, _)) = replicas.first_key_value() {
             let shards = map.shards;
@@ -190,16 +212,11 @@ impl Store {
         )
         .map_err(OpenError::Thread)?;
         let running = Arc::new(Running { cells, log });
-        let policy = Policy {
-            every_bytes: self.config().snapshot_every_bytes,
-            segment_size_bytes: self.config().segment_size_bytes,
-        };
         let store = Arc::downgrade(self);
         let threads = SnapshotThreads::start(
             Arc::clone(&running),
             &Arc::new(recovered.snapshots),
             policy,
-            snapshot_sizes,
             self.config().transfer,
             move |letter| {
                 if let Some(store) = store.upgrade() {

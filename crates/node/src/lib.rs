@@ -2,6 +2,7 @@
 //! take, the way to the leaders of others, founding, joining, balancing, snapshots on their way.
 
 mod control;
+mod snapshot_policy;
 pub mod startup;
 pub mod transfer;
 mod turn;
@@ -11,4 +12,5 @@ pub use control::{
     Action, AdminCommand, ClusterState, Control, ControlConfig, ControlInput, HostState, HostView,
     PeerInfo, RestoreError, Restored, ShardOrder,
 };
+pub use snapshot_policy::{ReplayCost, SnapshotPolicy};
 pub use turn::{FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, Turn, TurnConfig};

@@ -505,6 +505,12 @@ impl Shard {
         newest.is_none_or(|newest| newest.index < self.applied)
     }
 
+    /// The last entry that the newest snapshot covers; 0 without one.
+    pub fn snapshot_index(&self) -> u64 {
+        let newest = self.raft.store().snapshot_offer();
+        newest.map_or(0, |newest| newest.index)
+    }
+
     /// The replica goes away, and those who wait are told: what became of their entries is uncertain.
     pub fn close(mut self, effects: &mut Effects) {
         self.in_flight.skip(u64::MAX, effects);

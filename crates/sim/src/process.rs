@@ -438,7 +438,7 @@ impl Process {
                 let trips = known.filter_map(|peer| Some((peer.node_id, peer.rtt?)));
                 self.control_inputs
                     .push_back(ControlInput::RoundTrips(trips.collect()));
-                self.look_at_log_size(scene);
+                self.consult_snapshot_policy(scene);
                 if let Some(log) = self.log.as_mut().filter(|log| log.is_full()) {
                     log.keep_up();
                 }

@@ -9,7 +9,7 @@ use keyspace::Keyspace;
 use node::transfer::{Kind as LetterKind, Letter, Making, Received, Receiver, Sender};
 use node::transfer::{Settings as TransferSettings, Step};
 use node::wire::{Kind, Outbox};
-use node::{Order, Outputs};
+use node::{Order, Outputs, ReplayCost, SnapshotPolicy};
 use shard::{Shard, WantedEntries};
 use wal::testing::MemDisk;
 use wal::{Body, Record, Snapshots};
@@ -24,6 +24,8 @@ use crate::scene::{Event, Scene};
 
 /// After a snapshot could not be made, so long none is tried.
 const PAUSE: Duration = Duration::from_secs(2);
+/// Apply takes no simulated time, so the policy is told that each entry costs this much.
+const ENTRY_COST: Duration = Duration::from_millis(2);
 
 /// Snapshots of a process.
 pub(super) struct Transfers {
@@ -31,8 +33,7 @@ pub(super) struct Transfers {
     sender: Sender<MemDisk>,
     receiver: Receiver<MemDisk>,
     making: BTreeMap<ShardId, Making<MemDisk>>,
-    /// How large the newest one of each shard is.
-    sizes: BTreeMap<ShardId, u64>,
+    policy: SnapshotPolicy,
     /// After a failure, until when none is made.
     paused_until: Duration,
     due: Option<Duration>,
@@ -51,7 +52,10 @@ impl Transfers {
             receiver: Receiver::new(Arc::clone(&snapshots), settings),
             snapshots,
             making: BTreeMap::new(),
-            sizes: BTreeMap::new(),
+            policy: SnapshotPolicy::new(
+                Some(Settings::LOG_BYTES - Settings::SEGMENT_BYTES),
+                Settings::SEGMENT_BYTES,
+            ),
             paused_until: Duration::ZERO,
             due: Some(Duration::ZERO),
         }
@@ -112,16 +116,27 @@ impl Process {
         }
     }
 
-    /// Has a snapshot made if the log has become long.
-    pub(super) fn look_at_log_size(&mut self, scene: &mut Scene) {
-        if let Some(log) = &self.log
-            && let Some(pin) = log.pinned()
-            && (pin.log_bytes > Settings::LOG_BYTES || log.is_full())
-            && !pin.has_snapshot
-            && let Some(host) = self.shards.get(&pin.shard)
-            && host.turn.shard().is_some_and(Shard::has_outgrown_snapshot)
-        {
-            self.begin_snapshot(pin.shard, scene);
+    /// Begins the snapshots that are due.
+    pub(super) fn consult_snapshot_policy(&mut self, scene: &mut Scene) {
+        let (Some(log), Some(transfers)) = (&self.log, &self.transfers) else {
+            return;
+        };
+        let costs = self.shards.iter().filter_map(|(&shard, host)| {
+            let replica = host.turn.shard()?;
+            let entries = replica.applied().saturating_sub(replica.snapshot_index());
+            Some(ReplayCost {
+                shard,
+                replay: ENTRY_COST * entries as u32,
+                memory_bytes: host.keyspace.memory_used() as u64,
+            })
+        });
+        let by_replay = SnapshotPolicy::due_by_replay(costs);
+        let by_size = transfers.policy.due_by_size(log.pinned(), log.is_full());
+        for shard in by_size.into_iter().chain(by_replay) {
+            let replica = self.shards.get(&shard).and_then(|host| host.turn.shard());
+            if replica.is_some_and(Shard::has_outgrown_snapshot) {
+                self.begin_snapshot(shard, scene);
+            }
         }
     }
 
@@ -233,9 +248,8 @@ impl Process {
         scene.judge(judged);
         if let Some(log) = &mut self.log {
             log.append(&mut records);
-            transfers.sizes.insert(shard, bytes);
-            let largest = transfers.sizes.values().copied().max();
-            log.leave_free(largest.unwrap_or(0) * 5 / 4);
+            transfers.policy.note_snapshot(shard, bytes);
+            log.leave_free(transfers.policy.reserve_bytes());
         }
         drop(transfers.snapshots.remove_older(id));
         let replica = id.replica;

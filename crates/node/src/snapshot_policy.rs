@@ -1,0 +1,157 @@
+//! When a node takes a snapshot on its own, and of which shard.
+//!
+//! There are two reasons: the log takes too much disk space, or a restart would take too long to replay it. The log holds
+//! commands, so its size says little about the second: a script or a SUNIONSTORE of a few bytes can run for seconds.
+//! Replay repeats the work of apply, so the time that apply took, which the driver measures, is the cost of any command.
+//!
+//! Snapshots are local to a replica and change no state, so replicas need not agree on any of this.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base::ShardId;
+use wal::Pin;
+
+/// A replay of all shards together that is shorter than this is not worth a snapshot.
+const REPLAY_BUDGET: Duration = Duration::from_secs(1);
+/// A snapshot must save this many times its own cost, which bounds the work that snapshots add to apply.
+const PAYOFF: u32 = 4;
+/// The estimated cost of an empty snapshot: creating and syncing the file.
+const SNAPSHOT_BASE_COST: Duration = Duration::from_millis(10);
+/// The estimated cost for each byte of the keyspace: 200 MB/s.
+const SNAPSHOT_NANOS_PER_BYTE: u64 = 5;
+/// The next snapshot may be larger than the last one by one part in so many.
+const GROWTH: u64 = 4;
+
+/// See the module.
+#[derive(Debug)]
+pub struct SnapshotPolicy {
+    every_bytes: Option<u64>,
+    segment_size_bytes: u64,
+    /// The size of each shard's newest snapshot.
+    sizes: BTreeMap<ShardId, u64>,
+}
+
+/// What a snapshot of one replica would save and cost.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplayCost {
+    /// The replica's shard.
+    pub shard: ShardId,
+    /// The time spent applying the entries after its newest snapshot.
+    pub replay: Duration,
+    /// The size of its keyspace.
+    pub memory_bytes: u64,
+}
+
+impl ReplayCost {
+    fn pays_for_snapshot(&self) -> bool {
+        let nanos = self.memory_bytes.saturating_mul(SNAPSHOT_NANOS_PER_BYTE);
+        self.replay >= PAYOFF * (SNAPSHOT_BASE_COST + Duration::from_nanos(nanos))
+    }
+}
+
+impl SnapshotPolicy {
+    /// The log may grow to `every_bytes`. Without that it may grow to four segments or to the size of the newest snapshots
+    /// of all shards, whichever is more, so that at most half of the bytes written are snapshots.
+    pub fn new(every_bytes: Option<u64>, segment_size_bytes: u64) -> SnapshotPolicy {
+        SnapshotPolicy {
+            every_bytes,
+            segment_size_bytes,
+            sizes: BTreeMap::new(),
+        }
+    }
+
+    /// Records the size of a shard's newest snapshot.
+    pub fn note_snapshot(&mut self, shard: ShardId, bytes: u64) {
+        self.sizes.insert(shard, bytes);
+    }
+
+    /// The disk space that the log must leave free for the next snapshot of any shard.
+    pub fn reserve_bytes(&self) -> u64 {
+        let largest = self.sizes.values().copied().max().unwrap_or(0);
+        largest + largest / GROWTH
+    }
+
+    /// The shard that pins the oldest segment, if the log should be compacted.
+    pub fn due_by_size(&self, pin: Option<Pin>, is_disk_full: bool) -> Option<ShardId> {
+        // Entries that a snapshot already covers are kept for a replica that is catching up.
+        let pin = pin.filter(|pin| !pin.has_snapshot)?;
+        let by_data = || (4 * self.segment_size_bytes).max(self.sizes.values().sum());
+        // The segment in use cannot be removed anyway.
+        let limit = self.every_bytes.unwrap_or_else(by_data);
+        let is_long = pin.log_bytes > limit.saturating_add(self.segment_size_bytes);
+        (is_long || is_disk_full).then_some(pin.shard)
+    }
+
+    /// The shard whose snapshot shortens a restart most, if one is worth it. Shards are replayed one after the other, so
+    /// they share the budget; those that are too large to be worth a snapshot do not use it up for the others.
+    pub fn due_by_replay(costs: impl Iterator<Item = ReplayCost>) -> Option<ShardId> {
+        let mut avoidable = Duration::ZERO;
+        let worst = costs
+            .filter(ReplayCost::pays_for_snapshot)
+            .inspect(|cost| avoidable += cost.replay)
+            .max_by_key(|cost| cost.replay)?;
+        (avoidable >= REPLAY_BUDGET).then_some(worst.shard)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::ReplicaId;
+
+    use super::*;
+
+    fn is_due(policy: &SnapshotPolicy, log_bytes: u64) -> bool {
+        let pin = Pin {
+            shard: ShardId(0),
+            replica: ReplicaId(1),
+            index: 1,
+            has_snapshot: false,
+            log_bytes,
+        };
+        policy.due_by_size(Some(pin), false).is_some()
+    }
+
+    /// Each shard is its replay in milliseconds and its memory in MB.
+    fn due(shards: &[(u64, u64)]) -> Option<u32> {
+        let costs = (0..).zip(shards).map(|(shard, (millis, mb))| ReplayCost {
+            shard: ShardId(shard),
+            replay: Duration::from_millis(*millis),
+            memory_bytes: mb * 1_000_000,
+        });
+        SnapshotPolicy::due_by_replay(costs).map(|shard| shard.0)
+    }
+
+    #[test]
+    fn the_data_decides_where_no_size_is_set() {
+        let mut policy = SnapshotPolicy::new(None, 64);
+        assert!(!is_due(&policy, 320));
+        assert!(is_due(&policy, 321));
+        policy.note_snapshot(ShardId(0), 1000);
+        assert!(!is_due(&policy, 1064));
+        assert!(is_due(&policy, 1065));
+    }
+
+    #[test]
+    fn a_set_size_decides_alone() {
+        let mut policy = SnapshotPolicy::new(Some(100), 64);
+        policy.note_snapshot(ShardId(0), 1_000_000);
+        assert!(!is_due(&policy, 164));
+        assert!(is_due(&policy, 165));
+    }
+
+    #[test]
+    fn shards_share_the_replay_budget() {
+        assert_eq!(due(&[(800, 1)]), None);
+        assert_eq!(due(&[(1200, 1)]), Some(0));
+        assert_eq!(due(&[(300, 1), (500, 1), (300, 1)]), Some(1));
+    }
+
+    #[test]
+    fn a_snapshot_must_save_more_than_it_costs() {
+        assert_eq!(due(&[(12_000, 1000)]), None);
+        assert_eq!(due(&[(21_000, 1000)]), Some(0));
+        assert_eq!(due(&[(12_000, 1000), (100, 1)]), None);
+        assert_eq!(due(&[(12_000, 1000), (1200, 1)]), Some(1));
+    }
+}
