@@ -26,6 +26,7 @@ use tracing::{debug, info, warn};
 use wal::{DataDir, DataDirError, Identity};
 
 use crate::clock::{SystemClock, ticks};
+use crate::memory_limit::MemoryLimit;
 use crate::news::News;
 use crate::startup::OpenError;
 use crate::store::Store;
@@ -291,6 +292,7 @@ impl Steering {
             disk_free_bytes,
             disk_total_bytes,
             memory_bytes: memory(),
+            memory_limit_bytes: MemoryLimit::detect().map_or(0, |limit| limit.bytes),
             refuses_writes: self.store.is_disk_full(),
             replicas: self.store.replica_statuses(),
         }

@@ -9,7 +9,7 @@ use crate::field::{self, DecodeError, Fields, put_list, put_record, put_u32, put
 ///
 /// # Layout
 /// Version 1.0: epoch u64, incarnation u64, disk free u64, disk total u64, memory u64, refuses writes u8, then
-/// the list of replicas.
+/// the list of replicas. Appended since, and absent from what older nodes send: memory limit u64.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
     /// The epoch of the newest map that it has; 0 without one.
@@ -22,6 +22,8 @@ pub struct NodeStatus {
     pub disk_total_bytes: u64,
     /// Bytes of memory that the process holds.
     pub memory_bytes: u64,
+    /// Bytes of memory that the process may hold; 0 if unknown.
+    pub memory_limit_bytes: u64,
     /// Whether its log takes no more, as its disk is full.
     pub refuses_writes: bool,
     /// Its replicas, each once, sorted by shard and replica.
@@ -97,6 +99,7 @@ impl NodeStatus {
             put_u64(out, self.memory_bytes);
             out.push(u8::from(self.refuses_writes));
             put_list(out, self.replicas.iter(), |out, replica| replica.put(out));
+            put_u64(out, self.memory_limit_bytes);
         });
     }
 
@@ -120,6 +123,7 @@ impl NodeStatus {
             disk_free_bytes: fields.u64("free disk")?,
             disk_total_bytes: fields.u64("size of the disk")?,
             memory_bytes: fields.u64("memory")?,
+            memory_limit_bytes: 0,
             refuses_writes: fields.bool("whether writes are refused")?,
             replicas: Vec::new(),
         };
@@ -127,6 +131,9 @@ impl NodeStatus {
             status.replicas.push(ReplicaStatus::read(fields)?);
             Ok(())
         })?;
+        if !fields.rest().is_empty() {
+            status.memory_limit_bytes = fields.u64("memory limit")?;
+        }
         let key = |replica: &ReplicaStatus| (replica.shard, replica.replica);
         if status
             .replicas

@@ -22,6 +22,7 @@ impl Process {
             disk_free_bytes: 1 << 30,
             disk_total_bytes: 1 << 31,
             memory_bytes: 1 << 20,
+            memory_limit_bytes: 0,
             refuses_writes: self.log.as_ref().is_some_and(super::NodeLog::is_full),
             replicas: replicas.collect(),
         }

@@ -93,6 +93,7 @@ fn all() -> Vec<Message> {
             disk_free_bytes: 3,
             disk_total_bytes: 4,
             memory_bytes: 5,
+            memory_limit_bytes: 6,
             refuses_writes: false,
             replicas: Vec::new(),
         }),

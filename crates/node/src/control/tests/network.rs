@@ -294,6 +294,7 @@ impl Network {
             disk_free_bytes: 10,
             disk_total_bytes: 20,
             memory_bytes: 5,
+            memory_limit_bytes: 0,
             refuses_writes: false,
             replicas: disk
                 .replicas
