@@ -9,6 +9,7 @@
 pub(crate) mod interrupt;
 mod status;
 mod table;
+mod verify;
 mod wish;
 
 use std::io::{self, Write};
@@ -18,6 +19,7 @@ use clap::{Args, Subcommand};
 use resp::Value;
 
 use crate::control::{self, Control, Target};
+pub use verify::verify;
 
 /// How a command ended that did not fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

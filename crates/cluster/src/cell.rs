@@ -44,6 +44,7 @@ pub(crate) struct Cell {
     term: AtomicU64,
     applied: AtomicU64,
     voters: AtomicUsize,
+    quarantined: AtomicBool,
     replica: Mutex<Option<ReplicaStatus>>,
     inbox: Mutex<Inbox>,
     ticked: AtomicBool,
@@ -173,6 +174,8 @@ pub struct ShardStatus {
     pub applied: u64,
     /// How many of its replicas vote, as the one here knows; 0 while that changes.
     pub voters: usize,
+    /// Whether the replica here differs from the majority, so that its state must not be served.
+    pub quarantined: bool,
 }
 
 impl Cell {
@@ -195,6 +198,7 @@ impl Cell {
             term: AtomicU64::new(0),
             applied: AtomicU64::new(0),
             voters: AtomicUsize::new(0),
+            quarantined: AtomicBool::new(false),
             replica: Mutex::default(),
             inbox: Mutex::default(),
             ticked: AtomicBool::new(false),
@@ -335,6 +339,7 @@ impl Cell {
             term: self.term.load(Ordering::Relaxed),
             applied: self.applied.load(Ordering::Relaxed),
             voters: self.voters.load(Ordering::Relaxed),
+            quarantined: self.quarantined.load(Ordering::Relaxed),
         }
     }
 
@@ -488,6 +493,8 @@ impl Cell {
             .store(shard.map_or(0, Shard::term), Ordering::Relaxed);
         self.applied
             .store(shard.map_or(0, Shard::applied), Ordering::Relaxed);
+        self.quarantined
+            .store(shard.is_some_and(Shard::is_quarantined), Ordering::Relaxed);
         let serves = match led {
             true => !lease_until.is_zero() || !turn.config().lease,
             false => leader.is_some(),

@@ -229,7 +229,8 @@ impl Store {
     /// without a replica that has something.
     pub fn read_stale(&self, shard: usize) -> Option<ReadGuard<'_>> {
         let cell = self.running()?.cells.get(shard)?;
-        let has_data = cell.status().applied > 0;
+        let status = cell.status();
+        let has_data = status.applied > 0 && !status.quarantined;
         has_data.then(|| self.guard(cell, cell.keyspace_as_is()))
     }
 

@@ -19,6 +19,7 @@
 mod access;
 mod collection;
 mod database;
+mod digest;
 mod elements;
 mod entry;
 mod eviction;
@@ -62,6 +63,7 @@ mod write;
 mod tests;
 
 pub use collection::Absent;
+pub use digest::StateDigest;
 pub use entry::Entry;
 pub use eviction::{Among, Eviction, Policy, Relief};
 pub use figures::Lookups;

@@ -23,4 +23,4 @@ pub use cluster_map::{
 pub use field::DecodeError;
 pub use membership::{Member, Membership, Role};
 pub use plan::{Move, Observed, ObservedShard, PlanConfig, Step, plan};
-pub use status::{NodeStatus, ReplicaProgress, ReplicaStatus};
+pub use status::{NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};

@@ -55,6 +55,8 @@ pub struct Observed {
     pub nearly_full: BTreeSet<NodeId>,
     /// Nodes whose disks refuse writes. They should not lead, as what they lead cannot be written.
     pub refusing: BTreeSet<NodeId>,
+    /// Replicas whose state differs from the majority's. They are removed, and so replaced by new ones.
+    pub quarantined: BTreeSet<ReplicaId>,
 }
 
 /// A shard, as its leader sees it.

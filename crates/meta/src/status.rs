@@ -34,8 +34,9 @@ pub struct NodeStatus {
 ///
 /// # Layout
 /// A record: shard u32, replica u64, flags u8 (1 leads, 2 a leader is known, 4 with membership, 8 a change
-/// is pending), leader u64, term u64, last u64, commit u64, applied u64, the membership as a record (empty
-/// without one), then the list of progress: replica u64, matched u64, active u8.
+/// is pending, 16 quarantined, 32 with a digest), leader u64, term u64, last u64, commit u64, applied u64, the membership as a record (empty
+/// without one), then the list of progress: replica u64, matched u64, active u8; then the digest, if
+/// there is one: begin u64, end u64, value u64.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
     /// The shard.
@@ -60,6 +61,21 @@ pub struct ReplicaStatus {
     pub progress: Vec<ReplicaProgress>,
     /// Whether a change of members is under way, if it leads.
     pub change_pending: bool,
+    /// Its result of the last consistency check that it completed since it started.
+    pub digest: Option<ReplicaDigest>,
+    /// Whether it has stopped serving because its state differs from the majority's.
+    pub quarantined: bool,
+}
+
+/// One replica's result of a consistency check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaDigest {
+    /// The log index at which the check began.
+    pub begin: u64,
+    /// The log index at which it ended.
+    pub end: u64,
+    /// Equal on replicas with equal state.
+    pub value: u64,
 }
 
 /// How far a replica is, as its leader sees it.
@@ -80,6 +96,8 @@ const LEADS: u8 = 1;
 const HAS_LEADER: u8 = 2;
 const HAS_MEMBERSHIP: u8 = 4;
 const CHANGE_PENDING: u8 = 8;
+const QUARANTINED: u8 = 16;
+const HAS_DIGEST: u8 = 32;
 
 impl NodeStatus {
     /// Whether its disk has so little room that it should get no further replicas: less than a twentieth of it, and
@@ -155,6 +173,8 @@ impl ReplicaStatus {
             (self.leader.is_some(), HAS_LEADER),
             (self.membership.is_some(), HAS_MEMBERSHIP),
             (self.change_pending, CHANGE_PENDING),
+            (self.quarantined, QUARANTINED),
+            (self.digest.is_some(), HAS_DIGEST),
         ];
         out.push(
             flags
@@ -177,6 +197,11 @@ impl ReplicaStatus {
             put_u64(out, progress.matched);
             out.push(u8::from(progress.active));
         });
+        if let Some(digest) = self.digest {
+            put_u64(out, digest.begin);
+            put_u64(out, digest.end);
+            put_u64(out, digest.value);
+        }
     }
 
     fn read(fields: &mut Fields<'_>) -> Result<ReplicaStatus, DecodeError> {
@@ -196,6 +221,8 @@ impl ReplicaStatus {
             membership: None,
             progress: Vec::new(),
             change_pending: flags & CHANGE_PENDING != 0,
+            digest: None,
+            quarantined: flags & QUARANTINED != 0,
         };
         let membership = fields.record("membership of a shard")?;
         if flags & HAS_MEMBERSHIP != 0 {
@@ -209,6 +236,13 @@ impl ReplicaStatus {
             });
             Ok(())
         })?;
+        if flags & HAS_DIGEST != 0 {
+            status.digest = Some(ReplicaDigest {
+                begin: fields.u64("first index of a digest")?,
+                end: fields.u64("last index of a digest")?,
+                value: fields.u64("digest")?,
+            });
+        }
         Ok(status)
     }
 }

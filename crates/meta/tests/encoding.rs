@@ -133,6 +133,12 @@ fn replica_status() -> impl Strategy<Value = ReplicaStatus> {
     let members = (option::of(membership()), vec(progress, 0..5));
     let leader = option::of(any::<u64>().prop_map(ReplicaId));
     (flags, leader, indices, members).prop_map(|(flags, leader, indices, members)| ReplicaStatus {
+        digest: leader.map(|ReplicaId(value)| meta::ReplicaDigest {
+            begin: value / 3,
+            end: value / 2,
+            value,
+        }),
+        quarantined: leader.is_none(),
         shard: ShardId(0),
         replica: ReplicaId(1),
         leads: flags.0,

@@ -67,6 +67,8 @@ mod action;
 mod admin;
 mod balance;
 mod chance;
+mod comparison;
+mod consistency;
 mod founding;
 mod input;
 mod join;
@@ -92,6 +94,7 @@ pub use input::{ControlConfig, ControlInput, HostState, HostView, PeerInfo, Rest
 use admin::Asked;
 use balance::Balancer;
 use chance::Chance;
+use consistency::Checks;
 use founding::Founding;
 use join::Joining;
 use message::{Introduction, Message, Shape};
@@ -155,6 +158,7 @@ pub struct Control {
     round_trips: BTreeMap<NodeId, Duration>,
     balancer: Balancer,
     asked: Asked,
+    checks: BTreeMap<ShardId, Checks>,
     /// As told.
     forming: Option<String>,
     /// As told.
@@ -212,6 +216,7 @@ impl Control {
             round_trips: BTreeMap::new(),
             balancer: Balancer::default(),
             asked: Asked::default(),
+            checks: BTreeMap::new(),
             forming: None,
             state: None,
             state_is_stale: true,
@@ -386,6 +391,7 @@ impl Control {
         self.dial(actions);
         self.rejoin(now, actions);
         self.balance(now, actions);
+        self.start_due_checks(actions);
         self.give_up_on_answers(now, actions);
     }
 

@@ -229,6 +229,8 @@ impl Turn {
                 })
                 .collect(),
             change_pending: leads && shard.change_pending(),
+            digest: shard.digest(),
+            quarantined: shard.is_quarantined(),
         })
     }
 
@@ -287,6 +289,12 @@ impl Turn {
         self.note_leader();
         if tick {
             self.adopt_settings(&mut clock, outside);
+            if let Some(shard) = &mut self.shard
+                && self.log_state == LogState::Takes
+                && !outside.is_full()
+            {
+                shard.propose_check();
+            }
             self.make_room(0, &mut clock, outside);
         }
         if self.routes.has_waiting() && self.leads() {

@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use cli::admin::{NodeArgs, ShardArgs, StatusArgs};
+use cli::admin::{NodeArgs, NodeToAsk, ShardArgs, StatusArgs};
 use cli::bench::BenchArgs;
 use cli::export::ExportArgs;
 use cli::import::ImportArgs;
@@ -35,6 +35,8 @@ pub(crate) enum Command {
     Start(StartArguments),
     /// Show the cluster, its nodes and its shards
     Status(StatusArgs),
+    /// Check that all replicas of each shard hold the same data
+    Verify(NodeToAsk),
     /// Remove, drain or undrain a node
     Node(NodeArgs),
     /// Move a shard's replica, or say which node is to lead it
@@ -104,7 +106,7 @@ Signals:
   SIGHUP            does nothing: a node outlives the terminal that it was started from.
 
 Environment:
-  PICCOLO_PASSWORD  what `status`, `node`, `shard`, `import` and `export` show the node that they ask
+  PICCOLO_PASSWORD  what `status`, `verify`, `node`, `shard`, `import` and `export` show the node that they ask
   RUST_LOG          what is logged, over log.level, such as RUST_LOG=info,peer=debug
   NO_COLOR          if set, the log is without colours
 
@@ -112,7 +114,8 @@ Exit codes:
   0          all went well, or the node was asked to stop and did
   1          it failed; the log says why
   2          the command line or the configuration is wrong; standard error says where
-  3          `status` has shown a cluster whose state is not `ok`, or `import` could not take all
+  3          `status` has shown a cluster whose state is not `ok`, `verify` did not find all replicas equal,
+             or `import` could not take all
   130, 143   it was stopped at once by a second SIGINT or SIGTERM";
 
 #[cfg(test)]

@@ -125,6 +125,9 @@ pub(crate) struct Cluster {
     /// How long a node is gone before its replicas are replaced.
     #[serde(rename = "down_after_ms", deserialize_with = "values::millis")]
     pub(crate) down_after: Duration,
+    /// The time between consistency checks of a shard; zero turns them off.
+    #[serde(rename = "verify_interval_ms", deserialize_with = "values::millis")]
+    pub(crate) verify_interval: Duration,
     pub(crate) reads: Reads,
     /// What requests that wait for a leader may take, for each shard.
     pub(crate) request_limit: ByteSize,
@@ -242,6 +245,7 @@ impl Default for Cluster {
             election: Duration::from_millis(500),
             patience: Duration::from_secs(2),
             down_after: Duration::from_secs(300),
+            verify_interval: Duration::from_secs(3600),
             reads: Reads::default(),
             request_limit: ByteSize::from_bytes(256 * ByteSize::MIB),
         }

@@ -42,6 +42,7 @@ pub(crate) fn to(peers: Peers, helm: Helm) -> Links {
 
 fn admin_command(request: AdminRequest) -> AdminCommand {
     match request {
+        AdminRequest::Verify(after) => AdminCommand::Verify(after),
         AdminRequest::Status => AdminCommand::Status,
         AdminRequest::NodeRemove(node) => AdminCommand::NodeRemove(node),
         AdminRequest::NodeDrain(node) => AdminCommand::NodeDrain(node),

@@ -34,6 +34,7 @@ fn main() -> ExitCode {
         None => start(&arguments.start),
         Some(Command::Start(start_arguments)) => start(&start_arguments),
         Some(Command::Status(arguments)) => ask(admin::status(&arguments)),
+        Some(Command::Verify(node)) => ask(admin::verify(&node)),
         Some(Command::Node(arguments)) => ask(admin::node(&arguments)),
         Some(Command::Shard(arguments)) => ask(admin::shard(&arguments)),
         Some(Command::Export(arguments)) => {

@@ -357,6 +357,7 @@ fn control_config(
         shards: config.cluster.shards,
         replicas: config.cluster.replicas,
         down_after: config.cluster.down_after,
+        verify_interval: config.cluster.verify_interval,
         election: config.cluster.election,
         listens_first: listens_first(config, peer),
         seed: draw(),

@@ -9,6 +9,8 @@ use std::pin::Pin;
 pub enum AdminRequest {
     /// Tell how nodes and shards stand.
     Status,
+    /// Compare the replicas of each shard after these log indexes; without any, from now on.
+    Verify(Vec<u64>),
     /// Have a node give up what it holds, then remove it from the cluster.
     NodeRemove(String),
     /// Have a node lead nothing and be given nothing new.

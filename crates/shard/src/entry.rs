@@ -9,17 +9,20 @@
 //! | 0xB1 | a batch of which other nodes forwarded a part: whose ([`Origins`]), then as above |
 //! | 0xC1 | a [`MemberChange`]: kind u8 (1 add learner, 2 promote, 3 remove), replica u64, node u64, little-endian |
 //! | 0xD1 | a [`meta::Change`], encoded; in the log of shard 0 alone |
+//! | 0xE1 | a [`CheckEntry`] |
 
 use base::{NodeId, ReplicaId, Timestamp};
 use commands::log::BatchHeader;
 use meta::Change;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 
+use crate::check::CheckEntry;
 use crate::origins::Origins;
 
 pub(crate) const FORWARDED: u8 = 0xB1;
 const MEMBERS: u8 = 0xC1;
 const META: u8 = 0xD1;
+pub(crate) const CHECK: u8 = 0xE1;
 const MEMBERS_BYTES: usize = 18;
 
 /// A change of who holds a copy of the shard.
@@ -113,6 +116,7 @@ pub(crate) enum Content<'e> {
     Nothing,
     Members(MemberChange),
     Meta(&'e [u8]),
+    Check(CheckEntry),
     Batch(Origins<'e>, &'e [u8]),
 }
 
@@ -126,6 +130,9 @@ pub(crate) fn content(entry: &Entry) -> Content<'_> {
             panic!("log entry {} changes the members in a way that this version does not know: was it written by a newer one?", entry.index)
         })),
         Some(&META) => Content::Meta(&payload[1..]),
+        Some(&CHECK) => Content::Check(CheckEntry::decode(&payload[1..]).unwrap_or_else(|| {
+            panic!("log entry {} is a consistency check of an unsupported kind: was it written by a newer version?", entry.index)
+        })),
         Some(_) => {
             let (origins, batch) = split_batch(payload)
                 .unwrap_or_else(|| panic!("log entry {} does not tell whose it is", entry.index));
@@ -179,7 +186,7 @@ pub(crate) fn from_payload(term: u64, index: u64, payload: Vec<u8>) -> Entry {
 /// The batch of commands that a payload holds, as [`commands::log`] has it; none if it holds something else.
 pub fn batch_of(payload: &[u8]) -> Option<&[u8]> {
     match payload {
-        [] | [MEMBERS | META, ..] => None,
+        [] | [MEMBERS | META | CHECK, ..] => None,
         payload => split_batch(payload).map(|(_, batch)| batch),
     }
 }

@@ -19,6 +19,7 @@
 //! - A request gets one response: its replies, or the reason why it was not taken.
 
 mod apply;
+mod check;
 mod config;
 mod effects;
 mod election;
@@ -36,6 +37,7 @@ mod request;
 mod shard;
 mod snapshot;
 
+pub use check::CheckRequest;
 pub use config::Config;
 pub use effects::{ChangeOutcome, Effects, Mark};
 pub use entry::{MemberChange, batch_of};

@@ -252,7 +252,7 @@ impl Recovery {
                 break;
             };
             match entry::content(&entry) {
-                Content::Nothing => {}
+                Content::Nothing | Content::Check(_) => {}
                 Content::Batch(_, bytes) => {
                     let effects = &mut self.effects;
                     apply_batch(entry.index, bytes, Vec::new(), &mut self.keyspace, effects);

@@ -18,12 +18,13 @@ use std::time::Duration;
 
 use base::{Format, Moment, NodeId, ReplicaId, ShardId, Timestamp};
 use keyspace::{Classes, Keyspace, REPLICA_GONE};
-use meta::{Change, ClusterMap, Member, Membership, Outcome, Rejected, Role};
+use meta::{Change, ClusterMap, Member, Membership, Outcome, Rejected, ReplicaDigest, Role};
 use raft::eraftpb::{Entry, HardState, Message};
 use raft::{NO_LIMIT, RawNode, StateRole};
 use wal::{Body, Record};
 
 use crate::apply::{apply_batch, apply_learning};
+use crate::check::Check;
 use crate::config::Config;
 use crate::effects::{Effects, Mark};
 use crate::election::Election;
@@ -57,6 +58,9 @@ pub struct Shard {
     time: LogTime,
     /// The format of the entries that this replica proposes.
     format: Format,
+    check: Check,
+    /// See [`Shard::quarantine`].
+    is_quarantined: bool,
     /// What was last handed out to be persisted, and what of it is.
     handed_out: Mark,
     persisted: Mark,
@@ -148,6 +152,8 @@ impl Shard {
             offered_in: 0,
             time: LogTime::new(stamp, now),
             format: Format::V1,
+            check: Check::default(),
+            is_quarantined: false,
             handed_out: Mark(0),
             persisted: Mark(0),
             commit_unrecorded: false,
@@ -436,6 +442,10 @@ impl Shard {
                     self.map_changed |= follow_settings(self.map.as_mut(), keyspace);
                 }
                 Content::Members(change) => self.apply_members(change),
+                Content::Check(step) => {
+                    self.check.apply(entry.index, step, keyspace);
+                    effects.discarded.extend(keyspace.take_discarded());
+                }
                 Content::Meta(bytes) => {
                     let outcome = self.apply_change(entry.index, bytes);
                     if let Some(Waiting::Change(ticket)) = waiting {
@@ -447,6 +457,11 @@ impl Shard {
             self.applied_term = entry.term;
         }
         self.committed = committed;
+        if self.is_quarantined {
+            // Replies computed from this state must not reach a client.
+            effects.learnt.clear();
+            effects.passed_over = true;
+        }
         self.forget_old_news(keyspace, effects);
         if !effects.notices.is_empty() {
             self.thrift.note_notices(self.now);
@@ -466,6 +481,28 @@ impl Shard {
         let outcome = apply_change(map, index, bytes);
         self.map_changed |= outcome.is_ok();
         outcome
+    }
+
+    /// This replica's result of the last consistency check that it completed.
+    pub fn digest(&self) -> Option<ReplicaDigest> {
+        self.check.last()
+    }
+
+    /// The state differs from the majority's. The replica steps down, never leads again and computes no replies.
+    /// It still votes and stores entries, so the shard keeps its quorum until the replica is replaced.
+    pub fn quarantine(&mut self, effects: &mut Effects) {
+        self.is_quarantined = true;
+        if self.raft.raft.state != StateRole::Follower {
+            let term = self.term();
+            self.raft.raft.become_follower(term, 0);
+        }
+        self.in_flight.skip(u64::MAX, effects);
+        self.note_role(effects);
+    }
+
+    /// Whether the state must not be served: see [`Shard::quarantine`].
+    pub fn is_quarantined(&self) -> bool {
+        self.is_quarantined
     }
 
     /// Whether no request waits for its entry.

@@ -44,6 +44,8 @@ pub(super) struct Node {
     /// Its disk is full.
     pub(super) refuses_writes: bool,
     pub(super) version: Option<String>,
+    /// The newest format that it supports.
+    pub(super) format: Option<u64>,
     /// `member`, `draining`, `leaving`.
     pub(super) state: Option<String>,
 }
@@ -60,6 +62,8 @@ pub(super) struct Shard {
     pub(super) is_planned: bool,
     pub(super) voters: Vec<Replica>,
     pub(super) learners: Vec<Replica>,
+    /// The last consistency check that found a difference: its age in seconds, and its message.
+    pub(super) mismatch: Option<(u64, String)>,
 }
 
 #[derive(Debug)]
@@ -94,6 +98,9 @@ impl Status {
             is_planned: value["members_from"] == "plan",
             voters: list(&value["voters"]).map(replica).collect(),
             learners: list(&value["learners"]).map(replica).collect(),
+            mismatch: value["last_mismatch"]["age_seconds"]
+                .as_u64()
+                .zip(word(&value["last_mismatch"]["message"])),
         };
         Ok(Status {
             cluster: Cluster {
@@ -125,6 +132,7 @@ impl Node {
             memory_bytes: value["memory_bytes"].as_u64(),
             refuses_writes: value["refuses_writes"].as_bool() == Some(true),
             version: word(&value["version"]),
+            format: value["format"].as_u64(),
             state: word(&value["state"]),
         }
     }
@@ -135,7 +143,7 @@ fn name_or_id(value: &Value, name: &str, id: &str) -> Option<String> {
     word(&value[name]).or_else(|| word(&value[id]))
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 

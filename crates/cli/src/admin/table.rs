@@ -22,6 +22,12 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     for node in status.nodes.iter().filter(|node| node.refuses_writes) {
         writeln!(out, "  {} takes no writes: its disk is full", node.name)?;
     }
+    for (age, message) in status.shards.iter().flat_map(|shard| &shard.mismatch) {
+        writeln!(out, "  consistency check {age} s ago: {message}")?;
+    }
+    if let Some(upgrade) = pending_upgrade(status) {
+        writeln!(out, "  {upgrade}")?;
+    }
     if !status.nodes.is_empty() {
         writeln!(out)?;
         let mut nodes = Table::new(&[
@@ -66,6 +72,22 @@ fn missing_copies(status: &Status) -> Option<String> {
             copies => format!("{copies} copies"),
         };
         format!("{copies} of the data; {wanted} as soon as there are {wanted} nodes")
+    })
+}
+
+/// Names the nodes that hold the cluster at an older format.
+fn pending_upgrade(status: &Status) -> Option<String> {
+    let newest = status.nodes.iter().filter_map(|node| node.format).max()?;
+    let older = status
+        .nodes
+        .iter()
+        .filter(|node| node.format < Some(newest));
+    let names: Vec<&str> = older.map(|node| node.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "format {newest} starts once these nodes are upgraded: {}",
+            names.join(", ")
+        )
     })
 }
 

@@ -10,10 +10,10 @@ use serde_json::Value;
 use super::{Asker, Ended, NodeToAsk, interrupt, is_silence};
 
 /// Between two times that a wish is told.
-const INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const INTERVAL: Duration = Duration::from_millis(500);
 /// A node that was reached once may be away for so many times in a row: it may be the one that is removed, or the
 /// cluster elects a leader.
-const FAILURES: u32 = 20;
+pub(super) const FAILURES: u32 = 20;
 
 /// What becomes of a wish when nobody repeats it.
 fn afterwards(words: &[&str]) -> &'static str {
@@ -164,21 +164,21 @@ pub(super) fn repeat(node: &NodeToAsk, words: &[&str], out: &mut dyn Write) -> R
 
 /// Whether to ask again after such an error. A node that has answered before may be away or have no leader for the
 /// moment; one that never has is told at once, unless it asks for patience itself.
-fn may_pass(error: &anyhow::Error, answered: bool) -> bool {
+pub(super) fn may_pass(error: &anyhow::Error, answered: bool) -> bool {
     let text = error.to_string();
     let word = |word: &str| text.contains(&format!(": {word} "));
     word("TRYAGAIN") || answered && (is_silence(error) || word("CLUSTERDOWN") || word("UNCERTAIN"))
 }
 
 /// How far it is: on a terminal a line that is written anew, else a line for each news.
-struct Progress {
+pub(super) struct Progress {
     started: bool,
     terminal: bool,
     last: String,
 }
 
 impl Progress {
-    fn new() -> Progress {
+    pub(super) fn new() -> Progress {
         Progress {
             started: false,
             terminal: io::stderr().is_terminal(),
@@ -186,7 +186,7 @@ impl Progress {
         }
     }
 
-    fn show(&mut self, text: &str) {
+    pub(super) fn show(&mut self, text: &str) {
         self.started = true;
         if self.last == text {
             return;
@@ -199,7 +199,7 @@ impl Progress {
         }
     }
 
-    fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         if self.started && self.terminal {
             eprint!("\r\x1b[K");
         }

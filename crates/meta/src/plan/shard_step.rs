@@ -18,6 +18,7 @@ pub(super) fn next(
     let seen = view.shard(shard).filter(|seen| !seen.change_pending)?;
     leave_early(view, shard, seen, targets, leaders)
         .or_else(|| tidy_up(view, shard, seen, targets))
+        .or_else(|| remove_quarantined(view, shard, seen))
         .or_else(|| bring_in(view, shard, seen, targets))
         .or_else(|| exchange(view, shard, seen, targets, leaders))
 }
@@ -76,6 +77,18 @@ fn tidy_up(
                 _ => None,
             }
         })
+}
+
+/// A quarantined replica goes as soon as the others can do without it.
+fn remove_quarantined(view: &View<'_>, shard: ShardId, seen: &ObservedShard) -> Option<Step> {
+    let mut members = seen.membership.members().iter();
+    let member = members
+        .find(|member| view.is_quarantined(member) && leaves_majority(view, seen, member))?;
+    let replica = member.replica;
+    Some(match view.placement(shard, replica)?.role {
+        Role::Learner => Step::Change(Change::Unplace { shard, replica }),
+        Role::Voter => remove(shard, member),
+    })
 }
 
 /// Replicas for nodes that should have one and have none.

@@ -86,7 +86,12 @@ impl<'a> View<'a> {
     /// Whether the replica lives and has what the leader has.
     pub(super) fn is_healthy(&self, shard: &ObservedShard, member: &Member) -> bool {
         let caught_up = member.replica == shard.leader || shard.caught_up.contains(&member.replica);
-        caught_up && self.is_live(member.node)
+        caught_up && self.is_live(member.node) && !self.is_quarantined(member)
+    }
+
+    /// Whether the replica's state differs from the majority's.
+    pub(super) fn is_quarantined(&self, member: &Member) -> bool {
+        self.observed.quarantined.contains(&member.replica)
     }
 
     /// Whether the replica in the map has still to become a voter that has caught up.

@@ -149,6 +149,7 @@ impl Model {
             (node, Duration::from_secs(silent))
         });
         Observed {
+            quarantined: BTreeSet::new(),
             alive: alive.collect(),
             shards: self.observed.clone(),
             nearly_full: self.nearly_full.clone(),

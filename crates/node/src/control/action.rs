@@ -4,7 +4,7 @@ use std::fmt;
 
 use base::{ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
 use meta::{Change, ClusterMap};
-use shard::Ticket;
+use shard::{CheckRequest, Ticket};
 
 /// Something to be done. Actions are carried out in their order, each completely before the next: what
 /// follows one that persists something relies on its being on disk.
@@ -143,6 +143,10 @@ pub enum ShardOrder {
     Placed(Vec<NodeId>),
     /// All nodes support this format: new entries use it.
     Format(Format),
+    /// If this node leads: the replicas compute digests of their state.
+    Check(CheckRequest),
+    /// The state of this replica differs from the majority's: it stops serving.
+    Quarantine(ReplicaId),
 }
 
 /// How a cluster is doing, as a node sees it.
@@ -152,7 +156,7 @@ pub enum ClusterState {
     Forming,
     /// Each shard has a leader and as many live voters as there should be.
     Ok,
-    /// Each shard has a leader, but some voter is missing, or a node takes no writes as its disk is full.
+    /// Each shard has a leader, but some voter is missing, replicas differ, or a node takes no writes as its disk is full.
     Degraded,
     /// Some shard has no leader that this node knows of.
     NoQuorum,

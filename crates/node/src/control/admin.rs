@@ -9,6 +9,7 @@
 //! | `NodeUndrain` | `node`, `name`, `state` |
 //! | `ShardMove` | `shard`, `from`, `to`, `step`: what is under way, for people |
 //! | `ShardLead` | `shard`, `leader`, `leader_name`, `wanted` |
+//! | `Verify` | `after`: the log indexes to ask again with; `shards`: the finished checks |
 //!
 //! A refusal begins with a code word: `ERR` (it is wrong as it is), `CLUSTERDOWN` or `TRYAGAIN` (it may be
 //! asked again as it is).
@@ -40,6 +41,9 @@ const ASKED_MAX: usize = 1024;
 pub enum AdminCommand {
     /// How the cluster and its nodes and shards are doing.
     Status,
+    /// Compares the replicas of all shards, by checks that begin after these log indexes, one per shard. Without
+    /// any, it starts new checks. Answered by the node that is asked.
+    Verify(Vec<u64>),
     /// A node, by name or id, gives its replicas away and leaves the cluster for ever.
     NodeRemove(String),
     /// A node gives its leaderships away and gets no replicas, until it is undrained.
@@ -84,6 +88,8 @@ impl Control {
         } else if self.cluster.is_none() {
             let reason = self.forming.as_deref().unwrap_or("it has just started");
             Err(format!("CLUSTERDOWN this node has no cluster: {reason}"))
+        } else if let AdminCommand::Verify(after) = command {
+            self.verify(after, actions)
         } else if self.leads_meta() {
             self.execute(command, now, actions)
         } else {
@@ -175,6 +181,7 @@ impl Control {
         };
         let answer = match command {
             AdminCommand::Status => self.report(),
+            AdminCommand::Verify(after) => return self.verify(after, actions),
             AdminCommand::NodeRemove(wanted) => match map.find_node(&wanted) {
                 Ok(node) => self.remove_node(&map, node, now, actions)?,
                 Err(error) => self.removed_node(&map, &wanted, &error)?,

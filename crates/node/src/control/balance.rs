@@ -134,6 +134,10 @@ impl Control {
                 .collect(),
             nearly_full: with(NodeStatus::is_nearly_full),
             refusing: with(|status| status.refuses_writes),
+            quarantined: self
+                .replicas()
+                .filter_map(|(_, status)| status.quarantined.then_some(status.replica))
+                .collect(),
         }
     }
 

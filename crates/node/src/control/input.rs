@@ -23,6 +23,8 @@ pub struct ControlConfig {
     pub replicas: u32,
     /// So long a node is gone before its replicas are replaced.
     pub down_after: Duration,
+    /// The time from one consistency check of a shard to the next; zero turns periodic checks off.
+    pub verify_interval: Duration,
     /// The least election timeout of replicas.
     pub election: Duration,
     /// So long a node that would found a cluster alone waits whether one calls that has known its address.

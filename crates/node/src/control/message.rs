@@ -3,6 +3,7 @@
 use base::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId};
 use meta::field::{Fields, put_lineage, put_list, put_record, put_text, put_u32, put_u64};
 use meta::{ClusterMap, DecodeError, Founder, NodeStatus};
+use shard::CheckRequest;
 
 use super::action::ShardOrder;
 use super::admin::AdminCommand;
@@ -293,10 +294,16 @@ fn put_order(out: &mut Vec<u8>, order: &ShardOrder) {
         ShardOrder::Promote { replica } => (2, replica),
         ShardOrder::Remove { replica, .. } => (3, replica),
         ShardOrder::Lead { to } => (4, to),
+        ShardOrder::Check(request) => {
+            out.push(5);
+            put_u64(out, request.after);
+            return put_u32(out, request.step_bytes);
+        }
         ShardOrder::Create { .. }
         | ShardOrder::Destroy { .. }
         | ShardOrder::Change { .. }
         | ShardOrder::Hint { .. }
+        | ShardOrder::Quarantine(_)
         | ShardOrder::Format(_)
         | ShardOrder::Placed(_) => panic!("{order:?} is for this node alone"),
     };
@@ -311,6 +318,12 @@ fn put_order(out: &mut Vec<u8>, order: &ShardOrder) {
 
 fn read_order(fields: &mut Fields<'_>) -> Result<ShardOrder, DecodeError> {
     let kind = fields.u8("kind of order")?;
+    if kind == 5 {
+        return Ok(ShardOrder::Check(CheckRequest {
+            after: fields.u64("log index")?,
+            step_bytes: fields.u32("step size")?,
+        }));
+    }
     let replica = ReplicaId(fields.id("replica id")?);
     Ok(match kind {
         1 => ShardOrder::AddLearner {
@@ -333,10 +346,12 @@ fn read_order(fields: &mut Fields<'_>) -> Result<ShardOrder, DecodeError> {
 }
 
 /// # Panics
-/// For the status, which every node tells itself.
+/// For the commands that every node answers itself.
 fn put_command(out: &mut Vec<u8>, command: &AdminCommand) {
     match command {
-        AdminCommand::Status => panic!("the status is for this node alone"),
+        AdminCommand::Status | AdminCommand::Verify(_) => {
+            panic!("{command:?} is for this node alone")
+        }
         AdminCommand::NodeRemove(node) => {
             out.push(1);
             put_text(out, node);

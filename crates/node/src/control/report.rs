@@ -1,14 +1,14 @@
 //! What an operator sees of the cluster.
 //!
 //! ```text
-//! {"cluster": {"id", "state", "forming", "epoch", "shards", "replicas"},
+//! {"cluster": {"id", "state", "forming", "epoch", "shards", "replicas", "format"},
 //!  "node": id of the node that tells,
-//!  "nodes": [{"id", "name", "address", "redis", "version", "incarnation", "state", "alive",
+//!  "nodes": [{"id", "name", "address", "redis", "version", "format", "incarnation", "state", "alive",
 //!             "round_trip_us", "replicas", "shards_led",
 //!             "disk_free_bytes", "disk_total_bytes", "memory_bytes", "refuses_writes"}],
 //!  "shards": [{"shard", "leader", "leader_name", "term", "last", "commit", "applied", "change_pending",
-//!              "members_from", "voters": [replica], "learners": [replica]}]}
-//! replica: {"replica", "node", "name", "alive", "applied", "lag"}
+//!              "members_from", "voters": [replica], "learners": [replica], "last_check", "last_mismatch"}]}
+//! replica: {"replica", "node", "name", "alive", "applied", "lag", "quarantined"}
 //! ```
 //!
 //! Ids of nodes and of the cluster are texts. What is not known is null: most of a shard without a leader, the
@@ -37,6 +37,7 @@ impl Control {
                 "epoch": self.epoch(),
                 "shards": map.map(|map| map.shards),
                 "replicas": map.map(|map| map.replicas),
+                "format": map.map(|map| map.formats),
             },
             "node": self.node().to_string(),
             "nodes": self.report_nodes(),
@@ -68,6 +69,7 @@ impl Control {
                     "address": entry.address,
                     "redis": entry.redis,
                     "version": entry.version,
+                    "format": entry.formats,
                     "incarnation": entry.incarnation.0,
                     "state": state,
                     "alive": self.is_up(node),
@@ -140,6 +142,7 @@ impl Control {
                 .map(|member| self.report_replica(map, shard, member, leading))
                 .collect()
         };
+        let [last_check, last_mismatch] = self.report_checks(map, shard);
         json!({
             "shard": shard.0,
             "leader": leader.map(|node| node.to_string()),
@@ -155,6 +158,8 @@ impl Control {
             },
             "voters": of_role(Role::Voter),
             "learners": of_role(Role::Learner),
+            "last_check": last_check,
+            "last_mismatch": last_mismatch,
         })
     }
 
@@ -183,6 +188,7 @@ impl Control {
             "alive": self.is_up(member.node),
             "applied": own.map(|status| status.applied),
             "lag": lag,
+            "quarantined": own.map(|status| status.quarantined),
         })
     }
 }

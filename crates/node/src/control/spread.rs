@@ -340,6 +340,7 @@ impl Control {
         }
         self.leaders = leaders;
         self.note_led();
+        self.compare_digests(actions);
         self.state_is_stale = true;
     }
 
@@ -426,7 +427,7 @@ impl Control {
             };
             let is_whole = membership.voters().count() >= wanted
                 && membership.voters().all(|voter| self.is_up(voter.node));
-            if !is_whole {
+            if !is_whole || self.has_mismatch(shard, membership) {
                 state = ClusterState::Degraded;
             }
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base::{Format, NodeId, ReplicaId};
 use keyspace::{Keyspace, Settings};
 use meta::Change;
-use shard::{Commands, LongReadsDone, MemberChange, Request, SnapshotMeta, Ticket};
+use shard::{CheckRequest, Commands, LongReadsDone, MemberChange, Request, SnapshotMeta, Ticket};
 use wal::StoredEntry;
 
 use crate::control::ShardOrder;
@@ -125,6 +125,10 @@ pub enum Order {
     Placed(Vec<NodeId>),
     /// All nodes support this format: new entries use it.
     Format(Format),
+    /// If this node leads: the replicas compute digests of their state.
+    Check(CheckRequest),
+    /// The state of this replica differs from the majority's: it stops serving.
+    Quarantine(ReplicaId),
     /// A snapshot of the replica is complete on this node's disk.
     SnapshotMade {
         /// Whose.
@@ -210,6 +214,8 @@ impl From<ShardOrder> for Order {
             ShardOrder::Hint { leader } => Order::Hint { leader },
             ShardOrder::Placed(nodes) => Order::Placed(nodes),
             ShardOrder::Format(format) => Order::Format(format),
+            ShardOrder::Check(request) => Order::Check(request),
+            ShardOrder::Quarantine(replica) => Order::Quarantine(replica),
         }
     }
 }

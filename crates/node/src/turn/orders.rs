@@ -31,6 +31,18 @@ impl Turn {
                     shard.raise_format(format);
                 }
             }
+            Order::Check(request) => {
+                if let Some(shard) = &mut self.shard {
+                    shard.request_check(request);
+                }
+            }
+            Order::Quarantine(replica) => {
+                if self.is_here(replica)
+                    && let Some(shard) = &mut self.shard
+                {
+                    shard.quarantine(&mut self.effects);
+                }
+            }
             Order::Settings(settings) => self.settings = Some(settings),
             Order::Change { ticket, change } => match &mut self.shard {
                 Some(shard) => shard.propose_change(ticket, &change, &mut self.effects),

@@ -1,3 +1,4 @@
+mod checks;
 mod expiry;
 mod filling;
 mod forwarding;

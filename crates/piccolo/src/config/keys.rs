@@ -26,6 +26,7 @@ pub(crate) const KEYS: &[&str] = &[
     "cluster.election_ms",
     "cluster.patience_ms",
     "cluster.down_after_ms",
+    "cluster.verify_interval_ms",
     "cluster.reads",
     "cluster.request_limit",
     "transfer.window",

@@ -72,6 +72,16 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         },
         run: |session, _, _| ask(session, AdminRequest::Status),
     },
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|verify",
+            arity: -2,
+            summary: "Starts a consistency check of all shards, or returns its progress, as JSON.",
+            syntax: "[index [index ...]]",
+            ..SUBCOMMAND
+        },
+        run: verify,
+    },
 ];
 
 /// The answer is that of the owner; this reply is not shown.
@@ -109,6 +119,14 @@ fn shard(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
     match request() {
         Ok(request) => ask(session, request),
         Err(refusal) => refusal,
+    }
+}
+
+fn verify(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    let index = |arg: &&[u8]| std::str::from_utf8(arg).ok()?.parse().ok();
+    match args[2..].iter().map(index).collect() {
+        Some(after) => ask(session, AdminRequest::Verify(after)),
+        None => refusal("ERR a log index must be a non-negative integer"),
     }
 }
 

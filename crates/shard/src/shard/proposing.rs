@@ -5,6 +5,7 @@ use commands::log::BatchHeader;
 use meta::Change;
 
 use super::Shard;
+use crate::check::CheckRequest;
 use crate::effects::Effects;
 use crate::entry;
 use crate::in_flight::Waiting;
@@ -82,6 +83,34 @@ impl Shard {
             Waiting::Change(ticket),
             effects,
         );
+    }
+
+    /// Asks for a consistency check; ignored unless this replica leads and all nodes support checks.
+    pub fn request_check(&mut self, request: CheckRequest) {
+        let is_newest = self
+            .check
+            .requested
+            .is_none_or(|other| other.after <= request.after);
+        if is_newest && self.is_leader() && self.format >= Format::V2 {
+            self.check.requested = Some(request);
+        }
+    }
+
+    /// Proposes the next entry of a consistency check, if one is requested or in progress. Called once per tick.
+    pub fn propose_check(&mut self) {
+        let is_ready = self.is_leader()
+            && self.applied_term == self.term()
+            && self.check.proposed <= (self.applied_term, self.applied);
+        if is_ready
+            && !self.others_are_full()
+            && let Some(next) = self.check.next_entry()
+        {
+            let mut data = vec![entry::CHECK];
+            next.encode(&mut data);
+            if self.raft.propose(Vec::new(), data).is_ok() {
+                self.check.proposed = (self.term(), self.last_index());
+            }
+        }
     }
 
     fn propose_data(&mut self, data: Vec<u8>, waiting: Waiting, effects: &mut Effects) -> bool {

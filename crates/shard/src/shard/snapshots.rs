@@ -18,6 +18,7 @@ use raft::{SnapshotStatus, StateRole, Storage};
 use wal::Body;
 
 use super::{Shard, notices};
+use crate::check::Check;
 use crate::effects::{Effects, Mark};
 use crate::log_store;
 use crate::message::Offer;
@@ -188,11 +189,11 @@ impl Shard {
 
     /// Whether Raft can be told to campaign: it looks for changes of members among the entries that are
     /// committed and not applied, and panics if it finds them gone. From when Raft has gone on from a
-    /// snapshot until the keyspace follows, they are.
+    /// snapshot until the keyspace follows, they are. A quarantined replica never campaigns.
     pub(super) fn may_campaign(&self) -> bool {
         let next = self.raft.raft.raft_log.applied + 1;
         let first = self.raft.store().first_index();
-        first.is_ok_and(|first| first <= next)
+        !self.is_quarantined && first.is_ok_and(|first| first <= next)
     }
 
     /// The keyspace follows.
@@ -212,6 +213,7 @@ impl Shard {
         self.in_flight.skip(meta.index, effects);
         effects.passed_over = true;
         self.applied = meta.index;
+        self.check = Check::default();
         self.applied_term = meta.term;
         self.time.note(keyspace.stamp(), self.now);
         let map: Option<ClusterMap> = meta.map;

@@ -18,6 +18,8 @@ pub(crate) struct StateMachine {
 struct Committed {
     entries: BTreeMap<u64, Applied>,
     digests: BTreeMap<u64, u64>,
+    /// The results of the replicas' own consistency checks, by the index at which they ended.
+    checks: BTreeMap<u64, u64>,
 }
 
 #[derive(Debug)]
@@ -59,7 +61,10 @@ impl StateMachine {
         }
         let digest = digest(keyspace);
         let known = *committed.digests.entry(upto).or_insert(digest);
-        if known != digest {
+        let check_differs = shard
+            .digest()
+            .is_some_and(|own| *committed.checks.entry(own.end).or_insert(own.value) != own.value);
+        if known != digest || check_differs {
             return violated(
                 Invariant::StateMachineSafety,
                 format!(

@@ -158,6 +158,7 @@ impl Process {
             shards: settings.shards,
             replicas: settings.replicas,
             down_after: settings.down_after,
+            verify_interval: Duration::from_secs(5),
             election: settings.election,
             listens_first: match home.disk {
                 0 => Duration::ZERO,

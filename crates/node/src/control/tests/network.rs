@@ -176,6 +176,7 @@ impl Network {
         disk.incarnation += 1;
         disk.lineage = disk.lineage.next(|| mark);
         let config = ControlConfig {
+            verify_interval: Duration::ZERO,
             local: self.local(at),
             hosts: self.machines[at].hosts.clone(),
             shards: self.shards,
@@ -429,7 +430,10 @@ impl Network {
             ShardOrder::Hint { leader } => {
                 self.machines[at].hints.insert(shard, leader);
             }
-            ShardOrder::Format(_) | ShardOrder::Placed(_) => {}
+            ShardOrder::Check(_)
+            | ShardOrder::Quarantine(_)
+            | ShardOrder::Format(_)
+            | ShardOrder::Placed(_) => {}
             ShardOrder::Change { ticket, change } => {
                 assert_eq!(shard, META);
                 let outcome = if leads {

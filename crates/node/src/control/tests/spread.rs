@@ -38,6 +38,8 @@ fn status(replicas: &[(u32, u64)]) -> NodeStatus {
         replicas: replicas
             .iter()
             .map(|&(shard, replica)| ReplicaStatus {
+                digest: None,
+                quarantined: false,
                 shard: ShardId(shard),
                 replica: ReplicaId(replica),
                 leads: false,
@@ -72,6 +74,7 @@ impl Member {
         let mut map = ClusterMap::founding(base::ClusterId(4), &[founder(1)], shards, 3, 5);
         map.apply(&Change::join(founder(9))).unwrap();
         let config = ControlConfig {
+            verify_interval: Duration::ZERO,
             local: founder(9),
             hosts: vec!["host-1:1".into()],
             shards,

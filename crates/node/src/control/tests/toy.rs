@@ -130,6 +130,8 @@ impl Toy {
             | ShardOrder::Destroy { .. }
             | ShardOrder::Change { .. }
             | ShardOrder::Hint { .. }
+            | ShardOrder::Check(_)
+            | ShardOrder::Quarantine(_)
             | ShardOrder::Format(_)
             | ShardOrder::Placed(_) => panic!("{order:?} is no order for a leader"),
         }
@@ -156,6 +158,8 @@ impl Toy {
             }
         });
         ReplicaStatus {
+            digest: None,
+            quarantined: false,
             shard,
             replica,
             leads,
