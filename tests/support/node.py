@@ -103,6 +103,8 @@ class Node:
         }
         self.enter = []
         """The words before the binary, such as those that run it in a network namespace."""
+        self.program = None
+        """Another binary than the one under test, such as a released one."""
         self.process = None
         self.starts = 0
         self.events = []
@@ -117,7 +119,7 @@ class Node:
         self.log_path = self.folder / f"log-{self.starts}"
         with open(self.log_path, "wb") as log:
             self.process = subprocess.Popen(
-                [*self.enter, binary(), *options(self.settings), *arguments],
+                [*self.enter, self.program or binary(), *options(self.settings), *arguments],
                 cwd=self.folder,
                 env=environment(**env),
                 stdin=subprocess.DEVNULL,
