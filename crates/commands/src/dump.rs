@@ -1,5 +1,6 @@
 //! Values in Redis's own form: DUMP, RESTORE.
 
+pub(crate) mod file;
 mod reading;
 mod writing;
 
@@ -75,7 +76,7 @@ fn dump<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
         return Ok(Reply::Null);
     };
     entry.touch(context.now);
-    Ok(owned(writing::payload(keyspace, entry, context)))
+    Ok(owned(writing::payload(keyspace.view(entry))))
 }
 
 #[derive(Default)]

@@ -68,6 +68,7 @@ mod varint;
 pub mod wire;
 
 pub use clock::hangs_on_clock;
+pub use dump::file::{ExportedConfig, RdbFile};
 pub use long::{SHORT_BYTES, effort};
 pub use reply::Reply;
 pub use scripts::guarded::guard_of;

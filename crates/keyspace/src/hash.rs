@@ -38,7 +38,7 @@ fn pair(member: &Member) -> Pair<'_> {
 }
 
 impl<'k> Hash<'k> {
-    fn of(entry: Entry<'k>, hasher: Hasher) -> Hash<'k> {
+    pub(crate) fn of(entry: Entry<'k>, hasher: Hasher) -> Hash<'k> {
         let form = match entry.object() {
             Some(Object::Members(members)) => Form::Table(members),
             _ => Form::Packed(Packed::new(entry.run().expect("a small hash is packed"))),

@@ -49,6 +49,7 @@ mod set;
 mod settings;
 mod share;
 mod snapshot;
+mod snapshot_scan;
 mod sorted_set;
 mod stream;
 mod stream_log;
@@ -57,6 +58,7 @@ mod subtable;
 mod table;
 mod value;
 mod versions;
+mod view;
 mod write;
 
 #[cfg(test)]
@@ -79,6 +81,7 @@ pub use prefetch::Sought;
 pub use scripts::Digest;
 pub use set::{Set, SetMut};
 pub use settings::{Settings, SettingsFull};
+pub use snapshot_scan::{Fragment, Scanned, scan_snapshot};
 pub use sorted_set::{SortedSet, SortedSetMut};
 pub use stream_log::{
     Consumer, Counters, Fields, Group, Pending, StreamEntry, StreamId, Trim, TrimWork,
@@ -86,3 +89,4 @@ pub use stream_log::{
 pub use streams::{Stream, StreamMut};
 pub use value::{Encoding, Expiry, Kind, WrongKind};
 pub use versions::Version;
+pub use view::View;

@@ -36,7 +36,7 @@ enum Form<'k> {
 }
 
 impl<'k> List<'k> {
-    fn of(entry: Entry<'k>) -> List<'k> {
+    pub(crate) fn of(entry: Entry<'k>) -> List<'k> {
         List(match entry.object() {
             Some(Object::List(elements)) => Form::Parts(elements),
             _ => Form::Packed(Packed::new(entry.run().expect("a small list is packed"))),

@@ -395,7 +395,7 @@ impl SnapshotLoader {
     }
 }
 
-fn head_of<'b>(stored: &StoredHead<'b>, accessed: Access) -> Head<'b> {
+pub(crate) fn head_of<'b>(stored: &StoredHead<'b>, accessed: Access) -> Head<'b> {
     Head {
         key: stored.key,
         kind: stored.kind,

@@ -41,7 +41,7 @@ impl<'k> Form<'k> {
 }
 
 impl<'k> Set<'k> {
-    fn of(entry: Entry<'k>, hasher: Hasher) -> Set<'k> {
+    pub(crate) fn of(entry: Entry<'k>, hasher: Hasher) -> Set<'k> {
         let form = match entry.object() {
             Some(Object::Members(members)) => Form::Table(members),
             _ => Form::of_run(entry.encoding(), entry.run().expect("a small set is a run")),

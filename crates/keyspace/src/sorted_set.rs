@@ -111,7 +111,7 @@ fn pairs<'k>(packed: Packed<'k>) -> impl Iterator<Item = (usize, Element<'k>, f6
 }
 
 impl<'k> SortedSet<'k> {
-    fn of(entry: Entry<'k>, hasher: Hasher) -> SortedSet<'k> {
+    pub(crate) fn of(entry: Entry<'k>, hasher: Hasher) -> SortedSet<'k> {
         let form = match entry.object() {
             Some(Object::SortedSet(ranking)) => Form::Ranking(ranking),
             _ => Form::Packed(Packed::new(

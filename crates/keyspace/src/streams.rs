@@ -15,7 +15,7 @@ use crate::value::{Encoding, Kind, WrongKind};
 pub struct Stream<'k>(&'k Log);
 
 impl<'k> Stream<'k> {
-    fn of(entry: Entry<'k>) -> Stream<'k> {
+    pub(crate) fn of(entry: Entry<'k>) -> Stream<'k> {
         match entry.object() {
             Some(Object::Stream(log)) => Stream(log),
             _ => unreachable!("a stream is an object of its own"),

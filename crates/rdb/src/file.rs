@@ -32,7 +32,7 @@ pub(crate) const FUNCTIONS: u8 = 245;
 const MODULE: u8 = 247;
 const IDLE: u8 = 248;
 const FREQUENCY: u8 = 249;
-const NOTE: u8 = 250;
+pub(crate) const AUXILIARY: u8 = 250;
 const SIZES: u8 = 251;
 pub(crate) const EXPIRES_MILLIS: u8 = 252;
 const EXPIRES_SECONDS: u8 = 253;
@@ -92,6 +92,8 @@ pub struct Entry {
     pub expires_at: Option<u64>,
     /// The value, as it stands before the footer of a payload; or why there is none.
     pub value: Result<Vec<u8>, Foreign>,
+    /// The length of the value, also if it was not kept.
+    pub value_bytes: u64,
 }
 
 /// A dump file that is being read.
@@ -106,6 +108,7 @@ pub struct File<R> {
     found: Vec<u8>,
     /// It was more than a string may have, and is not kept.
     is_too_long: bool,
+    skips_values: bool,
 }
 
 impl<R: Read> File<R> {
@@ -122,12 +125,18 @@ impl<R: Read> File<R> {
             db: 0,
             found: Vec::new(),
             is_too_long: false,
+            skips_values: false,
         };
         file.pass(9)?;
         let version = file.found.strip_prefix(b"REDIS").and_then(number_of);
         let version = version.ok_or_else(|| file.corrupt("it is no dump file of Redis"))?;
         file.has_checksum = version >= WITH_CHECKSUM;
         Ok(file)
+    }
+
+    /// From now on values are checksummed but not kept in memory: each is reported as [`Foreign::TooLong`].
+    pub fn skip_values(&mut self) {
+        self.skips_values = true;
     }
 
     /// How many bytes were read.
@@ -140,6 +149,17 @@ impl<R: Read> File<R> {
     /// # Errors
     /// The file cannot be read on.
     pub fn next_part(&mut self) -> Result<Option<Part>, FileError> {
+        self.next_part_with(|_, _| {})
+    }
+
+    /// As [`File::next_part`], and passes the name and value of each auxiliary field before that part to `auxiliary`.
+    ///
+    /// # Errors
+    /// The file cannot be read on.
+    pub fn next_part_with(
+        &mut self,
+        mut auxiliary: impl FnMut(&[u8], Vec<u8>),
+    ) -> Result<Option<Part>, FileError> {
         let mut expires_at = None;
         loop {
             self.begin();
@@ -153,7 +173,10 @@ impl<R: Read> File<R> {
                 EXPIRES_MILLIS => expires_at = Some(u64::from_le_bytes(self.array()?)),
                 SIZES => self.lengths(2)?,
                 SLOT => self.lengths(3)?,
-                NOTE => self.strings(2)?,
+                AUXILIARY => {
+                    let (name, value) = (self.read_string()?, self.read_string()?);
+                    auxiliary(&name, value);
+                }
                 FREQUENCY => self.pass(1)?,
                 IDLE => self.lengths(1)?,
                 FUNCTIONS => return Ok(Some(Part::Functions(self.read_string()?))),
@@ -167,6 +190,8 @@ impl<R: Read> File<R> {
                     let key = self.read_string()?;
                     self.begin();
                     self.found.push(kind);
+                    self.is_too_long = self.skips_values;
+                    let start = self.offset;
                     let foreign = self.value(kind)?;
                     let value = match foreign {
                         Some(foreign) => Err(foreign),
@@ -178,6 +203,7 @@ impl<R: Read> File<R> {
                         key,
                         expires_at,
                         value,
+                        value_bytes: 1 + self.offset - start,
                     })));
                 }
             }

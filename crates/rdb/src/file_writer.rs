@@ -2,7 +2,8 @@
 
 use std::io::{self, Write};
 
-use crate::file::{DATABASE, END, EXPIRES_MILLIS, FUNCTIONS};
+use crate::file::{AUXILIARY, DATABASE, END, EXPIRES_MILLIS, FUNCTIONS};
+use crate::form::Form;
 use crate::{VERSION_WRITTEN, Writer, crc64};
 
 /// A dump file that is being written, as Redis 7.0 and later load it. They refuse one that has a key twice.
@@ -25,6 +26,18 @@ impl<W: Write> FileWriter<W> {
         };
         file.write(format!("REDIS{VERSION_WRITTEN:04}").as_bytes())?;
         Ok(file)
+    }
+
+    /// An auxiliary field.
+    ///
+    /// # Errors
+    /// See [`FileWriter::new`].
+    pub fn auxiliary(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
+        let mut part = Writer::of_nothing();
+        part.byte(AUXILIARY);
+        part.string(name);
+        part.string(value);
+        self.write(&part.into_bytes())
     }
 
     /// A library of functions, by its code.
@@ -68,6 +81,24 @@ impl<W: Write> FileWriter<W> {
         self.write(&value[1..])
     }
 
+    /// As [`FileWriter::entry`] for a string value, which is not copied.
+    ///
+    /// # Errors
+    /// See [`FileWriter::new`].
+    pub fn string(
+        &mut self,
+        db: u64,
+        key: &[u8],
+        expires_at: Option<u64>,
+        string: &[u8],
+    ) -> io::Result<()> {
+        let mut head = Writer::of_nothing();
+        head.byte(Form::String as u8);
+        head.length(string.len() as u64);
+        self.entry(db, key, expires_at, &head.into_bytes())?;
+        self.write(string)
+    }
+
     /// Ends the file.
     ///
     /// # Errors
@@ -78,7 +109,11 @@ impl<W: Write> FileWriter<W> {
         Ok(self.out)
     }
 
-    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+    /// Appends bytes that are encoded already, such as the rest of the last entry's value.
+    ///
+    /// # Errors
+    /// See [`FileWriter::new`].
+    pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.checksum = crc64::update(self.checksum, bytes);
         self.out.write_all(bytes)
     }

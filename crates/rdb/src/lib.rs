@@ -11,6 +11,7 @@
 //!
 //! Left out: what a value means to a key, and modules, whose values only they can read.
 
+pub mod auxiliary;
 mod crc64;
 mod file;
 mod file_writer;

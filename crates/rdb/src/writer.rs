@@ -144,6 +144,11 @@ impl Writer {
         self.bytes
     }
 
+    /// Takes the bytes that were written since the last call, without a footer.
+    pub fn take(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.bytes)
+    }
+
     /// The payload.
     pub fn seal(mut self) -> Vec<u8> {
         seal(&mut self.bytes, VERSION_WRITTEN);

@@ -2,57 +2,90 @@
 
 use std::borrow::Cow;
 
-use keyspace::{Element, Entry, Group, Keyspace, Kind, Stream, StreamEntry, StreamId};
+use keyspace::{Element, Group, Stream, StreamEntry, StreamId, View};
 use rdb::{NodeWriter, Writer};
 
-use crate::ReadContext;
+/// A value as DUMP gives it: a function of the state alone.
+pub(super) fn payload(value: View<'_>) -> Vec<u8> {
+    if let View::String(string) = value {
+        return Writer::of_string(string);
+    }
+    let mut payload = Encoder::new(value, value.count()).push(value, true);
+    rdb::seal(&mut payload, rdb::VERSION_WRITTEN);
+    payload
+}
 
-/// The value of an entry, as DUMP gives it: a function of the state alone.
-pub(super) fn payload(keyspace: &Keyspace, entry: Entry<'_>, context: ReadContext) -> Vec<u8> {
-    let (db, key, now) = (context.db, entry.key(), context.now);
-    let string = |writer: &mut Writer, element: Element<'_>| {
-        element.with_bytes(|bytes| writer.string(bytes));
-    };
-    const KIND: &str = "the entry is of this kind and there";
-    let writer = match entry.kind() {
-        Kind::String => return Writer::of_string(entry.string().expect(KIND)),
-        Kind::List => {
-            let list = keyspace.list(db, key, now).ok().flatten().expect(KIND);
-            let mut writer = Writer::list(list.len());
-            list.range(0..list.len(), &mut |element| string(&mut writer, element));
-            writer
+/// Encodes a collection or a stream that may come in several [fragments](keyspace::Fragment).
+pub(super) struct Encoder {
+    writer: Writer,
+    /// Of a stream: the entries so far, and the id of the first.
+    stream_len: usize,
+    first_id: StreamId,
+}
+
+impl Encoder {
+    /// For a value of the type of `value`, whose fragments' counts add up to `total`.
+    pub(super) fn new(value: View<'_>, total: usize) -> Encoder {
+        let writer = match value {
+            View::String(_) => unreachable!("strings have no fragments"),
+            View::List(_) => Writer::list(total),
+            View::Set(_) => Writer::set(total),
+            View::SortedSet(_) => Writer::sorted_set(total),
+            View::Hash(_) => Writer::hash(total),
+            View::Stream(_) => Writer::stream(total),
+        };
+        Encoder {
+            writer,
+            stream_len: 0,
+            first_id: StreamId::MIN,
         }
-        Kind::Set => {
-            let set = keyspace.members(db, key, now).ok().flatten().expect(KIND);
-            let mut writer = Writer::set(set.len());
-            set.for_each(&mut |member| string(&mut writer, member));
-            writer
-        }
-        Kind::SortedSet => {
-            let set = keyspace.sorted_set(db, key, now).ok().flatten();
-            let set = set.expect(KIND);
-            let mut writer = Writer::sorted_set(set.len());
-            set.for_each(0..set.len(), false, &mut |member, score| {
-                string(&mut writer, member);
+    }
+
+    /// Returns the bytes of the next fragment; the first ones begin with the type and the count.
+    pub(super) fn push(&mut self, value: View<'_>, is_last: bool) -> Vec<u8> {
+        let string = |writer: &mut Writer, element: Element<'_>| {
+            element.with_bytes(|bytes| writer.string(bytes));
+        };
+        let writer = &mut self.writer;
+        match value {
+            View::String(_) => unreachable!("strings have no fragments"),
+            View::List(list) => list.range(0..list.len(), &mut |element| string(writer, element)),
+            View::Set(set) => set.for_each(&mut |member| string(writer, member)),
+            View::SortedSet(set) => set.for_each(0..set.len(), false, &mut |member, score| {
+                string(writer, member);
                 writer.score(score);
-            });
-            writer
+            }),
+            View::Hash(hash) => hash.for_each(&mut |(field, value)| {
+                string(writer, field);
+                string(writer, value);
+            }),
+            View::Stream(stream) => self.push_stream(stream, is_last),
         }
-        Kind::Hash => {
-            let hash = keyspace.hash(db, key, now).ok().flatten().expect(KIND);
-            let mut writer = Writer::hash(hash.len());
-            hash.for_each(&mut |(field, value)| {
-                string(&mut writer, field);
-                string(&mut writer, value);
-            });
-            writer
+        self.writer.take()
+    }
+
+    fn push_stream(&mut self, stream: Stream<'_>, is_last: bool) {
+        let (writer, counters) = (&mut self.writer, stream.counters());
+        for entries in stream.entries_by_node() {
+            writer.node(write_node(entries));
         }
-        Kind::Stream => {
-            let stream = keyspace.stream(db, key, now).ok().flatten();
-            write_stream(stream.expect(KIND))
+        if self.stream_len == 0 {
+            self.first_id = counters.first_id;
         }
-    };
-    writer.seal()
+        self.stream_len += counters.len;
+        if !is_last {
+            return;
+        }
+        writer.length(self.stream_len as u64);
+        for id in [counters.last_id, self.first_id, counters.max_deleted_id] {
+            writer.id(rdb_id(id));
+        }
+        writer.length(counters.entries_added);
+        writer.length(stream.groups_len() as u64);
+        for group in stream.groups() {
+            write_group(group, writer);
+        }
+    }
 }
 
 fn rdb_id(id: StreamId) -> rdb::Id {
@@ -60,24 +93,6 @@ fn rdb_id(id: StreamId) -> rdb::Id {
         ms: id.ms,
         seq: id.seq,
     }
-}
-
-fn write_stream(stream: Stream<'_>) -> Writer {
-    let mut writer = Writer::stream(stream.nodes());
-    for entries in stream.entries_by_node() {
-        writer.node(write_node(entries));
-    }
-    let counters = stream.counters();
-    writer.length(counters.len as u64);
-    for id in [counters.last_id, counters.first_id, counters.max_deleted_id] {
-        writer.id(rdb_id(id));
-    }
-    writer.length(counters.entries_added);
-    writer.length(stream.groups_len() as u64);
-    for group in stream.groups() {
-        write_group(group, &mut writer);
-    }
-    writer
 }
 
 fn write_node<'k>(entries: impl Iterator<Item = StreamEntry<'k>>) -> NodeWriter {

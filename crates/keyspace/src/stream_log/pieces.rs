@@ -228,6 +228,14 @@ impl Log {
         Ok(())
     }
 
+    /// Frees the entries that were read so far. The next piece can still be read.
+    pub(crate) fn drop_nodes(&mut self) {
+        for rank in (0..self.nodes.len()).rev() {
+            self.take_node(rank);
+        }
+        self.len = 0;
+    }
+
     fn read_head(&mut self, piece: &mut &[u8]) -> Result<(), &'static str> {
         if self.nodes.len() > 0 || self.groups.is_some() || self.last_id != StreamId::MIN {
             return Err("the head of a stream stands twice");

@@ -1,0 +1,105 @@
+//! Snapshots of shards, transcoded to one RDB file as a stream.
+
+use std::io::{self, Read, Seek, Write};
+
+use base::{ShardId, Timestamp};
+use keyspace::{Fragment, Scanned, Settings, View, scan_snapshot};
+use rdb::FileWriter;
+use rdb::auxiliary::{self, Pairs};
+
+use super::writing::Encoder;
+
+/// The part of the cluster's configuration that goes into the file. `None` leaves the field out.
+#[derive(Default)]
+pub struct ExportedConfig {
+    /// Each user's name and ACL rules.
+    pub users: Option<Pairs>,
+    /// Each setting's name and value.
+    pub settings: Option<Pairs>,
+}
+
+/// An RDB file that is being written. Every method returns the errors of the output.
+pub struct RdbFile<W> {
+    file: FileWriter<W>,
+    /// The value whose last fragment is still to come.
+    open: Option<Encoder>,
+}
+
+impl<W: Write> RdbFile<W> {
+    /// Writes the header. `out` should be buffered.
+    pub fn new(out: W, now: Timestamp) -> io::Result<RdbFile<W>> {
+        let mut file = FileWriter::new(out)?;
+        let seconds = now.millis() / 1000;
+        file.auxiliary(auxiliary::CREATED, seconds.to_string().as_bytes())?;
+        Ok(RdbFile { file, open: None })
+    }
+
+    /// Appends the keys of a shard's snapshot at log index `index`. Shard 0 also contributes the function libraries,
+    /// and what `config` selects from its settings.
+    ///
+    /// # Errors
+    /// Also those of [`scan_snapshot`].
+    pub fn shard(
+        &mut self,
+        shard: ShardId,
+        index: u64,
+        snapshot: impl Read + Seek,
+        config: impl Fn(&Settings) -> ExportedConfig,
+    ) -> io::Result<()> {
+        let position = format!("{} {index}", shard.0);
+        self.file.auxiliary(auxiliary::SHARD, position.as_bytes())?;
+        scan_snapshot(snapshot, &mut |scanned| match scanned {
+            Scanned::Fragment(fragment) => self.fragment(&fragment),
+            _ if shard != ShardId(0) => Ok(()),
+            Scanned::Library(source) => self.file.library(source),
+            Scanned::Settings(settings) => self.config(config(settings)),
+        })
+    }
+
+    /// Appends the libraries in a payload of `FUNCTION DUMP`.
+    pub fn libraries(&mut self, payload: &[u8]) -> io::Result<()> {
+        self.file
+            .write(rdb::open(payload).map_err(io::Error::other)?)
+    }
+
+    /// Writes the end marker and the checksum.
+    pub fn finish(self) -> io::Result<W> {
+        self.file.finish()
+    }
+
+    fn config(&mut self, config: ExportedConfig) -> io::Result<()> {
+        for (name, pairs) in [
+            (auxiliary::USERS, config.users),
+            (auxiliary::SETTINGS, config.settings),
+        ] {
+            if let Some(pairs) = pairs {
+                self.file
+                    .auxiliary(name, &auxiliary::encode_pairs(&pairs))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn fragment(&mut self, fragment: &Fragment<'_>) -> io::Result<()> {
+        let (db, key) = (fragment.db.number().into(), fragment.key);
+        let expires_at = fragment.expires_at.map(Timestamp::millis);
+        if let View::String(string) = fragment.value {
+            return self.file.string(db, key, expires_at, string);
+        }
+        let is_first = self.open.is_none();
+        let encoder = self
+            .open
+            .get_or_insert_with(|| Encoder::new(fragment.value, fragment.total));
+        let bytes = encoder.push(fragment.value, fragment.is_last);
+        if fragment.is_last {
+            self.open = None;
+        }
+        match is_first {
+            true => self.file.entry(db, key, expires_at, &bytes),
+            false => self.file.write(&bytes),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
