@@ -2,6 +2,7 @@
 
 mod behaviour;
 mod collections;
+mod digest;
 mod lists;
 mod model;
 mod operations;

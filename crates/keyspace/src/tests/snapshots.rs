@@ -8,14 +8,14 @@ use super::operations::{Operation, operations};
 use crate::stream::{CRC_BYTES, OPTIONAL, SLICE_BYTES, StreamHeader};
 use crate::{Absent, Expiry, Keyspace, SnapshotError, SnapshotLoader};
 
-fn whole_snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
+pub(super) fn whole_snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
     let mut bytes = Vec::new();
     keyspace.begin_snapshot();
     assert!(keyspace.snapshot_step(usize::MAX, &mut bytes));
     bytes
 }
 
-fn load(bytes: &[u8], chunk: usize) -> Result<Keyspace, SnapshotError> {
+pub(super) fn load(bytes: &[u8], chunk: usize) -> Result<Keyspace, SnapshotError> {
     let mut loader = SnapshotLoader::new();
     for chunk in bytes.chunks(chunk.max(1)) {
         loader.feed(chunk)?;
@@ -23,7 +23,7 @@ fn load(bytes: &[u8], chunk: usize) -> Result<Keyspace, SnapshotError> {
     loader.finish()
 }
 
-fn fill_hash(keyspace: &mut Keyspace, key: &[u8], fields: u64, value: &[u8]) {
+pub(super) fn fill_hash(keyspace: &mut Keyspace, key: &[u8], fields: u64, value: &[u8]) {
     let filled = keyspace.change_hash(Db::default(), key, Absent::Make, |hash| {
         for number in 0..fields {
             hash.set(format!("field:{number}").as_bytes(), value);
@@ -32,7 +32,7 @@ fn fill_hash(keyspace: &mut Keyspace, key: &[u8], fields: u64, value: &[u8]) {
     filled.expect("the key is absent or holds a hash");
 }
 
-fn sample(keys: u64) -> Keyspace {
+pub(super) fn sample(keys: u64) -> Keyspace {
     let mut keyspace = Keyspace::new(42);
     for number in 0..keys {
         let db = Db::new((number % 3) as u8).expect("below 16");

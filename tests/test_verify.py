@@ -1,0 +1,106 @@
+"""Consistency checks on real clusters whose replicas are made to differ."""
+
+import json
+
+import pytest
+
+from support.node import run
+from support.waiting import wait_until
+
+VALUE = b"the balance of this account is one hundred"
+CRC32C_POLYNOMIAL = 0x105EC76F1
+
+
+def changed(shift):
+    """Another value with the same CRC32C, so that no checksum on disk notices it."""
+    return (int.from_bytes(VALUE, "little") ^ CRC32C_POLYNOMIAL << shift).to_bytes(len(VALUE), "little")
+
+
+def local_value(node):
+    with node.connect() as connection:
+        connection.call("READONLY")
+        return connection.call("GET", "account")
+
+
+def start(make_cluster, **settings):
+    cluster = make_cluster(3, storage__segment_size="1MiB", **{"cluster__verify_interval_ms": 0, **settings}).start()
+    cluster.nodes[0].client().set("account", VALUE)
+    wait_until(lambda: all(local_value(node) == VALUE for node in cluster.nodes), "all replicas have the key")
+    return cluster
+
+
+def corrupt(cluster, node, shift=0):
+    cluster.stop(node)
+    files = [path for path in node.data.rglob("*") if path.is_file() and VALUE in path.read_bytes()]
+    assert files
+    for path in files:
+        path.write_bytes(path.read_bytes().replace(VALUE, changed(shift)))
+    node.start()
+    cluster.wait_until_caught_up()
+
+
+def ask(node, *words):
+    return run(*words, "--address", "{}:{}".format(*node.redis_address), cwd=node.folder, timeout=90)
+
+
+def verify(node):
+    ended = ask(node, "verify", "--json")
+    assert ended.stdout, ended.stderr
+    return ended.returncode, sorted(shard["result"] for shard in json.loads(ended.stdout)["shards"])
+
+
+def replica_ids(status):
+    return {voter["replica"] for shard in status["shards"] for voter in shard["voters"]}
+
+
+def wait_for_rebuild(cluster, before):
+    status = cluster.wait_for(lambda now: cluster.is_ok(now) and replica_ids(now) - before, "a replica is rebuilt", 60)
+    assert len(before - replica_ids(status)) == 1
+    cluster.wait_until_ok()
+    assert [local_value(node) for node in cluster.nodes] == [VALUE] * 3
+
+
+@pytest.mark.parametrize("role", ["follower", "leader"])
+def test_a_diverged_replica_is_reported_and_rebuilt_under_load(make_cluster, tmp_path, role):
+    cluster = start(make_cluster)
+    asked, _, bad = cluster.nodes
+    before = replica_ids(cluster.status())
+    corrupt(cluster, bad)
+    assert ask(asked, "shard", "lead", 0, "n3" if role == "leader" else "n2").returncode == 0
+    assert local_value(bad) == changed(0)
+    load = cluster.load(clients=3, pause=0.02)
+
+    ended = ask(asked, "verify")
+    assert (ended.returncode, "the data on n3 differed" in ended.stdout) == (3, True), ended
+    wait_for_rebuild(cluster, before)
+    bad.wait_for_text("consistency check failed")
+    assert "the data on n3 differed" in ask(asked, "status").stdout
+    assert verify(bad) == (0, ["consistent"])
+    load.judge(tmp_path)
+
+
+def test_periodic_checks_rebuild_only_the_shard_that_differs(make_cluster):
+    cluster = start(make_cluster, cluster__shards=4, cluster__verify_interval_ms=1000)
+    before = replica_ids(cluster.status())
+    corrupt(cluster, cluster.nodes[2])
+    wait_for_rebuild(cluster, before)
+
+
+def test_without_a_majority_nothing_is_destroyed(make_cluster):
+    cluster = start(make_cluster)
+    first, second, third = cluster.nodes
+    before = replica_ids(cluster.status())
+    corrupt(cluster, second, 1)
+    corrupt(cluster, third, 2)
+    for node in cluster.nodes:
+        assert verify(node) == (3, ["no_majority"])
+        assert cluster.status(node)["cluster"]["state"] == "degraded"
+    assert replica_ids(cluster.status(first)) == before
+    assert [local_value(node) for node in cluster.nodes] == [VALUE, changed(1), changed(2)]
+
+
+def test_a_replica_that_is_down_does_not_count_as_verified(make_cluster):
+    cluster = start(make_cluster, cluster__shards=2)
+    assert verify(cluster.nodes[0]) == (0, ["consistent"] * 2)
+    cluster.stop(cluster.nodes[2])
+    assert verify(cluster.nodes[0]) == (3, ["incomplete"] * 2)
