@@ -1,0 +1,52 @@
+"""The whole content of a store as JSON, read with ordinary commands."""
+
+import hashlib
+import json
+
+SETTINGS = ("maxmemory", "maxmemory-policy", "hash-max-listpack-entries", "notify-keyspace-events", "slowlog-max-len")
+LONGEST = 600
+"""A longer value is represented by its hash."""
+
+
+def text(reply):
+    if isinstance(reply, bytes):
+        return reply.decode("latin-1")
+    if isinstance(reply, dict):
+        return {name: text(value) for name, value in reply.items()}
+    return [text(each) for each in reply] if isinstance(reply, list) else reply
+
+
+def describe(connection, key):
+    kind = connection.call("TYPE", key)
+    read = {
+        "string": ("GET", key),
+        "list": ("LRANGE", key, 0, -1),
+        "hash": ("HGETALL", key),
+        "set": ("SMEMBERS", key),
+        "zset": ("ZRANGE", key, 0, -1, "WITHSCORES"),
+        "stream": ("XINFO", "STREAM", key, "FULL", "COUNT", 0),
+    }
+    value = text(connection.call(*read[kind]))
+    if kind == "set":
+        value.sort()
+    encoded = json.dumps(value, sort_keys=True)
+    if len(encoded) > LONGEST:
+        value = "sha256 " + hashlib.sha256(encoded.encode()).hexdigest()
+    return [kind, connection.call("PEXPIRETIME", key), value]
+
+
+def content(node):
+    """Keys as `db/key`: [type, expiry, value], and users, settings and functions."""
+    with node.connect(timeout=60) as connection:
+        # Scores arrive as numbers, however they are formatted.
+        connection.call("HELLO", 3)
+        found = {
+            "users": text(connection.call("ACL", "LIST")),
+            "settings": text(connection.call("CONFIG", "GET", *SETTINGS)),
+            "functions": text(connection.call("FUNCTION", "LIST", "WITHCODE")),
+        }
+        for db in range(16):
+            connection.call("SELECT", db)
+            for key in sorted(connection.call("KEYS", "*")):
+                found[f"{db}/{text(key)}"] = describe(connection, key)
+    return found

@@ -1,0 +1,49 @@
+"""Data directories written by released versions open with the content that those served.
+
+A failure means that a change altered the meaning of stored data. Gate the change by the format; never rewrite a
+fixture. `make_fixtures.py` shows what they hold.
+"""
+
+import hashlib
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from support.content import content
+from support.resp import ReplyError
+from support.waiting import wait_until
+
+ARCHIVES = sorted((Path(__file__).parent / "fixtures").glob("format*/*.tar.xz"))
+assert ARCHIVES
+
+
+def start(node):
+    node.spawn().wait_until_ready(120)
+
+
+@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: f"{path.parent.name}/{path.name}")
+def test_released_data_opens_with_equal_content(make_node, archive):
+    expected = json.loads(archive.with_suffix("").with_suffix(".json").read_text())
+    node = make_node(storage__segment_size="1MiB")
+    directory = Path(node.settings["node.data_dir"]) / f"node-{node.settings['discovery.bind_port']}"
+    shutil.unpack_archive(archive, directory)
+    start(node)
+    assert content(node) == expected
+
+    for name in ("snapshot", "tail"):
+        with node.connect() as connection:
+            call = connection.call
+            wait_until(lambda call=call: json.loads(call("PICCOLO", "STATUS"))["cluster"]["format"] == 2, "format 2")
+            assert call("EVALSHA", hashlib.sha1(f"return '{name}'".encode()).hexdigest(), 0) == name.encode()
+            assert call("FCALL", name, 1, f"{name}:calls") == 2
+            expected[f"0/{name}:calls"] = ["string", -1, "2"]
+            assert call("AUTH", name, f"{name}-password") == "OK"
+            with pytest.raises(ReplyError, match="NOPERM"):
+                call("DEL", f"{name}:calls")
+
+    # The directory now holds both formats.
+    node.kill()
+    start(node)
+    assert content(node) == expected
