@@ -1,5 +1,6 @@
 //! The folder of a node, which its peer port names, and who the node is.
 
+use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use anyhow::bail;
 use base::{Incarnation, Lineage, NodeId};
 use cluster::ClusterMap;
-use tracing::info;
+use tracing::{info, warn};
 use wal::{DataDir, Holder, Identity, RunId};
 
 use crate::config::Config;
@@ -37,6 +38,7 @@ pub(crate) enum Folder {
 ///
 /// # Errors
 /// Also if a port from `wanted` on was passed over whose data no node serves: this one would come up without it.
+/// Likewise if the peer port seems to have changed: see [`check_for_unused_data`].
 pub(crate) fn open(config: &Config, wanted: u16, address: SocketAddr) -> anyhow::Result<Folder> {
     let passed_over = match wanted {
         0 => address.port()..address.port(),
@@ -59,9 +61,70 @@ pub(crate) fn open(config: &Config, wanted: u16, address: SocketAddr) -> anyhow:
     if matches!(DataDir::holder(&path), Holder::Stopping { .. }) {
         return Ok(Folder::Held(path));
     }
+    if !path.exists() {
+        check_for_unused_data(&config.node.data_dir, &path, wanted)?;
+    }
     let folder = DataDir::open(&path)?;
     let identity = start_identity(&folder)?;
     Ok(Folder::Opened(folder, identity))
+}
+
+/// Keeps a node from starting empty in the new directory `own` beside data that is probably its own.
+///
+/// The data is never adopted: it may belong to another node that is merely down. Where a running node shows that
+/// `data_dir` is shared, and with port 0, a new directory is expected, and unused data only causes a warning.
+fn check_for_unused_data(data_dir: &Path, own: &Path, wanted: u16) -> anyhow::Result<()> {
+    // A node has a log from the moment it belongs to a cluster.
+    let has_data = |path: &Path| path.join("identity").exists() && path.join("log").exists();
+    if has_data(data_dir) {
+        bail!(
+            "{} is the directory of a single node, whose data would not be used: set node.data_dir to the \
+             directory above it, or move its files to {}",
+            data_dir.display(),
+            own.display()
+        );
+    }
+    // If it cannot be listed, it is new, or creating `own` reports the reason.
+    let entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
+    let mut others: Vec<(u16, PathBuf)> = entries
+        .filter_map(|entry| {
+            let name = entry.file_name();
+            Some((
+                name.to_str()?.strip_prefix("node-")?.parse().ok()?,
+                entry.path(),
+            ))
+        })
+        .filter(|(_, path)| has_data(path))
+        .collect();
+    others.sort_unstable();
+    let Some((port, first)) = others.first() else {
+        return Ok(());
+    };
+    let runs = |path: &Path| DataDir::holder(path) == Holder::Running && !is_stopping(path);
+    for _ in 0..STARTS.as_millis() / LOOK_EVERY.as_millis() {
+        if wanted == 0 || others.iter().any(|(_, path)| runs(path)) {
+            for (_, path) in &others {
+                if DataDir::holder(path) == Holder::Nobody {
+                    warn!(unused = %path.display(), "starting as a new node beside data that no running node uses");
+                }
+            }
+            return Ok(());
+        }
+        thread::sleep(LOOK_EVERY);
+    }
+    let found: Vec<String> = others
+        .iter()
+        .map(|(port, _)| format!("node-{port}"))
+        .collect();
+    bail!(
+        "{data_dir} holds data for another peer port ({found}), and this node would start empty beside it. To use the \
+         data, set discovery.bind_port = {port}, or rename {first} to {own}. To start a new, empty node, create the \
+         directory {own} first",
+        data_dir = data_dir.display(),
+        found = found.join(", "),
+        first = first.display(),
+        own = own.display()
+    )
 }
 
 /// Whether the process that has a folder stops. One that was told to a moment ago may not have noted it yet.
