@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering,
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, TryLockError};
 use std::time::{Duration, Instant};
 
-use base::{Clock, Moment, NodeId, ShardId};
+use base::{Clock, Db, Moment, NodeId, ShardId};
 use keyspace::{Classes, Keyspace};
 use meta::ReplicaStatus;
 use node::transfer::Wanted;
@@ -45,6 +45,8 @@ pub(crate) struct Cell {
     applied: AtomicU64,
     voters: AtomicUsize,
     quarantined: AtomicBool,
+    caught_up_learners: AtomicUsize,
+    keys: AtomicUsize,
     replica: Mutex<Option<ReplicaStatus>>,
     inbox: Mutex<Inbox>,
     ticked: AtomicBool,
@@ -176,6 +178,10 @@ pub struct ShardStatus {
     pub voters: usize,
     /// Whether the replica here differs from the majority, so that its state must not be served.
     pub quarantined: bool,
+    /// How many learners had caught up at the last tick, if the shard is led here.
+    pub caught_up_learners: usize,
+    /// How many keys the replica here had at the last tick.
+    pub keys: usize,
 }
 
 impl Cell {
@@ -199,6 +205,8 @@ impl Cell {
             applied: AtomicU64::new(0),
             voters: AtomicUsize::new(0),
             quarantined: AtomicBool::new(false),
+            caught_up_learners: AtomicUsize::new(0),
+            keys: AtomicUsize::new(0),
             replica: Mutex::default(),
             inbox: Mutex::default(),
             ticked: AtomicBool::new(false),
@@ -340,6 +348,8 @@ impl Cell {
             applied: self.applied.load(Ordering::Relaxed),
             voters: self.voters.load(Ordering::Relaxed),
             quarantined: self.quarantined.load(Ordering::Relaxed),
+            caught_up_learners: self.caught_up_learners.load(Ordering::Relaxed),
+            keys: self.keys.load(Ordering::Relaxed),
         }
     }
 
@@ -503,7 +513,14 @@ impl Cell {
             self.began_to_serve.notify_waiters();
         }
         if tick || lead_changed || voters_changed {
-            *lock(&self.replica) = turn.status();
+            let status = turn.status();
+            let learners = status.as_ref().map_or(0, ReplicaStatus::caught_up_learners);
+            self.caught_up_learners.store(learners, Ordering::Relaxed);
+            if let Ok(keyspace) = self.keyspace.try_read() {
+                let keys = Db::all().map(|db| keyspace.len(db)).sum();
+                self.keys.store(keys, Ordering::Relaxed);
+            }
+            *lock(&self.replica) = status;
         }
     }
 

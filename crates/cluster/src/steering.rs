@@ -58,6 +58,8 @@ pub struct ClusterView {
     pub id: Option<ClusterId>,
     /// How the cluster is doing, as far as this node sees.
     pub state: ClusterState,
+    /// Whether the node has caught up since its start: see [`Action::Ready`].
+    pub is_ready: bool,
     /// Why the node has no cluster.
     pub forming: Option<String>,
     /// How many voters the shard has that has the fewest.
@@ -119,8 +121,8 @@ pub struct Steering {
     last_ticket: u64,
     /// What control was told last.
     hosts: Vec<HostView>,
-    /// The leader and the number of voters of each shard.
-    seen: Vec<(Option<NodeId>, usize)>,
+    /// The leader and the numbers of voters and of caught-up learners of each shard.
+    seen: Vec<(Option<NodeId>, usize, usize)>,
     told_status: Duration,
     /// Why there is no cluster, as it was logged last.
     forming: String,
@@ -169,6 +171,7 @@ impl Steering {
         let (view, seen) = watch::channel(ClusterView {
             id: identity.cluster,
             state: ClusterState::Forming,
+            is_ready: false,
             forming: None,
             voters: 0,
         });
@@ -269,7 +272,9 @@ impl Steering {
         let now = now();
         if self.store.shards() > 0 {
             let shards = self.store.statuses().into_iter();
-            let seen: Vec<_> = shards.map(|shard| (shard.leader, shard.voters)).collect();
+            let seen: Vec<_> = shards
+                .map(|shard| (shard.leader, shard.voters, shard.caught_up_learners))
+                .collect();
             if now >= self.told_status + SECOND || seen != self.seen {
                 self.told_status = now;
                 self.seen = seen;
@@ -347,6 +352,7 @@ impl Steering {
                     self.store.set_forming(reason.clone());
                     self.view.send_modify(|view| view.forming = Some(reason));
                 }
+                Action::Ready => self.view.send_modify(|view| view.is_ready = true),
                 Action::State(state) => self.show(state),
                 Action::Voters(voters) => self.view.send_modify(|view| view.voters = voters),
                 Action::Shard { shard, order } => self.store.order(shard, order.into()),

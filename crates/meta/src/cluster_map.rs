@@ -306,7 +306,7 @@ impl ClusterMap {
     }
 
     /// The shards of which a node has a placement.
-    pub(crate) fn shards_on(&self, node: NodeId) -> BTreeSet<ShardId> {
+    pub fn shards_on(&self, node: NodeId) -> BTreeSet<ShardId> {
         let on_node = |placed: &BTreeMap<ReplicaId, Placement>| {
             placed.values().any(|placement| placement.node == node)
         };

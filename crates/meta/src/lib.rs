@@ -22,5 +22,5 @@ pub use cluster_map::{
 };
 pub use field::DecodeError;
 pub use membership::{Member, Membership, Role};
-pub use plan::{Move, Observed, ObservedShard, PlanConfig, Step, plan};
+pub use plan::{Move, Observed, ObservedShard, PlanConfig, Step, plan, shards_awaiting};
 pub use status::{NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};

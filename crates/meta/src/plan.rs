@@ -22,12 +22,14 @@
 //! - A voter that lives is replaced by promoting the new one first; one that is dead is removed first, as
 //!   it is no help and a promotion beside it would raise the majority.
 //! - From an odd number of voters to more of them only if the next odd number can be reached at once.
-//! - Nodes that were silent for a short time keep what they have.
+//! - Nodes that were silent for a short time keep what they have, unless another node has taken their address or name.
+//! - A shard with one voter for lack of a third node keeps a learner on the second: its standby.
 //! - Nodes with little room on their disks get no further replicas, and those whose disks refuse writes no leaderships.
 //!
 //! It leaves out: how steps are carried out, and what is known about nodes beyond their being alive.
 
 mod leaders;
+mod readiness;
 mod shard_step;
 mod targets;
 mod view;
@@ -39,6 +41,7 @@ use base::{NodeId, ReplicaId, ShardId};
 
 use crate::{Change, ClusterMap, Membership, NodeState, ReplicaStatus};
 use leaders::Leaders;
+pub use readiness::shards_awaiting;
 use targets::Targets;
 use view::View;
 
@@ -82,18 +85,7 @@ impl ObservedShard {
     /// What the status of a replica on `node` tells about its shard; `None` unless it leads.
     pub fn from_status(node: NodeId, status: &ReplicaStatus) -> Option<ObservedShard> {
         let membership = status.membership.as_ref().filter(|_| status.leads)?;
-        let caught_up = status
-            .progress
-            .iter()
-            .filter(|progress| {
-                // One that has nothing yet is as near as any while the log is short.
-                progress.active
-                    && progress.matched > 0
-                    && progress.matched.saturating_add(Self::CAUGHT_UP_ENTRIES) >= status.last
-            })
-            .map(|progress| progress.replica)
-            .chain([status.replica])
-            .collect();
+        let caught_up = status.caught_up().chain([status.replica]).collect();
         Some(ObservedShard {
             leader: status.replica,
             leader_node: node,

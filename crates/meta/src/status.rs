@@ -2,8 +2,8 @@
 
 use base::{Incarnation, ReplicaId, ShardId};
 
-use crate::Membership;
 use crate::field::{self, DecodeError, Fields, put_list, put_record, put_u32, put_u64, put_value};
+use crate::{Membership, ObservedShard, Role};
 
 /// The state of a node, as it says itself.
 ///
@@ -165,6 +165,27 @@ impl NodeStatus {
 }
 
 impl ReplicaStatus {
+    /// The replicas that answer this leader and lack little of its log.
+    pub(crate) fn caught_up(&self) -> impl Iterator<Item = ReplicaId> {
+        // One that has nothing yet is as near as any while the log is short.
+        let least = self
+            .last
+            .saturating_sub(ObservedShard::CAUGHT_UP_ENTRIES)
+            .max(1);
+        self.progress
+            .iter()
+            .filter(move |progress| progress.active && progress.matched >= least)
+            .map(|progress| progress.replica)
+    }
+
+    /// How many learners have caught up, if this replica leads. The balancer waits for this to change.
+    pub fn caught_up_learners(&self) -> usize {
+        self.caught_up()
+            .filter_map(|replica| self.membership.as_ref()?.get(replica))
+            .filter(|member| member.role == Role::Learner)
+            .count()
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
         put_u32(out, self.shard.0);
         put_u64(out, self.replica.0);

@@ -75,6 +75,7 @@ mod join;
 mod message;
 mod peers;
 mod proposal;
+mod readiness;
 mod report;
 mod spread;
 #[cfg(test)]
@@ -100,6 +101,7 @@ use join::Joining;
 use message::{Introduction, Message, Shape};
 use peers::Peers;
 use proposal::Proposal;
+use readiness::Readiness;
 use spread::{Dialled, Leader};
 
 /// How often what matters is said again.
@@ -159,6 +161,7 @@ pub struct Control {
     balancer: Balancer,
     asked: Asked,
     checks: BTreeMap<ShardId, Checks>,
+    readiness: Readiness,
     /// As told.
     forming: Option<String>,
     /// As told.
@@ -217,6 +220,7 @@ impl Control {
             balancer: Balancer::default(),
             asked: Asked::default(),
             checks: BTreeMap::new(),
+            readiness: Readiness::default(),
             forming: None,
             state: None,
             state_is_stale: true,
@@ -281,6 +285,7 @@ impl Control {
         }
         if std::mem::take(&mut self.state_is_stale) {
             self.tell_state(actions);
+            self.check_readiness(actions);
         }
         if let Some(stop) = actions
             .iter()

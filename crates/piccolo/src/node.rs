@@ -12,7 +12,7 @@
 //! 7. the cores, which serve clients: the first on the main thread, the others on threads of their own;
 //! 8. steering: founding or joining where there is no cluster, and from then on what
 //!    concerns the node as a whole;
-//! 9. the line "ready to serve", with the command that talks to it.
+//! 9. the line "ready to serve", with the command that talks to it, once the node votes where it is needed.
 //!
 //! It stops in the reverse order, after it has handed over what it leads.
 
@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use base::{Clock, NodeId};
-use cluster::{ClusterState, Core, Helm, Steering, SteeringError, Store, SystemClock};
+use cluster::{Core, Helm, Steering, SteeringError, Store, SystemClock};
 use peer::Peers;
 use server::{Arrivals, Links, NodeFacts, Server};
 use tokio::runtime::{LocalOptions, LocalRuntime};
@@ -230,40 +230,34 @@ async fn live(
             .await
             .context("nobody steers this node")?;
         store.serving().await;
-        // Then the state that people see follows at once; who waits for "ready" should not find another.
-        let is_seen = view.wait_for(|view| {
-            view.state > ClusterState::Forming && view.state < ClusterState::NoQuorum
-        });
-        match tokio::time::timeout(PATIENCE, is_seen).await {
-            Ok(Err(_)) => Err(anyhow!("nobody steers this node")),
-            _ => Ok(()),
-        }
+        view.wait_for(|view| view.is_ready)
+            .await
+            .context("nobody steers this node")?;
+        anyhow::Ok(())
     };
     let mut ready = pin!(ready);
+    let mut is_ready = false;
     loop {
         tokio::select! {
-            outcome = &mut ready => {
+            outcome = &mut ready, if !is_ready => {
                 outcome?;
-                break;
+                is_ready = true;
+                open.send_replace(true);
+                info!(
+                    "ready to serve: redis-cli{} -p {}",
+                    host_option(redis_address),
+                    redis_address.port()
+                );
             }
             () = &mut patience, if !*open.borrow() => {
                 open.send_replace(true);
             }
             signal = stop.wait_for(Option::is_some) => {
                 signal.context("the signals are no longer heard")?;
-                return Ok(());
+                break;
             }
         }
     }
-    open.send_replace(true);
-    info!(
-        "ready to serve: redis-cli{} -p {}",
-        host_option(redis_address),
-        redis_address.port()
-    );
-    stop.wait_for(Option::is_some)
-        .await
-        .context("the signals are no longer heard")?;
     if tokio::time::timeout(HAND_OVER, store.hand_over())
         .await
         .is_err()

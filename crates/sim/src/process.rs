@@ -106,6 +106,8 @@ pub struct Process {
     next_tick: Duration,
     next_status: Duration,
     status_is_due: bool,
+    /// Whether control has reported readiness.
+    pub(crate) is_ready: bool,
     idle_since: Option<Duration>,
     retry_log: Option<Duration>,
     alarm: Option<(Duration, u64)>,

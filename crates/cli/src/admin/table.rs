@@ -66,12 +66,16 @@ fn missing_copies(status: &Status) -> Option<String> {
     let copies = status.shards.iter().map(|shard| shard.voters.len()).min()?;
     let wanted = status.cluster.replicas?;
     let is_short = (1..wanted).contains(&(copies as u64)) && status.cluster.state == "ok";
+    let has_standby = |shard: &Shard| shard.learners.iter().any(|it| it.alive == Some(true));
     is_short.then(|| {
         let copies = match copies {
-            1 => "1 copy".to_owned(),
-            copies => format!("{copies} copies"),
+            1 if status.shards.iter().all(has_standby) => {
+                "2 copies of the data, one non-voting (no failover)".to_owned()
+            }
+            1 => "1 copy of the data".to_owned(),
+            copies => format!("{copies} copies of the data"),
         };
-        format!("{copies} of the data; {wanted} as soon as there are {wanted} nodes")
+        format!("{copies}; {wanted} as soon as there are {wanted} nodes")
     })
 }
 

@@ -60,12 +60,12 @@ fn tidy_up(
             _ => {}
         }
     }
-    let nodes = &targets.of(shard).nodes;
+    let target = targets.of(shard);
     view.map
         .placements_of(shard)
         .find_map(|(replica, placement)| {
             let role = seen.membership.get(replica).map(|member| member.role);
-            let unwanted = !nodes.contains(&placement.node);
+            let unwanted = target.holders().all(|node| node != placement.node);
             match (placement.role, role) {
                 (Role::Voter, None) => Some(Step::Change(Change::Unplace { shard, replica })),
                 (Role::Learner, None | Some(Role::Learner)) if unwanted => {
@@ -100,9 +100,7 @@ fn bring_in(
 ) -> Option<Step> {
     let missing: Vec<NodeId> = targets
         .of(shard)
-        .nodes
-        .iter()
-        .copied()
+        .holders()
         .filter(|&node| view.is_live(node) && seen.membership.of_node(node).is_none())
         .collect();
     missing

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{NodeId, ShardId};
+use base::{Format, NodeId, ShardId};
 
 use super::view::View;
 use crate::{NodeState, Role, wanted_voters};
@@ -29,6 +29,37 @@ pub(super) struct Target {
     pub(super) nodes: BTreeSet<NodeId>,
     /// Nodes that have a voter and should not, but may keep it if no other can take it.
     reluctant: BTreeSet<NodeId>,
+    /// The node that keeps a non-voting copy beside a sole voter.
+    pub(super) standby: Option<NodeId>,
+}
+
+impl Target {
+    /// The nodes that should have a replica, voting or not.
+    pub(super) fn holders(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().copied().chain(self.standby)
+    }
+
+    /// A format 1 balancer removes such a learner, so there is none while one may lead.
+    fn wants_standby(&self, view: &View<'_>) -> bool {
+        self.wanted == 1 && view.map.replicas > 1 && view.map.format() >= Format::V2
+    }
+
+    /// The other one of two nodes. An operator's move ends first, as it waits for its source to have no replica.
+    fn choose_standby(&mut self, view: &View<'_>, shard: ShardId) {
+        if !self.wants_standby(view) || view.wish(shard).is_some() {
+            return;
+        }
+        let others = view.map.nodes.keys().copied();
+        let mut others = others.filter(|node| !self.nodes.contains(node));
+        self.standby = others.find(|&node| match view.map.placed_on(shard, node) {
+            None => view.takes_replicas(node),
+            Some((_, placement)) => {
+                placement.role == Role::Learner
+                    && view.state(node) != Some(NodeState::Leaving)
+                    && !view.is_gone(node)
+            }
+        });
+    }
 }
 
 impl Targets {
@@ -50,6 +81,7 @@ impl Targets {
         }
         for shard in view.map.shard_ids() {
             targets.fill(view, shard);
+            targets.target(shard).choose_standby(view, shard);
         }
         targets.even_out(view);
         targets
@@ -79,7 +111,7 @@ impl Targets {
 
     /// The node that can best be done without: the one with the most to carry, and of several one whose
     /// replica does not vote yet, or does not lead. But while there are too many voters a dead one goes,
-    /// whatever it carries: it only makes the majority larger.
+    /// whatever it carries: it only makes the majority larger. A sole voter never trades places with its standby.
     fn superfluous(&self, view: &View<'_>, shard: ShardId) -> Option<NodeId> {
         let target = self.of(shard);
         let seen = view.shard(shard);
@@ -93,6 +125,7 @@ impl Targets {
         target.nodes.iter().copied().max_by_key(|&node| {
             (
                 dead_first && is_voter(node) && !view.is_live(node),
+                target.wants_standby(view) && !is_voter(node),
                 self.load[&node],
                 !is_voter(node),
                 seen.is_none_or(|seen| seen.leader_node != node),
@@ -185,6 +218,7 @@ impl Targets {
         let members = seen.membership.members();
         !seen.change_pending
             && view.wish(shard).is_none()
+            && target.standby.is_none()
             && members.len() == target.nodes.len()
             && view.map.placements_of(shard).count() == members.len()
             && members.iter().all(|member| {
@@ -271,6 +305,7 @@ fn holders(view: &View<'_>, shard: ShardId) -> Target {
         wanted: possible.max(view.map.wanted_voters().min(kept.count())),
         nodes,
         reluctant,
+        standby: None,
     }
 }
 

@@ -1,17 +1,19 @@
 //! What the balancer asks about nodes and shards.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId, ShardId};
 
 use super::{Move, Observed, ObservedShard, PlanConfig};
-use crate::{ClusterMap, Member, NodeState, Placement, Role};
+use crate::{ClusterMap, Member, NodeEntry, NodeState, Placement, Role};
 
 /// The map, the observation and the configuration together.
 pub(super) struct View<'a> {
     pub(super) map: &'a ClusterMap,
     observed: &'a Observed,
     pub(super) config: &'a PlanConfig,
+    superseded: BTreeSet<NodeId>,
 }
 
 impl<'a> View<'a> {
@@ -24,6 +26,7 @@ impl<'a> View<'a> {
             map,
             observed,
             config,
+            superseded: superseded(map, observed),
         }
     }
 
@@ -31,6 +34,12 @@ impl<'a> View<'a> {
     pub(super) fn is_live(&self, node: NodeId) -> bool {
         let silent = self.observed.alive.get(&node);
         silent.is_some_and(|&silent| silent <= self.config.alive_within)
+            && !self.is_superseded(node)
+    }
+
+    /// Whether the node is down and another one runs in its place, as after the loss of a disk.
+    pub(super) fn is_superseded(&self, node: NodeId) -> bool {
+        self.superseded.contains(&node)
     }
 
     /// Whether the node has not been silent for a moment.
@@ -41,7 +50,8 @@ impl<'a> View<'a> {
     /// Whether the node is to be replaced for having been silent.
     pub(super) fn is_gone(&self, node: NodeId) -> bool {
         let silent = self.observed.alive.get(&node);
-        silent.is_some_and(|&silent| silent > self.config.down_after) && !self.is_live(node)
+        let is_overdue = silent.is_some_and(|&silent| silent > self.config.down_after);
+        (is_overdue && !self.is_live(node)) || self.is_superseded(node)
     }
 
     /// What the node is used for; `None` if it does not belong to the cluster.
@@ -116,4 +126,19 @@ impl<'a> View<'a> {
         let can = self.takes_replicas(wish.to) || self.map.placed_on(shard, wish.to).is_some();
         (can && wish.from != wish.to).then_some(*wish)
     }
+}
+
+/// The nodes that are down while exactly one running node has their address or name. Several would indicate a cloned
+/// configuration. A wrong guess only moves replicas early: the node stays a member.
+fn superseded(map: &ClusterMap, observed: &Observed) -> BTreeSet<NodeId> {
+    let is_up = |node: &NodeId| observed.alive.get(node) == Some(&Duration::ZERO);
+    let (up, down): (Vec<_>, Vec<_>) = map.nodes.iter().partition(|(node, _)| is_up(node));
+    let is_taken = |entry: &NodeEntry, field: fn(&NodeEntry) -> &str| {
+        let same = up.iter().filter(|(_, other)| field(other) == field(entry));
+        same.count() == 1
+    };
+    down.into_iter()
+        .filter(|(_, entry)| is_taken(entry, |it| &it.address) || is_taken(entry, |it| &it.name))
+        .map(|(&node, _)| node)
+        .collect()
 }

@@ -54,7 +54,7 @@ pub(crate) fn founder(node: u64) -> Founder {
         address: format!("host{node}:19919"),
         redis: format!("host{node}:6379"),
         version: "0.1.0".into(),
-        formats: 1,
+        formats: 2,
     }
 }
 
@@ -489,8 +489,9 @@ impl Model {
         nodes.map(|(&node, _)| (node, count(node))).collect()
     }
 
-    /// Every shard has that many voters and nothing else, the map knows it, and all is evenly spread.
+    /// Every shard has that many voters, and a standby if there are two nodes; the map knows it, and all is evenly spread.
     pub(crate) fn assert_settled(&self, voters: usize) {
+        let has_standby = self.map.replicas > 1 && self.map.nodes.len() == 2;
         for (&shard, state) in &self.shards {
             assert_eq!(
                 state.membership.voters().count(),
@@ -500,13 +501,16 @@ impl Model {
             );
             assert_eq!(
                 state.membership.learners().count(),
-                0,
+                usize::from(has_standby),
                 "{:?}",
                 state.membership
             );
             assert_eq!(self.map.membership_at_founding(shard), state.membership);
             let leader = state.membership.get(state.leader.unwrap()).unwrap();
             assert!(self.map.nodes.contains_key(&leader.node));
+        }
+        if has_standby {
+            return;
         }
         let spread = self.spread();
         let within_one = |counts: &mut dyn Iterator<Item = usize>| {

@@ -43,9 +43,38 @@ fn one_node_then_two_then_three() {
 }
 
 #[test]
-fn two_nodes_have_one_voter_each_and_nothing_moves_for_a_single_shard() {
+fn the_second_node_keeps_a_standby_that_is_promoted_when_a_third_joins() {
+    each(1, 4, 3, |model| {
+        model.join(2);
+        model.settle();
+        model.assert_settled(1);
+        assert_eq!(model.spread()[&NodeId(1)], (4, 4));
+        model.join(3);
+        model.settle();
+        model.assert_settled(3);
+        assert_eq!(model.allocated, 8, "no standby is copied twice");
+    });
+}
+
+#[test]
+fn a_node_whose_address_or_name_is_taken_is_replaced_at_once() {
+    for (name, address) in [("n2", "other:1"), ("other", "host2:19919")] {
+        each(3, 2, 3, |model| {
+            model.kill(2);
+            model.join(4);
+            let entry = model.map.nodes.get_mut(&NodeId(4)).unwrap();
+            (entry.name, entry.address) = (name.into(), address.into());
+            model.pass(DOWN_AFTER - 5);
+            assert!((0..2).all(|shard| nodes_of(model, shard) == BTreeSet::from([1, 3, 4])));
+        });
+    }
+}
+
+#[test]
+fn there_is_no_standby_while_a_format_1_node_may_balance() {
     each(1, 1, 3, |model| {
         model.join(2);
+        model.map.formats = 1;
         assert_eq!(model.settle(), 0);
         assert_eq!(nodes_of(model, 0), BTreeSet::from([1]));
     });

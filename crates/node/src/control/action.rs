@@ -61,6 +61,8 @@ pub enum Action {
     Forming(String),
     /// How the cluster is doing has changed.
     State(ClusterState),
+    /// This node holds the replicas that the cluster needs of it. Emitted once per start.
+    Ready,
     /// So many voters has the shard that has the fewest, as far as this node has heard.
     Voters(usize),
     /// Something for the turn of a shard.

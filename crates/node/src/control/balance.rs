@@ -12,7 +12,7 @@ use shard::{Refusal, Ticket};
 
 use super::action::{Action, ShardOrder};
 use super::message::Message;
-use super::{Control, META, SECOND};
+use super::{Control, META};
 
 /// So long a change may be under way before it is ordered again.
 const CHANGE_PATIENCE: Duration = Duration::from_secs(5);
@@ -20,7 +20,8 @@ const CHANGE_PATIENCE: Duration = Duration::from_secs(5);
 const CHANGES_MAX: usize = 256;
 /// So long after it was wanted last a move is forgotten.
 const MOVE_PATIENCE: Duration = Duration::from_secs(15);
-/// A node that was silent for so long, and at whose address another one is, does not come back.
+/// A node that was silent for so long, and at whose address another one is, does not come back. Its replicas are
+/// replaced without this wait, and it leaves as soon as it has none.
 const TAKEN_OVER_AFTER: Duration = Duration::from_secs(10);
 
 /// Why a change was ordered.
@@ -104,7 +105,7 @@ impl Control {
         has_applied && self.applied_epoch == self.epoch()
     }
 
-    fn observed(&self, now: Duration) -> Observed {
+    pub(super) fn observed(&self, now: Duration) -> Observed {
         let nodes = self.map.iter().flat_map(|map| map.nodes.keys().copied());
         let silent = |node: NodeId| {
             if self.is_up(node) {
@@ -296,7 +297,10 @@ impl Control {
             .nodes
             .iter()
             .filter(|(node, entry)| {
-                entry.state != NodeState::Leaving && silent(node) > TAKEN_OVER_AFTER.max(SECOND)
+                let is_empty = || map.shards_on(**node).is_empty();
+                entry.state != NodeState::Leaving
+                    && !silent(node).is_zero()
+                    && (silent(node) > TAKEN_OVER_AFTER || is_empty())
             })
             .filter_map(|(&node, entry)| {
                 let (other, _) = map.nodes.iter().find(|(other, other_entry)| {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! {"cluster": {"id", "state", "forming", "epoch", "shards", "replicas", "format"},
-//!  "node": id of the node that tells,
+//!  "node": id of the node that tells, "ready": whether it has caught up since its start,
 //!  "nodes": [{"id", "name", "address", "redis", "version", "format", "incarnation", "state", "alive",
 //!             "round_trip_us", "replicas", "shards_led",
 //!             "disk_free_bytes", "disk_total_bytes", "memory_bytes", "refuses_writes"}],
@@ -40,6 +40,7 @@ impl Control {
                 "format": map.map(|map| map.formats),
             },
             "node": self.node().to_string(),
+            "ready": self.readiness.is_ready,
             "nodes": self.report_nodes(),
             "shards": shards,
         })

@@ -435,12 +435,17 @@ impl Control {
     }
 }
 
-/// Whether the voters of a shard have changed that the node goes on leading. While another comes to lead one, the balancer
-/// knows too little.
+/// Whether the voters or caught-up learners have changed in a shard that the node goes on leading. While another comes
+/// to lead one, the balancer knows too little.
 pub(super) fn has_other_voters(before: Option<&NodeStatus>, now: &NodeStatus) -> bool {
     let voters = |replica: &ReplicaStatus| {
         let membership = replica.membership.as_ref()?;
-        Some((membership.voters().count(), replica.change_pending))
+        let candidates = replica.caught_up_learners();
+        Some((
+            membership.voters().count(),
+            candidates,
+            replica.change_pending,
+        ))
     };
     let before = before.into_iter().flat_map(|status| &status.replicas);
     before.into_iter().any(|before| {

@@ -129,6 +129,10 @@ impl Process {
             Action::Forming(why) => {
                 scene.note(|| format!("m{} has no cluster: {why}", machine.0));
             }
+            Action::Ready => {
+                self.is_ready = true;
+                scene.note(|| format!("m{} is ready", machine.0));
+            }
             Action::State(state) => scene.note(|| format!("m{} sees: {state}", machine.0)),
             Action::Voters(_) => {}
             Action::Shard { shard, order } => {

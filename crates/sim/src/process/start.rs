@@ -203,6 +203,7 @@ impl Process {
             next_tick: now.monotonic + chance.between(Duration::ZERO, settings.heartbeat / 2),
             next_status: now.monotonic,
             status_is_due: false,
+            is_ready: false,
             idle_since: None,
             retry_log: None,
             alarm: None,

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use base::ShardId;
-use meta::Role;
+use base::{Format, ShardId};
 
 use super::World;
 use crate::history::Outcome;
@@ -139,12 +138,33 @@ impl World {
                     shard.0
                 ));
             }
-            let learners = leader.membership().members().iter();
-            if learners.clone().any(|member| member.role == Role::Learner) {
+            let learners = leader.membership().learners().count();
+            if learners > usize::from(voters == 1) {
                 return Some(format!("shard {} has a learner still", shard.0));
             }
+            if voters + learners == 1 && self.wants_standby() {
+                return Some(format!("shard {} has no standby", shard.0));
+            }
         }
-        None
+        let unready = processes().find(|process| process.is_serving() && !process.is_ready);
+        unready.map(|process| format!("node {} is not ready", process.identity.node))
+    }
+
+    /// Whether at least two members run in a cluster that keeps standbys.
+    fn wants_standby(&self) -> bool {
+        let processes = self.sites.iter().filter_map(|site| site.process.as_ref());
+        let members = processes.filter(|process| {
+            process.map().is_some_and(|map| {
+                let state = map
+                    .nodes
+                    .get(&process.identity.node)
+                    .map(|entry| entry.state);
+                map.replicas > 1
+                    && map.format() >= Format::V2
+                    && state == Some(meta::NodeState::Member)
+            })
+        });
+        members.count() >= 2
     }
 
     /// How many voters a shard should have at least, for the nodes that run, and at most, for all that stay.

@@ -190,6 +190,7 @@ impl Network {
         let control = Control::new(config, restored, self.moment()).unwrap();
         let machine = &mut self.machines[at];
         machine.control = Some(control);
+        machine.is_ready = false;
         machine.stopped = None;
         machine.forming = String::new();
         machine.hints.clear();
@@ -399,6 +400,7 @@ impl Network {
             Action::Know { .. } | Action::Forget(_) => {}
             Action::KeepLineage(lineage) => self.machines[at].disk.lineage = lineage,
             Action::Forming(reason) => self.machines[at].forming = reason,
+            Action::Ready => self.machines[at].is_ready = true,
             Action::State(state) => self.machines[at].states.push(state),
             Action::Voters(voters) => self.machines[at].voters = voters,
             Action::Shard { shard, order } => self.order(at, shard, order),

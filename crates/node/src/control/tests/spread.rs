@@ -433,6 +433,32 @@ fn a_replaced_machine_takes_the_place_of_the_old_one_without_waiting() {
 }
 
 #[test]
+fn a_rolling_replacement_that_waits_for_readiness_keeps_all_votes() {
+    for nodes in [3, 5] {
+        let mut network = Network::started(nodes, nodes, 2);
+        for at in 0..nodes {
+            let began = network.now;
+            network.wipe(at);
+            network.start(at);
+            network.run_until("readiness", |network| network.machines[at].is_ready);
+            assert!((0..2).all(|shard| network.voters(shard).len() >= 3));
+            assert!(network.now - began < Duration::from_secs(9));
+        }
+    }
+}
+
+#[test]
+fn a_node_that_was_wiped_while_all_were_down_votes_again_at_once() {
+    let mut network = Network::started(3, 3, 1);
+    (0..3).for_each(|at| network.crash(at));
+    network.wipe(2);
+    (0..3).for_each(|at| network.start(at));
+    network.run(9);
+    assert_eq!(network.voters(0), [0, 1, 2]);
+    assert!(network.machines.iter().all(|machine| machine.is_ready));
+}
+
+#[test]
 fn who_has_just_joined_is_not_taken_for_the_one_that_is_gone() {
     let mut network = Network::started(3, 3, 1);
     network.run(30);

@@ -1,0 +1,71 @@
+//! Readiness: when an operator who started this node may go on to stop the next one.
+//!
+//! A node is ready once every shard has a leader and none waits for a replica on this node
+//! ([`meta::shards_awaiting`]). It stays ready until it stops. Clients are served before that, by forwarding.
+
+use std::collections::BTreeMap;
+
+use base::ShardId;
+use meta::{PlanConfig, Role, shards_awaiting};
+
+use super::Control;
+use super::action::Action;
+
+#[derive(Debug, Default)]
+pub(super) struct Readiness {
+    pub(super) is_ready: bool,
+    has_logged: bool,
+    /// The shards in which this node had no vote, each with a log index that includes its promotion, once known.
+    promotions: BTreeMap<ShardId, Option<u64>>,
+}
+
+impl Control {
+    pub(super) fn check_readiness(&mut self, actions: &mut Vec<Action>) {
+        if self.readiness.is_ready {
+            return;
+        }
+        let has_applied = self.has_applied_promotions();
+        let Some(map) = &self.map else { return };
+        let observed = self.observed(self.now);
+        if observed.shards.len() < map.shard_ids().len() {
+            return;
+        }
+        let config = PlanConfig::new(self.config.down_after);
+        let awaiting = shards_awaiting(self.node(), map, &observed, &config).len();
+        if awaiting == 0 && has_applied {
+            self.readiness.is_ready = true;
+            actions.push(Action::Ready);
+        } else if awaiting > 0 && !std::mem::replace(&mut self.readiness.has_logged, true) {
+            let text = format!(
+                "catching up with {awaiting} of {} shards; stop no other node until this one is ready",
+                map.shards
+            );
+            self.log(false, text, actions);
+        }
+    }
+
+    /// A replica campaigns only after it has applied its own promotion. Until then, losing the leader could leave
+    /// replicas that all go by the previous membership.
+    fn has_applied_promotions(&mut self) -> bool {
+        let Some(map) = &self.map else { return false };
+        let node = self.node();
+        let mut has_applied = true;
+        for shard in map.shard_ids() {
+            let placed = map.placed_on(shard, node);
+            let Some((replica, _)) = placed.filter(|(_, placed)| placed.role == Role::Voter) else {
+                self.readiness.promotions.insert(shard, None);
+                continue;
+            };
+            let votes_at = self.leading(shard).and_then(|(_, leading)| {
+                let member = leading.membership.as_ref()?.get(replica)?;
+                (member.role == Role::Voter).then_some(leading.applied)
+            });
+            let applied = self.replica_on(node, shard, replica).map(|own| own.applied);
+            if let Some(index) = self.readiness.promotions.get_mut(&shard) {
+                *index = index.or(votes_at);
+                has_applied &= applied >= *index;
+            }
+        }
+        has_applied
+    }
+}
