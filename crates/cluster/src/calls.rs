@@ -3,11 +3,13 @@
 //! What is asked is opaque here. A question goes once, to every node that there is a connection to, and is
 //! answered once, or given up when the connection is lost or after [`PATIENCE`]. From one node to another,
 //! questions arrive in the order in which they were asked.
+//!
+//! [`Store::call`] asks one node for work that takes time, which a task there answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use base::NodeId;
@@ -15,18 +17,26 @@ use node::wire::{Kind, Outbox};
 use tokio::sync::oneshot;
 use tracing::debug;
 
+use crate::replication::POSITIONS;
+use crate::saves::SAVE;
 use crate::store::Store;
 
 /// Who does not answer for so long is not waited for: a node that knows no questions never will.
 const PATIENCE: Duration = Duration::from_secs(2);
+const RESEND_AFTER: Duration = Duration::from_millis(100);
 /// A question or an answer is a number and this.
 const NUMBER_BYTES: usize = 8;
+/// The most calls of other nodes that are being answered at once.
+const ANSWERING_LIMIT: u64 = 1 << 16;
+/// The answer to a call that is malformed or beyond the limit. An empty one means that the node does not know the call.
+const REFUSED: &[u8] = &[0];
 
 /// The questions of this node that have no answer yet, and who answers those of others.
 #[derive(Default)]
 pub(crate) struct Calls {
     state: Mutex<State>,
     last: AtomicU64,
+    answering: AtomicU64,
     answerer: OnceLock<Answerer>,
 }
 
@@ -136,11 +146,74 @@ impl Store {
         }
     }
 
+    /// This node and all that it is connected to.
+    pub(crate) fn reachable(&self) -> impl Iterator<Item = NodeId> + use<> {
+        self.calls
+            .connected()
+            .into_iter()
+            .chain([self.config().node])
+    }
+
+    /// Calls one node, which may be this one. Waits as long as the connection lasts; `None` once it is lost.
+    pub(crate) async fn call(self: Arc<Self>, node: NodeId, request: Vec<u8>) -> Option<Vec<u8>> {
+        if node == self.config().node {
+            return Some(self.answer_call(&request).await);
+        }
+        let number = self.calls.last.fetch_add(1, Ordering::Relaxed);
+        let (done, answered) = oneshot::channel();
+        {
+            let mut state = self.calls.lock();
+            let asked = [*state.connected.get(&node)?].into();
+            state.waiting.insert(
+                number,
+                Waiting {
+                    asked,
+                    answers: Vec::new(),
+                    done,
+                },
+            );
+        }
+        if !self.say(node, Kind::Question, number, &request) {
+            self.calls.lock().heard(number, node, None);
+        }
+        answered.await.ok()?.pop()
+    }
+
+    async fn answer_call(&self, request: &[u8]) -> Vec<u8> {
+        let answer = match request {
+            [POSITIONS, request @ ..] => self.answer_positions(request).await,
+            [SAVE, request @ ..] => self.answer_save(request).await,
+            _ => None,
+        };
+        answer.unwrap_or_else(|| REFUSED.to_vec())
+    }
+
+    fn answer_later(self: Arc<Self>, from: NodeId, number: u64, request: Vec<u8>) {
+        if self.calls.answering.load(Ordering::Relaxed) >= ANSWERING_LIMIT {
+            self.say(from, Kind::Answer, number, REFUSED);
+            return;
+        }
+        self.calls.answering.fetch_add(1, Ordering::Relaxed);
+        tokio::spawn(async move {
+            let answer = self.answer_call(&request).await;
+            // The caller has no timeout, so a full send queue must not lose the answer.
+            while !self.say(from, Kind::Answer, number, &answer)
+                && self.calls.connected().contains(&from)
+            {
+                tokio::time::sleep(RESEND_AFTER).await;
+            }
+            self.calls.answering.fetch_sub(1, Ordering::Relaxed);
+        });
+    }
+
     /// Another node asks.
-    pub(crate) fn questioned(&self, from: NodeId, bytes: &[u8]) {
+    pub(crate) fn questioned(self: &Arc<Self>, from: NodeId, bytes: &[u8]) {
         let Some((number, question)) = split_number(bytes) else {
             return;
         };
+        if let [POSITIONS | SAVE, ..] = question {
+            return Arc::clone(self).answer_later(from, number, question.to_vec());
+        }
         if let Some(answer) = self.calls.answerer.get() {
             self.say(from, Kind::Answer, number, &answer(question));
         }

@@ -8,9 +8,11 @@ use base::{Clock, Db, Moment, NodeId, ShardId};
 use keyspace::{Classes, Keyspace};
 use meta::ReplicaStatus;
 use node::transfer::Wanted;
-use node::{FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, ReplayCost, Turn};
+use node::{
+    FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, Position, ReplayCost, Turn,
+};
 use shard::{LongReadsDone, Request, Shard};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use wal::WalError;
 
 use crate::clock::SystemClock;
@@ -43,6 +45,7 @@ pub(crate) struct Cell {
     leader: AtomicU64,
     term: AtomicU64,
     applied: AtomicU64,
+    snapshot_index: AtomicU64,
     voters: AtomicUsize,
     quarantined: AtomicBool,
     caught_up_learners: AtomicUsize,
@@ -133,6 +136,8 @@ struct Inbox {
     inputs: Inputs,
     /// What that takes that came from peers.
     peer_bytes: usize,
+    /// Callers of [`Cell::position`].
+    probes: Vec<oneshot::Sender<Position>>,
 }
 
 /// What peers sent and no turn has taken yet takes no more than so much: more than a leader has on its way to a replica.
@@ -203,6 +208,7 @@ impl Cell {
             leader: AtomicU64::new(0),
             term: AtomicU64::new(0),
             applied: AtomicU64::new(0),
+            snapshot_index: AtomicU64::new(0),
             voters: AtomicUsize::new(0),
             quarantined: AtomicBool::new(false),
             caught_up_learners: AtomicUsize::new(0),
@@ -358,6 +364,25 @@ impl Cell {
         lock(&self.replica).clone()
     }
 
+    /// The replica's position after the next turn. Without a replica the channel is closed.
+    pub(crate) fn position(&self) -> oneshot::Receiver<Position> {
+        let (probe, position) = oneshot::channel();
+        self.inbox().probes.push(probe);
+        self.note_work();
+        position
+    }
+
+    /// A durable snapshot covers the log up to `index`.
+    pub(crate) fn note_snapshot(&self, index: u64) {
+        self.snapshot_index.fetch_max(index, Ordering::Relaxed);
+    }
+
+    /// The number of applied entries that no snapshot covers.
+    pub(crate) fn unsaved_entries(&self) -> u64 {
+        let saved = self.snapshot_index.load(Ordering::Relaxed);
+        self.applied.load(Ordering::Relaxed).saturating_sub(saved)
+    }
+
     pub(crate) fn queue(&self, request: Request) {
         self.inbox().inputs.requests.push(request);
         self.note_work();
@@ -448,7 +473,7 @@ impl Cell {
             inputs,
             ..
         } = holder;
-        self.take_inputs(inputs);
+        let probes = self.take_inputs(inputs);
         let tick = inputs.tick;
         if tick {
             self.memory.note(self.keyspace_as_is().memory_used());
@@ -466,10 +491,19 @@ impl Cell {
         self.awaited_of_log.store(awaited, Ordering::Relaxed);
         self.waiting.note(turn.waiting_bytes(inputs));
         self.publish(turn, tick);
+        if let Some(shard) = turn.shard() {
+            if tick {
+                self.note_snapshot(shard.snapshot_index());
+            }
+            for probe in probes {
+                // The caller may have gone.
+                drop(probe.send(Position::of(shard, clock.monotonic())));
+            }
+        }
     }
 
-    /// Moves what has come in to what was left for later.
-    fn take_inputs(&self, inputs: &mut Inputs) {
+    /// Moves what has come in to what was left for later, and returns the probes.
+    fn take_inputs(&self, inputs: &mut Inputs) -> Vec<oneshot::Sender<Position>> {
         inputs.tick = self.ticked.swap(false, Ordering::Relaxed);
         let mut inbox = self.inbox();
         let came = &mut inbox.inputs;
@@ -481,6 +515,7 @@ impl Cell {
             inputs.long_reads = came.long_reads.take();
         }
         inbox.peer_bytes = 0;
+        std::mem::take(&mut inbox.probes)
     }
 
     /// Tells other threads how the shard stands now.

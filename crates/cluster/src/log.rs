@@ -35,6 +35,9 @@ pub(crate) struct LogWriter {
     /// The next segment could not be made.
     full: AtomicBool,
     upkeep_requested: AtomicBool,
+    /// Counts the calls of [`LogWriter::synced`], and those that a finished sync covers.
+    syncs_requested: AtomicU64,
+    syncs_done: Arc<tokio::sync::Mutex<u64>>,
     chores: Mutex<Option<Sender<Chore>>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     wake: Box<dyn Fn(Woken) + Send + Sync>,
@@ -123,6 +126,8 @@ impl LogWriter {
             pending_bytes: AtomicU64::new(0),
             full: AtomicBool::new(is_full),
             upkeep_requested: AtomicBool::new(false),
+            syncs_requested: AtomicU64::new(0),
+            syncs_done: Arc::default(),
             chores: Mutex::new(Some(chores)),
             threads: Mutex::default(),
             wake: Box::new(wake),
@@ -250,6 +255,29 @@ impl LogWriter {
             lock(&self.wal).synced(position);
         }
         Ok(())
+    }
+
+    /// Waits until all that shards count as persisted is synced, whatever the setting. Concurrent callers share a sync.
+    /// False if the log has failed.
+    pub(crate) async fn synced(self: &Arc<Self>) -> bool {
+        if self.fsync == Fsync::Always {
+            return true;
+        }
+        let ticket = self.syncs_requested.fetch_add(1, Ordering::SeqCst);
+        let mut done = Arc::clone(&self.syncs_done).lock_owned().await;
+        if *done > ticket {
+            return true;
+        }
+        let log = Arc::clone(self);
+        let sync = tokio::task::spawn_blocking(move || {
+            let covered = log.syncs_requested.load(Ordering::SeqCst);
+            match log.sync() {
+                Ok(()) => *done = covered,
+                Err(failure) => log.fail(&failure),
+            }
+            *done > ticket
+        });
+        sync.await.unwrap_or(false)
     }
 
     /// Has the next segment prepared, and those disposed of that nobody needs, if that is not about

@@ -238,6 +238,7 @@ impl Worker {
                 let reusable = (!wanted.contains(&shard)).then(|| self.current(shard));
                 let outcome = reusable.flatten().map_or_else(|| self.make(shard), Ok);
                 let outcome = outcome.map_err(|failure| self.handle(shard, failure));
+                self.running.note_snapshot(shard, &outcome);
                 match outcome {
                     Ok(_) | Err(SnapshotFailure::NoReplica) => {}
                     Err(SnapshotFailure::Stopping) => return self.demands.stop(),

@@ -18,6 +18,7 @@ use crate::cell::{Cell, Share};
 use crate::clock::SystemClock;
 use crate::log::LogWriter;
 use crate::random::Random;
+use crate::saves::Saves;
 use crate::snapshots::SnapshotThreads;
 use crate::store::{Running, Store};
 
@@ -211,7 +212,11 @@ impl Store {
             on_failure,
         )
         .map_err(OpenError::Thread)?;
-        let running = Arc::new(Running { cells, log });
+        let running = Arc::new(Running {
+            cells,
+            log,
+            saves: Saves::default(),
+        });
         let store = Arc::downgrade(self);
         let threads = SnapshotThreads::start(
             Arc::clone(&running),

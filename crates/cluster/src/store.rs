@@ -19,6 +19,7 @@ use crate::log::{LogWriter, Woken};
 use crate::long_reads;
 use crate::mailbox::{Mailbox, Message};
 use crate::notices::Notices;
+use crate::saves::Saves;
 use crate::settings::Known;
 use crate::snapshots::SnapshotThreads;
 use crate::traffic::Traffic;
@@ -84,6 +85,7 @@ pub(crate) struct Running {
     /// One for each shard of the cluster, whether there is a replica of it here or not.
     pub(crate) cells: Vec<Cell>,
     pub(crate) log: Arc<LogWriter>,
+    pub(crate) saves: Saves,
 }
 
 /// A shard's keyspace as it is right now, for reads. Writes wait while it is held, so it must be
@@ -301,7 +303,7 @@ impl Store {
         &running.cells[shard]
     }
 
-    fn running(&self) -> Option<&Running> {
+    pub(crate) fn running(&self) -> Option<&Running> {
         self.running.get().map(|running| &**running)
     }
 

@@ -1,7 +1,7 @@
 //! What goes between the shards of this node and everything around them: other nodes, and those who look
 //! after the node as a whole.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use base::NodeId;
 use node::transfer::{self, Letter};
@@ -43,7 +43,7 @@ impl Store {
     }
 
     /// Something happened to a peer: for [`peer::start`].
-    pub fn on_peer_event(&self, event: peer::Event) {
+    pub fn on_peer_event(self: &Arc<Self>, event: peer::Event) {
         match event {
             peer::Event::Greeted(peer) => {
                 let node = peer.node_id;
@@ -68,7 +68,7 @@ impl Store {
         }
     }
 
-    fn take_payload(&self, from: NodeId, payload: &[u8]) -> Result<(), wire::WireError> {
+    fn take_payload(self: &Arc<Self>, from: NodeId, payload: &[u8]) -> Result<(), wire::WireError> {
         let mut last = None;
         let mut outcome = Ok(());
         for item in wire::items(payload)? {

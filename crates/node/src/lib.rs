@@ -2,6 +2,7 @@
 //! take, the way to the leaders of others, founding, joining, balancing, snapshots on their way.
 
 mod control;
+mod replication;
 mod snapshot_policy;
 pub mod startup;
 pub mod transfer;
@@ -12,5 +13,6 @@ pub use control::{
     Action, AdminCommand, ClusterState, Control, ControlConfig, ControlInput, HostState, HostView,
     PeerInfo, RestoreError, Restored, ShardOrder,
 };
+pub use replication::{Copies, Position, Tally};
 pub use snapshot_policy::{ReplayCost, SnapshotPolicy};
 pub use turn::{FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, Turn, TurnConfig};

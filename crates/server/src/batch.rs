@@ -81,6 +81,12 @@ impl Batch {
         self.size_bytes
     }
 
+    /// The shards that it writes to.
+    pub(crate) fn written(&self) -> impl Iterator<Item = ShardId> {
+        let writing = self.parts.iter().filter(|part| part.commands.has_writes());
+        writing.map(|part| part.shard)
+    }
+
     /// Adds a command for one shard.
     #[inline]
     pub(crate) fn push(

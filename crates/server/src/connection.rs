@@ -2,12 +2,15 @@
 
 mod waiting;
 
+pub(crate) use waiting::over;
+
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 
+use commands::Reply;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::futures::Notified;
@@ -16,7 +19,7 @@ use tracing::debug;
 use crate::buffers::KEPT_BYTES;
 use crate::clients::Client;
 use crate::server::CoreServer;
-use crate::session::{Session, Step};
+use crate::session::{Asked, Session, Step};
 use crate::stats::Stats;
 
 /// A connection that a core serves.
@@ -244,7 +247,9 @@ impl Serving<'_, '_, '_> {
                     !self.input.is_empty()
                 }
                 Step::Ask(asked) => {
-                    let reply = server.ask(asked).await;
+                    let Some(reply) = self.ask(asked, session, &mut output).await? else {
+                        return Ok(End::Closed("the connection ended before the reply"));
+                    };
                     session.answer_asked(&reply, &taken[from..], &mut output);
                     !self.input.is_empty()
                 }
@@ -280,6 +285,31 @@ impl Serving<'_, '_, '_> {
                 buffers.give(std::mem::take(&mut output));
             }
         }
+    }
+
+    /// Waits for the reply to [`Step::Ask`]; `None` if the connection is to end without one.
+    async fn ask(
+        &mut self,
+        asked: Asked,
+        session: &mut Session,
+        output: &mut Vec<u8>,
+    ) -> io::Result<Option<Reply<'static>>> {
+        let blocks = matches!(asked, Asked::Replicas(_));
+        let stops = matches!(asked, Asked::Shutdown(_));
+        if (blocks || stops) && !output.is_empty() {
+            if !self.send(output).await? {
+                return Ok(None);
+            }
+            output.clear();
+        }
+        // On the heap, or every idle connection would have room for the largest of them.
+        let answer = Box::pin(self.server.ask(asked));
+        if blocks {
+            let reply = self.block_on(answer, session).await?;
+            session.has_waited();
+            return Ok(reply);
+        }
+        Ok(Some(answer.await).filter(|reply| !stops || *reply != Reply::Ok))
     }
 
     /// Reads once, at least one byte, unless messages wait for the client before that.

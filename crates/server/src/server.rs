@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::{Clock, ClusterId, NodeId, Timestamp};
-use cluster::{Core, Fsync, ReadGuard, Store, SystemClock};
+use cluster::{Core, ReadGuard, Store, SystemClock};
 use commands::Reply;
 use keyspace::Keyspace;
 use resp::Limits;
@@ -407,16 +407,6 @@ impl Shared {
         (size_of::<Keyspace>() * self.store.shards()) as u64
     }
 
-    /// Up to when all that was acknowledged is on disk.
-    pub(crate) fn saved_until(&self) -> Timestamp {
-        let now = self.now();
-        match self.store.fsync() {
-            Fsync::Always => now,
-            Fsync::EverySec => Timestamp::from_millis(now.millis().saturating_sub(1000)),
-            Fsync::Never => self.facts.started,
-        }
-    }
-
     pub(crate) fn placement(&self) -> &Placement {
         &self.placement
     }
@@ -472,6 +462,9 @@ impl CoreServer {
                 Err(text) => Reply::error(text),
             },
             Asked::Configure(change) => change.carry_out(self).await,
+            Asked::Save => crate::session_commands::save(self.core.store()).await,
+            Asked::Shutdown(shutdown) => shutdown.carry_out(self.core.store()).await,
+            Asked::Replicas(wait) => wait.carry_out(self.core.store()).await,
             Asked::Sleep(time) => {
                 tokio::time::sleep(time).await;
                 Reply::Ok

@@ -9,10 +9,11 @@ mod showing;
 mod steps;
 mod transaction;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::Db;
+use base::{Db, ShardId};
 use cluster::ReadGuard;
 use commands::{Flags, Reply, Spec};
 use keyspace::Lookups;
@@ -77,6 +78,8 @@ pub(crate) struct Session {
     pub(crate) heard_before: Vec<u8>,
     /// Reads may be served by any replica, however old (`READONLY`).
     pub(crate) stale: bool,
+    /// The shards that it has written to, for `WAIT`; not kept while there is only one.
+    pub(crate) written: BTreeSet<ShardId>,
     pub(crate) shared: Arc<Shared>,
     client: Arc<Client>,
     /// The last command that the client was noted with, and its database.
@@ -195,6 +198,7 @@ impl Session {
             publishing_bytes: 0,
             heard_before: Vec::new(),
             stale: false,
+            written: BTreeSet::new(),
             shared,
             client,
             noted: ("", Db::default()),
@@ -364,6 +368,9 @@ impl Session {
         }
         // Whatever the step was, it comes again once these are answered.
         let batch = taking.batch;
+        if shards > 1 {
+            self.written.extend(batch.written());
+        }
         match self.waits.take() {
             Some(timeout) => Step::Wait { batch, timeout },
             None => Step::Submit(batch),
@@ -560,6 +567,9 @@ impl Session {
             return Outcome::Gathered;
         }
         if let Some(asked) = self.asked.take() {
+            if matches!(asked, Asked::Configure(_)) {
+                self.written.insert(ShardId(0));
+            }
             return Outcome::Asked(asked);
         }
         if self.publications.len() > before {

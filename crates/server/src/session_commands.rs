@@ -15,6 +15,7 @@ mod memory;
 mod migrate;
 mod node;
 mod operation;
+mod persistence;
 mod piccolo;
 mod pubsub;
 mod replicas;
@@ -35,6 +36,8 @@ pub(crate) use argument::parse_integer;
 pub(crate) use client::{Tracked, line as client_line};
 pub(crate) use config::Configure;
 pub(crate) use connection::selected;
+pub(crate) use persistence::{Shutdown, save};
+pub(crate) use replicas::ReplicaWait;
 
 /// The version of Redis whose behaviour clients may count on; they decide by it what to use.
 pub(crate) const REDIS_VERSION: &str = "7.2.5";
@@ -66,6 +69,7 @@ const SUBJECTS: &[&[SessionCommand]] = &[
     migrate::COMMANDS,
     replicas::COMMANDS,
     operation::COMMANDS,
+    persistence::COMMANDS,
     cluster::COMMANDS,
     debug::COMMANDS,
     latency::COMMANDS,

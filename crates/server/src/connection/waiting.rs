@@ -1,9 +1,9 @@
-//! A connection whose client waits for a key, or for the end of a pause. Nothing that it sends is looked at meanwhile, but that it
+//! A connection whose client waits for a key, for replicas, or for the end of a pause. Nothing that it sends is looked at meanwhile, but that it
 //! hangs up must be noticed: nothing may be taken for who has gone.
 
 use std::future::{Future, poll_fn};
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -46,16 +46,27 @@ impl Serving<'_, '_, '_> {
         session: &Session,
     ) -> io::Result<bool> {
         let client = session.client();
+        let waiting = pin!(batch.wait(&self.server.core, over(&client, timeout)));
+        Ok(self.block_on(waiting, session).await?.is_some())
+    }
+
+    /// Blocks the client until `waiting` resolves; `None` if the connection ended before.
+    pub(super) async fn block_on<T>(
+        &mut self,
+        mut waiting: impl Future<Output = T> + Unpin,
+        session: &Session,
+    ) -> io::Result<Option<T>> {
+        let client = session.client();
         let _blocked = client.block();
         let listens = session.gets_pushes();
-        let core = &self.server.core;
-        let mut waiting = pin!(batch.wait(core, over(&client, timeout)));
+        let mut outcome = None;
         loop {
             let event = {
                 let mut pushed = pin!(listens.then(|| client.pushed()));
                 let mut news = pin!(self.has_news());
                 let event = poll_fn(|context| {
-                    if waiting.as_mut().poll(context).is_ready() {
+                    if let Poll::Ready(value) = Pin::new(&mut waiting).poll(context) {
+                        outcome = Some(value);
                         return Poll::Ready(Ok(Event::Answered));
                     }
                     if let Some(pushed) = pushed.as_mut().as_pin_mut()
@@ -68,18 +79,18 @@ impl Serving<'_, '_, '_> {
                 event.await?
             };
             match event {
-                Event::Answered => return Ok(true),
-                Event::Killed => return Ok(false),
+                Event::Answered => return Ok(outcome),
+                Event::Killed => return Ok(None),
                 Event::Pushes => {
                     let mut output = Vec::new();
                     client.take_pushes(&mut output);
                     if !self.send(&output).await? {
-                        return Ok(false);
+                        return Ok(None);
                     }
                 }
                 Event::Readable => {
                     if !self.read_behind().await? {
-                        return Ok(false);
+                        return Ok(None);
                     }
                 }
             }
@@ -153,7 +164,7 @@ impl Serving<'_, '_, '_> {
 }
 
 /// Resolves when the client is to wait no longer, with what it is told.
-async fn over(client: &Client, timeout: Option<Duration>) -> Reply<'static> {
+pub(crate) async fn over(client: &Client, timeout: Option<Duration>) -> Reply<'static> {
     let mut unblocked = pin!(client.unblocked());
     let with_error = match timeout {
         Some(timeout) => {

@@ -6,7 +6,7 @@ use crate::admin::AdminRequest;
 use crate::batch::Batch;
 use crate::clients::Deed;
 use crate::pubsub::{Publication, Query};
-use crate::session_commands::Configure;
+use crate::session_commands::{Configure, ReplicaWait, Shutdown};
 
 /// What a connection is to do after a session has taken commands.
 pub(crate) enum Step {
@@ -44,6 +44,12 @@ pub(crate) enum Asked {
     Client(Deed),
     /// All nodes.
     Configure(Configure),
+    /// All nodes, for snapshots.
+    Save,
+    /// This node, to stop.
+    Shutdown(Shutdown),
+    /// The replicas, for their progress. The client is blocked meanwhile.
+    Replicas(ReplicaWait),
     /// Nobody: it only waits.
     Sleep(Duration),
 }

@@ -1,19 +1,13 @@
-//! What operators ask of a Redis as a process: to save, to stop, to follow another one.
-//!
-//! A node keeps its data without being told, and replicates it by itself. So what would have it do so is answered by
-//! whether it is done, and what would have it do otherwise is refused with the reason.
+//! Commands for Redis's own replication and modules. A node replicates by itself, so most are refused with the reason.
 
-use base::Timestamp;
-use cluster::Fsync;
 use commands::{Categories, Flags, Reply, Spec};
-use rustix::process::{Signal, getpid, kill_process};
 
-use super::argument::{SYNTAX, is, refusal, word};
+use super::argument::{is, refusal, word};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
 use crate::server::CoreServer;
-use crate::session::{Session, Silence};
+use crate::session::Session;
 
-const ADMINISTRATION: Spec = Spec {
+pub(super) const ADMINISTRATION: Spec = Spec {
     flags: Flags::ADMIN
         .with(Flags::NOSCRIPT)
         .with(Flags::LOADING)
@@ -25,67 +19,6 @@ const ADMINISTRATION: Spec = Spec {
 };
 
 pub(super) const COMMANDS: &[SessionCommand] = &[
-    SessionCommand {
-        spec: Spec {
-            name: "save",
-            arity: 1,
-            flags: ADMINISTRATION.flags.with(Flags::NO_MULTI),
-            summary: "Tells that the data is on disk, where it is kept at all times.",
-            ..ADMINISTRATION
-        },
-        run: |_, _, server| saved(server, Reply::Ok),
-    },
-    SessionCommand {
-        spec: Spec {
-            name: "bgsave",
-            arity: -1,
-            summary: "Tells the same, as Redis does when it begins to save.",
-            syntax: "[SCHEDULE]",
-            ..ADMINISTRATION
-        },
-        run: |_, args, server| match args {
-            [_] => saved(server, Reply::Simple("Background saving started")),
-            [_, option] if is(option, "schedule") => {
-                saved(server, Reply::Simple("Background saving started"))
-            }
-            _ => SYNTAX,
-        },
-    },
-    SessionCommand {
-        spec: Spec {
-            name: "bgrewriteaof",
-            arity: 1,
-            summary: "Does nothing: a node makes a snapshot and cuts its log when that has grown.",
-            ..ADMINISTRATION
-        },
-        run: |_, _, _| Reply::Simple("Background append only file rewriting started"),
-    },
-    SessionCommand {
-        spec: Spec {
-            name: "lastsave",
-            arity: 1,
-            flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
-            categories: Categories::ADMIN.with(Categories::DANGEROUS),
-            summary: "Tells up to when the data is on disk, in seconds of Unix time.",
-            tips: &["nondeterministic_output"],
-            ..ADMINISTRATION
-        },
-        run: |session, _, _| seconds(session.shared.saved_until()),
-    },
-    SessionCommand {
-        spec: Spec {
-            name: "shutdown",
-            arity: -1,
-            flags: ADMINISTRATION
-                .flags
-                .with(Flags::NO_MULTI)
-                .with(Flags::ALLOW_BUSY),
-            summary: "Stops this node, after it has handed over what it leads.",
-            syntax: "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
-            ..ADMINISTRATION
-        },
-        run: shutdown,
-    },
     SessionCommand {
         spec: Spec {
             name: "role",
@@ -231,54 +164,6 @@ const MODULE: &[SessionCommand] = &[
         },
     },
 ];
-
-/// What is acknowledged is in the log; whether that is on disk, `storage.fsync` says.
-fn saved(server: &CoreServer, reply: Reply<'static>) -> Reply<'static> {
-    if server.shared().store().fsync() == Fsync::Never {
-        return refusal(
-            "ERR nothing tells when the data is on disk: with storage.fsync = never the operating system decides it",
-        );
-    }
-    reply
-}
-
-fn seconds(at: Timestamp) -> Reply<'static> {
-    Reply::Integer(i64::try_from(at.millis() / 1000).unwrap_or(i64::MAX))
-}
-
-/// The process gets the signal with which a service is stopped.
-fn shutdown(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    let known = ["nosave", "save", "now", "force", "abort"];
-    let (mut saves, mut aborts) = (0, false);
-    for option in &args[1..] {
-        let Some(place) = known.iter().position(|word| is(option, word)) else {
-            return SYNTAX;
-        };
-        saves += usize::from(place < 2);
-        aborts |= place == 4;
-    }
-    if saves > 1 || aborts && args.len() > 2 {
-        return SYNTAX;
-    }
-    if aborts {
-        return refusal("ERR No shutdown in progress.");
-    }
-    tracing::info!(
-        client = session.client().id(),
-        "a client has this node stop"
-    );
-    match kill_process(getpid(), Signal::TERM) {
-        // The connection ends with the others, without a reply, as clients expect.
-        Ok(()) => {
-            session.silence(Silence::All);
-            session.closing = Some("it had the node stop");
-            Reply::Ok
-        }
-        Err(error) => Reply::error(format_args!(
-            "ERR the node could not be told to stop: {error}"
-        )),
-    }
-}
 
 fn be_followed(_: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     refusal(

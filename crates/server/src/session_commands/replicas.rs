@@ -1,12 +1,19 @@
 //! Commands that Redis has for replication: READONLY, READWRITE, WAIT, WAITAOF.
 
-use cluster::Fsync;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::ShardId;
+use cluster::{Copies, Fsync, Replication, Store};
 use commands::{Categories, Flags, Reply, Spec};
 
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, parse_integer, refusal};
+use crate::clients::Client;
+use crate::connection::over;
+use crate::refusals;
 use crate::server::CoreServer;
-use crate::session::Session;
+use crate::session::{Asked, Session};
 
 const MODE: Spec = Spec {
     arity: 1,
@@ -50,7 +57,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             categories: Categories::CONNECTION,
             group: "generic",
             since: "3.0.0",
-            summary: "Tells how many other nodes hold what this connection has written, at once.",
+            summary: "Waits until that many followers have this connection's writes, and returns how many do.",
             complexity: "O(1)",
             syntax: "numreplicas timeout",
             tips: &["request_policy:all_shards", "response_policy:agg_min"],
@@ -66,7 +73,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             categories: Categories::CONNECTION,
             group: "generic",
             since: "7.2.0",
-            summary: "Tells whether what this connection has written is on disk, here and on how many other nodes, at once.",
+            summary: "Syncs this connection's writes and waits until they are on the disks of the leader and of that many followers.",
             complexity: "O(1)",
             syntax: "numlocal numreplicas timeout",
             tips: &["request_policy:all_shards", "response_policy:agg_min"],
@@ -76,49 +83,100 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     },
 ];
 
-/// A write is answered once a majority of the voters hold it, the leader among them. So there is nothing to
-/// wait for, and what is told is what is certain: that more of them have it by now may well be.
-fn wait(_: &mut Session, args: &[&[u8]], server: &CoreServer) -> Reply<'static> {
-    if parse_integer(args[1]).is_none() {
+fn wait(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    let Some(followers) = parse_integer(args[1]) else {
         return NOT_AN_INTEGER;
-    }
-    match check_timeout(args[2]) {
-        Ok(()) => others_certain(server).into(),
-        Err(refusal) => refusal,
-    }
+    };
+    let wanted = Copies {
+        leader: false,
+        followers: usize::try_from(followers).unwrap_or(0),
+    };
+    begin(session, wanted, false, args[2])
 }
 
-/// Likewise with the disks, where each write is synced. Where it is not, nothing tells when it is.
-fn wait_aof(_: &mut Session, args: &[&[u8]], server: &CoreServer) -> Reply<'static> {
+fn wait_aof(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let (Some(here), Some(others)) = (parse_integer(args[1]), parse_integer(args[2])) else {
         return NOT_AN_INTEGER;
     };
     if !(0..=1).contains(&here) {
         return refusal("ERR value is out of range, must be between 0 and 1");
     }
-    if others < 0 {
+    let Ok(followers) = usize::try_from(others) else {
         return refusal("ERR value is out of range, must be positive");
-    }
-    if let Err(refusal) = check_timeout(args[3]) {
-        return refusal;
-    }
-    let synced = match server.shared().store().fsync() {
-        Fsync::Always => [1, others_certain(server)],
-        Fsync::EverySec | Fsync::Never => [0, 0],
     };
-    Reply::Array(synced.map(Reply::from).to_vec())
+    begin(
+        session,
+        Copies {
+            leader: here == 1,
+            followers,
+        },
+        true,
+        args[3],
+    )
 }
 
-/// Nothing takes as long as a client would wait, but what it says must be a time.
-fn check_timeout(millis: &[u8]) -> Result<(), Reply<'static>> {
-    match parse_integer(millis) {
-        Some(0..) => Ok(()),
-        Some(_) => Err(refusal("ERR timeout is negative")),
-        None => Err(refusal("ERR timeout is not an integer or out of range")),
+/// Has the session wait. The reply is only shown in a transaction, which cannot: it is what the acknowledgement proves.
+fn begin(session: &mut Session, wanted: Copies, on_disk: bool, millis: &[u8]) -> Reply<'static> {
+    let store = session.shared.store();
+    let timeout = match parse_integer(millis).map(u64::try_from) {
+        // A client that wants no copies must not wait for ever for a leader.
+        Some(Ok(0)) => (wanted == Copies::default()).then_some(store.config().patience),
+        Some(Ok(millis)) => Some(Duration::from_millis(millis)),
+        Some(Err(_)) => return refusal("ERR timeout is negative"),
+        None => return refusal("ERR timeout is not an integer or out of range"),
+    };
+    if store.shards() == 0 {
+        return refusals::no_shards(&store.why_not());
+    }
+    let mut shards = session.written.clone();
+    if shards.is_empty() {
+        shards.insert(ShardId(0));
+    }
+    let voters = session.shared.cluster().voters;
+    let is_sole_voter = || store.statuses().iter().all(|it| it.led && it.voters == 1);
+    let proven = Copies {
+        leader: on_disk && store.fsync() == Fsync::Always && is_sole_voter(),
+        followers: if on_disk { 0 } else { voters / 2 },
+    };
+    session.asked = Some(Asked::Replicas(ReplicaWait {
+        goal: Replication {
+            shards,
+            wanted,
+            on_disk,
+            voters,
+        },
+        client: session.client(),
+        timeout,
+    }));
+    reply(proven, on_disk)
+}
+
+fn reply(copies: Copies, on_disk: bool) -> Reply<'static> {
+    match on_disk {
+        true => Reply::Array(vec![
+            usize::from(copies.leader).into(),
+            copies.followers.into(),
+        ]),
+        false => copies.followers.into(),
     }
 }
 
-/// How many nodes beside the leader have a write for certain once it is answered.
-fn others_certain(server: &CoreServer) -> usize {
-    server.shared().cluster().voters / 2
+/// A WAIT or WAITAOF that has been accepted.
+pub(crate) struct ReplicaWait {
+    goal: Replication,
+    client: Arc<Client>,
+    timeout: Option<Duration>,
+}
+
+impl ReplicaWait {
+    /// Waits for the copies, the timeout or `CLIENT UNBLOCK`.
+    pub(crate) async fn carry_out(self, store: &Arc<Store>) -> Reply<'static> {
+        let mut ended_by = None;
+        let over = async { ended_by = Some(over(&self.client, self.timeout).await) };
+        let copies = store.replicated(&self.goal, over).await;
+        match ended_by {
+            Some(error @ Reply::Error(_)) => error,
+            _ => reply(copies, self.goal.on_disk),
+        }
+    }
 }

@@ -206,6 +206,11 @@ impl Shard {
         at.is_some_and(|at| self.now.saturating_sub(*at) < within)
     }
 
+    /// The last entry that this replica's log has taken, synced as far as `storage.fsync` asks.
+    pub fn persisted_index(&self) -> u64 {
+        self.raft.raft.raft_log.persisted
+    }
+
     /// How far the replicas are; known to the leader alone.
     pub fn progress(&self) -> Vec<Progress> {
         if !self.is_leader() {

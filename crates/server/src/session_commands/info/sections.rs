@@ -122,31 +122,38 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     fields.put("active_defrag_running", 0);
 }
 
-/// The log stands for Redis's AOF, and a snapshot for its rewriting. A log that fails ends the process;
-/// one without room refuses writes, which is told here. What is acknowledged is in the log: nothing has changed
-/// since the last save.
+/// The log stands for Redis's AOF, and a snapshot for both its dump file and its rewrite. A log that fails ends the process;
+/// one without free space refuses writes.
 pub(super) fn persistence(shared: &Shared, fields: &mut Fields) {
     let snapshot = shared
         .keyspaces()
         .any(|keyspace| keyspace.snapshot_running());
-    let status = if shared.store().is_disk_full() {
-        "err"
-    } else {
-        "ok"
-    };
+    let saves = shared.store().save_status();
+    let status = |has_failed| if has_failed { "err" } else { "ok" };
+    let seconds =
+        |time: Option<std::time::Duration>| time.map_or(-1, |time| i128::from(time.as_secs()));
+    let running = saves.running_since.map(|since| since.elapsed());
+    let last_save = saves.last_save.unwrap_or(shared.facts.started);
     fields.put("loading", 0);
     fields.put("async_loading", 0);
-    fields.put("rdb_changes_since_last_save", 0);
-    fields.put("rdb_bgsave_in_progress", 0);
-    fields.put("rdb_last_save_time", shared.saved_until().millis() / 1000);
-    fields.put("rdb_last_bgsave_status", "ok");
-    fields.put("rdb_last_bgsave_time_sec", -1);
-    fields.put("rdb_current_bgsave_time_sec", -1);
+    fields.put("rdb_changes_since_last_save", saves.unsaved_entries);
+    fields.put("rdb_bgsave_in_progress", u8::from(running.is_some()));
+    fields.put("rdb_last_save_time", last_save.seconds());
+    fields.put("rdb_last_bgsave_status", status(saves.has_failed));
+    fields.put("rdb_last_bgsave_time_sec", seconds(saves.last_duration));
+    fields.put("rdb_current_bgsave_time_sec", seconds(running));
+    fields.put("rdb_saves", saves.saves);
     fields.put("aof_enabled", 1);
-    fields.put("aof_rewrite_in_progress", u8::from(snapshot));
-    fields.put("aof_rewrite_scheduled", 0);
-    fields.put("aof_last_bgrewrite_status", "ok");
-    fields.put("aof_last_write_status", status);
+    fields.put(
+        "aof_rewrite_in_progress",
+        u8::from(snapshot || running.is_some()),
+    );
+    fields.put("aof_rewrite_scheduled", u8::from(saves.is_scheduled));
+    fields.put("aof_last_bgrewrite_status", status(saves.has_failed));
+    fields.put(
+        "aof_last_write_status",
+        status(shared.store().is_disk_full()),
+    );
     fields.put("module_fork_in_progress", 0);
 }
 

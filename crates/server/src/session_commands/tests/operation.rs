@@ -3,16 +3,13 @@
 use super::{Node, check, say};
 
 #[test]
-fn what_a_node_does_by_itself_is_said_to_be_done() {
+fn a_node_without_data_answers_but_cannot_save() {
     check(&[
-        ("SAVE", "+OK\r\n"),
-        ("BGSAVE", "+Background saving started\r\n"),
-        ("BGSAVE SCHEDULE", "+Background saving started\r\n"),
+        ("SAVE", "-CLUSTERDOWN no founder was met\r\n"),
+        ("BGSAVE SCHEDULE", "-CLUSTERDOWN no founder was met\r\n"),
+        ("BGREWRITEAOF", "-CLUSTERDOWN no founder was met\r\n"),
         ("BGSAVE foo", "-ERR syntax error\r\n"),
-        (
-            "BGREWRITEAOF",
-            "+Background append only file rewriting started\r\n",
-        ),
+        ("LASTSAVE", ":0\r\n"),
         ("ROLE", "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n"),
         ("REPLICAOF no ONE", "+OK\r\n"),
         ("MODULE LIST", "*0\r\n"),
@@ -33,12 +30,6 @@ fn what_a_node_does_by_itself_is_said_to_be_done() {
         ),
         ("DEBUG PROTOCOL integer", ":12345\r\n"),
     ]);
-    let at: u64 = say("LASTSAVE")
-        .trim()
-        .trim_start_matches(':')
-        .parse()
-        .unwrap();
-    assert!(at > 1_700_000_000);
 }
 
 #[test]

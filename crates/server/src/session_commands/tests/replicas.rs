@@ -2,17 +2,14 @@ use super::check;
 use super::data::DataNode;
 
 #[test]
-fn wait_tells_what_a_majority_holds() {
+fn wait_checks_its_arguments_and_counts_real_replicas() {
     check(&[
-        ("WAIT 2 100", ":1\r\n"),
-        ("WAIT 0 0", ":1\r\n"),
+        ("WAIT 2 100", "-CLUSTERDOWN no founder was met\r\n"),
         (
             "WAIT x 0",
             "-ERR value is not an integer or out of range\r\n",
         ),
         ("WAIT 1 -1", "-ERR timeout is negative\r\n"),
-        // It syncs every second.
-        ("WAITAOF 1 2 100", "*2\r\n:0\r\n:0\r\n"),
         (
             "WAITAOF 2 0 0",
             "-ERR value is out of range, must be between 0 and 1\r\n",
@@ -25,7 +22,8 @@ fn wait_tells_what_a_majority_holds() {
     ]);
     let node = DataNode::new();
     let mut talk = node.node.connect();
-    assert_eq!(node.say(&mut talk, "SET a 1\nWAIT 1 0"), "+OK\r\n:1\r\n");
+    assert_eq!(node.say(&mut talk, "SET a 1\nWAIT 1 5"), "+OK\r\n:0\r\n");
+    assert_eq!(node.say(&mut talk, "WAITAOF 1 0 0"), "*2\r\n:1\r\n:0\r\n");
 }
 
 #[test]

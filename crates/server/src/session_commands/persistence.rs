@@ -1,0 +1,170 @@
+//! SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE and SHUTDOWN.
+
+use std::sync::Arc;
+
+use cluster::{SaveScope, Store};
+use commands::{Categories, Flags, Reply, Spec};
+use rustix::process::{Signal, getpid, kill_process};
+
+use super::SessionCommand;
+use super::argument::{SYNTAX, is, refusal};
+use crate::refusals;
+use crate::server::CoreServer;
+use crate::session::{Asked, Session};
+
+const SAVING: Spec = Spec {
+    arity: 1,
+    complexity: "O(N), N being the size of the shards that have changed",
+    ..super::operation::ADMINISTRATION
+};
+
+pub(super) const COMMANDS: &[SessionCommand] = &[
+    SessionCommand {
+        spec: Spec {
+            name: "save",
+            flags: SAVING.flags.with(Flags::NO_MULTI),
+            summary: "Takes a snapshot of every shard on all reachable nodes and syncs their logs. Blocks only the caller.",
+            ..SAVING
+        },
+        run: |session, _, _| {
+            session.asked = Some(Asked::Save);
+            Reply::Ok
+        },
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "bgsave",
+            arity: -1,
+            summary: "Starts a SAVE in the background; LASTSAVE and INFO persistence report the result.",
+            syntax: "[SCHEDULE]",
+            ..SAVING
+        },
+        run: |_, args, server| {
+            if args.len() > 2 || args.get(1).is_some_and(|option| !is(option, "schedule")) {
+                return SYNTAX;
+            }
+            in_background(
+                server,
+                ["Background saving started", "Background saving scheduled"],
+            )
+        },
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "bgrewriteaof",
+            summary: "Does the same as BGSAVE: a snapshot lets the log be compacted.",
+            ..SAVING
+        },
+        run: |_, _, server| {
+            let replies = [
+                "Background append only file rewriting started",
+                "Background append only file rewriting scheduled",
+            ];
+            in_background(server, replies)
+        },
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "lastsave",
+            flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
+            categories: Categories::ADMIN.with(Categories::DANGEROUS),
+            summary: "Returns the Unix time of this node's last successful save, or of its start.",
+            complexity: "O(1)",
+            tips: &["nondeterministic_output"],
+            ..SAVING
+        },
+        run: |session, _, _| {
+            let shared = &session.shared;
+            let at = shared
+                .store()
+                .save_status()
+                .last_save
+                .unwrap_or(shared.facts.started);
+            Reply::Integer(i64::try_from(at.seconds()).unwrap_or(i64::MAX))
+        },
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "shutdown",
+            arity: -1,
+            flags: SAVING.flags.with(Flags::NO_MULTI).with(Flags::ALLOW_BUSY),
+            summary: "Stops this node after it has handed over its leaderships; with SAVE, after a snapshot.",
+            syntax: "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
+            ..SAVING
+        },
+        run: shutdown,
+    },
+];
+
+/// Carries out SAVE.
+pub(crate) async fn save(store: &Arc<Store>) -> Reply<'static> {
+    if store.shards() == 0 {
+        return refusals::no_shards(&store.why_not());
+    }
+    match store.save(SaveScope::Cluster).await {
+        Ok(()) => Reply::Ok,
+        Err(error) => Reply::error(format_args!("ERR {error}")),
+    }
+}
+
+fn in_background(server: &CoreServer, [started, scheduled]: [&'static str; 2]) -> Reply<'static> {
+    let store = server.core.store();
+    if store.shards() == 0 {
+        return refusals::no_shards(&store.why_not());
+    }
+    Reply::Simple(if store.save_in_background() {
+        started
+    } else {
+        scheduled
+    })
+}
+
+/// The options of a SHUTDOWN.
+pub(crate) struct Shutdown {
+    save: bool,
+    force: bool,
+}
+
+fn shutdown(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    let count = |word| args[1..].iter().filter(|option| is(option, word)).count();
+    let counts @ [nosave, save, _, force, abort] =
+        ["nosave", "save", "now", "force", "abort"].map(count);
+    if counts.iter().sum::<usize>() < args.len() - 1
+        || nosave + save > 1
+        || abort > 0 && args.len() > 2
+    {
+        return SYNTAX;
+    }
+    if abort > 0 {
+        return refusal("ERR No shutdown in progress.");
+    }
+    tracing::info!(
+        client = session.client().id(),
+        "a client has this node stop"
+    );
+    session.asked = Some(Asked::Shutdown(Shutdown {
+        save: save > 0,
+        force: force > 0,
+    }));
+    Reply::Ok
+}
+
+impl Shutdown {
+    /// Sends the process the signal that stops a service. After `OK` the connection is to end without a reply.
+    pub(crate) async fn carry_out(self, store: &Arc<Store>) -> Reply<'static> {
+        if self.save
+            && let Err(error) = store.save(SaveScope::Node).await
+            && !self.force
+        {
+            return Reply::error(format_args!(
+                "ERR Errors trying to SHUTDOWN: {error}. SHUTDOWN NOSAVE stops the node, and its log keeps all writes"
+            ));
+        }
+        match kill_process(getpid(), Signal::TERM) {
+            Ok(()) => Reply::Ok,
+            Err(error) => Reply::error(format_args!(
+                "ERR the node could not be told to stop: {error}"
+            )),
+        }
+    }
+}
