@@ -6,6 +6,8 @@
 //!
 //! Who waits for keys to have something does so by the same notes, but wants the keys alone ([`Keyspace::heed`]).
 
+use std::collections::BTreeSet;
+
 use base::Db;
 
 use crate::keyspace::Keyspace;
@@ -45,6 +47,12 @@ pub enum Class {
 pub const ALL_CHANGED: &str = "flushdb";
 /// The event of a notice that there will be no more of the shard: the node has no replica of it any longer.
 pub const REPLICA_GONE: &str = "gone";
+
+/// Key events wait in memory until their entry is applied, and a script can cause tens of millions. Those beyond this
+/// size are dropped, and replaced by one [`ALL_CHANGED`] for client-side caches.
+const EVENT_BYTES_MAX: usize = 256 << 20;
+/// Beyond this many touched keys, duplicates are removed before the list grows.
+const MANY_TOUCHED: usize = 1 << 16;
 
 /// A set of [`Class`]es.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -128,6 +136,8 @@ pub fn called_args(mut text: &[u8]) -> Vec<&[u8]> {
 pub(crate) struct Notices {
     wanted: Classes,
     gathered: Vec<Notice>,
+    /// The size of the key events in `gathered`.
+    event_bytes: usize,
     heeded: Classes,
     touched: Vec<(Db, Vec<u8>)>,
     /// Those of either.
@@ -150,6 +160,7 @@ impl Keyspace {
 
     /// What was gathered since the last call, in the order in which it happened.
     pub fn take_notices(&mut self) -> Vec<Notice> {
+        self.notices.event_bytes = 0;
         std::mem::take(&mut self.notices.gathered)
     }
 
@@ -225,7 +236,7 @@ impl Keyspace {
         if notices.heeded.contains(class) {
             let last = notices.touched.last();
             if last.is_none_or(|(last_db, last)| (*last_db, last.as_slice()) != (db, key)) {
-                notices.touched.push((db, key.to_vec()));
+                notices.touch(db, key);
             }
         }
         if notices.wanted.contains(class) {
@@ -235,6 +246,15 @@ impl Keyspace {
 }
 
 impl Notices {
+    fn touch(&mut self, db: Db, key: &[u8]) {
+        if self.touched.len() >= MANY_TOUCHED.max(self.touched.capacity()) {
+            let mut seen = BTreeSet::new();
+            self.touched.retain(|key| seen.insert(key.clone()));
+            self.touched.reserve(self.touched.len());
+        }
+        self.touched.push((db, key.to_vec()));
+    }
+
     /// A key that had expired is removed.
     #[inline]
     pub(crate) fn expired(&mut self, db: Db, key: &[u8]) {
@@ -254,6 +274,14 @@ impl Notices {
 
     #[cold]
     fn gather(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
+        if self.event_bytes > EVENT_BYTES_MAX {
+            return;
+        }
+        self.event_bytes += size_of::<Notice>() + key.len();
+        let (class, event, key) = match self.event_bytes > EVENT_BYTES_MAX {
+            true => (Class::Flushed, ALL_CHANGED, &[][..]),
+            false => (class, event, key),
+        };
         self.gathered.push(Notice {
             class,
             event,
@@ -261,5 +289,41 @@ impl Notices {
             key: key.to_vec(),
             text: Vec::new(),
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_of_one_entry_are_bounded() {
+        let mut keyspace = Keyspace::new(1);
+        keyspace.want_notices(Classes(Class::String as u16));
+        let key = vec![0; EVENT_BYTES_MAX];
+        for key in [b"kept", &key[..], b"dropped"] {
+            keyspace.notice(Class::String, "set", Db::default(), key);
+        }
+        let events: Vec<_> = keyspace
+            .take_notices()
+            .iter()
+            .map(|notice| notice.event)
+            .collect();
+        assert_eq!(events, ["set", ALL_CHANGED]);
+        keyspace.notice(Class::String, "set", Db::default(), b"next");
+        assert_eq!(keyspace.take_notices()[0].key, b"next");
+    }
+
+    #[test]
+    fn keys_that_are_touched_in_turn_do_not_pile_up() {
+        let mut keyspace = Keyspace::new(1);
+        keyspace.heed(Classes(Class::List as u16));
+        keyspace.notice(Class::List, "lpush", Db::default(), b"first");
+        for key in [b"a", b"b"].repeat(MANY_TOUCHED) {
+            keyspace.notice(Class::List, "lpush", Db::default(), key);
+        }
+        let touched = keyspace.take_touched();
+        assert!(touched.len() <= MANY_TOUCHED);
+        assert_eq!(touched[0].1, b"first");
     }
 }
