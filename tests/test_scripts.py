@@ -85,10 +85,11 @@ def test_a_lock_has_one_holder(make_cluster):
     assert cluster.nodes[0].client().get("rounds") == "30"
 
 
-def test_endless_scripts_cost_no_leader(make_cluster):
+def test_endless_scripts_cost_no_leader_with_a_low_budget(make_cluster):
     cluster = make_cluster(3).start()
     leader = cluster.name(cluster.leader())
     client = cluster.nodes[0].client()
+    client.config_set("script-max-steps", 2_000_000)
     for _ in range(3):
         with pytest.raises(redis.ResponseError, match="the script was ended"):
             client.eval(ENDLESS, 0)

@@ -145,6 +145,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
                 // The suites are those of Redis 7.0, whose sets of words are never packed.
                 let mut connection = Connection::open(server.port, PATIENCE)?;
                 connection.ask("CONFIG SET set-max-listpack-entries 0")?;
+                // They start endless scripts, which nothing but the budget ends.
+                connection.ask("CONFIG SET script-max-steps 100000000")?;
                 (suite.run)(file, server.port)
             })?;
             let missed: Vec<&String> = expected.difference(&results.passed).collect();

@@ -12,7 +12,7 @@ use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_inte
 use crate::keys::delete;
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
 const BITMAP: Spec = Spec {
     categories: Categories::BITMAP,
@@ -234,6 +234,7 @@ fn bitcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) ->
 
 fn count(string: &[u8], span: Span) -> usize {
     let (bytes, of_first, of_last) = span.cut(string);
+    work::bytes(bytes.len());
     let (words, rest) = bytes.as_chunks::<8>();
     let in_words = words
         .iter()
@@ -269,7 +270,9 @@ fn bitpos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
     let Some(span) = span(start, end.unwrap_or(-1), bits, string) else {
         return Ok(NONE);
     };
-    Ok(match find(string, span, set) {
+    let found = find(string, span, set);
+    work::bytes((found.unwrap_or(span.last) - span.first) / 8);
+    Ok(match found {
         Some(at) => at.into(),
         // Past its end a string is zeros, unless the call says where to end.
         None if !set && end.is_none() => (string.len() * 8).into(),
@@ -320,7 +323,9 @@ fn bitop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
     }
     let strings = named.into_values();
     let strings = strings.flat_map(|(string, times)| std::iter::repeat_n(string, times));
+    let strings = strings.inspect(|string| work::bytes(string.len()));
     let result = combine(&strings.collect::<Vec<_>>());
+    work::bytes(result.len());
     if !result.is_empty() {
         keyspace.set(context.db, destination, &result, Expiry::Clear);
         keyspace.notice(Class::String, "set", context.db, destination);

@@ -10,16 +10,20 @@
 //! it is as good as any. So it takes at most the product of both lengths, and no memory. Where both are long that is too much still,
 //! and nothing matches (`STEPS_MAX`).
 
+use crate::work;
+
 /// Some tenths of a second.
 const STEPS_MAX: usize = 1 << 28;
 
 /// Whether all of `string` matches `pattern`.
 pub fn matches(pattern: &[u8], string: &[u8]) -> bool {
     let mut left = STEPS_MAX;
-    run(pattern, string, |steps| {
+    let matched = run(pattern, string, |steps| {
         left = left.saturating_sub(steps);
         left > 0
-    })
+    });
+    work::add(STEPS_MAX - left, 1);
+    matched
 }
 
 /// Calls `step` for each byte of the string that it looks at, also when it looks again, with how many bytes of the pattern it

@@ -14,7 +14,7 @@ use self::registers::{Corrupt, REGISTERS, Sketch, SketchMut, forget_count, raise
 use crate::argument::{Outcome, is, owned, string_of};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
 const HYPERLOGLOG: Spec = Spec {
     categories: Categories::HYPERLOGLOG,
@@ -117,6 +117,11 @@ fn sketch(string: &[u8]) -> Result<Sketch<'_>, Reply<'static>> {
     ))
 }
 
+/// Counts a pass over all registers of a sketch.
+fn count_pass(sketch: Sketch<'_>) {
+    work::add(sketch.size_bytes() / 2, 1);
+}
+
 /// What a write finds at a key.
 fn current<'k>(
     keyspace: &'k Keyspace,
@@ -157,6 +162,9 @@ fn pfadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
     let mut sketch = found.map_or(Ok(SketchMut::empty()), SketchMut::of)?;
     let sparse_bytes_max = keyspace.limits().hll_sparse_max_bytes;
     for (index, value) in registers {
+        if sketch.view().is_sparse {
+            count_pass(sketch.view());
+        }
         changed |= sketch.raise(index, value, sparse_bytes_max);
     }
     if changed {
@@ -177,13 +185,19 @@ fn pfcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
         };
         let count = match sketch.noted_count() {
             Some(count) => count,
-            None => estimate::count(&sketch.histogram()?),
+            None => {
+                count_pass(sketch);
+                estimate::count(&sketch.histogram()?)
+            }
         };
         return Ok(Reply::Integer(count as i64));
     }
     let mut registers = [0; REGISTERS];
+    work::add(REGISTERS / 2, 1);
     for sketch in args[1..].iter().filter_map(find) {
-        sketch?.merge_into(&mut registers)?;
+        let sketch = sketch?;
+        count_pass(sketch);
+        sketch.merge_into(&mut registers)?;
     }
     let mut histogram = [0; 64];
     for value in registers {
@@ -194,9 +208,11 @@ fn pfcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
 
 fn pfmerge(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let mut registers = [0; REGISTERS];
+    work::add(REGISTERS / 2, 1);
     let mut is_dense = false;
     for key in &args[1..] {
         if let Some(sketch) = current(keyspace, key, context)? {
+            count_pass(sketch);
             sketch.merge_into(&mut registers)?;
             is_dense |= !sketch.is_sparse;
         }
@@ -209,6 +225,9 @@ fn pfmerge(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     let sparse_bytes_max = keyspace.limits().hll_sparse_max_bytes;
     for (index, value) in registers.into_iter().enumerate() {
         if value > 0 {
+            if merged.view().is_sparse {
+                count_pass(merged.view());
+            }
             merged.raise(index, value, sparse_bytes_max);
         }
     }
@@ -252,6 +271,7 @@ fn pfdebug(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
             String::from_utf8_lossy(subcommand)
         )));
     }
+    work::add(REGISTERS, 2);
     let mut registers = Vec::new();
     sketch.for_each(&mut |value, len| {
         let value = Reply::Integer(i64::from(value));

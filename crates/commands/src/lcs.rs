@@ -5,7 +5,7 @@ use keyspace::Keyspace;
 use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, owned, string_of};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::reads;
-use crate::{Command, CommandId, ReadContext, Reply};
+use crate::{Command, CommandId, ReadContext, Reply, work};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     id: CommandId(22),
@@ -80,6 +80,7 @@ fn lcs<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outc
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         ));
     }
+    work::add((a.len() + 1) * (b.len() + 1) / 2, 1);
     let table = Table::fill(a, b, !options.length_only);
     if options.length_only {
         return Ok(table.length.into());

@@ -16,7 +16,7 @@
 //! # Invariants
 //! - Handlers are functions of keyspace, arguments and context: they read no clock and draw no
 //!   randomness, so replicas cannot disagree. Refusals are replies, the same everywhere.
-//! - Replies and error texts are those of Redis 7.0; golden scripts hold them against a real one.
+//! - Replies and error texts are those of Redis; golden scripts hold them against Redis 7.0 and 8.8.
 //! - Relative expiry is made absolute by the stamp.
 //!
 //! Commands of the connection (PING, SELECT, CLIENT...) live with the sessions and only share
@@ -33,6 +33,7 @@ mod dump;
 pub mod eviction;
 mod expiry;
 mod extended;
+pub mod format1;
 mod geo;
 pub mod glob;
 mod hashes;
@@ -51,7 +52,7 @@ pub mod permission;
 mod ranges;
 mod reply;
 mod scan;
-pub mod score;
+mod score;
 mod scripts;
 mod selection;
 mod sets;
@@ -66,6 +67,7 @@ mod table;
 pub mod transaction;
 mod varint;
 pub mod wire;
+mod work;
 
 pub use clock::hangs_on_clock;
 pub use dump::file::{ExportedConfig, RdbFile};

@@ -5,6 +5,7 @@ pub(crate) mod moving;
 
 use std::ops::{ControlFlow, Range};
 
+use base::Format;
 use keyspace::{Absent, Class, End, Keyspace, List};
 
 use crate::argument::{
@@ -12,7 +13,7 @@ use crate::argument::{
 };
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
 const LIST: Spec = Spec {
     categories: Categories::LIST,
@@ -388,11 +389,40 @@ fn place(index: i64, len: usize) -> Option<usize> {
     place.filter(|&place| place < len)
 }
 
+/// Counts the way to an index from the nearer end: past whole parts, then element by element.
+fn count_seek(index: usize, len: usize) {
+    let distance = index.min(len - index);
+    work::add(distance / 256 + distance.min(256), 1);
+}
+
+/// [`List::positions`], counting the elements that are compared.
+fn search(
+    list: List<'_>,
+    sought: &[u8],
+    from: End,
+    most: usize,
+    mut visit: impl FnMut(usize) -> ControlFlow<()>,
+) {
+    let mut compared = most.min(list.len());
+    list.positions(sought, from, most, &mut |index| {
+        let next = visit(index);
+        if next.is_break() {
+            compared = match from {
+                End::Head => index + 1,
+                End::Tail => list.len() - index,
+            };
+        }
+        next
+    });
+    work::add(compared, 1 + sought.len() as u64 / 256);
+}
+
 fn lrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let (start, stop) = (integer(args[2])?, integer(args[3])?);
     let mut elements = Vec::new();
     if let Some(list) = list(keyspace, args, context)? {
         let range = range(start, stop, list.len());
+        count_seek(range.start, list.len());
         elements.reserve(range.len());
         list.range(range, &mut |element| elements.push(element.into()));
     }
@@ -404,6 +434,7 @@ fn lindex<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
         return Ok(Reply::Null);
     };
     let place = place(integer(args[2])?, list.len());
+    count_seek(place.unwrap_or(0), list.len());
     let element = place.and_then(|place| list.get(place));
     Ok(element.map_or(Reply::Null, Reply::from))
 }
@@ -412,6 +443,7 @@ fn lset(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     let list = present(keyspace, args, context)?.ok_or(NO_SUCH_KEY)?;
     let place = place(integer(args[2])?, list.len());
     let place = place.ok_or(Reply::refusal("ERR index out of range"))?;
+    count_seek(place, list.len());
     keyspace.change_list(context.db, args[1], Absent::Leave, |list| {
         list.set(place, args[3]);
     })?;
@@ -430,7 +462,12 @@ fn linsert(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     let Some(list) = present(keyspace, args, context)? else {
         return Ok(Reply::ZERO);
     };
-    let Some(pivot) = list.position(args[3]) else {
+    let mut pivot = None;
+    search(list, args[3], End::Head, usize::MAX, |index| {
+        pivot = Some(index);
+        ControlFlow::Break(())
+    });
+    let Some(pivot) = pivot else {
         return Ok(Reply::Integer(-1));
     };
     let len = keyspace.change_list(context.db, args[1], Absent::Leave, |list| {
@@ -448,15 +485,38 @@ fn lrem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
         Ok(0) | Err(_) => usize::MAX,
         Ok(most) => most,
     };
-    let found = present(keyspace, args, context)?.and_then(|list| list.position(args[3]));
-    if found.is_none() {
+    let Some(list) = present(keyspace, args, context)? else {
+        return Ok(Reply::ZERO);
+    };
+    let (mut found, mut first_few) = (0, [0; 8]);
+    search(list, args[3], from, usize::MAX, |index| {
+        if let Some(slot) = first_few.get_mut(found) {
+            *slot = index;
+        }
+        found += 1;
+        match found == most {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    });
+    if found == 0 {
         return Ok(Reply::ZERO);
     }
-    let removed = keyspace.change_list(context.db, args[1], Absent::Leave, |list| {
-        list.remove_equal(args[3], from, most)
+    // Removing by value repacks the whole list, however early the search ended.
+    let by_index = found <= first_few.len() && keyspace.format() != Format::V1;
+    keyspace.change_list(context.db, args[1], Absent::Leave, |list| {
+        if by_index {
+            first_few[..found].sort_unstable();
+            for &index in first_few[..found].iter().rev() {
+                list.remove(index..index + 1);
+            }
+        } else {
+            work::add(list.len() / 256, 1);
+            list.remove_equal(args[3], from, found);
+        }
     })?;
     keyspace.notice_change(Class::List, "lrem", context.db, args[1]);
-    Ok(removed.unwrap_or(0).into())
+    Ok(found.into())
 }
 
 fn ltrim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
@@ -508,7 +568,7 @@ fn lpos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
     if let Some(list) = list(keyspace, args, context)? {
         let from = if rank < 0 { End::Tail } else { End::Head };
         let mut passed = rank.unsigned_abs() - 1;
-        list.positions(args[2], from, all(most), &mut |index| {
+        search(list, args[2], from, all(most), |index| {
             if passed > 0 {
                 passed -= 1;
                 return ControlFlow::Continue(());

@@ -74,7 +74,8 @@ pub(crate) fn members_looked_at(
     asked_for(name, args, keyspace, db).or_else(|| candidates(name, args, keyspace, db))
 }
 
-/// Whether the arguments say that it looks at a small part only.
+/// Whether the arguments say that it looks at a small part only. Format 1 charges scripts by this answer, so it must
+/// not change for the commands of that format.
 pub(crate) fn is_bounded(name: &str, args: &[&[u8]], last_key: usize) -> bool {
     let number =
         |at: usize| -> Option<i64> { std::str::from_utf8(args.get(at)?).ok()?.parse().ok() };

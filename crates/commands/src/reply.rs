@@ -26,7 +26,7 @@ pub enum Reply<'k> {
     Integer(i64),
     /// A floating-point number; a bulk string in RESP2.
     Double(f64),
-    /// The same with up to 17 decimals, however many digits stand before them.
+    /// A coordinate. It differs from a double only for scripts in format 1 entries.
     Decimal(f64),
     /// A truth value; 1 or 0 in RESP2.
     Boolean(bool),

@@ -7,7 +7,7 @@ use crate::keys::kind_name;
 use crate::spec::{Categories, Flags, Spec};
 use crate::split::{Gather, Split};
 use crate::table::reads;
-use crate::{Command, CommandId, ReadContext, Reply, glob};
+use crate::{Command, CommandId, ReadContext, Reply, glob, work};
 
 const GENERIC: Spec = Spec {
     flags: Flags::READONLY,
@@ -140,6 +140,7 @@ impl<'a> Options<'a> {
 
     /// Whether a key or an element is wanted.
     pub(crate) fn wants(&self, name: &[u8]) -> bool {
+        work::add(1, work::VISIT);
         self.wanted.is_none_or(|wanted| glob::matches(wanted, name))
     }
 }
@@ -153,6 +154,8 @@ pub(crate) fn page<'k>(next: u64, found: Vec<Reply<'k>>) -> Reply<'k> {
 fn scan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let cursor = cursor(args[1])?;
     let options = Options::parse(&args[2..])?;
+    // The walk also passes expired keys, which it does not show.
+    work::add(options.count.min(keyspace.len(context.db)), work::VISIT);
     let mut found = Vec::new();
     let next = keyspace.scan(
         context.db,
@@ -173,6 +176,7 @@ fn scan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
 
 fn keys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let wanted = pattern(args[1]);
+    work::add(keyspace.len(context.db), work::VISIT);
     let mut found = Vec::new();
     keyspace.for_each(context.db, context.now, &mut |entry| {
         if wanted.is_none_or(|wanted| glob::matches(wanted, entry.key())) {
@@ -184,5 +188,8 @@ fn keys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
 
 fn randomkey<'k>(keyspace: &'k Keyspace, _args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let entry = keyspace.random(context.db, context.random, context.now);
+    if entry.is_none() {
+        work::add(keyspace.len(context.db), work::VISIT);
+    }
     Ok(entry.map_or(Reply::Null, |entry| Reply::bulk(entry.key())))
 }

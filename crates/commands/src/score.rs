@@ -115,8 +115,8 @@ fn read_hexadecimal(text: &[u8]) -> Option<f64> {
     seen.then(|| mantissa as f64 * power(half) * power(rest))
 }
 
-/// A number as `%.17g` of C prints it; the form of Redis 7.0 where a number is no reply of its own.
-pub fn format(number: f64) -> String {
+/// A number as `%.17g` of C prints it.
+pub(crate) fn with_17_digits(number: f64) -> String {
     if number.is_nan() {
         return "nan".to_owned();
     }
@@ -136,17 +136,8 @@ pub fn format(number: f64) -> String {
     format!("{mantissa}e{sign}{:02}", exponent.abs())
 }
 
-/// A number with up to 17 decimals and no exponent, as Redis shows coordinates.
-pub fn format_decimal(number: f64) -> String {
-    let digits = format!("{number:.17}");
-    match without_zeros(&digits) {
-        "-0" => "0".to_owned(),
-        digits => digits.to_owned(),
-    }
-}
-
 /// Without the zeros at the end of the decimals.
-fn without_zeros(digits: &str) -> &str {
+pub(crate) fn without_zeros(digits: &str) -> &str {
     if digits.contains('.') {
         digits.trim_end_matches('0').trim_end_matches('.')
     } else {
@@ -319,7 +310,7 @@ mod tests {
             (5e-324, "4.9406564584124654e-324"),
             (f64::NEG_INFINITY, "-inf"),
         ] {
-            assert_eq!(format(number), expected);
+            assert_eq!(with_17_digits(number), expected);
         }
     }
 }

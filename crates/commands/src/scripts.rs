@@ -13,8 +13,9 @@ mod steps;
 
 use std::cell::RefCell;
 
+use base::Format;
 use keyspace::{Digest, Discarded, Keyspace};
-use script::{Failure, Interpreter, Limits, Run, hex, sha1};
+use script::{Failure, Interpreter, Limits, Run, Value, hex, sha1};
 
 use self::flags::ScriptFlags;
 use self::running::{Access, Caller, Running};
@@ -22,12 +23,8 @@ use crate::argument::{Outcome, integer, is, owned};
 use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::split::{Gather, Split};
 use crate::table::writes;
-use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, help};
-
-/// What a script may take. The steps are worth a quarter of a second: less than the shortest election timeout.
-const LIMITS: Limits = Limits {
-    steps: 50_000_000,
-    memory_bytes: 128 << 20,
+use crate::{
+    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, format1, help,
 };
 
 /// A longer text is none: it is compiled at once, which takes time.
@@ -183,7 +180,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     name: "script|kill",
                     arity: 2,
                     flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
-                    summary: "Has nothing to end: no script runs for long.",
+                    summary: "Ends no script: scripts end at `script-max-steps`.",
                     tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                     ..SUBCOMMAND
                 },
@@ -319,27 +316,60 @@ fn check(digest: Digest, text: &[u8], is_new: bool) -> Result<ScriptFlags, Reply
         if text.len() > TEXT_BYTES {
             return Err(TOO_LONG);
         }
-        let checked =
-            INTERPRETER.with_borrow_mut(|interpreter| interpreter.check(digest, text, LIMITS));
-        checked.map_err(|failure| told(&failure, &digest))?;
+        let checked = INTERPRETER.with_borrow_mut(|interpreter| interpreter.check(digest, text));
+        checked.map_err(|failure| ended(&failure, &hex(&digest), format1::SCRIPT_LIMITS))?;
     }
     Ok(flags)
 }
 
+/// The budgets of a script that starts now.
+fn limits(keyspace: &Keyspace) -> Limits {
+    match keyspace.format() {
+        Format::V1 => format1::SCRIPT_LIMITS,
+        format @ Format::V2 => Limits {
+            steps: keyspace.limits().script_max_steps,
+            memory_bytes: keyspace.limits().script_max_memory,
+            format,
+        },
+    }
+}
+
 fn run_script(run: Run<'_>, running: &mut Running<'_>) -> Reply<'static> {
-    INTERPRETER.with_borrow_mut(|interpreter| match interpreter.run(run, LIMITS, running) {
-        Ok(value) => reply::of_value(interpreter.heap(), value, running.resp3),
-        Err(failure) => told(&failure, &run.digest),
+    let name = || hex(&run.digest);
+    interpret(running, name, |interpreter, limits, running| {
+        interpreter.run(run, limits, running)
     })
 }
 
-/// What clients are told of a script that did not come to its end.
-fn told(failure: &Failure, digest: &Digest) -> Reply<'static> {
-    ended(failure, &hex(digest))
+/// Runs a script or a function within its budgets, and frees its memory. Errors call it `name`.
+fn interpret<'k>(
+    running: &mut Running<'k>,
+    name: impl FnOnce() -> String,
+    start: impl FnOnce(&mut Interpreter, Limits, &mut Running<'k>) -> Result<Value, Failure>,
+) -> Reply<'static> {
+    let limits = limits(running.keyspace());
+    INTERPRETER.with_borrow_mut(|interpreter| {
+        let reply = match start(interpreter, limits, running) {
+            Ok(value) => reply::of_value(interpreter.heap(), value, running.resp3),
+            Err(failure) => ended(&failure, &name(), limits),
+        };
+        interpreter.rest();
+        reply
+    })
 }
 
-/// The same, of a script or a function of that name.
-fn ended(failure: &Failure, name: &str) -> Reply<'static> {
+/// The error for a script or a function that did not come to its end.
+fn ended(failure: &Failure, name: &str, limits: Limits) -> Reply<'static> {
+    let at_limit = |need: String, setting: &str| {
+        let remedy = match limits.format {
+            Format::V1 => "upgrade all nodes to raise",
+            Format::V2 => "use CONFIG SET to raise",
+        };
+        Reply::error(format_args!(
+            "ERR the script was ended: it needs more than {need}. Its writes so far remain; split the work into \
+             several calls, or {remedy} {setting}. script: {name}"
+        ))
+    };
     match failure {
         Failure::Syntax(why) => Reply::error(format_args!(
             "ERR Error compiling script (new function): {why}"
@@ -350,16 +380,11 @@ fn ended(failure: &Failure, name: &str) -> Reply<'static> {
             }
             None => Reply::error(text),
         },
-        Failure::Time => Reply::error(format_args!(
-            "ERR the script was ended: it has taken {} steps, and none may take more. What it has written \
-             stays; do the work in several calls. script: {name}",
-            LIMITS.steps
-        )),
-        Failure::Memory => Reply::error(format_args!(
-            "ERR the script was ended: it needs more than {} MiB of memory. What it has written stays; do the \
-             work in several calls. script: {name}",
-            LIMITS.memory_bytes >> 20
-        )),
+        Failure::Time => at_limit(format!("{} steps", limits.steps), "script-max-steps"),
+        Failure::Memory => at_limit(
+            format!("{} MiB of memory", limits.memory_bytes >> 20),
+            "script-max-memory",
+        ),
     }
 }
 

@@ -18,7 +18,7 @@ use crate::selection::sorted_part;
 use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::split::Split;
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
 const READ: KeyFlags = KeyFlags::RO.with(KeyFlags::ACCESS);
 
@@ -198,6 +198,7 @@ impl<'a> Pattern<'a> {
             Pattern::Key(before, after, field) => (before, after, field),
         };
         let key = element.with_bytes(|element| [before, element, after].concat());
+        work::element(Element::Bytes(&key), work::INSERT);
         match field {
             // Another kind of value is as good as none.
             Some(field) => keyspace.hash(db, &key, now).ok()??.get(field),
@@ -264,6 +265,7 @@ fn sorted<'k>(
         }
         Some(_) => return Err(WRONG_TYPE),
     }
+    work::add(elements.len(), work::VISIT);
     if sorting.as_it_stands && kind != Some(Kind::Set) {
         if sorting.descending {
             elements.reverse();
@@ -286,6 +288,7 @@ fn sort_elements<'k>(
             Some(pattern) => pattern.get(element, data),
             None => Some(element),
         };
+        work::element(compared.unwrap_or(element), work::INSERT);
         let weight = match compared {
             compared if alpha => Weight::Text(compared),
             None => Weight::Number(0.0),
@@ -375,6 +378,9 @@ fn sort(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     if elements.is_empty() {
         delete(keyspace, db, destination);
         return Ok(Reply::ZERO);
+    }
+    for element in &elements {
+        work::element(Element::Bytes(element), work::VISIT);
     }
     let Ok(()) = keyspace.put_list(db, destination, None, |list| {
         list.push(End::Tail, &elements);

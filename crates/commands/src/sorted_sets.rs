@@ -8,7 +8,7 @@ pub(crate) mod ranges;
 
 use std::convert::Infallible;
 
-use base::Db;
+use base::{Db, DoubleText, Format};
 use keyspace::{Absent, Class, Element, Keyspace, SortedSet};
 
 use crate::argument::{Outcome, SYNTAX, is, owned};
@@ -18,7 +18,7 @@ use crate::scan::{self, Options};
 use crate::score::{self, LexRange, ScoreRange};
 use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
 const SORTED_SET: Spec = Spec {
     categories: Categories::SORTEDSET,
@@ -264,6 +264,8 @@ pub(crate) fn store(
     }
     let Ok(()) = keyspace.put_sorted_set(db, key, None, |set| {
         for (member, score) in members {
+            // Once by name, and once by score.
+            work::element(Element::Bytes(member), 2 * work::INSERT);
             set.set(member, *score);
         }
         Ok::<_, Infallible>(())
@@ -480,7 +482,9 @@ fn zlexcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -
     let range = LexRange::parse(args[2], args[3])?;
     let set = set(keyspace, args, context)?;
     Ok(set
-        .map_or(0, |set| ranges::of_members(set, &range).len())
+        .map_or(0, |set| {
+            ranges::of_members(set, &range, keyspace.format()).len()
+        })
         .into())
 }
 
@@ -556,10 +560,15 @@ fn zscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         return Ok(scan::page(0, Vec::new()));
     };
     let options = Options::of_collection(&args[3..])?;
+    // Redis 8.8 still gives 17 digits here, unless the set is packed.
+    let text = |score| match set.is_packed() && keyspace.format() != Format::V1 {
+        true => owned(DoubleText::new(score).as_bytes()),
+        false => owned(score::with_17_digits(score)),
+    };
     let mut found = Vec::new();
     let next = set.scan(cursor, options.count, &mut |member, score| {
         if member.with_bytes(|member| options.wants(member)) {
-            found.extend([member.into(), owned(score::format(score))]);
+            found.extend([member.into(), text(score)]);
         }
     });
     Ok(scan::page(next, found))

@@ -95,7 +95,7 @@ fn apply_entry(keyspace: &mut Keyspace, mut entry: &[u8]) -> String {
     replies
 }
 
-fn snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
+pub(crate) fn snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
     let mut bytes = Vec::new();
     keyspace.begin_snapshot();
     while !keyspace.snapshot_step(4096, &mut bytes) {}
@@ -103,7 +103,7 @@ fn snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
 }
 
 /// What another replica makes of a snapshot that comes in pieces of any size.
-fn load(bytes: &[u8], random: &mut Random) -> Keyspace {
+pub(crate) fn load(bytes: &[u8], random: &mut Random) -> Keyspace {
     let mut loader = SnapshotLoader::new();
     let mut rest = bytes;
     while !rest.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use base::Timestamp;
+use base::{Format, Timestamp};
 use golden::{Action, parse};
 
 use crate::in_process::InProcess;
@@ -10,8 +10,9 @@ use crate::in_process::InProcess;
 /// Where the time of a script starts: 2025-06-15T15:06:40Z.
 const START: Timestamp = Timestamp::from_millis(1_750_000_000_000);
 
-fn run(script: &str) -> String {
+fn run(script: &str, format: Format) -> String {
     let mut session = InProcess::new(START);
+    session.keyspace.set_format(format);
     let mut failures = String::new();
     for step in parse(script).unwrap() {
         match step.action {
@@ -41,12 +42,18 @@ fn scripts_give_what_they_expect() {
     let mut scripts = 0;
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
-        let failed = run(&std::fs::read_to_string(&path).unwrap());
+        let failed = run(&std::fs::read_to_string(&path).unwrap(), Format::LATEST);
         if !failed.is_empty() {
             failures.push_str(&format!("{}\n{failed}", path.display()));
         }
         scripts += 1;
     }
     assert!(scripts > 0, "there are scripts to run");
+    assert!(failures.is_empty(), "{failures}");
+}
+
+#[test]
+fn format_1_keeps_its_step_counts_and_numbers() {
+    let failures = run(include_str!("format1.txt"), Format::V1);
     assert!(failures.is_empty(), "{failures}");
 }

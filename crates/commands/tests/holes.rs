@@ -55,6 +55,8 @@ fn no_number_in_a_call_of_a_script_is_too_large_to_be_paid_for() {
 #[test]
 fn a_script_pays_for_the_digits_of_a_number() {
     let mut process = process();
+    let budget = ("script-max-steps", Some(&b"5000000"[..]));
+    process.keyspace.change_settings(&[budget]).unwrap();
     let add = |amount: &str| {
         format!(
             "EVAL \"for i = 1, 2000 do redis.call('incrbyfloat', KEYS[1], '{amount}') \

@@ -26,6 +26,7 @@
 //! | `# within 2` | the next reply is a whole number that may differ by that much |
 //! | `# unordered` | the strings of the next reply's array may come in any order; the script has them sorted |
 //! | `# piccolo` | the next command is answered in a way of our own: a real Redis is not asked |
+//! | `# unlike 8: reason` | that major version of Redis runs the next command, but is known to answer differently |
 //!
 //! A script starts with empty databases, database 0 selected and RESP2. It imports nothing but
 //! `std`, and only tests depend on it.

@@ -38,6 +38,8 @@ pub struct Call {
     pub comparison: Comparison,
     /// Redis answers otherwise and is not asked.
     pub piccolo_only: bool,
+    /// The major version of Redis that is known to answer differently.
+    pub unlike: Option<u8>,
     /// The lines of the reply, from 0.
     reply_lines: Range<usize>,
 }
@@ -99,6 +101,7 @@ pub fn parse(script: &str) -> Result<Vec<Step>, ParseError> {
     let lines: Vec<&str> = script.lines().collect();
     let mut steps = Vec::new();
     let (mut comparison, mut piccolo_only) = (Comparison::Exact, false);
+    let mut unlike = None;
     let mut at = 0;
     while at < lines.len() {
         let line = at + 1;
@@ -127,6 +130,11 @@ pub fn parse(script: &str) -> Result<Vec<Step>, ParseError> {
                     comparison = Comparison::Unordered;
                     None
                 }
+                ["unlike", major, _reason, ..] => {
+                    let major = major.strip_suffix(':').and_then(|major| major.parse().ok());
+                    unlike = Some(major.ok_or_else(unknown)?);
+                    None
+                }
                 ["piccolo"] => {
                     piccolo_only = true;
                     None
@@ -145,6 +153,7 @@ pub fn parse(script: &str) -> Result<Vec<Step>, ParseError> {
                 expected: lines[first..at].join("\n"),
                 comparison,
                 piccolo_only,
+                unlike: unlike.take(),
                 reply_lines: first..at,
             };
             steps.push(Step {

@@ -17,12 +17,12 @@ const DEPTH_MAX: usize = 32;
 /// What answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// A real Redis, which is not asked what `# piccolo` marks.
-    Redis,
+    /// A real Redis of that major version, which is not asked what `# piccolo` marks.
+    Redis(u8),
     /// Piccolo.
     Piccolo,
-    /// Piccolo, where a real Redis has said what is expected: answers to what `# piccolo` marks do not count.
-    PiccoloLikeRedis,
+    /// Piccolo, where such a Redis has said what is expected: replies that are marked as different do not count.
+    PiccoloLikeRedis(u8),
 }
 
 /// A connection to a server.
@@ -245,6 +245,22 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
+/// The major version of a Redis.
+///
+/// # Errors
+/// When it cannot be reached, or reports none.
+pub fn major_version(address: SocketAddr) -> Result<u8, Failure> {
+    let ask = || {
+        let info = Client::connect(address)?
+            .call(&["INFO", "server"])?
+            .to_string();
+        let version = info.split_once("redis_version:");
+        let major = version.and_then(|(_, rest)| rest.split('.').next()?.parse().ok());
+        major.ok_or_else(|| malformed(format!("INFO has no version: {info}")))
+    };
+    ask().map_err(|error| Failure::Connection { line: 0, error })
+}
+
 /// Runs a script against a server on databases that it empties first.
 ///
 /// # Errors
@@ -290,10 +306,15 @@ fn play(address: SocketAddr, script: &str, target: Target) -> Result<Vec<Mismatc
                     );
                 }
             }
-            Action::Call(call) if call.piccolo_only && target == Target::Redis => {}
+            Action::Call(call) if call.piccolo_only && matches!(target, Target::Redis(_)) => {}
             Action::Call(call) => {
                 let reply = client.call(&call.args).map_err(at(step.line))?;
-                let counts = !call.piccolo_only || target == Target::Piccolo;
+                let counts = match target {
+                    Target::Piccolo => true,
+                    Target::Redis(major) | Target::PiccoloLikeRedis(major) => {
+                        !call.piccolo_only && call.unlike != Some(major)
+                    }
+                };
                 if let Some(actual) = call.mismatch(&reply).filter(|_| counts) {
                     let words: Vec<_> = call
                         .args

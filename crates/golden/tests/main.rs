@@ -8,6 +8,7 @@ mod dumps;
 mod in_process;
 mod memory;
 mod notices;
+mod numbers;
 mod oracle;
 #[path = "../../commands/tests/random_calls/mod.rs"]
 mod random_calls;

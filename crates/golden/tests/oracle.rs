@@ -1,5 +1,5 @@
-//! The golden scripts of the commands against a real Redis 7, which is the oracle: what the scripts
-//! expect is what it answers. With `GOLDEN_UPDATE=1` the scripts are rewritten to what it answers.
+//! The golden scripts of the commands against Redis 7.0 and 8.8, the oracles: the scripts expect what they answer, except
+//! where `# unlike` says why not. With `GOLDEN_UPDATE=1` the scripts are rewritten to what Redis 8.8 answers.
 
 use std::path::{Path, PathBuf};
 
@@ -27,15 +27,31 @@ fn scripts() -> Vec<PathBuf> {
 #[test]
 fn scripts_expect_what_redis_answers() {
     let Some(redis) = Redis::start() else { return };
+    play_all(&redis, false);
+}
+
+#[test]
+fn scripts_expect_what_redis_8_answers() {
+    let Some(redis) = Redis::start_8() else {
+        return;
+    };
+    play_all(
+        &redis,
+        std::env::var_os("GOLDEN_UPDATE").is_some_and(|value| value == "1"),
+    );
+}
+
+fn play_all(redis: &Redis, update: bool) {
+    let target = Target::Redis(redis.major);
     let mut failures = String::new();
     for path in scripts() {
         let script = std::fs::read_to_string(&path).unwrap();
-        if std::env::var_os("GOLDEN_UPDATE").is_some_and(|value| value == "1") {
-            let recorded = record(redis.address, &script, Target::Redis).unwrap();
+        if update {
+            let recorded = record(redis.address, &script, target).unwrap();
             if recorded != script {
                 std::fs::write(&path, recorded).unwrap();
             }
-        } else if let Err(failure) = run_against(redis.address, &script, Target::Redis) {
+        } else if let Err(failure) = run_against(redis.address, &script, target) {
             failures.push_str(&format!("{}\n{failure}\n", path.display()));
         }
     }

@@ -1,4 +1,4 @@
-//! How large a collection may be and still be packed.
+//! How large a collection may be and still be packed, and the budgets of scripts.
 
 use crate::settings::Settings;
 
@@ -6,7 +6,8 @@ use crate::settings::Settings;
 /// configuration. They decide what `OBJECT ENCODING` tells and in which order a collection is walked, so they
 /// are part of the state machine: all replicas of a shard have the same ones at the same entry of the log.
 ///
-/// The defaults are those of Redis 7.2.
+/// The defaults are those of Redis 7.2. The default budgets of scripts belong to format 2: other values would change
+/// how a log replays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// `hash-max-listpack-entries`: fields.
@@ -31,6 +32,10 @@ pub struct Limits {
     pub stream_node_max_entries: usize,
     /// `hll-sparse-max-bytes`: the string of a HyperLogLog.
     pub hll_sparse_max_bytes: usize,
+    /// `script-max-steps`.
+    pub script_max_steps: u64,
+    /// `script-max-memory`: bytes of Lua values.
+    pub script_max_memory: usize,
 }
 
 impl Limits {
@@ -68,6 +73,8 @@ impl Limits {
             "stream-node-max-bytes" => self.stream_node_max_bytes = size,
             "stream-node-max-entries" => self.stream_node_max_entries = size,
             "hll-sparse-max-bytes" => self.hll_sparse_max_bytes = size,
+            "script-max-steps" => self.script_max_steps = number.unsigned_abs(),
+            "script-max-memory" => self.script_max_memory = size,
             _ => return false,
         }
         true
@@ -90,6 +97,8 @@ impl Default for Limits {
             stream_node_max_bytes: 4096,
             stream_node_max_entries: 100,
             hll_sparse_max_bytes: 3000,
+            script_max_steps: 3_000_000_000,
+            script_max_memory: 1 << 30,
         }
     }
 }

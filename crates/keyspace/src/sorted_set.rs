@@ -130,6 +130,11 @@ impl<'k> SortedSet<'k> {
         }
     }
 
+    /// Whether it has the `listpack` encoding.
+    pub fn is_packed(&self) -> bool {
+        matches!(self.form, Form::Packed(_))
+    }
+
     /// The score of a member.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match self.form {

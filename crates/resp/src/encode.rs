@@ -3,8 +3,6 @@
 //! Where RESP2 lacks a type, its stand-in is the one that Redis 7 uses. The head of an array, map, set or push
 //! is followed by its elements, which the caller writes.
 
-use crate::number;
-
 /// Which version of the protocol a client speaks; `HELLO` changes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
@@ -106,15 +104,8 @@ pub fn push_header(out: &mut Vec<u8>, protocol: Protocol, count: usize) {
     }
 }
 
-/// A double with 17 significant digits; in RESP2 a bulk string.
-pub fn double(out: &mut Vec<u8>, protocol: Protocol, value: f64) {
-    let mut text = Vec::with_capacity(32);
-    number::push_double(&mut text, value);
-    double_digits(out, protocol, &text);
-}
-
-/// A double in other digits than those of [`double`]; in RESP2 a bulk string.
-pub fn double_digits(out: &mut Vec<u8>, protocol: Protocol, digits: &[u8]) {
+/// A double, given as text; in RESP2 a bulk string.
+pub fn double(out: &mut Vec<u8>, protocol: Protocol, digits: &[u8]) {
     match protocol {
         Protocol::Resp2 => bulk(out, digits),
         Protocol::Resp3 => line(out, b',', digits),

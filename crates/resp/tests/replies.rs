@@ -90,29 +90,9 @@ fn resp2_has_stand_ins_for_the_types_of_resp3() {
             "#f\r\n",
         ),
         (
-            |out, protocol| encode::double(out, protocol, 3.5),
+            |out, protocol| encode::double(out, protocol, b"3.5"),
             "$3\r\n3.5\r\n",
             ",3.5\r\n",
-        ),
-        (
-            |out, protocol| encode::double(out, protocol, 0.1),
-            "$19\r\n0.10000000000000001\r\n",
-            ",0.10000000000000001\r\n",
-        ),
-        (
-            |out, protocol| encode::double(out, protocol, f64::INFINITY),
-            "$3\r\ninf\r\n",
-            ",inf\r\n",
-        ),
-        (
-            |out, protocol| encode::double(out, protocol, f64::NEG_INFINITY),
-            "$4\r\n-inf\r\n",
-            ",-inf\r\n",
-        ),
-        (
-            |out, protocol| encode::double(out, protocol, f64::NAN),
-            "$3\r\nnan\r\n",
-            ",nan\r\n",
         ),
         (
             |out, protocol| encode::big_number(out, protocol, "-12"),
@@ -274,7 +254,7 @@ fn write(out: &mut Vec<u8>, value: &Value) {
         Value::Simple(text) => encode::simple(out, text),
         Value::Error(text) => encode::error(out, text),
         Value::Integer(value) => encode::integer(out, *value),
-        Value::Double(value) => encode::double(out, Resp3, *value),
+        Value::Double(value) => encode::double(out, Resp3, format!("{value:e}").as_bytes()),
         Value::Boolean(value) => encode::boolean(out, Resp3, *value),
         Value::BigNumber(digits) => encode::big_number(out, Resp3, digits),
         Value::Bulk(bytes) => encode::bulk(out, bytes),

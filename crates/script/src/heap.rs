@@ -31,6 +31,8 @@ pub struct Heap {
     used: usize,
     limit: usize,
     sweep_at: usize,
+    /// Whether the script runs in a format 1 entry.
+    pub(crate) is_format1: bool,
     /// The constants of what the script itself has compiled: they stay as long as it runs.
     pub(crate) constants: Vec<StringRef>,
 }
@@ -266,6 +268,11 @@ impl Heap {
             self.strings.store.len() + self.tables.len() + self.closures.len() + self.cells.len();
         self.strings.owe(all as u64 / 4);
         self.sweep_at = (self.used * 2).max(FIRST_SWEEP);
+        if !self.is_format1 {
+            // Collect before garbage reaches the limit, but not after every allocation close to it.
+            let slack = (self.limit.saturating_sub(self.used) / 2).max(self.limit / 16);
+            self.sweep_at = self.sweep_at.min(self.used + slack);
+        }
     }
 
     fn mark_all(&mut self, gray: &mut Vec<Value>) {

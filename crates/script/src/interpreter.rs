@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use base::Format;
+
 use crate::compiler::{CompileError, compile};
 use crate::error::{Error, What};
 use crate::heap::Heap;
@@ -20,7 +22,16 @@ pub struct Limits {
     pub steps: u64,
     /// The memory of all that it has made and can still reach.
     pub memory_bytes: usize,
+    /// The format that decides how both are counted, and how numbers become command arguments.
+    pub format: Format,
 }
+
+/// Limits for compiling. They are fixed, because a replica that has the program cached does not compile it.
+const COMPILING: Limits = Limits {
+    steps: 0,
+    memory_bytes: 128 << 20,
+    format: Format::V1,
+};
 
 /// A script that is to run.
 #[derive(Clone, Copy, Debug)]
@@ -123,8 +134,8 @@ impl Interpreter {
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn check(&mut self, digest: [u8; 20], text: &[u8], limits: Limits) -> Result<(), Failure> {
-        self.program(digest, text, SCRIPT, limits).map(|_| ())
+    pub fn check(&mut self, digest: [u8; 20], text: &[u8]) -> Result<(), Failure> {
+        self.program(digest, text, SCRIPT, COMPILING).map(|_| ())
     }
 
     fn program(
@@ -142,7 +153,7 @@ impl Interpreter {
         if self.program_bytes > PROGRAM_BYTES {
             *self = Interpreter::new();
         }
-        self.begin(limits);
+        self.begin(COMPILING);
         // The line of the flags is no Lua; its end stays, for the numbers of the lines after it.
         let start = match text.starts_with(b"#!") {
             true => memchr::memchr(b'\n', text).unwrap_or(text.len()),
@@ -165,11 +176,8 @@ impl Interpreter {
     pub fn rest(&mut self) {
         const MUCH: usize = 1 << 20;
         if self.machine.heap.used() > MUCH {
-            let none = Limits {
-                steps: 0,
-                memory_bytes: 0,
-            };
-            self.begin(none);
+            self.begin(COMPILING);
+            self.machine.held = Vec::new();
         }
     }
 
@@ -199,6 +207,7 @@ impl Interpreter {
         machine.fuel = limits.steps;
         machine.budget = limits.steps;
         machine.heap.reset(limits.memory_bytes);
+        machine.heap.is_format1 = limits.format == Format::V1;
     }
 
     /// Runs a script. What it returns is on the [`Interpreter::heap`].

@@ -296,7 +296,7 @@ fn libraries() {
             "{2,true,é}",
         ),
         ("return redis.call('echo', 'hi')", "hi"),
-        ("return redis.call('echo', 1.1)", "1.1000000000000001"),
+        ("return redis.call('echo', 1.1)", "1.1"),
         (
             "return redis.sha1hex('')",
             "da39a3ee5e6b4b0d3255bfef95601890afd80709",

@@ -1,6 +1,7 @@
 //! Replies as the bytes of a protocol version.
 
-use commands::{Reply, score};
+use base::DoubleText;
+use commands::Reply;
 use resp::Protocol;
 use resp::encode;
 
@@ -26,9 +27,8 @@ fn render_other(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
         Reply::Simple(text) => encode::simple(out, text),
         Reply::Status(text) => encode::simple(out, text),
         Reply::Error(text) => encode::error(out, text),
-        Reply::Double(number) => encode::double(out, protocol, *number),
-        Reply::Decimal(number) => {
-            encode::double_digits(out, protocol, score::format_decimal(*number).as_bytes());
+        Reply::Double(number) | Reply::Decimal(number) => {
+            encode::double(out, protocol, DoubleText::new(*number).as_bytes());
         }
         Reply::Boolean(truth) => encode::boolean(out, protocol, *truth),
         Reply::BigNumber(digits) => encode::big_number(out, protocol, digits),

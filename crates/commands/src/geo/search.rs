@@ -10,7 +10,7 @@ use crate::argument::{Outcome, SYNTAX, integer, is};
 use crate::selection::sorted_part;
 use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, score, sorted_sets};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, score, sorted_sets, work};
 
 const STORED: KeyFlags = KeyFlags::OW.with(KeyFlags::UPDATE);
 
@@ -426,11 +426,13 @@ fn find<'a, 'k>(
     let mut found = Vec::new();
     for cell in area.cells() {
         let (from, to) = cell.scores();
+        work::add(1, work::INSERT);
         let start = set.count_before(|_, score| score < from);
         set.visit(start..set.len(), false, &mut |member, score| {
             if score >= to {
                 return false;
             }
+            work::add(1, 3 * work::VISIT);
             let position = Position::of_score(score);
             if let Some(distance) = area.distance_to(position) {
                 found.push(Found {

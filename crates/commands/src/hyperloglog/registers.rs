@@ -51,6 +51,10 @@ impl<'a> Sketch<'a> {
             .then_some(Sketch { bytes, is_sparse })
     }
 
+    pub(super) fn size_bytes(self) -> usize {
+        self.bytes.len()
+    }
+
     /// The count that stands in it, if it still holds.
     pub(super) fn noted_count(self) -> Option<u64> {
         let count = self.bytes[8..HEAD_BYTES].try_into().expect("eight bytes");

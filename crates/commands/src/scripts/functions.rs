@@ -14,10 +14,10 @@ use script::{FLAGS, Failure, Function, Run, sha1};
 use super::flags::ScriptFlags;
 use super::running::{Access, Caller, Running};
 use super::{
-    EVAL, EVAL_RO, INTERPRETER, LIMITS, NOT_FOR_READS, SUBCOMMAND, TEXT_BYTES, TOO_LONG, ended,
-    refused, reply,
+    EVAL, EVAL_RO, INTERPRETER, NOT_FOR_READS, SUBCOMMAND, TEXT_BYTES, TOO_LONG, interpret, refused,
 };
 use crate::argument::{Outcome, is, owned, parse_integer};
+use crate::format1::SCRIPT_LIMITS;
 use crate::glob;
 use crate::spec::{Flags, Spec};
 use crate::split::{Gather, Split};
@@ -200,8 +200,9 @@ fn loaded(
         ScriptFlags::NO_WRITES,
         Caller::UNBOUND,
     );
+    // The result is cached, so it must depend on neither the settings nor the format of the entry.
     let functions = INTERPRETER
-        .with_borrow_mut(|interpreter| interpreter.load(digest, text, LIMITS, &mut running))
+        .with_borrow_mut(|interpreter| interpreter.load(digest, text, SCRIPT_LIMITS, &mut running))
         .map_err(|failure| match failure {
             Failure::Syntax(why) => {
                 Reply::error(format_args!("ERR Error compiling function: {why}"))
@@ -545,12 +546,10 @@ fn run(call: &Call<'_>, name: &[u8], seed: u64, running: &mut Running<'_>) -> Re
         args: call.args,
         seed,
     };
-    INTERPRETER.with_borrow_mut(
-        |interpreter| match interpreter.call(run, name, LIMITS, running) {
-            Ok(value) => reply::of_value(interpreter.heap(), value, running.resp3),
-            Err(failure) => ended(&failure, &String::from_utf8_lossy(name)),
-        },
-    )
+    let shown = || String::from_utf8_lossy(name).into_owned();
+    interpret(running, shown, |interpreter, limits, running| {
+        interpreter.call(run, name, limits, running)
+    })
 }
 
 pub(super) fn fcall(

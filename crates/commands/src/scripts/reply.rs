@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 
+use base::{DoubleText, Format};
 use script::{Error, Heap, TableRef, Value};
 
-use crate::{Reply, score};
+use crate::{Reply, format1, score};
 
 /// Tables lie in each other to this depth at the most, so that a reply can go from node to node.
 const MAX_DEPTH: usize = 30;
@@ -24,10 +25,16 @@ fn text(heap: &mut Heap, name: &str, text: &[u8]) -> Result<Value, Error> {
 }
 
 /// A reply as a script gets it: what RESP2 has, or with `resp3` what RESP3 has.
-pub(super) fn to_value(reply: &Reply<'_>, resp3: bool, heap: &mut Heap) -> Result<Value, Error> {
+pub(super) fn to_value(
+    reply: &Reply<'_>,
+    resp3: bool,
+    format: Format,
+    heap: &mut Heap,
+) -> Result<Value, Error> {
     let mut all = |replies: &mut dyn Iterator<Item = &Reply<'_>>| {
-        let values: Result<Vec<Value>, Error> =
-            replies.map(|reply| to_value(reply, resp3, heap)).collect();
+        let values: Result<Vec<Value>, Error> = replies
+            .map(|reply| to_value(reply, resp3, format, heap))
+            .collect();
         heap.array(values?)
     };
     match reply {
@@ -39,14 +46,26 @@ pub(super) fn to_value(reply: &Reply<'_>, resp3: bool, heap: &mut Heap) -> Resul
         Reply::Null | Reply::NullArray if resp3 => Ok(Value::Nil),
         Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
         Reply::Integer(number) => Ok(Value::Number(*number as f64)),
-        Reply::Double(number) if resp3 => field(heap, "double", Value::Number(*number)),
-        Reply::Double(number) => heap.string(score::format(*number).as_bytes()),
-        Reply::Decimal(number) if resp3 => {
-            // What is left of it in 17 decimals, as clients get it.
-            let shown = score::format_decimal(*number).parse();
-            field(heap, "double", Value::Number(shown.unwrap_or(*number)))
+        Reply::Decimal(number) if format == Format::V1 => {
+            let text = format1::coordinate(*number);
+            match resp3 {
+                true => field(
+                    heap,
+                    "double",
+                    Value::Number(text.parse().unwrap_or(*number)),
+                ),
+                false => heap.string(text.as_bytes()),
+            }
         }
-        Reply::Decimal(number) => heap.string(score::format_decimal(*number).as_bytes()),
+        Reply::Double(number) | Reply::Decimal(number) if resp3 => {
+            field(heap, "double", Value::Number(*number))
+        }
+        Reply::Double(number) if format == Format::V1 => {
+            heap.string(score::with_17_digits(*number).as_bytes())
+        }
+        Reply::Double(number) | Reply::Decimal(number) => {
+            heap.string(DoubleText::new(*number).as_bytes())
+        }
         Reply::Boolean(truth) if resp3 => Ok(Value::Boolean(*truth)),
         Reply::Boolean(truth) => Ok(Value::Number(f64::from(u8::from(*truth)))),
         Reply::BigNumber(digits) if resp3 => text(heap, "big_number", digits.as_bytes()),
@@ -63,7 +82,7 @@ pub(super) fn to_value(reply: &Reply<'_>, resp3: bool, heap: &mut Heap) -> Resul
         Reply::Set(replies) if resp3 => {
             let table = heap.table()?;
             for reply in replies {
-                let member = to_value(reply, resp3, heap)?;
+                let member = to_value(reply, resp3, format, heap)?;
                 set(heap, table, member, Value::Boolean(true))?;
             }
             field(heap, "set", Value::Table(table))
@@ -74,8 +93,8 @@ pub(super) fn to_value(reply: &Reply<'_>, resp3: bool, heap: &mut Heap) -> Resul
         Reply::Map(pairs) | Reply::ByKey(pairs) if resp3 => {
             let table = heap.table()?;
             for (key, value) in pairs {
-                let key = to_value(key, resp3, heap)?;
-                let value = to_value(value, resp3, heap)?;
+                let key = to_value(key, resp3, format, heap)?;
+                let value = to_value(value, resp3, format, heap)?;
                 set(heap, table, key, value)?;
             }
             field(heap, "map", Value::Table(table))
@@ -84,8 +103,8 @@ pub(super) fn to_value(reply: &Reply<'_>, resp3: bool, heap: &mut Heap) -> Resul
             let mut values = Vec::with_capacity(pairs.len());
             for (first, second) in pairs {
                 let pair = vec![
-                    to_value(first, resp3, heap)?,
-                    to_value(second, resp3, heap)?,
+                    to_value(first, resp3, format, heap)?,
+                    to_value(second, resp3, format, heap)?,
                 ];
                 values.push(heap.array(pair)?);
             }

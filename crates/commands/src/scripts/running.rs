@@ -6,8 +6,8 @@ use script::{Error, Heap, Host, Value};
 
 use super::flags::ScriptFlags;
 use super::reply;
-use super::steps::{PADDING_WRITES, looked_at, size};
-use crate::argument::is;
+use super::steps::Charge;
+use crate::argument::{STRING_BYTES_MAX, is};
 use crate::blocking::Wait;
 use crate::permission::{self, Denied, Permission};
 use crate::sort;
@@ -36,7 +36,7 @@ pub(super) struct Running<'k> {
     shown_bytes: usize,
     /// Whether replies are those of RESP3.
     pub(super) resp3: bool,
-    /// What flushes have taken out.
+    /// What its first flush has taken out.
     pub(super) discarded: Option<Discarded>,
     reply: Reply<'static>,
 }
@@ -177,7 +177,7 @@ impl<'k> Running<'k> {
         }
     }
 
-    fn keyspace(&self) -> &Keyspace {
+    pub(super) fn keyspace(&self) -> &Keyspace {
         match &self.access {
             Access::Read(keyspace) => keyspace,
             Access::Write(keyspace) => keyspace,
@@ -225,10 +225,7 @@ impl<'k> Running<'k> {
         if !has_room && eviction::is_refused(self.keyspace(), command) {
             return Err(OOM.into());
         }
-        *steps += CALL_STEPS + looked_at(&command.spec, args, self.keyspace(), self.context);
-        let before = PADDING_WRITES
-            .contains(&spec.name)
-            .then(|| self.size_of(args[1]));
+        let charge = Charge::start(&command.spec, args, self.keyspace(), self.context);
         self.note_call(args);
         // Not all commands of a script draw the same chance.
         self.context.seed = self.context.seed.wrapping_add(0xd134_2543_de82_ef95);
@@ -237,9 +234,9 @@ impl<'k> Running<'k> {
             Access::Write(keyspace) => {
                 let Applied { reply, discarded } = apply_if_full(keyspace, command, args, context);
                 self.has_written |= command.handler.is_write();
-                match (&mut self.discarded, discarded) {
-                    (Some(all), Some(more)) => all.join(*more),
-                    (all, more) => *all = all.take().or(more.map(|more| *more)),
+                // Later flushes are freed here, or a loop of them would keep everything that it ever wrote.
+                if self.discarded.is_none() {
+                    self.discarded = discarded.map(|first| *first);
                 }
                 reply
             }
@@ -255,20 +252,12 @@ impl<'k> Running<'k> {
                 run(keyspace, args, context).into_owned()
             }
         };
-        if let Some(before) = before {
-            *steps += self.size_of(args[1]).saturating_sub(before);
-        }
+        *steps +=
+            CALL_STEPS + charge.finish(&command.spec, args, &self.reply, self.keyspace(), context);
         match &self.reply {
             Reply::Error(refusal) => Err(refusal.clone().into_owned()),
             _ => Ok(()),
         }
-    }
-
-    /// The size of what a key holds, as [`size`] tells it.
-    fn size_of(&self, key: &[u8]) -> u64 {
-        let (keyspace, context) = (self.keyspace(), self.context);
-        let entry = keyspace.get(context.db, key, context.stamp);
-        entry.map_or(0, |entry| size(&entry, keyspace, context) as u64)
     }
 
     /// A script runs in one shard, and has the keys of that alone.
@@ -385,6 +374,9 @@ impl<'k> Running<'k> {
 
 impl Host for Running<'_> {
     fn call(&mut self, args: &[&[u8]], steps: &mut u64) -> Result<(), String> {
+        if args.iter().any(|arg| arg.len() > STRING_BYTES_MAX) {
+            return Err("ERR string exceeds maximum allowed size (proto-max-bulk-len)".into());
+        }
         match by_name(args[0]) {
             Some(command) => self.run(command, args, steps),
             None => self.run_own(args, steps),
@@ -392,7 +384,7 @@ impl Host for Running<'_> {
     }
 
     fn reply(&mut self, heap: &mut Heap) -> Result<Value, Error> {
-        reply::to_value(&self.reply, self.resp3, heap)
+        reply::to_value(&self.reply, self.resp3, self.keyspace().format(), heap)
     }
 
     fn log(&mut self, _level: u8, _text: &[u8]) {}

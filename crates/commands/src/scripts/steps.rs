@@ -1,205 +1,94 @@
-//! What the commands of a script take, in steps of its interpreter, so that the limit of these holds for them too.
+//! What a script pays for a command: its arguments, and the work that the command did.
+//!
+//! Handlers count their searches with [`crate::work`]. The interpreter charges for the reply as it allocates it.
 
-use keyspace::{Entry, Keyspace, Kind};
+use base::Format;
+use keyspace::{Keyspace, Kind};
 
-use crate::WriteContext;
-use crate::argument::is;
-use crate::long::{SHORT_COUNT, is_bounded, members_looked_at};
-use crate::spec::{Flags, Spec};
+use crate::format1::{self, PADDING_WRITES};
+use crate::reply::TOO_LONG;
+use crate::work::{INSERT, Meter, VISIT};
+use crate::{Reply, Spec, WriteContext};
 
-/// What it takes to look at an element, or to store one, in steps.
-const ELEMENT_STEPS: u64 = 8;
+/// Most arguments name an element to look up or to store.
+const ARGUMENT: u64 = 12;
 
-/// Writes that look at all that their keys hold. Others touch a few elements, or take out what other calls have put in.
-const THOROUGH_WRITES: [&str; 13] = [
-    "bitop",
-    "copy",
-    "linsert",
-    "lrem",
-    "move",
-    "pfmerge",
-    "sdiffstore",
-    "sinterstore",
-    "sort",
-    "sunionstore",
-    "zdiffstore",
-    "zinterstore",
-    "zunionstore",
-];
+/// The charge for a command that is running.
+pub(super) struct Charge {
+    /// The part that is known beforehand.
+    steps: u64,
+    /// The size of a string that the command may pad with zeros.
+    unpadded: Option<u64>,
+    meter: Meter,
+}
 
-/// Writes that fill up to the place that a call names.
-pub(super) const PADDING_WRITES: [&str; 3] = ["bitfield", "setbit", "setrange"];
-
-/// How much a command may look at, in steps: by the number of elements, which is the same on every replica.
-pub(super) fn looked_at(
-    spec: &Spec,
-    args: &[&[u8]],
-    keyspace: &Keyspace,
-    context: WriteContext,
-) -> u64 {
-    let bytes: usize = args.iter().map(|arg| arg.len()).sum();
-    let steps = bytes as u64 / 16 + hidden(spec.name, args, keyspace, context);
-    if spec.flags.contains(Flags::FAST) && !THOROUGH_WRITES.contains(&spec.name) {
-        return steps;
-    }
-    if let Some(members) = members_looked_at(spec.name, args, keyspace, context.db) {
-        return steps + members as u64 * ELEMENT_STEPS;
-    }
-    if spec.flags.contains(Flags::WRITE) && !THOROUGH_WRITES.contains(&spec.name) {
-        return steps;
-    }
-    let mut last_key = 0;
-    let sizes = spec.key_positions(args).filter_map(|key| {
-        last_key = key;
-        let entry = keyspace.get(context.db, args[key], context.stamp)?;
-        let price = if entry.kind() == Kind::String {
-            1
+impl Charge {
+    /// To be called right before the command runs.
+    pub(super) fn start(
+        spec: &Spec,
+        args: &[&[u8]],
+        keyspace: &Keyspace,
+        context: WriteContext,
+    ) -> Charge {
+        let steps = if keyspace.format() == Format::V1 {
+            format1::looked_at(spec, args, keyspace, context)
         } else {
-            ELEMENT_STEPS
-        };
-        Some((size(&entry, keyspace, context) as u64, price))
-    });
-    if spec.name == "lcs" {
-        // It compares each byte of the one with each of the other. Sizes are in parts of 16.
-        return steps + sizes.fold(64_u64, |pairs, (size, _)| pairs.saturating_mul(size + 1));
-    }
-    let mut all = sizes.fold(0, |all: u64, (size, price)| {
-        all.saturating_add(size.saturating_mul(price))
-    });
-    if last_key == 0 {
-        all = keyspace.len(context.db) as u64 * ELEMENT_STEPS;
-    }
-    if is_bounded(spec.name, args, last_key) {
-        all = all.min(asked_for(spec.name, args));
-    }
-    steps + all
-}
-
-/// What some calls take that neither their arguments nor the sizes of their keys tell.
-fn hidden(name: &str, args: &[&[u8]], keyspace: &Keyspace, context: WriteContext) -> u64 {
-    /// A number of some thousand digits is worked out, and shown.
-    const LARGE_NUMBER: u64 = 50_000;
-    const DIGIT: u64 = 16;
-    /// No more digits than these are cheap.
-    const SHORT: usize = 40;
-    /// For each that it claims, XAUTOCLAIM looks at so many.
-    const LOOKED_AT: u64 = 10;
-    let group = || {
-        let stream = keyspace.stream(context.db, args.get(1)?, context.stamp);
-        stream.ok().flatten()?.group(args.get(2)?)
-    };
-    match name {
-        "incrbyfloat" | "hincrbyfloat" => {
-            let amount = args.last().copied().unwrap_or_default();
-            let exponent = amount.iter().rposition(|byte| matches!(byte, b'e' | b'E'));
-            let digits = exponent.map_or(0, |at| {
-                amount[at..]
-                    .iter()
-                    .filter(|byte| byte.is_ascii_digit())
-                    .count()
-            });
-            if amount.len() > SHORT || digits > 2 {
-                return LARGE_NUMBER;
-            }
-            match number_len(name, args, keyspace, context) {
-                Some(len) if len > SHORT => len as u64 * DIGIT,
+            let of_arguments = args[1..].iter().map(|arg| ARGUMENT + arg.len() as u64 / 16);
+            let of_value = match spec.name {
+                "copy" | "dump" => value_steps(args[1], VISIT, keyspace, context),
+                // A string is stored with its key, so it moves. The parts of a collection are shared.
+                "rename" | "renamenx" => value_steps(args[1], 0, keyspace, context) / 4,
+                "move" => value_steps(args[1], 1, keyspace, context) / 4,
+                "incrbyfloat" | "hincrbyfloat" => {
+                    200 + format1::hidden(spec.name, args, keyspace, context)
+                }
+                "flushall" | "flushdb" => 500,
+                "pfselftest" => 2_000_000,
                 _ => 0,
-            }
+            };
+            of_arguments.sum::<u64>() + of_value
+        };
+        let pads = PADDING_WRITES.contains(&spec.name);
+        Charge {
+            steps,
+            unpadded: pads.then(|| value_steps(args[1], 1, keyspace, context)),
+            meter: Meter::start(),
         }
-        "xautoclaim" => {
-            let count = args.iter().rposition(|arg| is(arg, "count"));
-            let count =
-                count.and_then(|at| std::str::from_utf8(args.get(at + 1)?).ok()?.parse().ok());
-            let most = count.unwrap_or(100_u64).saturating_mul(LOOKED_AT);
-            let pending = group().map_or(0, |group| group.pending_len() as u64);
-            pending.min(most) * ELEMENT_STEPS
+    }
+
+    /// The steps to pay, once the command has run.
+    pub(super) fn finish(
+        self,
+        spec: &Spec,
+        args: &[&[u8]],
+        reply: &Reply<'_>,
+        keyspace: &Keyspace,
+        context: WriteContext,
+    ) -> u64 {
+        let padding = self.unpadded.map_or(0, |before| {
+            value_steps(args[1], 1, keyspace, context).saturating_sub(before)
+        });
+        if keyspace.format() == Format::V1 {
+            return self.steps + padding;
         }
-        "xpending" if args.len() == 3 => {
-            group().map_or(0, |group| group.consumers_len() as u64) * ELEMENT_STEPS
-        }
-        _ => 0,
+        let built = match (spec.name, reply) {
+            ("restore", Reply::Ok) => value_steps(args[1], INSERT, keyspace, context),
+            ("restore", _) => args[3].len() as u64,
+            (_, Reply::Error(_)) if *reply == TOO_LONG => Reply::OWNED_BYTES_MAX as u64 / 32,
+            _ => 0,
+        };
+        self.steps + padding + built + self.meter.steps()
     }
 }
 
-/// The length of the number that is to be added to.
-fn number_len(
-    name: &str,
-    args: &[&[u8]],
-    keyspace: &Keyspace,
-    context: WriteContext,
-) -> Option<usize> {
-    let key = args.get(1)?;
-    if name == "incrbyfloat" {
-        let entry = keyspace.get(context.db, key, context.stamp)?;
-        return entry.string().map(|string| string.len());
+/// The steps for a whole value: `per_element` for each element of a collection, one for 16 bytes of a string.
+fn value_steps(key: &[u8], per_element: u64, keyspace: &Keyspace, context: WriteContext) -> u64 {
+    let Some(entry) = keyspace.get(context.db, key, context.stamp) else {
+        return 0;
+    };
+    let size = format1::size(&entry, keyspace, context) as u64;
+    match entry.kind() {
+        Kind::String => size,
+        _ => size * per_element,
     }
-    let hash = keyspace.hash(context.db, key, context.stamp).ok()??;
-    hash.get(args.get(2)?).map(|value| value.len())
-}
-
-/// What a call takes whose arguments say that it looks at a small part only, whatever the size of the rest.
-fn asked_for(name: &str, args: &[&[u8]]) -> u64 {
-    const USUAL: u64 = 10;
-    /// On the way to a place of a list so many elements are passed over at a time.
-    const PASSED_OVER: u64 = 64;
-    let number = |at: usize| -> Option<u64> {
-        let number: i64 = std::str::from_utf8(args.get(at)?).ok()?.parse().ok()?;
-        Some(number.unsigned_abs())
-    };
-    let after = |word: &str| {
-        let place = args.iter().rposition(|arg| is(arg, word))?;
-        number(place + 1)
-    };
-    // One that ends before it begins is empty, however far apart its ends are.
-    let span = || {
-        let (first, last) = (number(2).unwrap_or(0), number(3).unwrap_or(0));
-        first.abs_diff(last).min(SHORT_COUNT) + 1
-    };
-    match name {
-        "lindex" => ELEMENT_STEPS + number(2).unwrap_or(0) / PASSED_OVER,
-        "lrange" => span() * ELEMENT_STEPS + number(2).unwrap_or(0) / PASSED_OVER,
-        "getrange" | "substr" | "bitcount" => span() / 16,
-        "zrange" | "zrevrange" if after("limit").is_none() => span() * ELEMENT_STEPS,
-        "hrandfield" | "srandmember" | "zrandmember" => number(2).unwrap_or(1) * ELEMENT_STEPS,
-        _ => {
-            let limit = args.iter().rposition(|arg| is(arg, "limit"));
-            let limit = limit.and_then(|at| Some(number(at + 1)? + number(at + 2)?));
-            let asked = limit.or_else(|| after("count")).or_else(|| after("maxlen"));
-            asked.unwrap_or(USUAL) * ELEMENT_STEPS
-        }
-    }
-}
-
-/// The number of elements of a collection; that of a string's bytes, in parts of 16.
-pub(super) fn size(entry: &Entry<'_>, keyspace: &Keyspace, context: WriteContext) -> usize {
-    let (db, key, now) = (context.db, entry.key(), context.stamp);
-    let size = match entry.kind() {
-        Kind::String => entry.string().map(|string| string.len() / 16),
-        Kind::Hash => keyspace
-            .hash(db, key, now)
-            .ok()
-            .flatten()
-            .map(|hash| hash.len()),
-        Kind::Set => keyspace
-            .members(db, key, now)
-            .ok()
-            .flatten()
-            .map(|set| set.len()),
-        Kind::SortedSet => keyspace
-            .sorted_set(db, key, now)
-            .ok()
-            .flatten()
-            .map(|set| set.len()),
-        Kind::List => keyspace
-            .list(db, key, now)
-            .ok()
-            .flatten()
-            .map(|list| list.len()),
-        Kind::Stream => keyspace
-            .stream(db, key, now)
-            .ok()
-            .flatten()
-            .map(|stream| stream.len()),
-    };
-    size.unwrap_or(0)
 }

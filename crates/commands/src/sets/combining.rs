@@ -11,7 +11,7 @@ use crate::argument::{Outcome, SYNTAX, integer, is, non_negative};
 use crate::keys::delete;
 use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
 /// What answers with the members.
 const GIVING: Spec = Spec {
@@ -149,6 +149,11 @@ fn sets<'k>(
     Ok(sets)
 }
 
+fn contains(set: &Set<'_>, member: Element<'_>) -> bool {
+    work::element(member, work::VISIT);
+    member.with_bytes(|member| set.contains(member))
+}
+
 /// A way to make one set of several.
 type Combine = for<'k> fn(&[Option<Set<'k>>]) -> Vec<Element<'k>>;
 
@@ -161,9 +166,8 @@ fn visit_common<'k>(sets: &[Option<Set<'k>>], visit: &mut dyn FnMut(Element<'k>)
         return;
     };
     smallest.visit(&mut |member| {
-        let everywhere = others
-            .iter()
-            .all(|set| member.with_bytes(|member| set.contains(member)));
+        work::add(1, work::VISIT);
+        let everywhere = others.iter().all(|set| contains(set, member));
         !everywhere || visit(member)
     });
 }
@@ -183,6 +187,7 @@ fn union<'k>(sets: &[Option<Set<'k>>]) -> Vec<Element<'k>> {
     let several = sets.iter().flatten().count() > 1;
     for set in sets.iter().flatten() {
         set.for_each(&mut |member| {
+            work::element(member, work::INSERT);
             if !several || seen.insert(member.to_bytes()) {
                 all.push(member);
             }
@@ -197,23 +202,26 @@ fn difference<'k>(sets: &[Option<Set<'k>>]) -> Vec<Element<'k>> {
     };
     let others: Vec<&Set<'k>> = others.iter().flatten().collect();
     let mut rest = Vec::new();
+    work::add(first.len(), work::VISIT);
     // Either each member is looked for in each set, or all that is in the others is gathered once.
     let gathered: usize = others.iter().map(|set| set.len()).sum();
     if gathered < first.len().saturating_mul(others.len()) / 2 {
         let mut taken: BTreeSet<Cow<'_, [u8]>> = BTreeSet::new();
         for set in others {
             set.for_each(&mut |member| {
+                work::element(member, work::INSERT);
                 taken.insert(member.to_bytes());
             });
         }
         first.for_each(&mut |member| {
+            work::element(member, work::VISIT);
             if !member.with_bytes(|member| taken.contains(member)) {
                 rest.push(member);
             }
         });
     } else {
         first.for_each(&mut |member| {
-            let is_in = |set: &&Set<'k>| member.with_bytes(|member| set.contains(member));
+            let is_in = |set: &&Set<'k>| contains(set, member);
             if !others.iter().any(is_in) {
                 rest.push(member);
             }
@@ -254,6 +262,7 @@ fn store(
     let Ok(()) = keyspace.put_members(context.db, args[1], None, |set| {
         set.expect(members.len(), first);
         members.iter().for_each(|member| {
+            work::element(Element::Bytes(member), work::INSERT);
             set.add(member);
         });
         Ok::<_, Infallible>(())

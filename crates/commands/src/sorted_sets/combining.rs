@@ -12,7 +12,7 @@ use crate::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
 use crate::score;
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
 const UNION: &str = "O(N log N), N being the number of members of all sets";
 const INTER: &str = "O(N*K + M log M), N being the number of members of the smallest of K sets and M that of the result";
@@ -166,6 +166,7 @@ impl<'k> Source<'k> {
     }
 
     fn score(&self, member: &[u8]) -> Option<f64> {
+        work::element(Element::Bytes(member), work::VISIT);
         match self {
             Source::Sorted(set) => set.score(member),
             Source::Plain(set) => set.contains(member).then_some(1.0),
@@ -174,6 +175,10 @@ impl<'k> Source<'k> {
 
     /// Visits all members until it is told to stop by `false`.
     fn visit(&self, visit: &mut dyn FnMut(Element<'k>, f64) -> bool) {
+        let visit = &mut |member, score| {
+            work::element(member, work::VISIT);
+            visit(member, score)
+        };
         match self {
             Source::Sorted(set) => set.visit(0..set.len(), false, visit),
             Source::Plain(set) => set.visit(&mut |member| visit(member, 1.0)),
@@ -322,6 +327,7 @@ impl<'k> Call<'k> {
             }
             Combination::Difference => self.difference(),
         };
+        work::add(members.len(), work::INSERT);
         members.sort_by(|(member, score), (other, other_score)| {
             let scores = score.partial_cmp(other_score).expect("no score is NaN");
             scores.then_with(|| {
@@ -335,6 +341,7 @@ impl<'k> Call<'k> {
         let mut all: BTreeMap<Cow<'k, [u8]>, (Element<'k>, f64)> = BTreeMap::new();
         for (source, weight) in &self.sources {
             let Some(source) = source else { continue };
+            work::add(source.len(), work::INSERT);
             source.visit(&mut |member, score| {
                 let score = not_nan(score * weight);
                 all.entry(member.to_bytes())
@@ -378,6 +385,7 @@ impl<'k> Call<'k> {
         // Either each member is looked for in each set, or all that is in the others is gathered once.
         let gathered: usize = others.iter().map(Source::len).sum();
         if gathered < first.len().saturating_mul(others.len()) / 2 {
+            work::add(gathered, work::INSERT);
             let mut taken = BTreeSet::new();
             for source in &others {
                 source.visit(&mut |member, _| {

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use base::Db;
-use keyspace::{Absent, Class, Keyspace, SortedSet};
+use base::{Db, Format};
+use keyspace::{Absent, Class, Element, Keyspace, SortedSet};
 
 use super::{SORTED_SET, into_owned, members_reply, store};
 use crate::argument::{Outcome, SYNTAX, integer, is};
@@ -183,9 +183,27 @@ pub(super) fn of_scores(set: SortedSet<'_>, range: &ScoreRange) -> Range<usize> 
 }
 
 /// The ranks of the members between these; their scores are taken for equal.
-pub(super) fn of_members(set: SortedSet<'_>, range: &LexRange<'_>) -> Range<usize> {
-    let start = set.count_before(|member, _| range.is_after(member));
-    let end = set.count_before(|member, _| range.ends_after(member));
+pub(super) fn of_members(set: SortedSet<'_>, range: &LexRange<'_>, format: Format) -> Range<usize> {
+    // With mixed scores the names are out of order, and a descent of the tree ends wherever its shape leads. Shapes
+    // differ between replicas; ranks do not.
+    let by_rank =
+        format != Format::V1 && !set.is_packed() && set.nth(0).1 != set.nth(set.len() - 1).1;
+    let count_before = |is_before: &dyn Fn(Element<'_>) -> bool| {
+        if !by_rank {
+            return set.count_before(|member, _| is_before(member));
+        }
+        let (mut low, mut high) = (0, set.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            match is_before(set.nth(middle).0) {
+                true => low = middle + 1,
+                false => high = middle,
+            }
+        }
+        low
+    };
+    let start = count_before(&|member| range.is_after(member));
+    let end = count_before(&|member| range.ends_after(member));
     start..end.max(start)
 }
 
@@ -287,7 +305,7 @@ impl<'a> Query<'a> {
     }
 
     /// The ranks that are asked for, counted from the least score.
-    fn ranks(&self, set: SortedSet<'_>) -> Range<usize> {
+    fn ranks(&self, set: SortedSet<'_>, format: Format) -> Range<usize> {
         let found = match &self.bounds {
             Bounds::Ranks(start, stop) => {
                 let ranks = of_ranks(set.len(), *start, *stop);
@@ -298,7 +316,7 @@ impl<'a> Query<'a> {
                 };
             }
             Bounds::Scores(range) => of_scores(set, range),
-            Bounds::Names(range) => of_members(set, range),
+            Bounds::Names(range) => of_members(set, range, format),
         };
         // A negative offset is beyond all, a negative limit is none.
         let offset = usize::try_from(self.offset).unwrap_or(usize::MAX);
@@ -314,9 +332,9 @@ impl<'a> Query<'a> {
         }
     }
 
-    fn members<'k>(&self, set: Option<SortedSet<'k>>) -> super::Scores<'k> {
+    fn members<'k>(&self, set: Option<SortedSet<'k>>, format: Format) -> super::Scores<'k> {
         let Some(set) = set else { return Vec::new() };
-        let ranks = self.ranks(set);
+        let ranks = self.ranks(set, format);
         let mut members = Vec::with_capacity(ranks.len());
         set.for_each(ranks, self.is_reversed, &mut |member, score| {
             members.push((member, score));
@@ -333,7 +351,7 @@ fn range<'k>(
     is_reversed: Option<bool>,
 ) -> Outcome<'k> {
     let query = Query::parse(&args[2..], by, is_reversed, false)?;
-    let members = query.members(super::set(keyspace, args, context)?);
+    let members = query.members(super::set(keyspace, args, context)?, keyspace.format());
     Ok(members_reply(members, query.with_scores))
 }
 
@@ -351,7 +369,7 @@ pub(crate) fn asked_for(name: &str, args: &[&[u8]], keyspace: &Keyspace, db: Db)
     };
     let query = Query::parse(&args[2..], by, is_reversed, false).ok()?;
     let set = keyspace.sorted_set_of(keyspace.entry(db, args[1])?)?;
-    Some(query.ranks(set).len())
+    Some(query.ranks(set, keyspace.format()).len())
 }
 
 fn zrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
@@ -385,7 +403,7 @@ fn zrevrangebylex<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadConte
 fn zrangestore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let query = Query::parse(&args[3..], None, None, true)?;
     let source = keyspace.sorted_set(context.db, args[2], context.stamp)?;
-    let members = into_owned(query.members(source));
+    let members = into_owned(query.members(source, keyspace.format()));
     Ok(store(
         keyspace,
         context.db,
@@ -445,7 +463,8 @@ fn zremrangebylex(
     context: WriteContext,
 ) -> Outcome<'static> {
     let range = LexRange::parse(args[2], args[3])?;
+    let format = keyspace.format();
     remove(keyspace, args, context, "zremrangebylex", |set| {
-        of_members(set, &range)
+        of_members(set, &range, format)
     })
 }

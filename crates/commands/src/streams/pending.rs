@@ -7,7 +7,7 @@ use super::{STREAM, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec, lossy};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
@@ -108,6 +108,7 @@ fn summary(group: &Group) -> Reply<'_> {
             Reply::NullArray,
         ]);
     };
+    work::add(group.consumers_len(), work::VISIT);
     let consumers = group
         .consumers()
         .filter(|consumer| consumer.pending_len() > 0);
@@ -162,6 +163,7 @@ impl<'a> PendingRange<'a> {
         };
         let pending = of_group
             .take_while(|pending| pending.id <= self.end)
+            .inspect(|_| work::add(1, work::VISIT))
             .filter(|pending| idle(pending, now) >= self.min_idle)
             .take(self.count);
         let pending = pending.map(|pending| {
@@ -383,6 +385,7 @@ fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
             && attempts > 0
         {
             attempts -= 1;
+            work::add(1, work::INSERT);
             match claim.claim(stream, id, now, &mut made) {
                 Claimed::Yes(reply) => claimed.push(reply),
                 Claimed::Gone => gone.push(ids::reply(id)),

@@ -1,12 +1,11 @@
 //! Commands on a keyspace in this process, as a server and a shard of one replica would run them:
 //! every write goes through the form that it has in the log.
 
-use base::{Db, Timestamp};
+use base::{Db, DoubleText, Timestamp};
 use commands::log::{self, BatchHeader};
 use commands::transaction::EXEC;
 use commands::{
-    Applied, Flags, Handler, ReadContext, Reply, WriteContext, apply, by_name, score,
-    unknown_command,
+    Applied, Flags, Handler, ReadContext, Reply, WriteContext, apply, by_name, unknown_command,
 };
 use golden::Value;
 use keyspace::Keyspace;
@@ -155,10 +154,14 @@ fn value(reply: Reply<'_>, protocol: u8) -> Value {
         Reply::Status(text) => Value::Simple(text),
         Reply::Error(text) => Value::Error(text.into_owned()),
         Reply::Integer(number) => Value::Integer(number),
-        Reply::Double(number) if old => Value::bulk(score::format(number)),
-        Reply::Double(number) => Value::Double(score::format(number)),
-        Reply::Decimal(number) if old => Value::bulk(score::format_decimal(number)),
-        Reply::Decimal(number) => Value::Double(score::format_decimal(number)),
+        Reply::Double(number) | Reply::Decimal(number) => {
+            let text = String::from_utf8_lossy(DoubleText::new(number).as_bytes()).into_owned();
+            if old {
+                Value::bulk(text)
+            } else {
+                Value::Double(text)
+            }
+        }
         Reply::Boolean(truth) if old => Value::Integer(i64::from(truth)),
         Reply::Boolean(truth) => Value::Boolean(truth),
         Reply::BigNumber(digits) if old => Value::bulk(digits),

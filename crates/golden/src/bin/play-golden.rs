@@ -9,7 +9,7 @@
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-use golden::socket::{Failure, Target, record, run_against};
+use golden::socket::{Failure, Target, major_version, record, run_against};
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();
@@ -34,10 +34,11 @@ fn play(address: SocketAddr, redis: Option<SocketAddr>, path: &str) -> u8 {
     };
     let played = match redis {
         None => run_against(address, &script, Target::Piccolo),
-        Some(redis) => golden::in_other_protocol(&script)
-            .map_err(Failure::Script)
-            .and_then(|script| record(redis, &script, Target::Redis))
-            .and_then(|script| run_against(address, &script, Target::PiccoloLikeRedis)),
+        Some(redis) => major_version(redis).and_then(|major| {
+            let script = golden::in_other_protocol(&script).map_err(Failure::Script)?;
+            let script = record(redis, &script, Target::Redis(major))?;
+            run_against(address, &script, Target::PiccoloLikeRedis(major))
+        }),
     };
     match played {
         Ok(()) => 0,

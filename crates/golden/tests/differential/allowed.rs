@@ -1,4 +1,4 @@
-//! Where replies may differ, and why: all that a run overlooks stands here, or is not called at all ([`is_comparable`]).
+//! Where replies may differ, and why: all that a run overlooks stands here or in `versions.rs`, or is not called at all ([`is_comparable`]).
 
 use commands::{Flags, Spec};
 use golden::Value;
@@ -180,6 +180,10 @@ pub(crate) fn definite(mut call: Call) -> Option<Call> {
         b"BITFIELD" => call
             .iter()
             .any(|arg| arg.starts_with(b"-922337203685477580")),
+        // With the least number, Redis 8.8 refuses LREM, and its index overflows in the others.
+        b"LREM" | b"LSET" | b"LINDEX" => call
+            .get(2)
+            .is_some_and(|arg| arg == b"-9223372036854775808"),
         // Values come from the other side; those made here may have a member twice, which Redis does not always see.
         b"RESTORE" => call
             .get(3)

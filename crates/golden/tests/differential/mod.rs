@@ -6,11 +6,12 @@
 
 mod allowed;
 mod steps;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use allowed::{alike, called, definite, ends_round};
+use allowed::{called, definite, ends_round};
 use base::Timestamp;
 use golden::Value;
 use golden::socket::Client;
@@ -62,6 +63,8 @@ struct Difference {
 /// A real Redis and a keyspace in this process.
 struct Both {
     redis: Client,
+    /// The major version of that Redis.
+    major: u8,
     ours: InProcess,
     /// How many calls were answered alike.
     compared: usize,
@@ -86,8 +89,12 @@ impl Both {
         // Sets are kept as Redis 7.0 does.
         let sets = ("set-max-listpack-entries", Some(&b"0"[..]));
         ours.keyspace.change_settings(&[sets]).unwrap();
+        if redis.major > 7 {
+            client.call(&["CONFIG", "SET", sets.0, "0"]).unwrap();
+        }
         Both {
             redis: client,
+            major: redis.major,
             ours,
             compared: 0,
             is_over: false,
@@ -151,7 +158,7 @@ impl Both {
                     return None;
                 }
                 self.compared += 1;
-                if !alike(&call, &ours, &redis) {
+                if !versions::alike(self.major, &call, &ours, &redis) {
                     return Some(Difference {
                         at,
                         call,
@@ -174,6 +181,9 @@ impl Both {
         };
         let dump = vec![b"DUMP".to_vec(), key.to_vec()];
         let (ours, redis) = (self.ours.call(&dump), self.redis.call(&dump).unwrap());
+        let Some(redis) = versions::readable(redis) else {
+            return Default::default();
+        };
         let restored = (
             self.ours.call(&restore(&redis)),
             self.redis.call(&restore(&ours)).unwrap(),
@@ -293,12 +303,24 @@ fn compare(redis: &Redis, protocol: u8, seed: u64, calls: usize, found: &mut Dif
 #[test]
 fn random_calls_are_answered_as_redis_answers_them() {
     let Some(redis) = Redis::start() else { return };
+    compare_all(&redis);
+}
+
+#[test]
+fn random_calls_are_answered_as_redis_8_answers_them() {
+    let Some(redis) = Redis::start_8() else {
+        return;
+    };
+    compare_all(&redis);
+}
+
+fn compare_all(redis: &Redis) {
     let (calls, seed) = (setting("PICCOLO_CALLS", 10_000), setting("PICCOLO_SEED", 1));
     let (mut found, mut compared) = (Differences::new(), 0);
     for (first, seed) in (0..calls).step_by(ROUND).zip(seed..) {
         for protocol in [2, 3] {
             let calls = ROUND.min((calls - first) as usize);
-            compared += compare(&redis, protocol, seed, calls, &mut found);
+            compared += compare(redis, protocol, seed, calls, &mut found);
         }
     }
     println!("{compared} calls were answered alike");

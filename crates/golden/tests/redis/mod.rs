@@ -5,22 +5,32 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use golden::Value;
-use golden::socket::Client;
+use golden::socket::{Client, major_version};
 
 /// A Redis of its own on a free port of the loopback, stopped when it is dropped.
 pub(crate) struct Redis {
     /// Where it answers.
     pub(crate) address: SocketAddr,
+    /// Its major version.
+    pub(crate) major: u8,
     child: Child,
     _folder: tempfile::TempDir,
 }
 
 impl Redis {
-    /// Starts the `redis-server` that `PICCOLO_ORACLE` names. None, with a line that says so, where
-    /// it names none.
+    /// Starts Redis 7.0. None, with a line that says so, where it is not available.
     pub(crate) fn start() -> Option<Redis> {
-        let Some(binary) = std::env::var_os("PICCOLO_ORACLE") else {
-            println!("SKIPPED oracle: PICCOLO_ORACLE is not set");
+        Redis::named_by("oracle", "PICCOLO_ORACLE")
+    }
+
+    /// The same for Redis 8.8.
+    pub(crate) fn start_8() -> Option<Redis> {
+        Redis::named_by("oracle-8", "PICCOLO_ORACLE_8")
+    }
+
+    fn named_by(name: &str, variable: &str) -> Option<Redis> {
+        let Some(binary) = std::env::var_os(variable) else {
+            println!("SKIPPED {name}: {variable} is not set");
             return None;
         };
         // Another process may take the port between the question and its use: then ask again.
@@ -43,6 +53,7 @@ impl Redis {
                 if pong.is_ok_and(|pong| pong == Value::Simple("PONG".to_owned())) {
                     return Some(Redis {
                         address,
+                        major: major_version(address).unwrap(),
                         child,
                         _folder: folder,
                     });

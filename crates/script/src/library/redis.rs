@@ -1,5 +1,7 @@
 //! `redis`: commands, replies, the log.
 
+use base::DoubleText;
+
 use super::Named;
 use crate::error::Error;
 use crate::host::Host;
@@ -92,10 +94,15 @@ fn command_args(machine: &mut Machine, args: Args) -> Result<Option<&'static str
     for at in args.start..args.start + args.count {
         match machine.thread.stack[at] {
             Value::String(_) => {}
-            Value::Number(number) => {
+            Value::Number(number) if machine.heap.is_format1 => {
                 let mut text = Vec::new();
                 number::write_general(number, 17, false, &mut text);
                 machine.thread.stack[at] = machine.heap.string(&text)?;
+            }
+            Value::Number(number) => {
+                // Adding zero turns -0 into 0, which commands accept as an integer.
+                let text = DoubleText::new(number + 0.0);
+                machine.thread.stack[at] = machine.heap.string(text.as_bytes())?;
             }
             _ => {
                 return Ok(Some(

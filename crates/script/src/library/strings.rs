@@ -122,8 +122,13 @@ fn find(machine: &mut Machine, _: &mut dyn Host, args: Args) -> Result<(), Error
         return search(machine, args, &text, &pattern, true);
     }
     let start = start_arg(machine, args, text.len())?;
-    machine.pay((text.len() - start) as u64 / 16)?;
-    match memchr::memmem::find(&text[start..], &pattern) {
+    let found = memchr::memmem::find(&text[start..], &pattern);
+    let searched = match found {
+        Some(at) if !machine.heap.is_format1 => at,
+        _ => text.len() - start,
+    };
+    machine.pay(searched as u64 / 16)?;
+    match found {
         Some(at) => {
             machine.give_number((start + at + 1) as f64)?;
             machine.give_number((start + at + pattern.len()) as f64)

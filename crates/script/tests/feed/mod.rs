@@ -7,6 +7,7 @@ use script::{Failure, Interpreter, Limits, Run};
 use crate::support::{Echo, shown};
 
 const LIMITS: Limits = Limits {
+    format: base::Format::LATEST,
     steps: 200_000,
     memory_bytes: 8 << 20,
 };

@@ -39,6 +39,7 @@ impl Host for Echo {
 
 /// What scripts of tests may take.
 pub(crate) const LIMITS: Limits = Limits {
+    format: base::Format::LATEST,
     steps: 50_000_000,
     memory_bytes: 64 << 20,
 };

@@ -5,8 +5,9 @@ pub(super) mod parameters;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use base::Format;
 use cluster::Core;
-use commands::{Flags, Reply, Spec, glob};
+use commands::{Flags, Reply, Spec, format1, glob};
 
 use super::acl::UserChange;
 use super::argument::{SYNTAX, bulk, shown};
@@ -122,9 +123,17 @@ impl Known {
                 let password = shared.settings.password();
                 password.map_or_else(String::new, |_| HIDDEN.into())
             }
-            Known::Cluster(setting) => shared.settings.text(setting),
+            Known::Cluster(setting) => match fixed_value(setting, shared) {
+                Some(value) => value.to_string(),
+                None => shared.settings.text(setting),
+            },
         }
     }
+}
+
+/// The value of a setting that the format in use does not allow to change.
+fn fixed_value(setting: &Setting, shared: &Shared) -> Option<u64> {
+    format1::fixed_setting(setting.name).filter(|_| shared.store().format() == Format::V1)
 }
 
 /// All names, former ones too.
@@ -288,6 +297,15 @@ impl Configure {
     /// Adds a change, or says why it is refused.
     fn add(&mut self, known: Known, value: &[u8], shared: &Shared) -> Result<(), String> {
         let parameter = match known {
+            Known::Cluster(setting) if fixed_value(setting, shared).is_some() => {
+                // A copy of all settings can be set again.
+                if setting.read(value)? == known.value(shared) {
+                    return Ok(());
+                }
+                return Err(
+                    "it is fixed while the cluster uses format 1; upgrade all nodes first".into(),
+                );
+            }
             Known::Cluster(setting) => {
                 if value != HIDDEN.as_bytes() || known.value(shared) != HIDDEN {
                     let text = setting.read(value)?;

@@ -125,7 +125,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("auto-aof-rewrite-min-size", "67108864", SIZE).idle(LOG),
     setting("auto-aof-rewrite-percentage", "100", SMALL).idle(LOG),
     setting("busy-reply-threshold", "5000", COUNT).formerly("lua-time-limit")
-        .idle("a script is ended by the steps that it takes, see the limits below"),
+        .idle("scripts are limited by `script-max-steps`, not by time"),
     setting("cluster-allow-pubsubshard-when-down", "yes", Form::YesNo).idle(SLOTS),
     setting("cluster-allow-reads-when-down", "no", Form::YesNo).idle(SLOTS),
     setting("cluster-allow-replica-migration", "yes", Form::YesNo).idle(SLOTS),
@@ -248,6 +248,10 @@ pub(crate) const SETTINGS: &[Setting] = &[
     .idle("what `RESTORE` is given is always checked"),
     setting("save", "", Form::Pairs)
         .idle("a snapshot is made when the log has grown, see `storage.snapshot_every`"),
+    setting("script-max-memory", "1073741824", Form::Memory(4 << 20, 32 << 30))
+        .says("The memory that the Lua values of one script or function call may take, from 4 MiB to 32 GiB."),
+    setting("script-max-steps", "3000000000", Form::Number(1000, LONG))
+        .says("The work that one script or function call may do, at least 1,000 steps. The default is roughly what Redis does in 10 s."),
     setting("set-max-intset-entries", "512", COUNT)
         .says("Up to so many members a set of whole numbers is packed as such."),
     setting("set-max-listpack-entries", "128", COUNT)
@@ -290,6 +294,20 @@ pub(crate) fn by_name(name: &[u8]) -> Option<&'static Setting> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn default_script_budgets_are_those_of_the_shards() {
+        let limits = keyspace::Limits::default();
+        let default = |name: &str| by_name(name.as_bytes()).unwrap().default;
+        assert_eq!(
+            default("script-max-steps"),
+            limits.script_max_steps.to_string()
+        );
+        assert_eq!(
+            default("script-max-memory"),
+            limits.script_max_memory.to_string()
+        );
+    }
 
     #[test]
     fn defaults_are_values_as_they_are_kept() {
