@@ -152,6 +152,9 @@ impl Core {
                     Message::Responses(all) => self.deliver(all),
                     Message::Turn(shard) if !due.contains(&shard) => due.push(shard),
                     Message::Turn(_) => {}
+                    Message::Capture(request) => {
+                        tokio::task::spawn_local(request.answer(Rc::clone(&self)));
+                    }
                 }
             }
             for shard in due.drain(..) {

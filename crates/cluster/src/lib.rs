@@ -17,6 +17,7 @@
 
 mod alarms;
 mod calls;
+mod capture;
 mod cell;
 mod clock;
 mod core;
@@ -37,6 +38,7 @@ mod store;
 mod traffic;
 mod transfers;
 
+pub use capture::{CAPTURES_MAX, CaptureError, CapturedShard};
 pub use cell::ShardStatus;
 pub use clock::{SystemClock, ticks};
 pub use core::Core;

@@ -12,6 +12,8 @@ pub(crate) enum Message {
     Responses(Vec<Response>),
     /// A shard that this core looks after has something to do.
     Turn(usize),
+    /// A request about the snapshots of a backup.
+    Capture(Box<crate::capture::Request>),
 }
 
 /// One core's queue of messages. Whoever puts one into an empty queue wakes the core, once.

@@ -13,6 +13,7 @@ use node::{Order, Outputs, TurnConfig};
 
 use crate::Fsync;
 use crate::calls::Calls;
+use crate::capture::Captures;
 use crate::cell::{Cell, ShardStatus, Taken};
 use crate::clock::SystemClock;
 use crate::log::{LogWriter, Woken};
@@ -74,6 +75,7 @@ pub struct Store {
     running: OnceLock<Arc<Running>>,
     pub(crate) traffic: Traffic,
     pub(crate) calls: Calls,
+    pub(crate) captures: Captures,
     pub(crate) notices: Notices,
     pub(crate) known: Known,
     /// Why there are no shards yet, for clients.
@@ -142,6 +144,7 @@ impl Store {
             running: OnceLock::new(),
             traffic: Traffic::default(),
             calls: Calls::default(),
+            captures: Captures::default(),
             notices: Notices::default(),
             known: Known::default(),
             forming: RwLock::new("the node is starting".into()),

@@ -57,6 +57,7 @@ impl Store {
             } => self.traffic.tell(News::Joined { node, cluster }),
             peer::Event::Lost { node_id, .. } => {
                 self.calls.lost(node_id);
+                self.captures.lost(node_id);
                 self.traffic.tell(News::Lost(node_id));
                 self.for_each_cell(|cell| self.hear(cell, FromPeer::Lost(node_id)));
             }
@@ -77,6 +78,7 @@ impl Store {
                     Item::Question(bytes) => self.questioned(from, bytes),
                     Item::Answer(bytes) => self.answered(from, bytes),
                     Item::Notices(bytes) => self.told(bytes),
+                    Item::Capture(bytes) => self.receive_capture(from, bytes),
                     _ => self.traffic.tell_of(from, item),
                 }
                 item.for_shard(from)
@@ -239,6 +241,7 @@ impl Traffic {
             | Item::Waiting { .. }
             | Item::Question(_)
             | Item::Answer(_)
+            | Item::Capture(_)
             | Item::Notices(_) => {}
         }
     }

@@ -21,6 +21,7 @@
 //! | 10 notices | what keys went through, for nodes without a replica |
 //! | 11 waiting | shard u32, id u64, what becomes of a command that [waits](WaitNews) |
 //! | 12 forward again | as a forward: a command that has waited at another leader, and is to wait here |
+//! | 24 capture | a request or reply about the snapshots of a backup; format 2 |
 //!
 //! Numbers are little-endian. A kind that is not known is passed over: it is of a later minor version.
 //! A payload of another version is refused as a whole.
@@ -70,6 +71,8 @@ pub enum Kind {
     Waiting = 11,
     /// A command that waited for a key at another leader.
     ForwardAgain = 12,
+    /// About the snapshots of a backup.
+    Capture = 24,
 }
 
 /// Version, kind and length are left out of a body; before a forward's commands stand this many bytes.
@@ -149,6 +152,8 @@ pub enum Item<'p> {
     Answer(&'p [u8]),
     /// For whoever wants to know what keys go through.
     Notices(&'p [u8]),
+    /// About the snapshots of a backup.
+    Capture(&'p [u8]),
     /// All that was forwarded and is not answered has arrived, or will, and takes long.
     Working {
         /// Of this shard.
@@ -197,6 +202,7 @@ impl Item<'_> {
             | Item::Chunk(_)
             | Item::Question(_)
             | Item::Answer(_)
+            | Item::Capture(_)
             | Item::Notices(_) => None,
         })
     }
@@ -254,6 +260,7 @@ impl<'p> Iterator for Items<'p> {
                 9 => Some(Item::Answer(body)),
                 10 => Some(Item::Notices(body)),
                 11 => split_id(body).map(|(shard, id, news)| Item::Waiting { shard, id, news }),
+                24 => Some(Item::Capture(body)),
                 _ => continue,
             };
             return Some(item.ok_or(WireError::Truncated));

@@ -1,5 +1,6 @@
 //! One client connection: the only place that reads and writes its socket.
 
+mod export;
 mod waiting;
 
 pub(crate) use waiting::over;
@@ -243,6 +244,16 @@ impl Serving<'_, '_, '_> {
                     if let Some(why) = session.closing {
                         self.send(&output).await?;
                         return Ok(End::Closed(why));
+                    }
+                    !self.input.is_empty()
+                }
+                Step::Ask(Asked::Export(export)) => {
+                    // Boxed, so that it does not enlarge every connection's future.
+                    let sent = Box::pin(self.export(export, std::mem::take(&mut output))).await?;
+                    let reply = sent.as_ref().unwrap_or(&commands::Reply::Ok);
+                    session.answer_asked(reply, &taken[from..], &mut output);
+                    if sent.is_none() {
+                        return Ok(End::Closed("its RDB transfer ended"));
                     }
                     !self.input.is_empty()
                 }

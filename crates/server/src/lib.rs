@@ -16,6 +16,7 @@ mod batch;
 mod buffers;
 mod clients;
 mod connection;
+mod export;
 mod key_events;
 mod latency;
 mod listener;

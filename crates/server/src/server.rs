@@ -461,6 +461,7 @@ impl CoreServer {
                 Ok(text) => Reply::Bulk(text.into_bytes().into()),
                 Err(text) => Reply::error(text),
             },
+            Asked::Export(_) => Reply::error("ERR SYNC needs a connection of its own"),
             Asked::Configure(change) => change.carry_out(self).await,
             Asked::Save => crate::session_commands::save(self.core.store()).await,
             Asked::Shutdown(shutdown) => shutdown.carry_out(self.core.store()).await,

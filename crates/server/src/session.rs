@@ -29,7 +29,7 @@ use crate::monitors::Monitoring;
 use crate::pause::Paused;
 use crate::pubsub::{Publication, Subscriptions};
 use crate::server::{CoreServer, Shared};
-use crate::session_commands::{self, Tracked};
+use crate::session_commands::{self, SyncOptions, Tracked};
 use crate::stats::{Calls, Counted, Stats};
 use crate::tracking::Told;
 
@@ -78,6 +78,7 @@ pub(crate) struct Session {
     pub(crate) heard_before: Vec<u8>,
     /// Reads may be served by any replica, however old (`READONLY`).
     pub(crate) stale: bool,
+    pub(crate) sync_options: SyncOptions,
     /// The shards that it has written to, for `WAIT`; not kept while there is only one.
     pub(crate) written: BTreeSet<ShardId>,
     pub(crate) shared: Arc<Shared>,
@@ -198,6 +199,7 @@ impl Session {
             publishing_bytes: 0,
             heard_before: Vec::new(),
             stale: false,
+            sync_options: SyncOptions::default(),
             written: BTreeSet::new(),
             shared,
             client,
@@ -250,6 +252,7 @@ impl Session {
     pub(crate) fn reset(&mut self) {
         self.db = Db::default();
         self.stale = false;
+        self.sync_options = SyncOptions::default();
         self.discard();
         self.set_protocol(Protocol::Resp2);
         self.become_user(self.shared.users.default_user());

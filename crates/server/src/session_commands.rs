@@ -20,6 +20,7 @@ mod piccolo;
 mod pubsub;
 mod replicas;
 mod slowlog;
+mod sync;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -38,6 +39,7 @@ pub(crate) use config::Configure;
 pub(crate) use connection::selected;
 pub(crate) use persistence::{Shutdown, save};
 pub(crate) use replicas::ReplicaWait;
+pub(crate) use sync::SyncOptions;
 
 /// The version of Redis whose behaviour clients may count on; they decide by it what to use.
 pub(crate) const REDIS_VERSION: &str = "7.2.5";
@@ -68,6 +70,7 @@ const SUBJECTS: &[&[SessionCommand]] = &[
     node::COMMANDS,
     migrate::COMMANDS,
     replicas::COMMANDS,
+    sync::COMMANDS,
     operation::COMMANDS,
     persistence::COMMANDS,
     cluster::COMMANDS,

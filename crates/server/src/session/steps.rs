@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::admin::AdminRequest;
 use crate::batch::Batch;
 use crate::clients::Deed;
+use crate::export::Export;
 use crate::pubsub::{Publication, Query};
 use crate::session_commands::{Configure, ReplicaWait, Shutdown};
 
@@ -44,6 +45,8 @@ pub(crate) enum Asked {
     Client(Deed),
     /// All nodes.
     Configure(Configure),
+    /// A replica of each shard. The connection streams the reply itself.
+    Export(Export),
     /// All nodes, for snapshots.
     Save,
     /// This node, to stop.

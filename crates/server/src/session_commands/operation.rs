@@ -64,38 +64,6 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     },
     SessionCommand {
         spec: Spec {
-            name: "sync",
-            arity: 1,
-            flags: ADMINISTRATION.flags.with(Flags::NO_MULTI),
-            summary: "Is refused: `piccolo export` writes a dump file.",
-            ..ADMINISTRATION
-        },
-        run: be_followed,
-    },
-    SessionCommand {
-        spec: Spec {
-            name: "psync",
-            arity: -3,
-            flags: ADMINISTRATION.flags.with(Flags::NO_MULTI),
-            since: "2.8.0",
-            summary: "Is refused, as SYNC.",
-            syntax: "replicationid offset",
-            ..ADMINISTRATION
-        },
-        run: be_followed,
-    },
-    SessionCommand {
-        spec: Spec {
-            name: "replconf",
-            arity: -1,
-            since: "3.0.0",
-            summary: "Is refused, as SYNC.",
-            ..ADMINISTRATION
-        },
-        run: be_followed,
-    },
-    SessionCommand {
-        spec: Spec {
             name: "failover",
             arity: -1,
             since: "6.2.0",
@@ -164,13 +132,6 @@ const MODULE: &[SessionCommand] = &[
         },
     },
 ];
-
-fn be_followed(_: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    refusal(
-        "ERR a Redis cannot follow this node: nodes replicate among themselves. `piccolo export` writes all keys into a dump \
-         file, which a Redis loads",
-    )
-}
 
 fn replica_of(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     if is(args[1], "no") && is(args[2], "one") {

@@ -94,7 +94,7 @@ impl Process {
                     }
                 }
                 // They are between sessions, which the simulator has none of.
-                Item::Question(_) | Item::Answer(_) | Item::Notices(_) => {}
+                Item::Question(_) | Item::Answer(_) | Item::Capture(_) | Item::Notices(_) => {}
                 Item::Forward { .. }
                 | Item::Forwarded { .. }
                 | Item::Working { .. }

@@ -1,0 +1,336 @@
+//! Captures every shard at one log index, for a backup through this node (docs/adr/0021-backups.md).
+//!
+//! 1. The shard's leader confirms its leadership with a read and reports its applied index: the read index. It covers
+//!    every write that was acknowledged before.
+//! 2. A replica that has applied that index takes an ordinary snapshot and keeps the file open. This is the local
+//!    replica if possible, otherwise the leader.
+//! 3. The caller reads that file chunk by chunk, at its own pace.
+//!
+//! This file is the calling side, and blocks. `service` answers, for this node and for others alike.
+
+mod message;
+mod service;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use base::{Clock, Format, NodeId, ShardId};
+use node::wire::{Kind, Outbox};
+use shard::{SnapshotMeta, SnapshotMetaError};
+use thiserror::Error;
+use wal::{RealDisk, SnapshotReader};
+
+use self::message::{Body, Message};
+pub(crate) use self::service::Request;
+use crate::clock::SystemClock;
+use crate::store::Store;
+
+/// The most captures that callers may hold on one node at a time. Each keeps a snapshot file of every shard open.
+pub const CAPTURES_MAX: usize = 4;
+
+const CHUNK_BYTES: u64 = SnapshotReader::<RealDisk>::CHUNK_BYTES as u64;
+/// A reader that seeks back by less than so many chunks does not fetch them again.
+const CACHED_CHUNKS: usize = 4;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
+const KEEPALIVE: Duration = Duration::from_secs(1);
+/// How many nodes are asked for a read index, while the leader changes.
+const REDIRECTS_MAX: usize = 5;
+
+/// Why the shards were not captured.
+#[derive(Debug, Error)]
+pub enum CaptureError {
+    /// Some node would not answer the requests.
+    #[error("snapshots can be exported once every node is upgraded")]
+    OldFormat,
+    /// A leader or a replica cannot be reached now; another attempt may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// A snapshot file cannot be written or read.
+    #[error("{0}")]
+    Disk(String),
+    /// The caller gave up.
+    #[error("the export was cancelled")]
+    Cancelled,
+}
+
+/// The requests of this node that are in flight, and the files that it keeps open for any node.
+#[derive(Default)]
+pub(crate) struct Captures(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    last_id: u64,
+    /// By the node that was asked, and the request's id.
+    pending: BTreeMap<(NodeId, u64), Sender<Body>>,
+    /// By the node that asked, and the id of its [`Body::Open`].
+    files: BTreeMap<(NodeId, u64), service::OpenFile>,
+}
+
+impl Captures {
+    /// Fails the requests to a node, and closes its files.
+    pub(crate) fn lost(&self, node: NodeId) {
+        let mut state = self.lock();
+        state.pending.retain(|(other, _), _| *other != node);
+        state.files.retain(|(other, _), _| *other != node);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Store {
+    /// Snapshots of all shards, in order. Each includes every write that was acknowledged before this call. Blocks, so it
+    /// must not run on a core. `keepalive` is called about once a second or more often; false cancels.
+    ///
+    /// # Errors
+    /// [`CaptureError`].
+    pub fn capture(
+        &self,
+        keepalive: &dyn Fn() -> bool,
+    ) -> Result<Vec<CapturedShard<'_>>, CaptureError> {
+        if self.shards() == 0 {
+            return Err(CaptureError::Unavailable(self.why_not()));
+        }
+        if self.format() < Format::V2 {
+            return Err(CaptureError::OldFormat);
+        }
+        let mut opening = Vec::new();
+        for (shard, status) in (0..).map(ShardId).zip(self.statuses()) {
+            let (leader, index) = self.capture_index(shard, keepalive)?;
+            let node = match status.applied {
+                0 => leader,
+                _ => self.config().node,
+            };
+            opening.push((
+                Call::start(self, node, shard, Body::Open { index }),
+                leader,
+                index,
+            ));
+        }
+        let opened = opening.into_iter().map(|(call, leader, index)| {
+            let (node, shard) = (call.node, call.shard);
+            match CapturedShard::open(call, keepalive) {
+                Err(CaptureError::Unavailable(_) | CaptureError::Disk(_)) if node != leader => {
+                    CapturedShard::open(
+                        Call::start(self, leader, shard, Body::Open { index }),
+                        keepalive,
+                    )
+                }
+                opened => opened,
+            }
+        });
+        opened.collect()
+    }
+
+    /// The shard's leader, and a read index.
+    fn capture_index(
+        &self,
+        shard: ShardId,
+        keepalive: &dyn Fn() -> bool,
+    ) -> Result<(NodeId, u64), CaptureError> {
+        let mut node = self.config().node;
+        for _ in 0..REDIRECTS_MAX {
+            let call = Call::start(self, node, shard, Body::ReadIndex);
+            match call.reply(REPLY_TIMEOUT, keepalive)? {
+                Body::Index(index) => return Ok((node, index)),
+                Body::Redirect(leader) => node = leader,
+                _ => return Err(call.unavailable("unexpected reply")),
+            }
+        }
+        Err(CaptureError::Unavailable(format!(
+            "the leader of shard {} keeps changing",
+            shard.0
+        )))
+    }
+
+    /// Whether the message was queued.
+    fn send_capture(&self, to: NodeId, message: Message) -> bool {
+        if to == self.config().node {
+            self.dispatch_capture(to, message);
+            return true;
+        }
+        let mut outbox = Outbox::default();
+        outbox.put(to, Kind::Capture, |out| message.encode(out));
+        self.traffic.send_all(&mut outbox)
+    }
+}
+
+/// A request. Dropping it closes the file that it opened, if any.
+struct Call<'s> {
+    store: &'s Store,
+    node: NodeId,
+    shard: ShardId,
+    id: u64,
+    opens: bool,
+    reply: Receiver<Body>,
+}
+
+impl<'s> Call<'s> {
+    fn start(store: &'s Store, node: NodeId, shard: ShardId, body: Body) -> Call<'s> {
+        let (sender, reply) = mpsc::channel();
+        let mut state = store.captures.lock();
+        // From the clock, so that a late reply to this node's previous process matches no request.
+        let id = (state.last_id + 1).max(SystemClock.now().millis() << 16);
+        state.last_id = id;
+        state.pending.insert((node, id), sender);
+        drop(state);
+        let opens = matches!(body, Body::Open { .. });
+        if !store.send_capture(node, Message { id, shard, body }) {
+            store.captures.lock().pending.remove(&(node, id));
+        }
+        Call {
+            store,
+            node,
+            shard,
+            id,
+            opens,
+            reply,
+        }
+    }
+
+    fn reply(&self, timeout: Duration, keepalive: &dyn Fn() -> bool) -> Result<Body, CaptureError> {
+        let started = Instant::now();
+        while keepalive() {
+            return match self.reply.recv_timeout(KEEPALIVE) {
+                Ok(Body::Unavailable(reason)) => Err(self.unavailable(&reason)),
+                Ok(Body::Disk(reason)) => Err(CaptureError::Disk(self.locate(&reason))),
+                Ok(body) => Ok(body),
+                Err(RecvTimeoutError::Timeout) if started.elapsed() < timeout => continue,
+                Err(RecvTimeoutError::Timeout) => Err(self.unavailable("the request timed out")),
+                Err(RecvTimeoutError::Disconnected) => {
+                    Err(self.unavailable("the node cannot be reached"))
+                }
+            };
+        }
+        Err(CaptureError::Cancelled)
+    }
+
+    fn locate(&self, reason: &str) -> String {
+        format!("shard {} on node {}: {reason}", self.shard.0, self.node)
+    }
+
+    fn unavailable(&self, reason: &str) -> CaptureError {
+        CaptureError::Unavailable(self.locate(reason))
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        let Call {
+            store,
+            node,
+            shard,
+            id,
+            ..
+        } = *self;
+        store.captures.lock().pending.remove(&(node, id));
+        if self.opens {
+            let body = Body::Close;
+            store.send_capture(node, Message { id, shard, body });
+        }
+    }
+}
+
+/// A shard's snapshot file, on this node or another. Reads block.
+pub struct CapturedShard<'s> {
+    file: Call<'s>,
+    index: u64,
+    position: u64,
+    /// The last chunks that were fetched, with their numbers.
+    cache: VecDeque<(u64, Vec<u8>)>,
+}
+
+impl<'s> CapturedShard<'s> {
+    fn open(
+        file: Call<'s>,
+        keepalive: &dyn Fn() -> bool,
+    ) -> Result<CapturedShard<'s>, CaptureError> {
+        let Body::Index(index) = file.reply(SNAPSHOT_TIMEOUT, keepalive)? else {
+            return Err(file.unavailable("unexpected reply"));
+        };
+        Ok(CapturedShard {
+            file,
+            index,
+            position: 0,
+            cache: VecDeque::new(),
+        })
+    }
+
+    /// The shard.
+    pub fn shard(&self) -> ShardId {
+        self.file.shard
+    }
+
+    /// The last log entry that the snapshot includes.
+    pub fn index(&self) -> u64 {
+        self.index
+    }
+
+    /// Skips the snapshot's header. What follows is for [`keyspace::scan_snapshot`].
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn into_keyspace(mut self) -> io::Result<impl Read + Seek + use<'s>> {
+        let mut head = Vec::new();
+        loop {
+            let read = self.by_ref().take(CHUNK_BYTES).read_to_end(&mut head)?;
+            match SnapshotMeta::decode(&head) {
+                Ok((_, length)) => {
+                    self.position = length as u64;
+                    return Ok(self);
+                }
+                Err(SnapshotMetaError::Truncated) if read > 0 => {}
+                Err(error) => return Err(io::Error::other(error)),
+            }
+        }
+    }
+
+    fn chunk(&mut self, chunk: u64) -> Result<&[u8], CaptureError> {
+        if let Some(at) = self.cache.iter().position(|(number, _)| *number == chunk) {
+            return Ok(&self.cache[at].1);
+        }
+        let Call {
+            store,
+            node,
+            shard,
+            id: file,
+            ..
+        } = self.file;
+        let call = Call::start(store, node, shard, Body::Read { file, chunk });
+        let Body::Chunk(bytes) = call.reply(REPLY_TIMEOUT, &|| true)? else {
+            return Err(call.unavailable("unexpected reply"));
+        };
+        self.cache.truncate(CACHED_CHUNKS - 1);
+        self.cache.push_front((chunk, bytes));
+        Ok(&self.cache[0].1)
+    }
+}
+
+impl Read for CapturedShard<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let offset = (self.position % CHUNK_BYTES) as usize;
+        let chunk = self
+            .chunk(self.position / CHUNK_BYTES)
+            .map_err(io::Error::other)?;
+        let read = chunk.get(offset..).unwrap_or_default().read(out)?;
+        self.position += read as u64;
+        Ok(read)
+    }
+}
+
+impl Seek for CapturedShard<'_> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(position) => Some(position),
+            SeekFrom::Current(distance) => self.position.checked_add_signed(distance),
+            SeekFrom::End(_) => None,
+        };
+        self.position = position.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.position)
+    }
+}
