@@ -89,7 +89,7 @@ def test_a_lifetime_belongs_to_its_value(node, tmp_path):
     try:
         for _ in range(15):
             file = tmp_path / "turning.rdb"
-            done = run("export", file, "--replace", "--address", address(node), cwd=tmp_path)
+            done = run("export", file, "--replace", "--no-snapshot", "--address", address(node), cwd=tmp_path)
             assert done.returncode == 0, done.stderr
             parts = re.findall(rb"(\xfc.{8})?\x00..\d{4}k{900}.(lasts|expires)", file.read_bytes(), re.DOTALL)
             assert len(parts) == len(names)

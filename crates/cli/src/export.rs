@@ -1,40 +1,31 @@
-//! `piccolo export`: the keys of a cluster into a dump file, which `piccolo import` takes, and which a Redis loads.
+//! `piccolo export`: a backup of a cluster as an RDB file, which `piccolo import` restores and Redis loads.
 //!
-//! One thread names the keys, this one asks for their values and writes them. Each key is written as it is when it is asked for; so
-//! the file is no picture of one moment where the keys change meanwhile.
+//! - `snapshot`: each shard at one log index. `scan`: key by key, where the cluster cannot give a snapshot.
+
+mod scan;
+mod snapshot;
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
-use std::thread;
 use std::time::Instant;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use clap::Args;
-use rdb::FileWriter;
-use resp::Value;
-use resp::client::request;
 
+use self::snapshot::Download;
 use crate::admin::{Ended, NodeToAsk, interrupt};
-use crate::control::Target;
-use crate::import::News;
-use crate::import::source::{Source, Work};
-use crate::link::{Link, Patience, may_pass};
+use crate::import::source::Source;
 use crate::progress::Progress;
 use crate::tally::{Tally, per_second, size};
 
-/// Values are asked for so many at once that they take about this much.
-const FETCHED_BYTES: u64 = 4 << 20;
 const BUFFER_BYTES: usize = 1 << 20;
-/// Pieces of names that wait.
-const NAMED_AHEAD: usize = 4;
 
-/// Write the keys of a cluster into a dump file, as Redis has them.
+/// Back up a cluster into an RDB file.
 ///
-/// All databases and the libraries of functions are in it; users and settings are not. Each key is written as it is at some
-/// moment while this runs. `piccolo import` brings the file back, into any cluster, and Redis 7.0 and later load it.
+/// Each shard is captured at one point of its log, while writes continue. The file holds all databases, function
+/// libraries, users and settings. `piccolo import` restores it into any cluster, and Redis 7.0 and later load it.
+/// If the cluster cannot take a snapshot, the keys are read one by one and the exit code is 3.
 #[derive(Args, Clone, Debug)]
 pub struct ExportArgs {
     /// The dump file to write; - for standard output
@@ -43,8 +34,23 @@ pub struct ExportArgs {
     /// Write over a file that is there already
     #[arg(long)]
     replace: bool,
+    /// Read the keys one by one: inconsistent if clients write meanwhile, and without users and settings
+    #[arg(long)]
+    no_snapshot: bool,
     #[command(flatten)]
     node: NodeToAsk,
+}
+
+/// What the file holds.
+#[derive(Default)]
+struct Exported {
+    tally: Tally,
+    is_snapshot: bool,
+    /// The log index of each shard, in a snapshot.
+    indexes: Vec<u64>,
+    /// How many; none if they are left out.
+    users: Option<usize>,
+    settings: Option<usize>,
 }
 
 /// Exports, and says how that went: on standard error if the file goes to standard output.
@@ -54,13 +60,29 @@ pub struct ExportArgs {
 pub fn export(args: &ExportArgs) -> Result<Ended> {
     let source = Source::of_cluster(args.node.target()?)?;
     let start = Instant::now();
-    let tally = match args.file.as_str() {
-        "-" => write_to(&source, io::stdout().lock())?.0,
-        path => write_file(&source, Path::new(path), args.replace)?,
+    let write = |out: &mut dyn Write| write_to(&source, args.no_snapshot, out);
+    let exported = match args.file.as_str() {
+        "-" => write(&mut io::stdout().lock())?,
+        path => write_file(Path::new(path), args.replace, write)?,
     };
-    let elapsed = start.elapsed();
+    for (count, what, command) in [
+        (exported.users, "users", "ACL LIST"),
+        (exported.settings, "settings", "CONFIG GET"),
+    ] {
+        if exported.is_snapshot && count.is_none() {
+            eprintln!("warning: the file has no {what}, because this user may not run {command}");
+        }
+    }
+    let (elapsed, tally) = (start.elapsed(), exported.tally);
     let told = match args.node.json {
-        true => tally.json(&source.to_string(), elapsed).to_string(),
+        true => {
+            let mut json = tally.json(&source.to_string(), elapsed);
+            json["snapshot"] = exported.is_snapshot.into();
+            json["log_indexes"] = exported.indexes.into();
+            json["users"] = exported.users.into();
+            json["settings"] = exported.settings.into();
+            json.to_string()
+        }
         false => format!(
             "exported {} from {source} to {} in {:.1} s: {}/s",
             tally.told(),
@@ -73,11 +95,18 @@ pub fn export(args: &ExportArgs) -> Result<Ended> {
         "-" => writeln!(io::stderr(), "{told}")?,
         _ => writeln!(io::stdout(), "{told}")?,
     }
-    Ok(Ended::Well)
+    Ok(match exported.is_snapshot || args.no_snapshot {
+        true => Ended::Well,
+        false => Ended::NotOk,
+    })
 }
 
 /// Writes a file beside the one that is wanted, which it becomes when it is whole and on disk.
-fn write_file(source: &Source, path: &Path, replace: bool) -> Result<Tally> {
+fn write_file(
+    path: &Path,
+    replace: bool,
+    write: impl FnOnce(&mut dyn Write) -> Result<Exported>,
+) -> Result<Exported> {
     let shown = path.display();
     // What a link leads to is replaced, and not the link.
     let path = match fs::symlink_metadata(path) {
@@ -104,11 +133,15 @@ fn write_file(source: &Source, path: &Path, replace: bool) -> Result<Tally> {
     })?;
     let written = File::create_new(&part)
         .map_err(anyhow::Error::from)
-        .and_then(|file| write_to(source, file))
-        .and_then(|(tally, file)| {
+        .and_then(|mut file| {
+            let exported = write(&mut file)?;
             file.sync_all()?;
             fs::rename(&part, &path)?;
-            Ok(tally)
+            // A directory that may be written but not read cannot be synced.
+            if let Ok(directory) = File::open(path.with_file_name(".")) {
+                directory.sync_all()?;
+            }
+            Ok(exported)
         });
     if written.is_err() {
         // The first failure is the one to tell.
@@ -117,160 +150,30 @@ fn write_file(source: &Source, path: &Path, replace: bool) -> Result<Tally> {
     written.with_context(|| format!("cannot write {shown}"))
 }
 
-fn write_to<W: Write>(source: &Source, out: W) -> Result<(Tally, W)> {
-    let target = source.server().expect("a cluster is a server");
-    let stop = AtomicBool::new(false);
-    let (work, waiting) = mpsc::sync_channel(NAMED_AHEAD);
-    let (news, heard) = mpsc::channel();
-    let stop = &stop;
-    thread::scope(|scope| {
-        let named = scope.spawn(move || source.read(&work, &news, stop));
-        let mut progress = Progress::new(source.size());
-        let file = FileWriter::new(BufWriter::with_capacity(BUFFER_BYTES, out));
-        let written = file.map_err(anyhow::Error::from).and_then(|file| {
-            let mut writer = Exporter {
-                file,
-                link: Link::new(target, stop)?,
-                target,
-                stop,
-                tally: Tally::default(),
-            };
-            for work in waiting {
-                writer.take(work)?;
-                while let Ok(news) = heard.try_recv() {
-                    if let News::Read(read) = news {
-                        progress.read(read);
-                    }
-                }
-                progress.show(&writer.tally);
-            }
-            Ok(writer)
-        });
-        progress.clear();
-        stop.store(true, Ordering::Relaxed);
-        let named = named.join().expect("no thread panics");
-        let writer = written?;
-        named?;
-        let out = writer.file.finish()?.into_inner();
-        Ok((
-            writer.tally,
-            out.map_err(|error| anyhow!(error.into_error()))?,
-        ))
-    })
-}
-
-/// What becomes of the names.
-struct Exporter<'s, W: Write> {
-    file: FileWriter<W>,
-    link: Link<'s>,
-    target: &'s Target,
-    stop: &'s AtomicBool,
-    tally: Tally,
-}
-
-impl<W: Write> Exporter<'_, W> {
-    fn take(&mut self, work: Work) -> Result<()> {
-        match work {
-            Work::Names { db, mut keys } => {
-                while !keys.is_empty() {
-                    keys = self.write(db, keys)?;
-                }
-            }
-            Work::Functions { code, .. } => {
-                self.file.library(&code)?;
-                self.tally.libraries += 1;
-            }
-            Work::Entries { .. } => unreachable!("a server names its keys"),
-        }
-        Ok(())
-    }
-
-    /// Writes those keys that are still there, but for those that would be too much for now.
-    fn write(&mut self, db: u64, mut keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
-        let before = self.ask_each(db, &keys, &[&[b"PEXPIRETIME"], &[b"MEMORY", b"USAGE"]])?;
-        let (before, _) = before.as_chunks::<2>();
-        let mut bytes = 0;
-        let fitting = before.iter().take_while(|[_, takes]| {
-            let fits = bytes < FETCHED_BYTES;
-            if let Value::Integer(takes) = takes {
-                bytes += takes.unsigned_abs();
-            }
-            fits
-        });
-        let later = keys.split_off(fitting.count());
-        let replies = self.ask_each(db, &keys, &[&[b"DUMP"], &[b"PEXPIRETIME"]])?;
-        let (replies, _) = replies.as_chunks::<2>();
-        for ((key, [before, _]), [value, after]) in keys.iter().zip(before).zip(replies) {
-            if before == after {
-                self.put(db, key, after, value)?;
-                continue;
-            }
-            // The value may be of the time before, or of that after.
-            let mut bytes = Vec::new();
-            for words in [
-                &[&b"MULTI"[..]][..],
-                &[b"PEXPIRETIME", key],
-                &[b"DUMP", key],
-                &[b"EXEC"],
-            ] {
-                request(&mut bytes, words);
-            }
-            if let Some(Value::Array(both)) = self.ask(db, &bytes, 4)?.pop()
-                && let [expires_at, value] = &both[..]
-            {
-                self.put(db, key, expires_at, value)?;
-            }
-        }
-        Ok(later)
-    }
-
-    /// Writes a key, if it has a value.
-    fn put(&mut self, db: u64, key: &[u8], expires_at: &Value, value: &Value) -> Result<()> {
-        let Value::Bulk(payload) = value else {
-            return Ok(());
-        };
-        let expires_at = match expires_at {
-            Value::Integer(at) => u64::try_from(*at).ok(),
-            _ => None,
-        };
-        let value = rdb::open(payload).context("a value came damaged")?;
-        self.file.entry(db, key, expires_at, value)?;
-        self.tally.add_key(payload.len());
-        Ok(())
-    }
-
-    /// The replies to some questions about each key, in turn.
-    fn ask_each(
-        &mut self,
-        db: u64,
-        keys: &[Vec<u8>],
-        questions: &[&[&[u8]]],
-    ) -> Result<Vec<Value>> {
-        let mut bytes = Vec::new();
-        for key in keys {
-            for question in questions {
-                request(&mut bytes, &[question, &[&key[..]][..]].concat());
-            }
-        }
-        self.ask(db, &bytes, keys.len() * questions.len())
-    }
-
-    /// The replies to so many requests, once none of them is a refusal that passes.
-    fn ask(&mut self, db: u64, requests: &[u8], count: usize) -> Result<Vec<Value>> {
-        let mut patience = Patience::new(self.stop);
-        loop {
-            let replies = self.link.ask(db, requests, count)?.replies;
-            let refusal = replies.iter().find_map(|reply| match reply {
-                Value::Error(text) => Some(text),
-                _ => None,
-            });
-            match refusal {
-                None => return Ok(replies),
-                Some(text) if may_pass(text) => {
-                    patience.wait(anyhow!("{} answers {text}", self.target))?;
-                }
-                Some(text) => bail!("{} refuses: {text}", self.target),
-            }
-        }
-    }
+fn write_to(source: &Source, no_snapshot: bool, out: &mut dyn Write) -> Result<Exported> {
+    let warn = |reason: &String| {
+        eprintln!(
+            "warning: this export is not a snapshot: {reason}\nKeys are read one by one, so concurrent writes can make the \
+             file inconsistent, and users and settings are left out. The exit code is 3 unless --no-snapshot is given."
+        );
+    };
+    let download = match no_snapshot {
+        true => None,
+        false => Download::start(&source.servers()[0].target)?
+            .inspect_err(warn)
+            .ok(),
+    };
+    let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
+    let mut progress = Progress::new(source.size());
+    let exported = match download {
+        Some(download) => download.copy(&mut out, &mut progress),
+        None => scan::write(source, &mut out, &mut progress).map(|tally| Exported {
+            tally,
+            ..Exported::default()
+        }),
+    };
+    progress.clear();
+    let exported = exported?;
+    out.flush()?;
+    Ok(exported)
 }

@@ -5,7 +5,11 @@
 //! arrived is there, so the same command goes on where an earlier one was interrupted, however it ended.
 //!
 //! - `source`: a file or a server, piece by piece. `worker`: what becomes of a piece.
+//! - `aof`, `redis_cluster`: sources that have more parts than the one named. `config`: users and settings.
 
+mod aof;
+mod config;
+mod redis_cluster;
 pub(crate) mod source;
 mod worker;
 
@@ -40,7 +44,7 @@ const AFTERWARDS: &str =
 /// that is there already stays as it is; so an import that was interrupted goes on when the same command is run again.
 #[derive(Args, Clone, Debug)]
 pub struct ImportArgs {
-    /// A dump file (dump.rdb), or a Redis that runs: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]
+    /// A dump file (dump.rdb), or a running Redis or any node of a Redis Cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]
     #[arg(value_name = "FILE|URL")]
     source: String,
     /// Write over keys that are there already
@@ -50,6 +54,12 @@ pub struct ImportArgs {
     /// last writes
     #[arg(long)]
     rescue: bool,
+    /// Also restore the users in a file of `piccolo export`, replacing those of the same names
+    #[arg(long)]
+    users: bool,
+    /// Also restore the settings in a file of `piccolo export`
+    #[arg(long)]
+    settings: bool,
     #[command(flatten)]
     node: NodeToAsk,
 }
@@ -80,25 +90,31 @@ pub fn import(args: &ImportArgs) -> Result<Ended> {
 pub fn import_to(args: &ImportArgs, out: &mut dyn Write) -> Result<Ended> {
     let target = args.node.target()?;
     let source = Source::open(&args.source, args.rescue)?;
+    let fields = match &source {
+        Source::File { fields, .. } => fields,
+        Source::Server { .. } => &config::Fields::default(),
+    };
+    let users = config::select(fields.users.as_deref(), args.users, "users")?;
+    let settings = config::select(fields.settings.as_deref(), args.settings, "settings")?;
     let start = Instant::now();
     let stop = AtomicBool::new(false);
     let (work, waiting) = mpsc::sync_channel(WORKERS);
     let waiting = Arc::new(Mutex::new(waiting));
     let (news, heard) = mpsc::channel();
-    let (tally, failure) = thread::scope(|scope| {
+    let (mut tally, failure) = thread::scope(|scope| {
         let (source, stop, target) = (&source, &stop, &target);
         run(scope, &news, move |news| source.read(&work, news, stop));
         for _ in 0..WORKERS {
             let waiting = Arc::clone(&waiting);
             run(scope, &news, move |news| {
-                Worker::connect(target, source.server(), args.replace, stop)?.run(&waiting, news)
+                Worker::connect(target, source.servers(), args.replace, stop)?.run(&waiting, news)
             });
         }
         // When the last worker has gone, nobody waits for work and the reader ends as well.
         drop((news, waiting));
         count(&heard, source, stop)
     });
-    if let Some(error) = failure {
+    if let Some(error) = failure.or_else(|| source.report_gaps(&mut tally).err()) {
         if tally.arrived() > 0 {
             eprintln!("imported {} and then: {AFTERWARDS}", tally.told());
         }
@@ -109,11 +125,25 @@ pub fn import_to(args: &ImportArgs, out: &mut dyn Write) -> Result<Ended> {
             "only keys are rescued: functions, users and settings are to be given to the new cluster anew"
         );
     }
+    // After the keys, which a restored password or memory limit could lock out.
+    let (users, settings) = config::restore(&target, users, &settings, &mut tally)?;
     let (elapsed, source) = (start.elapsed(), source.to_string());
+    let mut report = Vec::new();
     if args.node.json {
-        writeln!(out, "{}", tally.json(&source, elapsed))?;
+        let mut json = tally.json(&source, elapsed);
+        (json["users"], json["settings"]) = (users.into(), settings.into());
+        writeln!(report, "{json}")?;
     } else {
-        tally.write(&source, elapsed, out)?;
+        tally.write(&source, elapsed, &mut report)?;
+        if args.users || args.settings {
+            writeln!(report, "restored users: {users}, settings: {settings}")?;
+        }
+    }
+    // The exit code describes the import, whether the report is read or not.
+    if let Err(error) = out.write_all(&report)
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
+        return Err(error.into());
     }
     Ok(match tally.is_whole() {
         true => Ended::Well,

@@ -37,12 +37,8 @@ fn main() -> ExitCode {
         Some(Command::Verify(node)) => ask(admin::verify(&node)),
         Some(Command::Node(arguments)) => ask(admin::node(&arguments)),
         Some(Command::Shard(arguments)) => ask(admin::shard(&arguments)),
-        Some(Command::Export(arguments)) => {
-            // Whoever reads must read all of it.
-            let whole = |error: anyhow::Error| anyhow::anyhow!("{error:#}");
-            ask(cli::export::export(&arguments).map_err(whole))
-        }
-        Some(Command::Import(arguments)) => ask(cli::import::import(&arguments)),
+        Some(Command::Export(arguments)) => transfer(cli::export::export(&arguments)),
+        Some(Command::Import(arguments)) => transfer(cli::import::import(&arguments)),
         Some(Command::Bench(arguments)) => ask(cli::bench::run(&arguments).map(|()| Ended::Well)),
     }
 }
@@ -98,6 +94,11 @@ fn ask(ended: anyhow::Result<Ended>) -> ExitCode {
             ExitCode::from(FAILED)
         }
     }
+}
+
+/// As [`ask`], for a command that moves data: there a broken pipe is a failure.
+fn transfer(ended: anyhow::Result<Ended>) -> ExitCode {
+    ask(ended.map_err(|error| anyhow::anyhow!("{error:#}")))
 }
 
 fn is_broken_pipe(error: &anyhow::Error) -> bool {

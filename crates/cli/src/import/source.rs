@@ -1,5 +1,6 @@
 //! Where keys come from: a dump file, or a Redis that runs.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs;
 use std::io::{BufReader, Read};
@@ -8,10 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, SyncSender};
 
 use anyhow::{Context, Result, bail};
-use rdb::{File, Part};
+use rdb::{File, Part, auxiliary};
 use resp::Value;
 
-use super::News;
+use super::config::Fields;
+use super::{News, aof, redis_cluster};
 use crate::control::{Control, Target, fields};
 use crate::link::Link;
 use crate::tally::Tally;
@@ -27,8 +29,12 @@ const PICCOLO_DATABASES: u64 = 16;
 
 /// A piece of what is to be done.
 pub(crate) enum Work {
-    /// Keys of the server that is the source.
-    Names { db: u64, keys: Vec<Vec<u8>> },
+    /// Keys of one of [`Source::servers`].
+    Names {
+        server: usize,
+        db: u64,
+        keys: Vec<Vec<u8>>,
+    },
     /// Keys with their values.
     Entries { db: u64, entries: Vec<Entry> },
     /// A library of functions.
@@ -48,14 +54,69 @@ pub(crate) enum Source {
     File {
         path: PathBuf,
         bytes: u64,
+        fields: Fields,
+        /// It is the base of a multi-part AOF whose other parts are unknown.
+        lacks_manifest: bool,
     },
     Server {
         target: Target,
-        /// The databases that have keys, and how many.
-        databases: Vec<(u64, u64)>,
+        /// The server itself, or all masters of its Redis Cluster.
+        servers: Vec<Server>,
+        /// The only database to read.
+        db: Option<u64>,
         /// No key may be named twice.
         once: bool,
     },
+}
+
+/// A server that is read, as it was before the import.
+pub(crate) struct Server {
+    pub(crate) target: Target,
+    keys: u64,
+    state: ServerState,
+}
+
+/// What decides whether a scan of a server sees all of its keys.
+#[derive(PartialEq)]
+struct ServerState {
+    run_id: Option<String>,
+    /// In a Redis Cluster.
+    slots: Option<Vec<String>>,
+    /// It is a replica without a link to its master.
+    is_detached: bool,
+}
+
+impl ServerState {
+    fn of(control: &mut Control) -> Result<ServerState> {
+        let slots = is_cluster(control)?.then(|| redis_cluster::own_slots(control));
+        let link = control.info("replication")?.remove("master_link_status");
+        Ok(ServerState {
+            run_id: control.info("server")?.remove("run_id"),
+            slots: slots.transpose()?,
+            is_detached: link.is_some_and(|link| link != "up"),
+        })
+    }
+}
+
+impl Server {
+    fn open(target: Target, db: Option<u64>) -> Result<Server> {
+        let mut control = Control::connect(&target)?;
+        Ok(Server {
+            keys: databases(&mut control, db)?
+                .iter()
+                .map(|(_, keys)| keys)
+                .sum(),
+            state: ServerState::of(&mut control)?,
+            target,
+        })
+    }
+}
+
+fn is_cluster(control: &mut Control) -> Result<bool> {
+    Ok(control
+        .info("cluster")?
+        .get("cluster_enabled")
+        .is_some_and(|is| is == "1"))
 }
 
 impl fmt::Display for Source {
@@ -159,18 +220,35 @@ impl Source {
             eprintln!("looking whether {} is whole", path.display());
         }
         // Its checksum stands at the end, and what was imported by then would stay.
-        let mut file =
-            File::open(BufReader::with_capacity(FILE_BUFFER_BYTES, file)).with_context(cannot)?;
+        let mut input = BufReader::with_capacity(FILE_BUFFER_BYTES, file);
+        let mut file = File::open(&mut input).with_context(cannot)?;
+        file.skip_values();
         let damaged = || {
             format!(
                 "{} cannot be read to the end, so nothing was imported",
                 path.display()
             )
         };
-        while file.next_part().with_context(damaged)?.is_some() {}
+        let (mut fields, mut is_base) = (Fields::default(), false);
+        let mut note = |name: &[u8], value: Vec<u8>| match name {
+            auxiliary::AOF_BASE => is_base = value == b"1",
+            auxiliary::USERS => fields.users = Some(value),
+            auxiliary::SETTINGS => fields.settings = Some(value),
+            _ => {}
+        };
+        while file
+            .next_part_with(&mut note)
+            .with_context(damaged)?
+            .is_some()
+        {}
+        let end = file.offset();
+        aof::check_end(input, end).with_context(damaged)?;
+        let is_whole_aof = aof::is_whole_aof(path).with_context(damaged)?;
         Ok(Source::File {
             path: path.to_owned(),
             bytes,
+            fields,
+            lacks_manifest: is_base && !is_whole_aof,
         })
     }
 
@@ -188,19 +266,30 @@ impl Source {
                  redis://USER:PASSWORD@HOST:PORT, with %40 for @ and %2F for /"
             )
         })?;
-        if control
-            .info("cluster")?
-            .get("cluster_enabled")
-            .is_some_and(|is| is == "1")
-        {
+        let mut servers = Vec::new();
+        if is_cluster(&mut control)? {
+            for master in redis_cluster::masters(&target, &mut control)? {
+                let cannot = format!(
+                    "cannot read {master}, a master of the source cluster, so nothing was imported"
+                );
+                servers.push(Server::open(master, url.db).context(cannot)?);
+            }
+            redis_cluster::check_slots(
+                servers
+                    .iter()
+                    .flat_map(|server| server.state.slots.iter().flatten()),
+            )?;
             eprintln!(
-                "{target} is a node of a Redis Cluster: only the keys of this node are taken; import from each primary"
+                "{target} is a node of a Redis Cluster: reading all {} masters",
+                servers.len()
             );
+        } else {
+            servers.push(Server::open(target.clone(), url.db)?);
         }
-        let databases = databases(&mut control, url.db)?;
         Ok(Source::Server {
             target,
-            databases,
+            servers,
+            db: url.db,
             once: false,
         })
     }
@@ -217,25 +306,61 @@ impl Source {
             );
         }
         Ok(Source::Server {
-            databases: databases(&mut control, None)?,
+            servers: vec![Server::open(target.clone(), None)?],
+            db: None,
             target,
             once: true,
         })
     }
 
-    /// The server, if it is one.
-    pub(crate) fn server(&self) -> Option<&Target> {
+    /// The servers to read; none for a file.
+    pub(crate) fn servers(&self) -> &[Server] {
         match self {
-            Source::Server { target, .. } => Some(target),
-            Source::File { .. } => None,
+            Source::Server { servers, .. } => servers,
+            Source::File { .. } => &[],
         }
+    }
+
+    /// After the last key was fetched: adds the reasons why keys may have been missed.
+    ///
+    /// # Errors
+    /// A server cannot be asked.
+    pub(crate) fn report_gaps(&self, tally: &mut Tally) -> Result<()> {
+        if let Source::File {
+            lacks_manifest: true,
+            path,
+            ..
+        } = self
+        {
+            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+            tally.refuse(
+                "any later writes of a multi-part AOF, of which only the base file is here",
+                name,
+            );
+        }
+        for Server { target, state, .. } in self.servers() {
+            let now =
+                Control::connect(target).and_then(|mut control| ServerState::of(&mut control));
+            let now = now.with_context(|| {
+                format!("cannot confirm that the source {target} was read completely")
+            })?;
+            let reason = if state.is_detached || now.is_detached {
+                "any keys that a replica lacks while its link to the master is down"
+            } else if now != *state {
+                "any keys missed because a server restarted or its slots changed (run the import again)"
+            } else {
+                continue;
+            };
+            tally.refuse(reason, target.to_string().as_bytes());
+        }
+        Ok(())
     }
 
     /// How much there is to read: bytes of a file, keys of a server.
     pub(crate) fn size(&self) -> u64 {
         match self {
             Source::File { bytes, .. } => *bytes,
-            Source::Server { databases, .. } => databases.iter().map(|(_, keys)| keys).sum(),
+            Source::Server { servers, .. } => servers.iter().map(|server| server.keys).sum(),
         }
     }
 
@@ -258,10 +383,29 @@ impl Source {
                     .with_context(cannot)
             }
             Source::Server {
-                target,
-                databases,
-                once,
-            } => read_server(target, databases, *once, &pieces),
+                servers, db, once, ..
+            } => {
+                let (mut libraries, mut read) = (BTreeSet::new(), 0);
+                for (position, Server { target, .. }) in servers.iter().enumerate() {
+                    let mut link = Link::new(target, stop)?;
+                    read_libraries(&mut link, target, *once, &mut libraries, &pieces)?;
+                    // Listed only now: a server that was still loading had not shown all of them.
+                    for (db, _) in databases(&mut Control::connect(target)?, *db)? {
+                        scan(&mut link, target, db, *once, |keys| {
+                            read += keys.len() as u64;
+                            pieces.hand_out(
+                                Work::Names {
+                                    server: position,
+                                    db,
+                                    keys,
+                                },
+                                read,
+                            )
+                        })?;
+                    }
+                }
+                Ok(())
+            }
         }
     }
 }
@@ -287,8 +431,8 @@ impl Pieces<'_> {
     }
 }
 
-fn read_file(input: impl Read, pieces: &Pieces<'_>) -> Result<()> {
-    let mut file = File::open(input)?;
+fn read_file(mut input: impl Read, pieces: &Pieces<'_>) -> Result<()> {
+    let mut file = File::open(&mut input)?;
     let (mut db, mut entries, mut bytes) = (0, Vec::new(), 0);
     while let Some(part) = file.next_part()? {
         let entry = match part {
@@ -327,8 +471,10 @@ fn read_file(input: impl Read, pieces: &Pieces<'_>) -> Result<()> {
             value,
         });
     }
-    pieces.hand_out(Work::Entries { db, entries }, file.offset());
-    Ok(())
+    let end = file.offset();
+    pieces.hand_out(Work::Entries { db, entries }, end);
+    // An AOF may have grown since it was checked.
+    aof::check_end(input, end)
 }
 
 /// The name that a library has in its first line: `#!lua name=NAME`.
@@ -367,24 +513,31 @@ fn databases(control: &mut Control, wanted: Option<u64>) -> Result<Vec<(u64, u64
             databases.push((db, keys));
         }
     }
+    if databases.is_empty() {
+        // A proxy or a Sentinel lists none. The scan then finds keys, or fails.
+        databases.push((wanted.unwrap_or(0), 0));
+    }
     databases.sort_unstable();
     Ok(databases)
 }
 
-fn read_server(
+/// Hands out the function libraries that are not in `seen`: the masters of a cluster usually have the same ones.
+fn read_libraries(
+    link: &mut Link<'_>,
     target: &Target,
-    databases: &[(u64, u64)],
     once: bool,
+    seen: &mut BTreeSet<Vec<u8>>,
     pieces: &Pieces<'_>,
 ) -> Result<()> {
-    let mut link = Link::new(target, pieces.stop)?;
     match link.call(0, &[b"FUNCTION", b"LIST", b"WITHCODE"]) {
         Ok(Value::Array(libraries)) => {
             for library in libraries {
                 let Value::Array(fields) = library else {
                     continue;
                 };
-                if let Some(Value::Bulk(code)) = fields.last() {
+                if let Some(Value::Bulk(code)) = fields.last()
+                    && seen.insert(code.clone())
+                {
                     let (name, code) = (library_name(code).to_vec(), code.clone());
                     pieces.hand_out(Work::Functions { name, code }, 0);
                 }
@@ -398,53 +551,57 @@ fn read_server(
         Err(error) => pieces.refuse(&format!("libraries of functions: {error:#}"), b"all"),
         Ok(_) => {}
     }
-    let mut read = 0;
-    let (mut run, mut broken) = (run_id(&mut link)?, link.broken());
-    for (db, _) in databases {
-        let mut cursor = b"0".to_vec();
-        loop {
-            let count = PIECE_KEYS.to_string();
-            let reply = link.call(*db, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()])?;
-            let Value::Array(parts) = reply else {
-                bail!("{target} answers SCAN with {reply:?}")
-            };
-            let Ok([Value::Bulk(next), Value::Array(keys)]) = <[Value; 2]>::try_from(parts) else {
-                bail!("{target} answers SCAN with something else than a cursor and keys");
-            };
-            let keys = keys.into_iter().filter_map(|key| match key {
-                Value::Bulk(key) => Some(key),
-                _ => None,
-            });
-            let keys: Vec<_> = keys.collect();
-            read += keys.len() as u64;
-            if !keys.is_empty() && !pieces.hand_out(Work::Names { db: *db, keys }, read) {
-                return Ok(());
+    Ok(())
+}
+
+/// Passes the keys of a database to `take`, until that returns false.
+fn scan(
+    link: &mut Link<'_>,
+    target: &Target,
+    db: u64,
+    once: bool,
+    mut take: impl FnMut(Vec<Vec<u8>>) -> bool,
+) -> Result<()> {
+    let (mut run, mut broken) = (run_id(link)?, link.broken());
+    let mut cursor = b"0".to_vec();
+    loop {
+        let count = PIECE_KEYS.to_string();
+        let reply = link.call(db, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()])?;
+        let Value::Array(parts) = reply else {
+            bail!("{target} answers SCAN with {reply:?}")
+        };
+        let Ok([Value::Bulk(next), Value::Array(keys)]) = <[Value; 2]>::try_from(parts) else {
+            bail!("{target} answers SCAN with something else than a cursor and keys");
+        };
+        let keys = keys.into_iter().filter_map(|key| match key {
+            Value::Bulk(key) => Some(key),
+            _ => None,
+        });
+        let keys: Vec<_> = keys.collect();
+        if !keys.is_empty() && !take(keys) {
+            return Ok(());
+        }
+        cursor = next;
+        if link.broken() != broken {
+            // After a restart keys stand in another order, in which a cursor of before means nothing.
+            let same = std::mem::replace(&mut run, run_id(link)?) == run;
+            broken = link.broken();
+            if !same && once {
+                bail!("another node has come to {target} while its keys were read: start again");
             }
-            cursor = next;
-            if link.broken() != broken {
-                // After a restart keys stand in another order, in which a cursor of before means nothing.
-                let same = std::mem::replace(&mut run, run_id(&mut link)?) == run;
-                broken = link.broken();
-                if !same && once {
-                    bail!(
-                        "another node has come to {target} while its keys were read: start again"
-                    );
-                }
-                if !same {
-                    eprintln!(
-                        "{target} has started anew: its keys are read from the beginning, and those that are here already, also \
+            if !same {
+                eprintln!(
+                    "{target} has started anew: its keys are read from the beginning, and those that are here already, also \
                          by this import, count as such"
-                    );
-                    cursor = b"0".to_vec();
-                    continue;
-                }
-            }
-            if cursor == b"0" {
-                break;
+                );
+                cursor = b"0".to_vec();
+                continue;
             }
         }
+        if cursor == b"0" {
+            return Ok(());
+        }
     }
-    Ok(())
 }
 
 /// What tells a process of the server from the next one.

@@ -10,7 +10,7 @@ use resp::Value;
 use resp::client::request;
 
 use super::News;
-use super::source::Work;
+use super::source::{Server, Work};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
 use crate::tally::Tally;
@@ -42,8 +42,9 @@ struct Item {
 pub(super) struct Worker<'s> {
     target: Link<'s>,
     address: &'s Target,
-    /// The server whose keys are only named, if it is one.
-    source: Option<Link<'s>>,
+    sources: &'s [Server],
+    /// The one of them that was last fetched from, by position.
+    source: Option<(usize, Link<'s>)>,
     stop: &'s AtomicBool,
     replace: bool,
     /// The target may have some of the keys: they are not fetched.
@@ -91,10 +92,10 @@ fn verdict(error: &str) -> Verdict {
 }
 
 impl<'s> Worker<'s> {
-    /// Connects to the target, and to the source if that is a server.
+    /// Connects to the target.
     pub(super) fn connect(
         target: &'s Target,
-        source: Option<&'s Target>,
+        sources: &'s [Server],
         replace: bool,
         stop: &'s AtomicBool,
     ) -> Result<Worker<'s>> {
@@ -103,7 +104,8 @@ impl<'s> Worker<'s> {
             databases: databases(&mut link)?,
             target: link,
             address: target,
-            source: source.map(|source| Link::new(source, stop)).transpose()?,
+            sources,
+            source: None,
             stop,
             replace,
             looks_first: !replace,
@@ -132,18 +134,23 @@ impl<'s> Worker<'s> {
 
     fn take(&mut self, work: Work, tally: &mut Tally) -> Result<()> {
         match work {
-            Work::Names { db, keys } if db >= self.databases => {
+            Work::Names { db, keys, .. } if db >= self.databases => {
                 keys.iter().for_each(|key| tally.refuse(NO_DATABASE, key));
             }
             Work::Entries { db, entries } if db >= self.databases => {
                 let keys = entries.iter().map(|entry| &entry.key);
                 keys.for_each(|key| tally.refuse(NO_DATABASE, key));
             }
-            Work::Names { db, mut keys } => {
+            Work::Names {
+                server,
+                db,
+                mut keys,
+            } => {
                 self.leave_out_present(db, &mut keys, |key| key, tally)?;
                 while !keys.is_empty() {
                     let rest = keys.split_off(self.fetched.min(keys.len()));
-                    let items = self.fetch(db, std::mem::replace(&mut keys, rest), tally)?;
+                    let items =
+                        self.fetch(server, db, std::mem::replace(&mut keys, rest), tally)?;
                     self.restore(db, items, tally)?;
                 }
             }
@@ -234,11 +241,18 @@ impl<'s> Worker<'s> {
     }
 
     /// Asks the source for values; those that are gone meanwhile, or cannot be taken, are left out.
-    fn fetch(&mut self, db: u64, keys: Vec<Vec<u8>>, tally: &mut Tally) -> Result<Vec<Item>> {
-        let source = self
-            .source
-            .as_mut()
-            .expect("keys are only named by a server");
+    fn fetch(
+        &mut self,
+        server: usize,
+        db: u64,
+        keys: Vec<Vec<u8>>,
+        tally: &mut Tally,
+    ) -> Result<Vec<Item>> {
+        self.source.take_if(|(connected, _)| *connected != server);
+        let (_, source) = match &mut self.source {
+            Some(source) => source,
+            none => none.insert((server, Link::new(&self.sources[server].target, self.stop)?)),
+        };
         let mut bytes = Vec::new();
         for key in &keys {
             request(&mut bytes, &[b"PTTL", key]);
@@ -257,6 +271,7 @@ impl<'s> Worker<'s> {
             fetched += payload.len();
             let expiry = match ttl {
                 Value::Integer(ttl @ 0..) => Expiry::After(now, ttl.unsigned_abs()),
+                Value::Error(text) => bail!(refused("the source", "PTTL", text)),
                 _ => Expiry::Never,
             };
             match rdb::adopt(payload)? {

@@ -1,0 +1,90 @@
+//! The users and settings in a file of `piccolo export`, and how they are restored.
+
+use std::sync::atomic::AtomicBool;
+
+use anyhow::{Context, Result, anyhow};
+use rdb::auxiliary::{self, Pairs};
+use resp::Value;
+use resp::client::request;
+
+use crate::control::Target;
+use crate::link::{Link, Patience, may_pass};
+use crate::tally::Tally;
+
+/// The auxiliary fields that hold users and settings, where a file has them.
+#[derive(Default)]
+pub(crate) struct Fields {
+    pub(super) users: Option<Vec<u8>>,
+    pub(super) settings: Option<Vec<u8>>,
+}
+
+/// Decodes a field if `--flag` asks for it. Otherwise notes on standard error that it is skipped.
+///
+/// # Errors
+/// It is wanted, and missing or malformed.
+pub(super) fn select(field: Option<&[u8]>, is_wanted: bool, flag: &str) -> Result<Pairs> {
+    if !is_wanted {
+        if field.is_some_and(|field| !field.is_empty()) {
+            eprintln!("the file also holds {flag}: --{flag} restores them");
+        }
+        return Ok(Pairs::new());
+    }
+    let field = field.with_context(|| {
+        format!("--{flag} needs a file that `piccolo export` wrote with its {flag}; nothing was imported")
+    })?;
+    auxiliary::decode_pairs(field).with_context(|| format!("the {flag} in the file are malformed"))
+}
+
+/// Replaces the target's users and settings of the same names. Returns how many of each it accepted; the others go into
+/// `tally`.
+///
+/// # Errors
+/// The target stays unavailable.
+pub(super) fn restore(
+    target: &Target,
+    mut users: Pairs,
+    settings: &Pairs,
+    tally: &mut Tally,
+) -> Result<(u64, u64)> {
+    let mut restored = (0, 0);
+    if users.is_empty() && settings.is_empty() {
+        return Ok(restored);
+    }
+    let stop = AtomicBool::new(false);
+    let mut link = Link::new(target, &stop)?;
+    // Both commands are idempotent.
+    let mut set = |what: &str, args: &[&[u8]]| -> Result<u64> {
+        let (mut bytes, mut patience) = (Vec::new(), Patience::new(&stop));
+        request(&mut bytes, args);
+        while let Some(Value::Error(text)) = link.ask(0, &bytes, 1)?.replies.pop() {
+            if !may_pass(&text) && !text.starts_with("UNCERTAIN") {
+                tally.refuse(&format!("{what}, refused with {text}"), args[2]);
+                return Ok(0);
+            }
+            patience.wait(anyhow!("{target} answers {text}"))?;
+        }
+        Ok(1)
+    };
+    for (name, value) in settings {
+        restored.1 += set("settings", &[b"CONFIG", b"SET", name, value])?;
+    }
+    // The import runs as the default user, whose restored rules may forbid the rest.
+    users.sort_by_key(|(name, _)| name == b"default");
+    for (name, rules) in &users {
+        let mut args: Vec<&[u8]> = vec![b"ACL", b"SETUSER", name];
+        // `reset` would also add the flag sanitize-payload.
+        args.extend(
+            [
+                "resetpass",
+                "resetkeys",
+                "resetchannels",
+                "clearselectors",
+                "-@all",
+            ]
+            .map(str::as_bytes),
+        );
+        args.extend(rules.split(|byte| *byte == b' '));
+        restored.0 += set("users", &args)?;
+    }
+    Ok(restored)
+}
