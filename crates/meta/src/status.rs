@@ -34,7 +34,7 @@ pub struct NodeStatus {
 ///
 /// # Layout
 /// A record: shard u32, replica u64, flags u8 (1 leads, 2 a leader is known, 4 with membership, 8 a change
-/// is pending, 16 quarantined, 32 with a digest), leader u64, term u64, last u64, commit u64, applied u64, the membership as a record (empty
+/// is pending, 16 quarantined, 32 with a digest, 64 forked), leader u64, term u64, last u64, commit u64, applied u64, the membership as a record (empty
 /// without one), then the list of progress: replica u64, matched u64, active u8; then the digest, if
 /// there is one: begin u64, end u64, value u64.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +65,8 @@ pub struct ReplicaStatus {
     pub digest: Option<ReplicaDigest>,
     /// Whether it has stopped serving because its state differs from the majority's.
     pub quarantined: bool,
+    /// Whether it is a learner that stopped following because its leader has lost committed entries.
+    pub forked: bool,
 }
 
 /// One replica's result of a consistency check.
@@ -98,6 +100,7 @@ const HAS_MEMBERSHIP: u8 = 4;
 const CHANGE_PENDING: u8 = 8;
 const QUARANTINED: u8 = 16;
 const HAS_DIGEST: u8 = 32;
+const FORKED: u8 = 64;
 
 impl NodeStatus {
     /// Whether its disk has so little room that it should get no further replicas: less than a twentieth of it, and
@@ -195,6 +198,7 @@ impl ReplicaStatus {
             (self.membership.is_some(), HAS_MEMBERSHIP),
             (self.change_pending, CHANGE_PENDING),
             (self.quarantined, QUARANTINED),
+            (self.forked, FORKED),
             (self.digest.is_some(), HAS_DIGEST),
         ];
         out.push(
@@ -244,6 +248,7 @@ impl ReplicaStatus {
             change_pending: flags & CHANGE_PENDING != 0,
             digest: None,
             quarantined: flags & QUARANTINED != 0,
+            forked: flags & FORKED != 0,
         };
         let membership = fields.record("membership of a shard")?;
         if flags & HAS_MEMBERSHIP != 0 {

@@ -139,6 +139,7 @@ fn replica_status() -> impl Strategy<Value = ReplicaStatus> {
             value,
         }),
         quarantined: leader.is_none(),
+        forked: !flags.1,
         shard: ShardId(0),
         replica: ReplicaId(1),
         leads: flags.0,

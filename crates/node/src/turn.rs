@@ -231,6 +231,7 @@ impl Turn {
             change_pending: leads && shard.change_pending(),
             digest: shard.digest(),
             quarantined: shard.is_quarantined(),
+            forked: shard.has_forked(),
         })
     }
 

@@ -8,6 +8,7 @@ mod notices;
 mod proposing;
 mod reading;
 mod snapshots;
+mod standby;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -61,6 +62,8 @@ pub struct Shard {
     check: Check,
     /// See [`Shard::quarantine`].
     is_quarantined: bool,
+    /// See [`Shard::has_forked`].
+    has_forked: bool,
     /// What was last handed out to be persisted, and what of it is.
     handed_out: Mark,
     persisted: Mark,
@@ -154,6 +157,7 @@ impl Shard {
             format: Format::V1,
             check: Check::default(),
             is_quarantined: false,
+            has_forked: false,
             handed_out: Mark(0),
             persisted: Mark(0),
             commit_unrecorded: false,
@@ -285,6 +289,7 @@ impl Shard {
             // Raft refuses while a change of members that is committed is yet to be applied.
             drop(self.raft.campaign());
         }
+        self.record_standby_commit(effects);
         let leads = self.is_leader();
         self.in_flight
             .tick(now, leads, self.config.patience, effects);

@@ -71,6 +71,8 @@ pub(super) struct Replica {
     pub(super) node: String,
     /// By how many entries its log is behind the leader's.
     pub(super) lag: Option<u64>,
+    /// It has entries that its leader has lost.
+    pub(super) forked: bool,
     pub(super) alive: Option<bool>,
 }
 
@@ -87,6 +89,7 @@ impl Status {
         let replica = |value: &Value| Replica {
             node: name_or_id(value, "name", "node").unwrap_or_else(|| "?".to_owned()),
             lag: value["lag"].as_u64(),
+            forked: value["forked"] == true,
             alive: value["alive"].as_bool(),
         };
         let shard = |value: &Value| Shard {

@@ -22,6 +22,14 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     for node in status.nodes.iter().filter(|node| node.refuses_writes) {
         writeln!(out, "  {} takes no writes: its disk is full", node.name)?;
     }
+    let mut learners = status.shards.iter().flat_map(|shard| &shard.learners);
+    if let Some(Replica { node, .. }) = learners.find(|learner| learner.forked) {
+        writeln!(
+            out,
+            "  {node} has writes that the voter has lost, and no longer follows it: save them with \
+             `piccolo import --rescue` if they matter, then restart {node} with an empty data directory"
+        )?;
+    }
     for (age, message) in status.shards.iter().flat_map(|shard| &shard.mismatch) {
         writeln!(out, "  consistency check {age} s ago: {message}")?;
     }

@@ -486,6 +486,7 @@ fn what_a_leader_says_of_itself_is_what_the_balancer_looks_at() {
     let leader = ReplicaStatus {
         digest: None,
         quarantined: false,
+        forked: false,
         shard: ShardId(2),
         replica: ReplicaId(7),
         leads: true,

@@ -8,7 +8,7 @@
 //!             "disk_free_bytes", "disk_total_bytes", "memory_bytes", "refuses_writes"}],
 //!  "shards": [{"shard", "leader", "leader_name", "term", "last", "commit", "applied", "change_pending",
 //!              "members_from", "voters": [replica], "learners": [replica], "last_check", "last_mismatch"}]}
-//! replica: {"replica", "node", "name", "alive", "applied", "lag", "quarantined"}
+//! replica: {"replica", "node", "name", "alive", "applied", "lag", "quarantined", "forked"}
 //! ```
 //!
 //! Ids of nodes and of the cluster are texts. What is not known is null: most of a shard without a leader, the
@@ -190,6 +190,7 @@ impl Control {
             "applied": own.map(|status| status.applied),
             "lag": lag,
             "quarantined": own.map(|status| status.quarantined),
+            "forked": own.map(|status| status.forked),
         })
     }
 }

@@ -235,6 +235,11 @@ impl Control {
             self.send(node, &message, actions);
         }
         self.balance_is_due |= has_other_voters(self.own.as_ref(), &status);
+        if has_forked(&status) && !self.own.as_ref().is_some_and(has_forked) {
+            let text = "this node's non-voting copy has writes that the voter has lost, and no longer follows it; \
+                        `piccolo status` shows the remedy";
+            self.log(true, text.into(), actions);
+        }
         self.own = Some(status);
         self.reconcile(actions);
         self.refresh_leaders(actions);
@@ -413,11 +418,11 @@ impl Control {
             return ClusterState::NoQuorum;
         };
         let wanted = map.wanted_voters();
-        let refuses = |node| {
+        let is_impaired = |node| {
             let status = self.status_of(node);
-            status.is_some_and(|status| status.refuses_writes)
+            status.is_some_and(|status| status.refuses_writes || has_forked(status))
         };
-        let mut state = match map.nodes.keys().any(|node| refuses(*node)) {
+        let mut state = match map.nodes.keys().any(|node| is_impaired(*node)) {
             true => ClusterState::Degraded,
             false => ClusterState::Ok,
         };
@@ -433,6 +438,10 @@ impl Control {
         }
         state
     }
+}
+
+fn has_forked(status: &NodeStatus) -> bool {
+    status.replicas.iter().any(|replica| replica.forked)
 }
 
 /// Whether the voters or caught-up learners have changed in a shard that the node goes on leading. While another comes

@@ -34,6 +34,9 @@ impl Shard {
         if self.routes.len() < ROUTES_LIMIT || self.routes.contains_key(&message.from) {
             self.routes.insert(message.from, from);
         }
+        if self.detect_fork(&message, offer.as_ref()) {
+            return Ok(());
+        }
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
                 if !self.is_leader() && message.context != TRANSFER =>

@@ -40,6 +40,7 @@ fn status(replicas: &[(u32, u64)]) -> NodeStatus {
             .map(|&(shard, replica)| ReplicaStatus {
                 digest: None,
                 quarantined: false,
+                forked: false,
                 shard: ShardId(shard),
                 replica: ReplicaId(replica),
                 leads: false,

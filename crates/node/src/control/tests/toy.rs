@@ -160,6 +160,7 @@ impl Toy {
         ReplicaStatus {
             digest: None,
             quarantined: false,
+            forked: false,
             shard,
             replica,
             leads,

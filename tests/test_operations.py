@@ -1,0 +1,159 @@
+"""Ordinary operations and mistakes: replaced disks, two nodes, a changed peer port, two clusters from one host list."""
+
+import json
+import shutil
+
+import pytest
+
+from support.cluster import voters
+from support.node import free_port, options, run
+from support.waiting import wait_until
+
+KEYS = {f"key:{number}": str(number) for number in range(200)}
+
+
+def fill(node):
+    with node.client().pipeline(transaction=False) as pipeline:
+        for key, value in KEYS.items():
+            pipeline.set(key, value)
+        pipeline.execute()
+
+
+def content(node):
+    client = node.client()
+    keys = client.keys()
+    return dict(zip(keys, client.mget(keys), strict=True))
+
+
+def address(node):
+    return "{}:{}".format(*node.redis_address)
+
+
+def start(node):
+    node.spawn().wait_until_ready(60)
+    return node
+
+
+def set_peer_port(node, port):
+    node.settings |= {"discovery.bind_port": port, "discovery.hosts": [f"127.0.0.1:{port}"]}
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+def test_a_rolling_replacement_that_waits_for_ready_keeps_quorum(make_cluster, shards):
+    cluster = make_cluster(3, cluster__shards=shards).start()
+    leader = cluster.leader()
+    fill(leader)
+    for node in [*cluster.others(leader), leader]:
+        node.kill()
+        node.wipe()
+        status = cluster.status(start(node))
+        for shard in status["shards"]:
+            assert status["node"] in [voter["node"] for voter in shard["voters"]]
+        assert status["ready"] is True
+    assert content(leader) == KEYS
+
+
+@pytest.mark.parametrize(("founders", "shards"), [(1, 1), (2, 4)])
+def test_the_second_of_two_nodes_keeps_a_copy_for_rescue(make_cluster, make_node, tmp_path, founders, shards):
+    cluster = make_cluster(2, founders=founders, cluster__shards=shards).start()
+    first, second = cluster.nodes
+    fill(first)
+
+    def is_copied(status):
+        return all(
+            [learner["applied"] for learner in shard["learners"]] == [shard["last"]] for shard in status["shards"]
+        )
+
+    cluster.wait_for(is_copied, "each shard has a standby")
+    with second.connect() as connection:
+        connection.call("READONLY")
+        wait_until(lambda: connection.call("DBSIZE") == len(KEYS), "the copy is complete")
+    assert "2 copies of the data" in run("status", "--address", address(first), cwd=tmp_path).stdout
+    first.kill()
+    first.wipe()
+    cluster.wait_for(lambda status: status["cluster"]["state"] == "no_quorum", "the loss is noticed")
+    cluster.stop(second)
+    second.spawn()
+    cluster.wait_for(lambda status: status["cluster"]["state"] == "no_quorum", "the survivor has restarted")
+    new = make_node().start()
+    done = run("import", f"redis://{address(second)}", "--rescue", "--address", address(new), cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert content(new) == KEYS
+
+
+def test_writes_do_not_need_the_standby_and_a_third_node_promotes_it(make_cluster):
+    cluster = make_cluster(3, founders=1)
+    first, second, third = cluster.nodes
+    start(first)
+    [standby] = cluster.status(start(second))["shards"][0]["learners"]
+    second.kill()
+    fill(first)
+    start(second)
+    start(third)
+    status = cluster.wait_for(lambda status: len(status["shards"][0]["voters"]) == 3, "three vote", 0, third)
+    assert voters(status["shards"][0], status) == ["n1", "n2", "n3"]
+    assert standby["replica"] in [voter["replica"] for voter in status["shards"][0]["voters"]]
+    first.kill()
+    assert content(cluster.leader()) == KEYS
+
+
+def test_the_standby_keeps_and_reports_writes_that_the_voter_lost(make_cluster, tmp_path):
+    cluster = make_cluster(2, founders=1, storage__fsync="everysec")
+    first, second = map(start, cluster.nodes)
+    fill(first)
+    # The copy stands for the state of the disk after a power cut.
+    first.pause()
+    shutil.copytree(first.data, tmp_path / "synced")
+    first.resume()
+    for _ in range(20):
+        first.client().incr("lost")
+    copy = second.connect()
+    copy.call("READONLY")
+    wait_until(lambda: copy.call("GET", "lost") == b"20", "the standby has the writes")
+    first.kill()
+    shutil.rmtree(first.data)
+    (tmp_path / "synced").rename(first.data)
+    start(first).client().set("after", "1")
+    cluster.wait_for(lambda status: status["shards"][0]["learners"][0]["forked"], "the fork is reported", node=first)
+    shown = run("status", "--address", address(first), cwd=tmp_path)
+    assert shown.returncode == 3 and "n2 has writes that the voter has lost" in shown.stdout
+    assert copy.call("MGET", "lost", "after") == [b"20", None]
+    assert second.client().mget("lost", "after") == [None, "1"]
+    second.kill()
+    second.wipe()
+    start(second)
+    cluster.wait_until_caught_up()
+
+
+def test_a_new_peer_port_is_refused_with_remedies_that_work(node, tmp_path):
+    fill(node)
+    old, old_port, port = node.data, node.peer_address[1], free_port()
+    new = old.with_name(f"node-{port}")
+    node.stop()
+    set_peer_port(node, port)
+    refused = run(*options(node.settings), cwd=tmp_path)
+    assert refused.returncode == 1
+    assert f"discovery.bind_port = {old_port}, or rename {old} to {new}" in refused.stderr
+    assert list(old.parent.iterdir()) == [old]
+    old.rename(new)
+    assert content(node.start()) == KEYS
+    node.stop()
+    set_peer_port(node, old_port)
+    old.mkdir()
+    node.spawn().wait_for_text("this node")
+    assert (old / "identity").exists()
+
+
+def test_the_directory_of_a_node_is_refused_as_data_dir(node, tmp_path):
+    node.stop()
+    refused = run(*options({**node.settings, "node.data_dir": str(node.data)}), cwd=tmp_path)
+    assert refused.returncode == 1 and "the directory above it" in refused.stderr
+
+
+def test_port_zero_joins_again_beside_its_earlier_data(node, make_node):
+    fill(node)
+    joiner = make_node(discovery__bind_port=0, discovery__hosts=node.settings["discovery.hosts"])
+    earlier = start(joiner).data
+    joiner.stop()
+    assert content(start(joiner)) == KEYS
+    assert joiner.data == earlier or str(earlier) in json.dumps(joiner.log())
