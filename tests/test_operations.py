@@ -1,6 +1,7 @@
 """Ordinary operations and mistakes: replaced disks, two nodes, a changed peer port, two clusters from one host list."""
 
 import json
+import re
 import shutil
 
 import pytest
@@ -157,3 +158,48 @@ def test_port_zero_joins_again_beside_its_earlier_data(node, make_node):
     joiner.stop()
     assert content(start(joiner)) == KEYS
     assert joiner.data == earlier or str(earlier) in json.dumps(joiner.log())
+
+
+def test_two_clusters_from_a_wiped_one_host_list_both_report_the_conflict(make_cluster, tmp_path):
+    cluster = make_cluster(3, founders=1, discovery__secret="a secret of this test, long enough")
+    host, second, third = map(start, cluster.nodes)
+    fill(host)
+    old = host.info()["cluster_id"]
+    client = host.client()
+    wait_until(lambda: client.info("server")["uptime_in_seconds"] >= 4, "the ages will differ", interval=0.1)
+    for node in cluster.nodes:
+        node.kill()
+    host.wipe()
+    new = start(host).info()["cluster_id"]
+    second.spawn()
+    third.spawn()
+
+    def conflict(node, new_keys, advice):
+        def is_reported(status):
+            return any(
+                {it[side]["id"]: it[side]["keys"] for side in ("this", "other")} == {old: len(KEYS), new: new_keys}
+                and it["advice"].startswith(advice)
+                and all(0 <= it[side]["age_seconds"] < 240 for side in ("this", "other"))
+                for it in status["conflicts"]
+            )
+
+        return cluster.wait_for(is_reported, "the conflict is reported", node=node)["conflicts"][0]
+
+    for node in cluster.nodes:
+        assert conflict(node, 0, f"keep cluster {old}")["this"]["id"] == (new if node is host else old)
+        shown = run("status", "--address", address(node), cwd=tmp_path)
+        assert shown.returncode == 3
+        for side, keys in ((old, len(KEYS)), (new, 0)):
+            assert re.search(rf"CONFLICT: .*{side} \(age: \d+ s, keys: {keys}\)", shown.stdout), shown.stdout
+    host.client().set("stray", "write")
+    for node in cluster.nodes:
+        conflict(node, 1, "both clusters may hold data")
+        node.wait_for_text("cluster conflict")
+        assert not re.search(r"\b(move|delete|empty)\b", json.dumps(node.log()))
+
+    host.kill()
+    host.wipe()
+    host.settings["discovery.hosts"] = [cluster.peer_address(1)]
+    assert content(start(host)) == KEYS
+    cluster.wait_until_ok()
+    assert cluster.status(second)["conflicts"] == []

@@ -15,10 +15,10 @@ use meta::{ClusterMap, NodeStatus};
 use node::startup::Dirs;
 use node::wire::{Kind, Outbox};
 use node::{
-    Action, AdminCommand, ClusterState, Control, ControlConfig, ControlInput, HostState, HostView,
-    PeerInfo, RestoreError, Restored,
+    Action, AdminCommand, ClusterSide, ClusterState, Control, ControlConfig, ControlInput,
+    HostState, HostView, PeerInfo, RestoreError, Restored,
 };
-use peer::{PeerState, PeerStatus, Peers};
+use peer::{ClusterSummary, PeerState, PeerStatus, Peers};
 use shard::Ticket;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -284,9 +284,46 @@ impl Steering {
                 let alive = alive.filter(|peer| peer.state == PeerState::Alive);
                 let round_trips = alive.filter_map(|peer| Some((peer.node_id, peer.rtt?)));
                 self.hear(ControlInput::RoundTrips(round_trips.collect()), actions);
+                self.compare_clusters(peers, actions);
             }
         }
         self.hear(ControlInput::Tick, actions);
+    }
+
+    /// Refreshes the summary in this node's handshakes, and passes on those of other clusters.
+    fn compare_clusters(&mut self, peers: &Peers, actions: &mut Vec<Action>) {
+        let Some(map) = self.control.map() else {
+            return;
+        };
+        let shards = self.store.statuses();
+        let summary = ClusterSummary {
+            age: match map.founded_at {
+                Some(founded_at) => Some(SystemClock.now().since(founded_at)),
+                None => directory_age(self.folder.path()),
+            },
+            keys: shards.iter().map(|shard| shard.keys as u64).sum(),
+            has_all_shards: shards.iter().all(|shard| shard.applied > 0),
+        };
+        peers.set_summary(summary);
+        let side = |cluster, summary: ClusterSummary| ClusterSide {
+            cluster,
+            age: summary.age,
+            keys: summary.keys,
+            has_all_shards: summary.has_all_shards,
+        };
+        let foreign = peers.take_foreign().into_iter();
+        let input = ControlInput::Clusters {
+            own: side(map.cluster, summary),
+            foreign: foreign
+                .map(|node| {
+                    (
+                        node.address.to_string(),
+                        side(node.cluster_id, node.summary),
+                    )
+                })
+                .collect(),
+        };
+        self.hear(input, actions);
     }
 
     fn status(&self) -> NodeStatus {
@@ -504,6 +541,11 @@ fn moment() -> Moment {
         wall: SystemClock.now(),
         monotonic: now(),
     }
+}
+
+/// Stands in for the age of a cluster that has not recorded its bootstrap.
+fn directory_age(path: &Path) -> Option<Duration> {
+    path.metadata().ok()?.created().ok()?.elapsed().ok()
 }
 
 /// The free and the total bytes of the disk that holds the folder; zero where the system does not tell.

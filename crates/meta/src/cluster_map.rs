@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use base::{ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
+use base::{ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId, Timestamp};
 use thiserror::Error;
 
 use crate::{Member, Membership, Role};
@@ -47,6 +47,8 @@ pub struct ClusterMap {
     pub placements: BTreeMap<ShardId, BTreeMap<ReplicaId, Placement>>,
     /// The settings of the cluster.
     pub settings: Settings,
+    /// The time of the bootstrap; `None` if that was in format 1, whose nodes would drop it.
+    pub founded_at: Option<Timestamp>,
 }
 
 /// The settings of the cluster on their way to all nodes. Shard 0 has them among its data and decides about them; what they
@@ -187,6 +189,7 @@ impl ClusterMap {
             removed: BTreeMap::new(),
             placements: BTreeMap::new(),
             settings: Settings::default(),
+            founded_at: None,
         };
         for shard in map.shard_ids() {
             let placed = (0..voters)

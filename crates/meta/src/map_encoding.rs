@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use base::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId};
+use base::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId, Timestamp};
 
 use crate::field::{
     self, DecodeError, Fields, put_list, put_record, put_text, put_u32, put_u64, put_value,
 };
 use crate::{ClusterMap, NodeEntry, NodeState, Placement, Role, SHARDS_MAX, Settings};
 
-const VERSION: (u16, u16) = (1, 0);
+const VERSION: (u16, u16) = (1, 1);
 const WHAT: &str = "cluster map";
 
 /// # Layout
-/// Version 1.0, records and lists as `field.rs` tells:
+/// Version 1.1, records and lists as `field.rs` tells:
 ///
 /// ```text
 /// cluster u64, epoch u64, shards u32, replicas u32, hash seed u64, next replica u64, formats u32
@@ -21,6 +21,7 @@ const WHAT: &str = "cluster map";
 /// list of removed:    node u64, incarnation u64
 /// list of shards:     list of placements: replica u64, node u64, role u8
 /// settings:           record of version u64 and their bytes
+/// since 1.1:          time of the bootstrap in ms u64, 0 if unknown
 /// ```
 impl ClusterMap {
     /// Appends the encoded form.
@@ -53,6 +54,7 @@ impl ClusterMap {
                 put_u64(out, self.settings.version);
                 out.extend_from_slice(&self.settings.bytes);
             });
+            put_u64(out, self.founded_at.map_or(0, Timestamp::millis));
         });
     }
 
@@ -82,6 +84,7 @@ impl ClusterMap {
             removed: BTreeMap::new(),
             placements: BTreeMap::new(),
             settings: Settings::default(),
+            founded_at: None,
         };
         if !(1..=SHARDS_MAX).contains(&map.shards) {
             return Err(DecodeError::Value("number of shards"));
@@ -125,6 +128,10 @@ impl ClusterMap {
             version: settings.u64("version of the settings")?,
             bytes: settings.rest().to_vec(),
         };
+        if !fields.rest().is_empty() {
+            let millis = fields.u64("time of the bootstrap")?;
+            map.founded_at = (millis != 0).then_some(Timestamp::from_millis(millis));
+        }
         Ok((map, length))
     }
 }

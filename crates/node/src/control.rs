@@ -40,6 +40,7 @@
 //! What remains: if the disks of all hosts are wiped, a node outside of the list that has joined before
 //! is left over with the old cluster; it is refused as a stranger. Where the list has one host this takes no more than the loss of
 //! one disk, so a node that would found alone first listens for a while whether a cluster calls that knows its address.
+//! If none calls in time there are two clusters, and both report it (`conflict.rs`).
 //!
 //! # Joining
 //!
@@ -68,6 +69,7 @@ mod admin;
 mod balance;
 mod chance;
 mod comparison;
+mod conflict;
 mod consistency;
 mod founding;
 mod input;
@@ -84,17 +86,19 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{ClusterId, Moment, NodeId, ReplicaId, ShardId};
+use base::{ClusterId, Moment, NodeId, ReplicaId, ShardId, Timestamp};
 use meta::{ClusterMap, Membership, NodeStatus};
 use thiserror::Error;
 
 pub use action::{Action, ClusterState, ShardOrder};
 pub use admin::AdminCommand;
+pub use conflict::ClusterSide;
 pub use input::{ControlConfig, ControlInput, HostState, HostView, PeerInfo, Restored};
 
 use admin::Asked;
 use balance::Balancer;
 use chance::Chance;
+use conflict::Conflicts;
 use consistency::Checks;
 use founding::Founding;
 use join::Joining;
@@ -153,6 +157,7 @@ pub struct Control {
     led: BTreeMap<ShardId, (Duration, Membership)>,
     /// The time of the last input.
     now: Duration,
+    wall: Timestamp,
     /// The epoch of the last map that came from this node's replica of shard 0.
     applied_epoch: u64,
     /// The highest term of shard 0 in which orders were heard.
@@ -162,6 +167,7 @@ pub struct Control {
     asked: Asked,
     checks: BTreeMap<ShardId, Checks>,
     readiness: Readiness,
+    conflicts: Conflicts,
     /// As told.
     forming: Option<String>,
     /// As told.
@@ -214,6 +220,7 @@ impl Control {
             leaders: BTreeMap::new(),
             led: BTreeMap::new(),
             now: Duration::ZERO,
+            wall: now.wall,
             applied_epoch: 0,
             orders_term: 0,
             round_trips: BTreeMap::new(),
@@ -221,6 +228,7 @@ impl Control {
             asked: Asked::default(),
             checks: BTreeMap::new(),
             readiness: Readiness::default(),
+            conflicts: Conflicts::default(),
             forming: None,
             state: None,
             state_is_stale: true,
@@ -240,6 +248,7 @@ impl Control {
         if self.stopped {
             return;
         }
+        self.wall = now.wall;
         let now = now.monotonic;
         self.now = now;
         match input {
@@ -259,6 +268,7 @@ impl Control {
                 self.introduce_to_all(actions);
             }
             ControlInput::Message { from, bytes } => self.heard(from, &bytes, now, actions),
+            ControlInput::Clusters { own, foreign } => self.update_conflicts(own, foreign, actions),
             ControlInput::Tick => {}
             ControlInput::Map(map) => {
                 self.map_is_current |= map.epoch >= self.epoch();
@@ -305,6 +315,7 @@ impl Control {
             // It is told that it was removed, and is not dialled when it has gone.
             actions.push(Action::Forget(node));
         }
+        self.conflicts.resolve(&info.address);
         self.peers.greeted(info, now);
         self.hurry(now);
         if self.cluster.is_some() && !self.is_noted() {

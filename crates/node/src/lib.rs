@@ -10,8 +10,8 @@ mod turn;
 pub mod wire;
 
 pub use control::{
-    Action, AdminCommand, ClusterState, Control, ControlConfig, ControlInput, HostState, HostView,
-    PeerInfo, RestoreError, Restored, ShardOrder,
+    Action, AdminCommand, ClusterSide, ClusterState, Control, ControlConfig, ControlInput,
+    HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder,
 };
 pub use replication::{Copies, Position, Tally};
 pub use snapshot_policy::{ReplayCost, SnapshotPolicy};

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use crate::greeting::{Greeting, GreetingError, Side};
 use crate::shared::Shared;
 use crate::status::{Config, Event, HostStatus, LocalNode, PeerStatus, SendError};
-use crate::{HostAddr, listener};
+use crate::{ClusterSummary, ForeignNode, HostAddr, listener};
 
 /// The connections of this node to others: a handle that is cheap to clone and that any thread may use.
 ///
@@ -88,6 +88,16 @@ impl Peers {
     /// When this node belongs to another cluster already.
     pub fn set_cluster_id(&self, cluster_id: ClusterId) {
         self.shared.set_cluster_id(cluster_id);
+    }
+
+    /// Sets the summary that later handshakes carry.
+    pub fn set_summary(&self, summary: ClusterSummary) {
+        self.shared.with_hub(|hub, _| hub.set_summary(summary));
+    }
+
+    /// The nodes of other clusters that were refused since the last call.
+    pub fn take_foreign(&self) -> Vec<ForeignNode> {
+        self.shared.with_hub(|hub, _| hub.take_foreign())
     }
 
     /// Sees to it that this node is dialled there whenever it is not alive, for ever, until

@@ -4,11 +4,12 @@ use base::{ClusterId, Incarnation, Lineage, NodeId};
 
 use crate::HostAddr;
 use crate::field::{FieldError, Fields, put_text};
+use crate::foreign::ClusterSummary;
 use crate::status::LocalNode;
 
 /// The protocol version of this crate. Nodes of different major versions refuse each other; a minor
 /// version only adds what older ones may ignore: fields at the end of messages, and kinds of frames.
-pub const VERSION: Version = Version { major: 1, minor: 0 };
+pub const VERSION: Version = Version { major: 1, minor: 1 };
 
 const MAGIC: [u8; 8] = *b"PICCOLO\0";
 
@@ -31,6 +32,13 @@ pub struct Version {
     pub major: u16,
     /// Nodes of different ones understand each other.
     pub minor: u16,
+}
+
+impl Version {
+    /// Whether its handshake has a [`ClusterSummary`].
+    pub(crate) fn has_summary(self) -> bool {
+        self.minor >= 1
+    }
 }
 
 impl std::fmt::Display for Version {
@@ -77,6 +85,8 @@ pub struct Greeting {
     pub to: Option<NodeId>,
     /// Of this connection, if the node has a secret.
     pub nonce: Option<Nonce>,
+    /// Of its cluster.
+    pub summary: ClusterSummary,
 }
 
 /// Why a greeting cannot be read.
@@ -115,6 +125,7 @@ impl Greeting {
             version: local.version.clone(),
             to: None,
             nonce: None,
+            summary: ClusterSummary::default(),
         }
     }
 
@@ -138,6 +149,7 @@ impl Greeting {
     /// | text | version of Piccolo, at most 64 bytes |
     /// | 8 | id of the node that is to answer, 0 for any |
     /// | 16 | nonce, all 0 for none |
+    /// | 17 | [`ClusterSummary`], since protocol 1.1 |
     ///
     /// What follows is of newer minor versions and is ignored. The first 10 bytes are the same in all
     /// major versions.
@@ -168,6 +180,9 @@ impl Greeting {
         put_text(&mut out, &self.version);
         out.extend_from_slice(&self.to.map_or(0, |to| to.0).to_le_bytes());
         out.extend_from_slice(&self.nonce.unwrap_or_default());
+        if self.protocol.has_summary() {
+            self.summary.put(&mut out);
+        }
         out
     }
 
@@ -218,6 +233,10 @@ impl Greeting {
                 .to_owned(),
             to: Some(NodeId(fields.u64("node that is to answer")?)).filter(|to| to.0 != 0),
             nonce: Some(fields.array("nonce")?).filter(|nonce| *nonce != Nonce::default()),
+            summary: match protocol.has_summary() {
+                true => ClusterSummary::read(&mut fields)?,
+                false => ClusterSummary::default(),
+            },
         })
     }
 }
@@ -247,6 +266,11 @@ mod tests {
             version: "0.1.0".into(),
             to: Some(NodeId(13)),
             nonce: None,
+            summary: ClusterSummary {
+                age: Some(std::time::Duration::from_secs(14)),
+                keys: 15,
+                has_all_shards: true,
+            },
         }
     }
 

@@ -6,9 +6,14 @@ use std::time::Duration;
 use base::{ClusterId, Incarnation, NodeId};
 
 use crate::field::FieldError;
+use crate::foreign::ForeignNode;
 use crate::frame::FrameError;
 use crate::greeting::{GreetingError, VERSION, Version};
 use crate::message::{Goodbye, Refused};
+
+/// The code of [`Refusal::Stranger`].
+const STRANGER: u16 = 2;
+const COMPARE_CLUSTERS: &str = "either may hold data; compare them with `piccolo status`";
 
 /// Why this node does not want to be connected to another. The text is logged here and, in a frame, sent
 /// to the other, which logs it there: it is worded to be true on both sides.
@@ -21,15 +26,14 @@ pub enum Refusal {
         theirs: Version,
     },
     /// The other belongs to another cluster.
-    #[error(
-        "the two nodes belong to different clusters, {ours} and {theirs}, which never become one: to have a node \
-         join the other cluster, stop it, move its data folder away and start it again"
-    )]
+    #[error("the two nodes belong to different clusters, {ours} and {theirs}: {COMPARE_CLUSTERS}")]
     Stranger {
         /// This node's cluster.
         ours: ClusterId,
         /// The other's cluster.
         theirs: ClusterId,
+        /// The other, unless the clusters came to differ after the handshake.
+        node: Option<Box<ForeignNode>>,
     },
     /// The other says it has a node id that is in use.
     #[error(
@@ -95,7 +99,7 @@ impl Refusal {
     pub fn code(&self) -> u16 {
         match self {
             Refusal::Version { .. } => 1,
-            Refusal::Stranger { .. } => 2,
+            Refusal::Stranger { .. } => STRANGER,
             Refusal::NodeIdInUse { .. } => 3,
             Refusal::TooManyPeers { .. } => 4,
             Refusal::TooManyConnections { .. } => 5,
@@ -186,6 +190,14 @@ pub enum HangUp {
 }
 
 impl HangUp {
+    pub(crate) fn refused_by(refused: Refused) -> HangUp {
+        HangUp::RefusedBy(match refused.code {
+            // The text of protocol 1.0 advises emptying a data directory, whichever side reads it.
+            STRANGER => format!("the two nodes belong to different clusters: {COMPARE_CLUSTERS}"),
+            _ => refused.text,
+        })
+    }
+
     /// What stands for it in a goodbye, if this is a reason to say one. Numbers are never reused.
     pub fn goodbye_code(&self) -> Option<u16> {
         match self {

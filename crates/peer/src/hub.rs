@@ -23,8 +23,9 @@ use tracing::{Level, debug, info, warn};
 use crate::HostAddr;
 use crate::dialling::{Aim, Dialling};
 use crate::directory::{Admission, Confirmation, ConnectionId, Directory, PEERS_LIMIT};
+use crate::foreign::{ClusterSummary, ForeignNode};
 use crate::greeting::{Greeting, Side};
-use crate::hang_up::HangUp;
+use crate::hang_up::{HangUp, Refusal};
 use crate::message::Introduction;
 use crate::session::{Input, Session};
 use crate::status::{Event, HostState, LocalNode, PeerState, PeerStatus};
@@ -37,6 +38,9 @@ pub const LEARNED_LIMIT: usize = 256;
 
 /// How many nodes are dialled that were given to [`Hub::dial`].
 pub const DIALLED_LIMIT: usize = PEERS_LIMIT;
+
+/// How many nodes of other clusters are kept for [`Hub::take_foreign`].
+pub const FOREIGN_LIMIT: usize = 64;
 
 /// What a driver is to do.
 #[derive(Debug)]
@@ -82,6 +86,8 @@ pub struct Hub {
     /// Accepted and not admitted, oldest first.
     ungreeted: VecDeque<ConnectionId>,
     dials: BTreeMap<NodeId, Dial>,
+    summary: ClusterSummary,
+    foreign: BTreeMap<NodeId, ForeignNode>,
     next_serial: u64,
     next_connection: u64,
     is_stopping: bool,
@@ -96,6 +102,8 @@ impl Hub {
             directory: Directory::new(hosts),
             ungreeted: VecDeque::new(),
             dials: BTreeMap::new(),
+            summary: ClusterSummary::default(),
+            foreign: BTreeMap::new(),
             next_serial: 0,
             next_connection: 0,
             is_stopping: false,
@@ -137,7 +145,20 @@ impl Hub {
 
     /// What this node says of itself.
     pub fn greeting(&self, side: Side) -> Greeting {
-        Greeting::of(&self.local, self.local.cluster_id, self.hosts_hash, side)
+        Greeting {
+            summary: self.summary,
+            ..Greeting::of(&self.local, self.local.cluster_id, self.hosts_hash, side)
+        }
+    }
+
+    /// See [`Peers::set_summary`](crate::Peers::set_summary).
+    pub fn set_summary(&mut self, summary: ClusterSummary) {
+        self.summary = summary;
+    }
+
+    /// See [`Peers::take_foreign`](crate::Peers::take_foreign).
+    pub fn take_foreign(&mut self) -> Vec<ForeignNode> {
+        std::mem::take(&mut self.foreign).into_values().collect()
     }
 
     /// This node belongs to that cluster by now. The driver calls [`Session::set_cluster_id`] of all sessions.
@@ -234,6 +255,8 @@ impl Hub {
         let before = self.directory.status(found);
         let (id, side) = (origin.id, origin.side);
         let admission = self.directory.admit(id, side, greeting, origin.remote)?;
+        self.foreign
+            .retain(|_, node| node.address != greeting.advertised);
         self.ungreeted.retain(|&waiting| waiting != id);
         self.changes += 1;
         if let Admission::Restarted { former, was_alive } = admission {
@@ -302,6 +325,13 @@ impl Hub {
     /// Takes in that a connection has ended and why. Whether it was greeted or not.
     pub fn ended(&mut self, id: ConnectionId, why: &HangUp, effects: &mut Vec<Effect>) {
         self.ungreeted.retain(|&waiting| waiting != id);
+        if let HangUp::Refused(Refusal::Stranger {
+            node: Some(node), ..
+        }) = why
+            && self.foreign.len() < FOREIGN_LIMIT
+        {
+            self.foreign.insert(node.node_id, (**node).clone());
+        }
         if matches!(why, HangUp::Goodbye(goodbye) if goodbye.is_stop()) {
             self.directory.set_stopping(id);
         }

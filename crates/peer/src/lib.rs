@@ -25,7 +25,7 @@
 //!
 //! Limits: [`frame::PAYLOAD_LIMIT`], [`frame::UNGREETED_PAYLOAD_LIMIT`], [`SEND_LIMIT`], [`SEND_QUEUE_LIMIT`],
 //! [`CONNECTIONS_LIMIT`], [`hub::UNGREETED_LIMIT`], [`session::GREETING_TIMEOUT`], [`directory::PEERS_LIMIT`],
-//! [`directory::INCARNATIONS_LIMIT`], [`hub::DIALLED_LIMIT`], [`hub::LEARNED_LIMIT`].
+//! [`directory::INCARNATIONS_LIMIT`], [`hub::DIALLED_LIMIT`], [`hub::LEARNED_LIMIT`], [`hub::FOREIGN_LIMIT`].
 
 /// Logs at a level that is known only when it runs.
 macro_rules! log_at {
@@ -45,6 +45,7 @@ pub mod dialling;
 pub mod directory;
 mod driver;
 mod field;
+mod foreign;
 pub mod frame;
 pub mod greeting;
 mod hang_up;
@@ -64,6 +65,7 @@ mod status;
 
 pub use driver::{Peers, StartError, start};
 pub use field::FieldError;
+pub use foreign::{ClusterSummary, ForeignNode};
 pub use hang_up::{HangUp, Refusal};
 pub use host_addr::{HostAddr, HostAddrError};
 pub use link::Link;

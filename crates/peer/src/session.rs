@@ -3,7 +3,7 @@
 //!
 //! 1. The side that dialled sends its greeting.
 //! 2. The other judges it, after both have shown that they know the [`secret`](crate::secret), where there is one. It answers with its own greeting, or with a refusal, and hangs up. To itself
-//!    it shows its greeting before it hangs up, so that the dialling side learns whom it reached.
+//!    and to a node of another cluster it shows its greeting before it hangs up, so that the dialling side learns whom it reached.
 //! 3. The side that dialled judges that in the same way. It is greeted now, and says so with its first ping.
 //!    With that the other is as well; until then it sends no payload, because a side that dialled may still
 //!    turn away, as from a duplicate, and then reads nothing.
@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use base::{ClusterId, Moment};
 
+use crate::foreign::ForeignNode;
 use crate::frame::{self, Decoder, Kind, PAYLOAD_LIMIT, UNGREETED_PAYLOAD_LIMIT};
 use crate::greeting::{Greeting, Side};
 use crate::hang_up::{HangUp, Refusal};
@@ -193,7 +194,7 @@ impl Session {
             };
             let (kind, payload) = (frame.kind, frame.payload);
             if kind == Kind::REFUSED {
-                return Err(HangUp::RefusedBy(Refused::decode(payload)?.text));
+                return Err(HangUp::refused_by(Refused::decode(payload)?));
             }
             if kind == Kind::GOODBYE {
                 return Err(HangUp::Goodbye(Goodbye::decode(payload)?));
@@ -243,7 +244,7 @@ impl Session {
                         return Err(HangUp::Protocol("a node changed its cluster"));
                     }
                     self.theirs = Some(cluster_id);
-                    self.check_cluster()?;
+                    self.check_cluster(None)?;
                     return Ok(Some(Input::ClusterId(cluster_id)));
                 }
                 Kind::INTRODUCTIONS => {
@@ -272,20 +273,35 @@ impl Session {
             }
             return Err(HangUp::Myself);
         }
+        self.theirs = theirs.cluster_id;
+        if let Err(refused) = self.check_cluster(Some(theirs)) {
+            // Both sides report the conflict, even if only one of them dials.
+            if self.own.side == Side::Accepted && theirs.protocol.has_summary() {
+                self.greet();
+            }
+            return Err(refused);
+        }
         if let Some(expected) = theirs.to.filter(|to| *to != self.own.node_id) {
             // Somebody may have passed on what was for another node. If it was a mistake, the other learns who is here.
             self.greet();
             let found = self.own.node_id;
             return Err(HangUp::OtherNode { expected, found });
         }
-        self.theirs = theirs.cluster_id;
-        self.check_cluster()
+        Ok(())
     }
 
-    fn check_cluster(&self) -> Result<(), HangUp> {
+    fn check_cluster(&self, greeting: Option<&Greeting>) -> Result<(), HangUp> {
         match (self.own.cluster_id, self.theirs) {
             (Some(ours), Some(theirs)) if ours != theirs => {
-                Err(HangUp::Refused(Refusal::Stranger { ours, theirs }))
+                let node = greeting.map(|greeting| {
+                    Box::new(ForeignNode {
+                        cluster_id: theirs,
+                        node_id: greeting.node_id,
+                        address: greeting.advertised.clone(),
+                        summary: greeting.summary,
+                    })
+                });
+                Err(HangUp::Refused(Refusal::Stranger { ours, theirs, node }))
             }
             _ => Ok(()),
         }
@@ -341,7 +357,7 @@ impl Session {
     /// The peer is a stranger.
     pub fn set_cluster_id(&mut self, cluster_id: ClusterId) -> Result<(), HangUp> {
         self.own.cluster_id = Some(cluster_id);
-        self.check_cluster()?;
+        self.check_cluster(None)?;
         if self.is_admitted() {
             self.update();
         }

@@ -389,6 +389,7 @@ fn greeting(major: u16) -> Vec<u8> {
         version: String::new(),
         to: None,
         nonce: None,
+        summary: peer::ClusterSummary::default(),
     };
     let mut out = Vec::new();
     frame::encode(&mut out, Kind::GREETING, &greeting.encode());
@@ -414,7 +415,7 @@ async fn another_major_version_is_told_why_it_is_refused() {
     assert_eq!(refused.code, 1);
     assert_eq!(
         refused.text,
-        "protocol 2.0 was greeted with, only 1.0 is spoken here"
+        "protocol 2.0 was greeted with, only 1.1 is spoken here"
     );
     one.no_more_events();
 }

@@ -14,6 +14,8 @@ pub(super) struct Status {
     pub(super) cluster: Cluster,
     pub(super) nodes: Vec<Node>,
     pub(super) shards: Vec<Shard>,
+    /// The description of each conflict with another cluster, and the advice.
+    pub(super) conflicts: Vec<(String, String)>,
 }
 
 #[derive(Debug)]
@@ -114,6 +116,9 @@ impl Status {
                 replicas: cluster["replicas"].as_u64(),
             },
             shards: list(&value["shards"]).map(shard).collect(),
+            conflicts: list(&value["conflicts"])
+                .filter_map(|it| word(&it["message"]).zip(word(&it["advice"])))
+                .collect(),
             nodes,
         })
     }

@@ -16,6 +16,9 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     if let Some(reason) = &cluster.reason {
         writeln!(out, "  {reason}")?;
     }
+    for (message, advice) in &status.conflicts {
+        writeln!(out, "  CONFLICT: {message}\n  {advice}")?;
+    }
     if let Some(copies) = missing_copies(status) {
         writeln!(out, "  {copies}")?;
     }

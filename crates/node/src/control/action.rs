@@ -158,7 +158,8 @@ pub enum ClusterState {
     Forming,
     /// Each shard has a leader and as many live voters as there should be.
     Ok,
-    /// Each shard has a leader, but some voter is missing, replicas differ, or a node takes no writes as its disk is full.
+    /// Each shard has a leader, but some voter is missing, replicas differ, a disk is full, or another cluster is in
+    /// conflict with this one.
     Degraded,
     /// Some shard has no leader that this node knows of.
     NoQuorum,

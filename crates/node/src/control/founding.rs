@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{ClusterId, NodeId};
+use base::{ClusterId, Format, NodeId};
 use meta::{ClusterMap, Founder};
 
 use super::action::Action;
@@ -251,7 +251,7 @@ impl Control {
             })
             .collect();
         let cluster = ClusterId(self.chance.id());
-        let proposal = Proposal {
+        let mut proposal = Proposal {
             hosts: self.config.hosts.clone(),
             proposer: this,
             map: ClusterMap::founding(
@@ -262,6 +262,7 @@ impl Control {
                 self.chance.draw(),
             ),
         };
+        proposal.map.founded_at = (proposal.map.format() >= Format::V2).then_some(self.wall);
         self.agree(proposal, actions);
         self.pursue(now, actions);
     }

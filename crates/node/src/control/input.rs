@@ -9,6 +9,7 @@ use meta::{ClusterMap, Founder, NodeStatus, Outcome, Rejected};
 use shard::{Refusal, Ticket};
 
 use super::admin::AdminCommand;
+use super::conflict::ClusterSide;
 
 /// What a node is told when it starts.
 #[derive(Clone, Debug)]
@@ -82,6 +83,13 @@ pub enum ControlInput {
     Status(NodeStatus),
     /// The round trips to peers that are alive, as far as known. Told each second.
     RoundTrips(BTreeMap<NodeId, Duration>),
+    /// The clusters that this node has met. Passed with each status.
+    Clusters {
+        /// Its own.
+        own: ClusterSide,
+        /// The nodes of other clusters that it has refused since the last time, by peer address.
+        foreign: Vec<(String, ClusterSide)>,
+    },
     /// What became of a [`ShardOrder::Change`](super::ShardOrder::Change).
     ChangeDone {
         /// The ticket of the order.

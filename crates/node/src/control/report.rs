@@ -3,11 +3,13 @@
 //! ```text
 //! {"cluster": {"id", "state", "forming", "epoch", "shards", "replicas", "format"},
 //!  "node": id of the node that tells, "ready": whether it has caught up since its start,
+//!  "conflicts": [{"this": side, "other": side, "addresses", "message", "advice"}],
 //!  "nodes": [{"id", "name", "address", "redis", "version", "format", "incarnation", "state", "alive",
 //!             "round_trip_us", "replicas", "shards_led",
 //!             "disk_free_bytes", "disk_total_bytes", "memory_bytes", "refuses_writes"}],
 //!  "shards": [{"shard", "leader", "leader_name", "term", "last", "commit", "applied", "change_pending",
 //!              "members_from", "voters": [replica], "learners": [replica], "last_check", "last_mismatch"}]}
+//! side: {"id", "age_seconds", "keys", "keys_complete"}
 //! replica: {"replica", "node", "name", "alive", "applied", "lag", "quarantined", "forked"}
 //! ```
 //!
@@ -41,6 +43,7 @@ impl Control {
             },
             "node": self.node().to_string(),
             "ready": self.readiness.is_ready,
+            "conflicts": self.conflicts.report(),
             "nodes": self.report_nodes(),
             "shards": shards,
         })

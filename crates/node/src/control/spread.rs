@@ -422,7 +422,8 @@ impl Control {
             let status = self.status_of(node);
             status.is_some_and(|status| status.refuses_writes || has_forked(status))
         };
-        let mut state = match map.nodes.keys().any(|node| is_impaired(*node)) {
+        let has_conflict = !self.conflicts.is_empty();
+        let mut state = match has_conflict || map.nodes.keys().any(|node| is_impaired(*node)) {
             true => ClusterState::Degraded,
             false => ClusterState::Ok,
         };

@@ -22,6 +22,7 @@ fn greeting(node: u64, incarnation: u64) -> Greeting {
         version: String::new(),
         to: None,
         nonce: None,
+        summary: crate::ClusterSummary::default(),
     }
 }
 

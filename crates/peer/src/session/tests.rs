@@ -4,6 +4,7 @@ use base::{Incarnation, Lineage, NodeId, Timestamp};
 use proptest::prelude::*;
 
 use super::*;
+use crate::ClusterSummary;
 use crate::greeting::{VERSION, Version};
 use crate::outbox::Outbox;
 use crate::parts::PART_SIZE;
@@ -25,6 +26,7 @@ pub(crate) fn greeting(node: u64, side: Side) -> Greeting {
         version: "0.1.0".into(),
         to: None,
         nonce: None,
+        summary: ClusterSummary::default(),
     }
 }
 
@@ -181,7 +183,7 @@ fn another_major_version_is_refused_with_words_on_both_sides() {
     let (mut one, mut two) = (dialled(1), accepted(2));
     let why = feed(&mut two, &frame(Kind::GREETING, &other.encode()), at(0)).unwrap_err();
     assert_eq!(why, HangUp::Refused(Refusal::Version { theirs }));
-    let text = "protocol 2.1 was greeted with, only 1.0 is spoken here";
+    let text = "protocol 2.1 was greeted with, only 1.1 is spoken here";
     assert_eq!(why.to_string(), format!("refused it: {text}"));
     assert_eq!(
         told(&mut two, &why, &mut one),
@@ -204,18 +206,28 @@ fn another_major_version_is_refused_with_words_on_both_sides() {
 #[test]
 fn strangers_are_refused_and_told() {
     let (ours, theirs) = (ClusterId(0xa), ClusterId(0xb));
-    let with = |side, id| Greeting {
+    let with = |side, id: ClusterId| Greeting {
         cluster_id: Some(id),
+        summary: ClusterSummary {
+            keys: id.0,
+            ..ClusterSummary::default()
+        },
         ..greeting(side as u64 + 1, side)
     };
     let mut one = Session::new(with(Side::Dialled, theirs), HEARTBEAT, at(0));
     let mut two = Session::new(with(Side::Accepted, ours), HEARTBEAT, at(0));
     let why = feed(&mut two, &one.take_output(), at(0)).unwrap_err();
-    assert_eq!(why, HangUp::Refused(Refusal::Stranger { ours, theirs }));
-    let HangUp::RefusedBy(text) = told(&mut two, &why, &mut one).unwrap_err() else {
-        panic!()
+    let met = |why: &HangUp| match why {
+        HangUp::Refused(Refusal::Stranger {
+            node: Some(node), ..
+        }) => (node.cluster_id, node.summary.keys),
+        other => panic!("{other:?}"),
     };
-    assert!(text.contains("clusters, 000000000000000a"), "{text}");
+    assert_eq!(met(&why), (theirs, theirs.0));
+    assert_eq!(
+        met(&told(&mut two, &why, &mut one).unwrap_err()),
+        (ours, ours.0)
+    );
 
     let mut two = Session::new(with(Side::Accepted, theirs), HEARTBEAT, at(0));
     let mut one = Session::new(with(Side::Dialled, theirs), HEARTBEAT, at(0));
@@ -465,6 +477,7 @@ fn two_that_learn_different_clusters_part() {
     let stranger = Refusal::Stranger {
         ours: ClusterId(2),
         theirs: ClusterId(1),
+        node: None,
     };
     assert_eq!(why, HangUp::Refused(stranger));
     assert!(matches!(

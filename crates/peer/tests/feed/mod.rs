@@ -38,6 +38,7 @@ pub(crate) fn greeting(node: u64, side: Side) -> Greeting {
         version: "0.1.0".into(),
         to: None,
         nonce: None,
+        summary: peer::ClusterSummary::default(),
     }
 }
 

@@ -9,8 +9,8 @@ use super::network::{DOWN_AFTER, Network, address};
 use crate::control::message::Message;
 use crate::control::spread::has_other_voters;
 use crate::control::{
-    Action, ClusterState, Control, ControlConfig, ControlInput, META, PeerInfo, Restored,
-    ShardOrder,
+    Action, ClusterSide, ClusterState, Control, ControlConfig, ControlInput, META, PeerInfo,
+    Restored, ShardOrder,
 };
 
 fn founder(node: u64) -> Founder {
@@ -536,6 +536,36 @@ fn the_state_tells_what_is_missing() {
     network.start(2);
     network.run(5);
     assert_eq!(states(&network), [Some(ClusterState::Ok); 3]);
+}
+
+#[test]
+fn a_conflict_degrades_the_cluster_until_the_other_side_has_gone() {
+    let mut network = Network::started(1, 1, 1);
+    let side = |id| ClusterSide {
+        cluster: base::ClusterId(id),
+        age: None,
+        keys: 0,
+        has_all_shards: true,
+    };
+    let met = || vec![(address(7), side(2))];
+    for (foreign, state) in [
+        (met(), ClusterState::Degraded),
+        (met(), ClusterState::Degraded),
+        (Vec::new(), ClusterState::Degraded),
+        (Vec::new(), ClusterState::Ok),
+    ] {
+        network.handle(
+            0,
+            ControlInput::Clusters {
+                own: side(1),
+                foreign,
+            },
+        );
+        assert_eq!(network.machines[0].states.last(), Some(&state));
+        network.run(4);
+    }
+    let log = network.machines[0].log.iter();
+    assert_eq!(log.filter(|line| line.contains("conflict")).count(), 1);
 }
 
 #[test]

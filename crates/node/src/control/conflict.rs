@@ -1,0 +1,211 @@
+//! Conflicts: nodes of another cluster that dial this node, or answer where it expects its own.
+//!
+//! The usual cause is a one-host list whose host lost its disk and bootstrapped again. Clusters never merge and both go
+//! on serving, so the conflict is reported with the facts that an operator needs to choose a side. The log gets only
+//! the facts: advice would go stale there as soon as a client writes to the empty side.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use base::ClusterId;
+use serde_json::{Value, json};
+
+use super::Control;
+use super::action::Action;
+
+/// A foreign node is forgotten after this long without a handshake. Nodes redial within two seconds.
+const EXPIRES_AFTER: Duration = Duration::from_secs(6);
+/// Further foreign nodes are ignored.
+const FOREIGN_MAX: usize = 64;
+
+/// One side of a conflict, as one of its nodes sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterSide {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The time since its bootstrap.
+    pub age: Option<Duration>,
+    /// The keys in the node's replicas.
+    pub keys: u64,
+    /// Without a replica of every shard, `keys` is a lower bound.
+    pub has_all_shards: bool,
+}
+
+impl ClusterSide {
+    /// An older cluster without keys may still have users and functions, or be replaying its log.
+    fn is_expendable_beside(&self, other: &ClusterSide) -> bool {
+        let is_newer = self
+            .age
+            .zip(other.age)
+            .is_some_and(|(own, other)| own < other);
+        is_newer && self.has_all_shards && self.keys == 0 && other.keys > 0
+    }
+
+    fn report(&self) -> Value {
+        json!({
+            "id": self.cluster.to_string(),
+            "age_seconds": self.age.map(|age| age.as_secs()),
+            "keys": (self.has_all_shards || self.keys > 0).then_some(self.keys),
+            "keys_complete": self.has_all_shards,
+        })
+    }
+}
+
+impl fmt::Display for ClusterSide {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let age = match self.age.map(|age| age.as_secs()) {
+            None => "unknown".to_owned(),
+            Some(seconds @ ..120) => format!("{seconds} s"),
+            Some(seconds @ ..7_200) => format!("{} min", seconds / 60),
+            Some(seconds @ ..172_800) => format!("{} h", seconds / 3_600),
+            Some(seconds) => format!("{} days", seconds / 86_400),
+        };
+        let keys = match (self.keys, self.has_all_shards) {
+            (keys, true) => keys.to_string(),
+            (0, false) => "unknown".to_owned(),
+            (keys, false) => format!("at least {keys}"),
+        };
+        write!(f, "{} (age: {age}, keys: {keys})", self.cluster)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Conflicts {
+    own: Option<ClusterSide>,
+    /// By peer address, with the time of the last handshake.
+    foreign: BTreeMap<String, (ClusterSide, Duration)>,
+}
+
+/// The conflict with one other cluster.
+struct Conflict<'a> {
+    own: &'a ClusterSide,
+    other: &'a ClusterSide,
+    addresses: Vec<&'a str>,
+}
+
+impl Conflicts {
+    pub(super) fn is_empty(&self) -> bool {
+        self.foreign.is_empty()
+    }
+
+    /// A node at that address was admitted, so the foreign one has gone.
+    pub(super) fn resolve(&mut self, address: &str) {
+        self.foreign.remove(address);
+    }
+
+    fn by_cluster(&self) -> BTreeMap<ClusterId, Conflict<'_>> {
+        let mut all = BTreeMap::new();
+        let Some(own) = &self.own else { return all };
+        for (address, (other, _)) in &self.foreign {
+            let addresses = Vec::new();
+            let conflict = all.entry(other.cluster).or_insert(Conflict {
+                own,
+                other,
+                addresses,
+            });
+            conflict.addresses.push(address);
+            conflict.other = std::cmp::max_by_key(conflict.other, other, |side| {
+                (side.keys, side.has_all_shards)
+            });
+        }
+        all
+    }
+
+    pub(super) fn report(&self) -> Vec<Value> {
+        let report = |conflict: Conflict<'_>| {
+            json!({
+                "this": conflict.own.report(),
+                "other": conflict.other.report(),
+                "addresses": conflict.addresses,
+                "message": conflict.message(),
+                "advice": advice(conflict.own, conflict.other),
+            })
+        };
+        self.by_cluster().into_values().map(report).collect()
+    }
+}
+
+impl Conflict<'_> {
+    fn message(&self) -> String {
+        format!(
+            "this node belongs to cluster {}, but cluster {} runs at {}",
+            self.own,
+            self.other,
+            self.addresses.join(", ")
+        )
+    }
+}
+
+/// The same on both sides.
+fn advice(one: &ClusterSide, other: &ClusterSide) -> String {
+    for (empty, kept) in [(one, other), (other, one)] {
+        if empty.is_expendable_beside(kept) {
+            let (empty, kept) = (empty.cluster, kept.cluster);
+            return format!(
+                "keep cluster {kept}, which has the data. Cluster {empty} is newer and has no keys: stop its nodes, \
+                 move their data directories aside, and start them with discovery.hosts naming a node of {kept}"
+            );
+        }
+    }
+    "both clusters may hold data, so delete nothing: save each with `piccolo export` (without a quorum, with \
+     `piccolo import --rescue`) before you choose one"
+        .to_owned()
+}
+
+impl Control {
+    pub(super) fn update_conflicts(
+        &mut self,
+        own: ClusterSide,
+        foreign: Vec<(String, ClusterSide)>,
+        actions: &mut Vec<Action>,
+    ) {
+        let (conflicts, now) = (&mut self.conflicts, self.now);
+        let logged: Vec<ClusterId> = conflicts.by_cluster().into_keys().collect();
+        conflicts.own = Some(own);
+        conflicts
+            .foreign
+            .retain(|_, (_, seen)| now < *seen + EXPIRES_AFTER);
+        for (address, side) in foreign {
+            if conflicts.foreign.len() < FOREIGN_MAX || conflicts.foreign.contains_key(&address) {
+                conflicts.foreign.insert(address, (side, now));
+            }
+        }
+        for (cluster, conflict) in self.conflicts.by_cluster() {
+            if !logged.contains(&cluster) {
+                let text = format!(
+                    "cluster conflict: {}; `piccolo status` shows the remedy",
+                    conflict.message()
+                );
+                self.log(true, text, actions);
+            }
+        }
+        self.state_is_stale = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_newer_cluster_known_to_be_empty_is_given_up() {
+        let side = |id, age: Option<u64>, keys, has_all_shards| ClusterSide {
+            cluster: ClusterId(id),
+            age: age.map(Duration::from_secs),
+            keys,
+            has_all_shards,
+        };
+        let old = side(1, Some(900), 50, true);
+        for (other, expected) in [
+            (side(2, Some(5), 0, true), "keep cluster 0000000000000001"),
+            (side(2, Some(5), 1, true), "both"),
+            (side(2, Some(5), 0, false), "both"),
+            (side(2, Some(901), 0, true), "both"),
+            (side(2, None, 0, true), "both"),
+        ] {
+            assert!(advice(&old, &other).starts_with(expected), "{other}");
+            assert_eq!(advice(&old, &other), advice(&other, &old));
+        }
+    }
+}
