@@ -195,8 +195,8 @@ fn check_copies(leaving: &OfNode) -> Result<()> {
     let is_there = nodes.any(|node| node.name == *name || node.id == *name);
     if has_copies && is_there && staying < 3 {
         bail!(
-            "without node {name} there are {staying} at work, too few for three copies, and of each shard one may remain, \
-             on one disk; start the node that takes its place first, or say --single-copy"
+            "without node {name} there are {staying} at work, too few for three copies, and of each shard's voters one may remain, \
+             without failover; start the node that takes its place first, or say --single-copy"
         );
     }
     Ok(())

@@ -30,7 +30,8 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
         writeln!(
             out,
             "  {node} has writes that the voter has lost, and no longer follows it: save them with \
-             `piccolo import --rescue` if they matter, then restart {node} with an empty data directory"
+             `piccolo import --rescue` if they matter, move away any shards in which {node} votes, then restart \
+             it with an empty data directory"
         )?;
     }
     for (age, message) in status.shards.iter().flat_map(|shard| &shard.mismatch) {
