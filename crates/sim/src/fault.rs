@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::network::Machine;
 
 /// Machines as the bits of a number: bit 0 is machine 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machines(pub u16);
 
 impl Machines {
@@ -16,7 +18,7 @@ impl Machines {
 }
 
 /// How a process ends before its time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Death {
     /// As by kill -9: the kernel keeps what was written and closes the connections.
     Kill,
@@ -27,7 +29,7 @@ pub enum Death {
 }
 
 /// What becomes of a disk before its machine is started again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskFate {
     /// Nothing.
     Kept,
@@ -38,7 +40,7 @@ pub enum DiskFate {
 }
 
 /// The place in the work of a node at which it dies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
     /// Records were handed to the log, nothing is written yet.
     Handed,
@@ -54,7 +56,7 @@ pub enum Effect {
 
 /// Something that goes wrong, whole in itself: with its end, where it has one. So any part of a schedule is
 /// a schedule.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
     /// A process ends and is started again.
     Crash {

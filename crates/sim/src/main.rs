@@ -3,19 +3,23 @@
 // The one place that looks at real clocks and starts threads: each run stays a function of its seed.
 #![allow(clippy::disallowed_methods)]
 
+use std::error::Error;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use sim::invariants::Violation;
-use sim::plan::Plan;
+use sim::plan::{Plan, file};
 use sim::planted::Planted;
 use sim::run::run;
 use sim::shrink::shrink;
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--planted BUG] [--trace] [--keep-going]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim --plan FILE [--planted BUG]
 
   --seeds N     how many seeds are run [default: 1000]
   --seed S      the first of them [default: 1]
@@ -23,6 +27,8 @@ sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--planted BUG] [--trace]
   --threads T   how many run at once [default: as many as there are cores]
   --planted B   with that bug planted; a failure is expected then
   --trace       tells all that happened in the first seed
+  --save FILE   writes the shortest failing plan there
+  --plan FILE   runs a stored plan and prints its trace
   --keep-going  does not stop at the first failure, and does not look for the shortest one";
 
 /// How many runs the search for the shortest trace may take.
@@ -36,6 +42,8 @@ struct Options {
     planted: Option<Planted>,
     trace: bool,
     keep_going: bool,
+    plan: Option<PathBuf>,
+    save: Option<PathBuf>,
 }
 
 fn parse(arguments: &[String]) -> Option<Options> {
@@ -47,6 +55,8 @@ fn parse(arguments: &[String]) -> Option<Options> {
         planted: None,
         trace: false,
         keep_going: false,
+        plan: None,
+        save: None,
     };
     let mut arguments = arguments.iter();
     let mut seeds = None;
@@ -64,6 +74,8 @@ fn parse(arguments: &[String]) -> Option<Options> {
                     .find(|bug| format!("{bug:?}") == *name);
                 options.planted = Some(found?);
             }
+            "--plan" => options.plan = Some(arguments.next()?.into()),
+            "--save" => options.save = Some(arguments.next()?.into()),
             "--trace" => options.trace = true,
             "--keep-going" => options.keep_going = true,
             _ => return None,
@@ -96,16 +108,17 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    if options.trace {
-        let outcome = run(&Plan::of(options.first), options.planted, true);
-        for line in &outcome.trace {
-            println!("{line}");
-        }
-        println!("{:?}", outcome.result);
-        return match outcome.result {
-            Ok(_) => ExitCode::SUCCESS,
-            Err(_) => ExitCode::FAILURE,
+    if let Some(path) = &options.plan {
+        return match read_plan(path) {
+            Ok(plan) => trace(&plan, options.planted),
+            Err(error) => {
+                eprintln!("cannot read the plan {}: {error}", path.display());
+                ExitCode::from(2)
+            }
         };
+    }
+    if options.trace {
+        return trace(&Plan::of(options.first), options.planted);
     }
     let began = Instant::now();
     let found = search(&options, began);
@@ -126,9 +139,30 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     };
     if !options.keep_going {
-        tell_shortest(*seed, violation, options.planted);
+        let least = tell_shortest(*seed, violation, options.planted);
+        if let Some(path) = &options.save
+            && let Err(error) = fs::write(path, file::encode(&least))
+        {
+            eprintln!("cannot write the plan {}: {error}", path.display());
+        }
     }
     ExitCode::FAILURE
+}
+
+fn read_plan(path: &Path) -> Result<Plan, Box<dyn Error>> {
+    Ok(file::decode(&fs::read_to_string(path)?)?)
+}
+
+fn trace(plan: &Plan, planted: Option<Planted>) -> ExitCode {
+    let outcome = run(plan, planted, true);
+    for line in &outcome.trace {
+        println!("{line}");
+    }
+    println!("{:?}", outcome.result);
+    match outcome.result {
+        Ok(_) => ExitCode::SUCCESS,
+        Err(_) => ExitCode::FAILURE,
+    }
 }
 
 /// What this process has used.
@@ -182,7 +216,7 @@ fn search(options: &Options, began: Instant) -> Found {
 }
 
 /// Looks for the shortest run that fails in the same way, and tells all that happens in it.
-fn tell_shortest(seed: u64, violation: &Violation, planted: Option<Planted>) {
+fn tell_shortest(seed: u64, violation: &Violation, planted: Option<Planted>) -> Plan {
     println!("\nseed {seed} fails: {violation}\nlooking for the shortest run that does...");
     let plan = Plan::of(seed);
     let least = shrink(&plan, planted, violation.invariant, SHRINK_RUNS);
@@ -200,5 +234,6 @@ fn tell_shortest(seed: u64, violation: &Violation, planted: Option<Planted>) {
     for (at, fault) in &least.faults {
         println!("fault at {:.4}: {fault:?}", at.as_secs_f64());
     }
-    println!("again: cargo xtask sim --seed {seed} --seeds 1");
+    println!("again: cargo xtask sim --seed {seed} --seeds 1 [--save FILE]");
+    least
 }

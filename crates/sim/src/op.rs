@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use base::Db;
 use commands::{Reply, by_name};
+use serde::{Deserialize, Serialize};
 use shard::Commands;
 
 /// One command on one key. Values are numbers that no two operations of a run share, so that a value
 /// that is read tells who wrote it, and so that a counter can be set.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Op {
     /// GET.
     Get,

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::chance::Chance;
 use crate::fault::{Fault, Machines};
 use crate::network::Machine;
@@ -10,10 +12,12 @@ use crate::op::{Op, QUEUES};
 use crate::process::Settings;
 
 mod faults;
+pub mod file;
 mod queues;
 
 /// Everything about a run that is decided beforehand.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Plan {
     /// What the rest follows from, and the chances within the run.
     pub seed: u64,
@@ -46,8 +50,10 @@ pub struct Plan {
     /// When faults may begin and until when the last one ends: then everything is healed.
     pub turmoil: (Duration, Duration),
     /// What goes wrong and when, in the order of time.
+    #[serde(skip)]
     pub faults: Vec<(Duration, Fault)>,
     /// What clients ask for, in the order of time.
+    #[serde(skip)]
     pub requests: Vec<PlannedRequest>,
 }
 

@@ -1,4 +1,4 @@
-//! Runs of whole clusters: a few hundred seeds, and those that once failed.
+//! Runs of whole clusters from generated plans.
 
 // Runs share nothing, so some may run at once.
 #![allow(clippy::disallowed_methods)]
@@ -47,86 +47,4 @@ fn a_run_is_a_function_of_its_plan() {
         assert_eq!(first.result, second.result);
         assert_eq!(first.trace, second.trace);
     }
-}
-
-#[test]
-fn a_leader_that_is_removed_steps_down() {
-    holds(1554);
-}
-
-#[test]
-fn who_is_left_over_remembers_that_the_others_are_gone() {
-    holds(1777);
-    holds(1885);
-}
-
-#[test]
-fn a_sync_that_was_to_fail_does_not_when_faults_are_over() {
-    holds(2213);
-}
-
-#[test]
-fn a_hand_over_that_comes_to_nothing_ends() {
-    holds(238);
-}
-
-#[test]
-fn a_node_that_only_joins_lets_its_replicas_wait() {
-    holds(1494);
-}
-
-#[test]
-fn entries_that_wait_for_each_others_room_do_not_keep_full_logs_from_being_cut() {
-    holds(7_700_300);
-}
-
-#[test]
-fn a_log_that_fills_its_disk_leaves_room_for_a_larger_snapshot() {
-    holds(3168);
-}
-
-#[test]
-fn a_learner_that_is_gone_gets_no_vote() {
-    holds(7642);
-}
-
-#[test]
-fn a_sole_voter_leads_once_in_a_term() {
-    holds(9731);
-}
-
-#[test]
-fn nothing_is_taken_for_a_client_that_has_gone() {
-    holds(22696);
-    holds(27513);
-}
-
-#[test]
-fn who_joins_while_it_greets_is_known_to_have_joined() {
-    holds(23709);
-}
-
-#[test]
-fn a_connection_over_a_slow_link_takes_no_longer_than_who_dials_waits() {
-    holds(40765);
-}
-
-#[test]
-fn what_another_may_take_is_not_said_to_be_nothing() {
-    holds(42972);
-}
-
-#[test]
-fn who_had_no_room_for_a_snapshot_gets_it_soon_after_there_is_some() {
-    holds(61638);
-}
-
-#[test]
-fn a_pause_that_begins_late_ends_with_the_faults() {
-    holds(80311);
-}
-
-#[test]
-fn a_sole_founder_that_has_lost_its_disk_joins_those_who_came_since() {
-    holds(3805);
 }

@@ -1,0 +1,98 @@
+//! Runs that once failed, stored as plans in `tests/plans`.
+
+use std::fs;
+
+use sim::plan::file;
+use sim::run::run;
+
+#[track_caller]
+fn holds(name: &str) {
+    let path = format!("{}/tests/plans/{name}.plan", env!("CARGO_MANIFEST_DIR"));
+    let text = fs::read_to_string(&path).expect("the plan is stored");
+    let plan = file::decode(&text).unwrap_or_else(|error| panic!("{path}: {error}"));
+    if let Err(violation) = run(&plan, None, false).result {
+        panic!("{violation}; cargo xtask sim --plan {path}");
+    }
+}
+
+#[test]
+fn a_leader_that_is_removed_steps_down() {
+    holds("removed_leader_steps_down");
+}
+
+#[test]
+fn who_is_left_over_remembers_that_the_others_are_gone() {
+    holds("removal_survives_restart_1");
+    holds("removal_survives_restart_2");
+}
+
+#[test]
+fn a_sync_that_was_to_fail_does_not_when_faults_are_over() {
+    holds("sync_fault_ends_in_time");
+}
+
+#[test]
+fn a_hand_over_that_comes_to_nothing_ends() {
+    holds("failed_leader_transfer_ends");
+}
+
+#[test]
+fn a_node_that_only_joins_lets_its_replicas_wait() {
+    holds("joining_node_defers_replicas");
+}
+
+#[test]
+fn entries_that_wait_for_each_others_room_do_not_keep_full_logs_from_being_cut() {
+    holds("full_logs_do_not_deadlock");
+}
+
+#[test]
+fn a_log_that_fills_its_disk_leaves_room_for_a_larger_snapshot() {
+    holds("log_leaves_space_for_snapshot");
+}
+
+#[test]
+fn a_learner_that_is_gone_gets_no_vote() {
+    holds("dead_learner_is_not_promoted");
+}
+
+#[test]
+fn a_sole_voter_leads_once_in_a_term() {
+    holds("sole_voter_leads_once_per_term");
+}
+
+#[test]
+fn nothing_is_taken_for_a_client_that_has_gone() {
+    holds("no_pop_for_closed_client_1");
+    holds("no_pop_for_closed_client_2");
+}
+
+#[test]
+fn who_joins_while_it_greets_is_known_to_have_joined() {
+    holds("join_during_handshake");
+}
+
+#[test]
+fn a_connection_over_a_slow_link_takes_no_longer_than_who_dials_waits() {
+    holds("slow_handshake_times_out");
+}
+
+#[test]
+fn what_another_may_take_is_not_said_to_be_nothing() {
+    holds("claimed_element_is_not_reported_missing");
+}
+
+#[test]
+fn who_had_no_room_for_a_snapshot_gets_it_soon_after_there_is_some() {
+    holds("snapshot_retried_after_full_disk");
+}
+
+#[test]
+fn a_pause_that_begins_late_ends_with_the_faults() {
+    holds("late_pause_ends_in_time");
+}
+
+#[test]
+fn a_sole_founder_that_has_lost_its_disk_joins_those_who_came_since() {
+    holds("wiped_sole_founder_rejoins");
+}
