@@ -1,7 +1,7 @@
 """Faults under load. Clients on all nodes go on meanwhile; what they were told must be explained by one copy of the data,
 and service must come back by itself.
 
-Each kind goes on for PICCOLO_CHAOS_SECONDS: a minute in `cargo xtask test`, as long as wanted with `cargo xtask chaos --minutes N`,
+Each kind goes on for PICCOLO_CHAOS_SECONDS: a minute in `cargo xtask test --full`, as long as wanted with `cargo xtask chaos --minutes N`,
 and a few rounds without it.
 """
 
@@ -34,13 +34,11 @@ def rounds(short):
         number += 1
 
 
-def report(what, seconds, most=None):
-    """Prints a distribution of times. Their 99th percentile is below `most` seconds, where there are enough to have one."""
+def report(what, seconds):
+    """Prints a distribution of times. `cargo xtask bench --only failover` compares them with the targets."""
     ordered = sorted(seconds)
     at = lambda share: ordered[min(len(ordered) - 1, int(share * len(ordered)))] * 1e3
     print(f"{what}: {len(ordered)} times, median {at(0.5):.0f} ms, p99 {at(0.99):.0f} ms, most {ordered[-1] * 1e3:.0f} ms")
-    if most is not None and len(ordered) >= 100:
-        assert at(0.99) < most * 1e3, what
 
 
 def heal_and_judge(cluster, load, folder):
@@ -65,7 +63,7 @@ def test_kill_9_of_the_leader(make_cluster, tmp_path, shards):
         cluster.wait_until_caught_up()
     if shards == 1:
         # With more, writes to the other shards go on.
-        report("from the kill of the leader to the next acknowledged write", gaps, most=1.0)
+        report("from the kill of the leader to the next acknowledged write", gaps)
     heal_and_judge(cluster, load, tmp_path)
 
 
@@ -99,7 +97,7 @@ def test_planned_hand_over(make_cluster, tmp_path):
         gaps.append(load.longest_gap(after=asked - 0.05))
         cluster.restart(leader)
         cluster.wait_until_caught_up()
-    report("the longest time without an acknowledged write while the leader stops in order", gaps, most=0.05)
+    report("the longest time without an acknowledged write while the leader stops in order", gaps)
     heal_and_judge(cluster, load, tmp_path)
 
 

@@ -6,13 +6,14 @@
 //! output is Markdown, a row as soon as it is measured; what goes on is told on standard error. A target that is
 //! missed is a result, not a failure.
 //!
-//! - [`speed`], [`memory`], [`restart`], [`cluster`], [`snapshots`], [`types`], [`growth`]: the comparisons.
+//! - [`speed`], [`memory`], [`restart`], [`cluster`], [`failover`], [`snapshots`], [`types`], [`growth`]: the comparisons.
 //! - [`load`]: the load generator. [`crate::servers`]: starting and ending servers. [`bare`]: one that does nothing, to tell
 //!   what is within reach.
 //! - [`machine`]: what the figures depend on. [`table`]: medians and cells.
 
 mod bare;
 mod cluster;
+mod failover;
 mod growth;
 mod load;
 mod machine;
@@ -53,6 +54,7 @@ enum Subject {
     Memory,
     Restart,
     Cluster,
+    Failover,
     Snapshots,
     Types,
     Growth,
@@ -86,12 +88,13 @@ impl Options {
                         "memory" => Subject::Memory,
                         "restart" => Subject::Restart,
                         "cluster" => Subject::Cluster,
+                        "failover" => Subject::Failover,
                         "snapshots" => Subject::Snapshots,
                         "types" => Subject::Types,
                         "growth" => Subject::Growth,
                         other => {
                             return Err(format!(
-                                "--only is speed, memory, restart, cluster, snapshots, types or growth, not `{other}`"
+                                "--only is speed, memory, restart, cluster, failover, snapshots, types or growth, not `{other}`"
                             ));
                         }
                     });
@@ -162,7 +165,7 @@ impl Bench<'_> {
 pub(crate) fn run(options: &Options) -> Result<()> {
     let workspace = Workspace::load()?;
     let redis = match options.only {
-        Some(Subject::Cluster | Subject::Snapshots) => None,
+        Some(Subject::Cluster | Subject::Failover | Subject::Snapshots) => None,
         _ => Some(Tools::redis_server(&workspace).context("redis-server is not to be had")?),
     };
     let piccolo = match &options.binary {
@@ -190,6 +193,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         (Subject::Memory, memory::run),
         (Subject::Restart, restart::run),
         (Subject::Cluster, cluster::run),
+        (Subject::Failover, failover::run),
         (Subject::Snapshots, snapshots::run),
         (Subject::Types, types::run),
         (Subject::Growth, growth::run),

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::super::Bench;
 use crate::ask::Connection;
@@ -32,7 +33,8 @@ pub(in crate::bench) struct Cluster {
 pub(in crate::bench) struct Node {
     /// Where clients connect to.
     pub(in crate::bench) address: String,
-    port: u16,
+    pub(in crate::bench) port: u16,
+    command: Command,
     child: Child,
     log: PathBuf,
 }
@@ -77,11 +79,7 @@ impl Cluster {
             protocol: "resp",
             nodes: ports.iter().map(start).collect::<Result<_>>()?,
         };
-        cluster.wait(|node| {
-            let mut connection = Connection::open(node.port, ANSWER)?;
-            Ok(connection.info("piccolo", "cluster_state")? == "ok"
-                && connection.info("piccolo", "nodes_alive")? == NODES.to_string())
-        })?;
+        cluster.wait_until_ok()?;
         Ok(cluster)
     }
 
@@ -131,6 +129,15 @@ impl Cluster {
         };
         cluster.wait(|node| Ok(http_get(node.port, "/health")?.contains("\"health\":\"true\"")))?;
         Ok(cluster)
+    }
+
+    /// Waits until every Piccolo node reports a healthy cluster of three.
+    pub(in crate::bench) fn wait_until_ok(&self) -> Result<()> {
+        self.wait(|node| {
+            let mut connection = Connection::open(node.port, ANSWER)?;
+            Ok(connection.info("piccolo", "cluster_state")? == "ok"
+                && connection.info("piccolo", "nodes_alive")? == NODES.to_string())
+        })
     }
 
     /// Waits until it holds for each node. What a node that starts cannot answer yet is no error.
@@ -207,9 +214,29 @@ impl Node {
         Ok(Node {
             address: format!("127.0.0.1:{port}"),
             port,
+            command,
             child,
             log,
         })
+    }
+
+    /// Sends the signal and waits for the process to exit.
+    pub(in crate::bench) fn stop(&mut self, signal: Signal) -> Result<()> {
+        kill_process(Pid::from_child(&self.child), signal)?;
+        let start = Instant::now();
+        while self.child.try_wait()?.is_none() {
+            if start.elapsed() > FORMING {
+                bail!("{} does not stop:\n{}", self.address, end_of(&self.log));
+            }
+            thread::sleep(BETWEEN_LOOKS);
+        }
+        Ok(())
+    }
+
+    /// Starts a stopped node again on its data.
+    pub(in crate::bench) fn restart(&mut self) -> Result<()> {
+        self.child = self.command.spawn()?;
+        Ok(())
     }
 
     pub(in crate::bench) fn pid(&self) -> u32 {
