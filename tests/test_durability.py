@@ -8,11 +8,12 @@ import time
 import pytest
 
 from support.resp import Closed, Connection, command
+from support.sizes import FULL
 from support.waiting import wait_until
 
 CLIENTS = 8
 BATCH = 8
-KILLS = int(os.environ.get("PICCOLO_KILLS", "50"))
+KILLS = int(os.environ.get("PICCOLO_KILLS", 50 if FULL else 10))
 SEED = int(os.environ.get("PICCOLO_SEED", str(random.randrange(1 << 32))))
 
 

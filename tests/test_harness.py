@@ -114,3 +114,11 @@ def test_a_load_goes_on_where_it_is_answered(make_node, tmp_path):
 def test_a_reply_that_no_operation_can_get_fails_the_load():
     with pytest.raises(AssertionError):
         history.answer_of(ReplyError("WRONGTYPE"))
+
+
+def test_an_exception_in_a_thread_fails_its_test(tmp_path, pytestconfig):
+    path = tmp_path / "test_thread.py"
+    path.write_text("import threading\ndef test(): t = threading.Thread(target=lambda: 1 / 0); t.start(); t.join()\n")
+    options = ["-c", pytestconfig.inipath, "--rootdir", tmp_path, "--confcutdir", tmp_path]
+    ended = subprocess.run([sys.executable, "-m", "pytest", *options, path], capture_output=True, text=True, timeout=60)
+    assert ended.returncode == 1 and "ZeroDivisionError" in ended.stdout, ended.stdout

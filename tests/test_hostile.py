@@ -1,20 +1,23 @@
 """Bad input: the node stays up, its memory stays bounded, others are served."""
 
 import contextlib
+import errno
 import os
 import random
 import socket
 import struct
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from support.resp import Connection, ReplyError, command
+from support.sizes import FULL
 from support.waiting import wait_until
 
 MIB = 1 << 20
-STRINGS = int(os.environ.get("PICCOLO_RANDOM_STRINGS", "100000"))
+STRINGS = int(os.environ.get("PICCOLO_RANDOM_STRINGS", 100_000 if FULL else 10_000))
 
 
 @contextlib.contextmanager
@@ -84,8 +87,10 @@ def throw(address, count, seed):
                 connection.shutdown(socket.SHUT_WR)
                 while connection.recv(65536):
                     pass
-        except ConnectionError:
-            pass
+        except OSError as error:
+            # The node may have reset the connection already; shutdown() reports that as ENOTCONN.
+            if not isinstance(error, ConnectionError) and error.errno != errno.ENOTCONN:
+                raise
         finally:
             abort(connection)
 
@@ -95,12 +100,9 @@ def test_random_bytes(node, listener):
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
     address = node.bound(listener)
-    with stays_up(node):
-        threads = [threading.Thread(target=throw, args=(address, STRINGS // 4, seed + n)) for n in range(4)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
+    with stays_up(node), ThreadPoolExecutor(4) as pool:
+        for sender in [pool.submit(throw, address, STRINGS // 4, seed + n) for n in range(4)]:
+            sender.result()
 
 
 @pytest.mark.parametrize(

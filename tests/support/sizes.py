@@ -1,0 +1,5 @@
+"""Test sizes: brief by default, large under `cargo xtask test --full`."""
+
+import os
+
+FULL = os.environ.get("PICCOLO_FULL") == "1"
