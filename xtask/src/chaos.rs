@@ -5,8 +5,7 @@ use anyhow::{Result, bail};
 
 use crate::report::Report;
 use crate::run::Cargo;
-use crate::test::{self, CHAOS, CHAOS_SECONDS, CHECKER, Pytest};
-use crate::tools::Tools;
+use crate::test::{self, CHAOS, CHAOS_SECONDS, CHECKER, Pytest, Size};
 use crate::workspace::Workspace;
 
 /// How long, and what.
@@ -60,23 +59,18 @@ impl Options {
 /// # Errors
 /// Python or the binary is not to be had.
 pub(crate) fn run(workspace: &Workspace, report: &mut Report, options: &Options) -> Result<()> {
-    println!("\n=== tools for tests");
-    let tools = Tools::bring(workspace);
-    let cargo = Cargo::new(workspace);
-    let built = report.check("release build", || {
-        cargo.succeeds(&["build", "--release", "--package", "piccolo", "--locked"])
-    });
-    let checker = report.check("history checker", || test::build_checker(&cargo));
+    let Some(tools) = test::prepare(workspace, report, Size::Full) else {
+        bail!("there is no binary to test, or nothing to judge its histories with");
+    };
     let python = match &tools.python {
-        Ok(python) if built && checker => python,
-        Ok(_) => bail!("there is no binary to test, or nothing to judge its histories with"),
+        Ok(python) => python,
         Err(reason) => bail!("there is no Python: {reason}"),
     };
     let pytest = Pytest {
         workspace,
         tools: &tools,
         python,
-        checker,
+        size: Size::Full,
     };
     let mut arguments = vec!["-s", CHAOS];
     if let Some(only) = &options.only {

@@ -1,10 +1,11 @@
-//! What developers and CI run: `cargo xtask verify`, `fix`, `test`, `tidy`, `bench`, `sim`, `chaos`,
+//! What developers and CI run: `cargo xtask verify`, `lint`, `fix`, `test`, `tidy`, `bench`, `sim`, `chaos`,
 //! `conformance` and `check-history`.
 
 mod ask;
 mod bench;
 mod chaos;
 mod conformance;
+mod lint;
 mod report;
 mod run;
 mod servers;
@@ -20,14 +21,17 @@ use anyhow::Result;
 
 use crate::report::Report;
 use crate::run::Cargo;
+use crate::test::Size;
 use crate::workspace::Workspace;
 
 const USAGE: &str = "\
 cargo xtask COMMAND
 
-  verify   what CI runs, and changes nothing: formatting, clippy, tidy, docs, test
-  test     every test; brings what they need: Python packages in a virtual environment and a
-           redis-server as oracle, both under target/, nothing installed
+  verify   what CI runs, and changes nothing: lint, then test
+  lint     formatting, clippy, tidy, docs, fuzz targets, ruff
+  test     every test, each scenario briefly; brings what they need: Python packages in a virtual
+           environment and a redis-server as oracle, both under target/, nothing installed
+             --full           at full size, on the release build, with an upgrade from format 1
   tidy     the house rules: the arrows of ARCHITECTURE.md, file lengths, words, links
   fix      rewrites: formatting, and what clippy can mend by itself
   sim      whole clusters in one thread each, from a seed, with faults; tells the first seed that fails, and
@@ -36,6 +40,8 @@ cargo xtask COMMAND
              --seed S         the first of them [default: 1]
              --minutes M      no new one is begun after so long
              --trace          tells all that happens in the first
+             --save FILE      writes the shortest failing plan there
+             --plan FILE      runs a stored plan and prints its trace
              --planted BUG    with a bug of crates/sim/src/planted.rs in it: a failure is expected
   chaos    faults on real clusters under load, each kind for a long time; as root, else without partitions
              --minutes N      how long each kind of fault [default: 10]
@@ -49,7 +55,7 @@ cargo xtask COMMAND
            whether what clients of a cluster were told can have come from one copy of the data; the form of
            the file stands in crates/sim/src/history_file.rs
   bench    Piccolo against Redis and etcd, as tables for docs/benchmarks.md; on a quiet machine, 20 minutes
-             --only WHAT      speed, memory, restart, cluster, snapshots, types or growth
+             --only WHAT      speed, memory, restart, cluster, failover, snapshots, types or growth
              --rounds N       rounds of each comparison, of which the median counts [default: 5]
              --seconds S      how long a round of speed is [default: 3]
              --keys N         how many keys [default: 1000000; memory, restart, snapshots: 5000000;
@@ -63,8 +69,16 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let result = match arguments[..] {
-        ["verify"] => checked(verify),
-        ["test"] => checked(test::run),
+        ["verify"] => checked(|workspace, report| {
+            lint::run(workspace, report);
+            test::run(workspace, report, Size::Brief)
+        }),
+        ["lint"] => checked(|workspace, report| {
+            lint::run(workspace, report);
+            Ok(())
+        }),
+        ["test"] => checked(|workspace, report| test::run(workspace, report, Size::Brief)),
+        ["test", "--full"] => checked(|workspace, report| test::run(workspace, report, Size::Full)),
         ["tidy"] => checked(|workspace, report| {
             tidy::run(workspace, report);
             Ok(())
@@ -119,48 +133,6 @@ fn checked(checks: impl FnOnce(&Workspace, &mut Report) -> Result<()>) -> Result
     checks(&workspace, &mut report)?;
     println!("{report}");
     Ok(report.failed() == 0)
-}
-
-fn verify(workspace: &Workspace, report: &mut Report) -> Result<()> {
-    let cargo = Cargo::new(workspace);
-    report.check("formatting", || {
-        cargo.succeeds(&["fmt", "--all", "--check"])
-    });
-    report.check("clippy", || {
-        let lints = [
-            "clippy",
-            "--workspace",
-            "--all-targets",
-            "--locked",
-            "--keep-going",
-            "--",
-            "-D",
-            "warnings",
-        ];
-        cargo.succeeds(&lints)
-    });
-    tidy::run(workspace, report);
-    report.check("docs", || {
-        cargo.with("RUSTDOCFLAGS", "-D warnings").succeeds(&[
-            "doc",
-            "--workspace",
-            "--no-deps",
-            "--locked",
-        ])
-    });
-    report.check("fuzz targets", || check_fuzz_targets(workspace, &cargo));
-    test::run(workspace, report)
-}
-
-/// They run by hand, with another compiler, and are a workspace of their own: here only whether they compile.
-fn check_fuzz_targets(workspace: &Workspace, cargo: &Cargo<'_>) -> Result<bool> {
-    let manifest = workspace.root.join("fuzz/Cargo.toml").display().to_string();
-    let target = workspace.target.join("fuzz-check").display().to_string();
-    let arguments = ["check", "--locked", "--manifest-path", &manifest];
-    // Nothing is linked, so libFuzzer need not be built, which takes a compiler of C++.
-    cargo
-        .with("CUSTOM_LIBFUZZER_PATH", "/nowhere/libfuzzer.a")
-        .succeeds(&[&arguments[..], &["--target-dir", &target]].concat())
 }
 
 fn fix() -> Result<bool> {

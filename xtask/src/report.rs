@@ -1,6 +1,8 @@
 //! What came of each check: passed, failed or skipped, and how long it took.
 
 use std::fmt;
+use std::panic::resume_unwind;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -8,6 +10,7 @@ use anyhow::Result;
 /// The rows of the table at the end.
 pub(crate) struct Report {
     rows: Vec<Row>,
+    started: Instant,
 }
 
 /// A step and what it counted. A plain check counts as one test.
@@ -53,7 +56,38 @@ impl Counts {
 
 impl Report {
     pub(crate) fn new() -> Report {
-        Report { rows: Vec::new() }
+        Report {
+            rows: Vec::new(),
+            started: Instant::now(),
+        }
+    }
+
+    /// Runs two sequences of steps at the same time, and returns the results of both.
+    pub(crate) fn overlap<A, B: Send>(
+        &mut self,
+        first: impl FnOnce(&mut Report) -> A,
+        second: impl FnOnce(&mut Report) -> B + Send,
+    ) -> (A, B) {
+        let mut other = Report::new();
+        let results = thread::scope(|scope| {
+            let second = scope.spawn(|| second(&mut other));
+            (
+                first(self),
+                second.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            )
+        });
+        for row in other.rows {
+            self.add(&format!("{} (meanwhile)", row.name), row.counts, row.time);
+        }
+        results
+    }
+
+    /// Times a step that checks nothing.
+    pub(crate) fn time<T>(&mut self, name: &str, step: impl FnOnce() -> T) -> T {
+        let start = Instant::now();
+        let result = step();
+        self.add(name, Counts::default(), start.elapsed());
+        result
     }
 
     /// Runs a check that passes or fails as a whole. An error is a failure, and is printed.
@@ -105,6 +139,8 @@ fn verdict(counts: &Counts) -> &'static str {
         "FAILED"
     } else if counts.passed > 0 {
         "passed"
+    } else if counts.skipped.is_empty() {
+        "-"
     } else {
         "SKIPPED"
     }
@@ -135,6 +171,8 @@ impl fmt::Display for Report {
                 time.as_secs_f64()
             )?;
         }
+        let elapsed = self.started.elapsed().as_secs_f64();
+        writeln!(f, "{:width$}  {elapsed:39.1} s", "total")?;
         for name in self.rows.iter().flat_map(|row| &row.counts.failed) {
             writeln!(f, "FAILED {name}")?;
         }
@@ -154,6 +192,22 @@ impl fmt::Display for Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failure_in_an_overlapped_step_counts() {
+        let mut report = Report::new();
+        let step = |passed| {
+            move |report: &mut Report| {
+                report.add("step", Counts::of("step", passed), Duration::ZERO)
+            }
+        };
+        report.overlap(step(true), step(false));
+        assert!(
+            report
+                .to_string()
+                .ends_with("1 passed, 1 failed, 0 skipped")
+        );
+    }
 
     #[test]
     fn the_last_line_counts_everything() {

@@ -1,51 +1,122 @@
 //! `cargo xtask test`: every test there is.
+//!
+//! One build in the dev profile serves the Rust tests and the end-to-end tests. The latter mostly wait, so they run in
+//! parallel, and the Rust tests are compiled in the CPU time that they leave.
 
 use std::path::Path;
+use std::thread;
 
 use anyhow::Result;
 
 use crate::report::{Counts, Report};
 use crate::run::{self, Cargo};
-use crate::tools::{self, Tools};
-use crate::workspace::Workspace;
+use crate::tools::{self, Tools, format1};
+use crate::workspace::{self, Workspace};
 
-/// Runs the tests of the workspace, then those that drive the real binary.
+/// How much of each scenario is run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Size {
+    Brief,
+    /// Large sizes, a minute of each fault, the release build, and the upgrade from format 1.
+    Full,
+}
+
+impl Size {
+    /// The environment variable that tests read it from.
+    fn variable(self) -> (&'static str, String) {
+        (
+            "PICCOLO_FULL",
+            if self == Size::Full { "1" } else { "" }.to_owned(),
+        )
+    }
+}
+
+/// Runs the tests that drive the real binary, then those of the workspace.
 ///
 /// What they need is brought first; what cannot be had makes the tests that need it SKIPPED, by name.
-pub(crate) fn run(workspace: &Workspace, report: &mut Report) -> Result<()> {
-    println!("\n=== tools for tests");
-    let tools = Tools::bring(workspace);
-    let mut cargo = Cargo::new(workspace);
-    for (variable, path) in tools.variables() {
-        cargo = cargo.with(variable, path.display().to_string());
+pub(crate) fn run(workspace: &Workspace, report: &mut Report, size: Size) -> Result<()> {
+    let Some(tools) = prepare(workspace, report, size) else {
+        report.skip("all tests", "the build failed");
+        return Ok(());
+    };
+    let (listed, built) = report.overlap(
+        |report| end_to_end(workspace, &tools, report, size),
+        |report| report.check("build Rust tests", || build_tests(workspace)),
+    );
+    if built {
+        let (variable, value) = size.variable();
+        let mut cargo = Cargo::new(workspace).with(variable, value);
+        for (variable, path) in tools.variables() {
+            cargo = cargo.with(variable, path.display().to_string());
+        }
+        report.count("cargo test", || cargo_test(&cargo));
     }
-    report.count("cargo test", || cargo_test(&cargo));
-    let built = report.check("release build", || {
-        cargo.succeeds(&["build", "--release", "--package", "piccolo", "--locked"])
-    });
-    match &tools.python {
+    listed
+}
+
+/// Builds the programs that the end-to-end tests run, and downloads the tools meanwhile. None if the build fails.
+pub(crate) fn prepare(workspace: &Workspace, report: &mut Report, size: Size) -> Option<Tools> {
+    let cargo = Cargo::new(workspace);
+    // With --examples, features resolve as for `cargo test`, which can then reuse every library.
+    let programs = ["build", "--workspace", "--locked", "--bins", "--examples"];
+    let release = ["build", "--release", "--package", "piccolo", "--locked"];
+    let (built, tools) = report.overlap(
+        |report| {
+            report.check("build", || cargo.succeeds(&programs))
+                && (size == Size::Brief
+                    || report.check("release build", || cargo.succeeds(&release)))
+        },
+        |report| report.time("tools", || Tools::bring(workspace)),
+    );
+    built.then_some(tools)
+}
+
+/// At the lowest priority, so that it does not delay the nodes under test.
+fn build_tests(workspace: &Workspace) -> Result<bool> {
+    run::succeeds(
+        run::program("nice")
+            .current_dir(&workspace.root)
+            .args(["-n", "19"])
+            .arg(workspace::cargo())
+            .args(["test", "--workspace", "--locked", "--no-run", "--quiet"]),
+    )
+}
+
+fn end_to_end(workspace: &Workspace, tools: &Tools, report: &mut Report, size: Size) -> Result<()> {
+    let pytest = match &tools.python {
+        Ok(python) => Pytest {
+            workspace,
+            tools,
+            python,
+            size,
+        },
         Err(reason) => {
             for name in tools::python::test_files(workspace)? {
                 report.skip(&format!("tests/{name}"), reason);
             }
+            return Ok(());
         }
-        Ok(_) if !built => report.skip("pytest", "there is no binary to test"),
-        Ok(python) => {
-            let checker = report.check("history checker", || build_checker(&cargo));
-            let pytest = Pytest {
-                workspace,
-                tools: &tools,
-                python,
-                checker,
-            };
-            report.count("pytest", || pytest.run(&["tests", "--ignore", CHAOS], &[]));
-            // Each kind of fault for a minute, some side by side: most of the time they wait for something.
-            let seconds = [(CHAOS_SECONDS, "60".to_owned())];
-            report.count("chaos", || {
-                pytest.run(&[CHAOS, "--numprocesses", "3"], &seconds)
-            });
-        }
+    };
+    if size == Size::Brief {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let workers = format!("--numprocesses={}", (cores + 1).min(8));
+        let arguments = ["tests", &workers, "--dist=worksteal", "--durations=10"];
+        report.count("pytest", || pytest.run(&arguments, &[]));
+        return Ok(());
     }
+    let mut variables = Vec::new();
+    report.check("format 1 build", || {
+        let binary = format1::bring(workspace)?;
+        variables.push((format1::VARIABLE, binary.display().to_string()));
+        Ok(true)
+    });
+    report.count("pytest", || {
+        pytest.run(&["tests", "--ignore", CHAOS], &variables)
+    });
+    let seconds = [(CHAOS_SECONDS, "60".to_owned())];
+    report.count("chaos", || {
+        pytest.run(&[CHAOS, "--numprocesses", "3"], &seconds)
+    });
     Ok(())
 }
 
@@ -53,32 +124,27 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report) -> Result<()> {
 pub(crate) const CHAOS: &str = "tests/test_chaos.py";
 pub(crate) const CHAOS_SECONDS: &str = "PICCOLO_CHAOS_SECONDS";
 
-/// Builds what judges the histories of clusters, and what runs golden scripts on them.
-pub(crate) fn build_checker(cargo: &Cargo<'_>) -> Result<bool> {
-    let packages = ["--package", "sim", "--package", "golden"];
-    let programs = ["--bin", CHECKER, "--bin", PLAYER];
-    let arguments = [&["build", "--locked"], &packages[..], &programs[..]].concat();
-    cargo.succeeds(&arguments)
-}
-
 /// The program that judges histories, of the crate `sim`.
 pub(crate) const CHECKER: &str = "check-history";
 /// The program that runs golden scripts, of the crate `golden`.
 const PLAYER: &str = "play-golden";
 
-/// The tests that drive the release build.
+/// The tests that drive the real binary.
 pub(crate) struct Pytest<'a> {
     pub(crate) workspace: &'a Workspace,
     pub(crate) tools: &'a Tools,
     pub(crate) python: &'a Path,
-    /// Whether the checker of histories is built.
-    pub(crate) checker: bool,
+    pub(crate) size: Size,
 }
 
 impl Pytest<'_> {
     /// Runs it with these arguments and variables, and counts its results.
     pub(crate) fn run(&self, arguments: &[&str], variables: &[(&str, String)]) -> Result<Counts> {
         let target = &self.workspace.target;
+        let binary = match self.size {
+            Size::Brief => "debug/piccolo",
+            Size::Full => "release/piccolo",
+        };
         let mut command = run::program(self.python);
         command
             .current_dir(&self.workspace.root)
@@ -87,13 +153,12 @@ impl Pytest<'_> {
             .env("PYTHONDONTWRITEBYTECODE", "1")
             .env("PYTHONUNBUFFERED", "1")
             .env("PYTHONUTF8", "1")
-            .env("PICCOLO_BIN", target.join("release/piccolo"))
+            .env("PICCOLO_BIN", target.join(binary))
+            .env("PICCOLO_CHECKER", target.join("debug").join(CHECKER))
+            .env("PICCOLO_PLAYER", target.join("debug").join(PLAYER))
+            .envs([self.size.variable()])
             .envs(self.tools.variables())
             .envs(variables.iter().map(|(name, value)| (name, value)));
-        if self.checker {
-            command.env("PICCOLO_CHECKER", target.join("debug").join(CHECKER));
-            command.env("PICCOLO_PLAYER", target.join("debug").join(PLAYER));
-        }
         let mut results = PytestResults::default();
         let status = run::streamed(&mut command, |line| results.read(line))?;
         Ok(results.counts(status.success()))

@@ -4,11 +4,13 @@
 //! - [`lengths`]: a file holds one subject; those that grew too long may only shrink.
 //! - [`words`]: what must not be left in the sources.
 //! - [`links`]: documents point at files that are there.
+//! - [`test_modules`]: every test file is compiled.
 
 mod arrows;
 mod files;
 mod lengths;
 mod links;
+mod test_modules;
 mod words;
 
 use std::fmt;
@@ -56,6 +58,12 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report) {
     report.check("tidy: words", || {
         let texts = files::texts(&workspace.root, &["rs", "py", "md", "toml", "sh", "txt"])?;
         Ok(told(&words::check(&texts)))
+    });
+    report.check("tidy: test modules", || {
+        Ok(told(&test_modules::check(&files::texts(
+            &workspace.root,
+            &["rs"],
+        )?)))
     });
     report.check("tidy: links", || {
         let documents = files::texts(&workspace.root, &["md"])?;

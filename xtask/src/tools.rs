@@ -4,6 +4,7 @@
 //! All of it is kept under `target/test-tools` and nothing is installed into the machine. A tool is
 //! made under another name first, so that one whose making broke off is never taken for whole.
 
+pub(crate) mod format1;
 mod node;
 pub(crate) mod python;
 mod redis;
@@ -46,6 +47,11 @@ impl Tools {
             println!("{variable}: {}", path.display());
         }
         Tools { python, others }
+    }
+
+    /// The Python interpreter alone, with the packages of `tests/requirements.txt`.
+    pub(crate) fn python(workspace: &Workspace) -> Result<PathBuf> {
+        python::bring(workspace, &workspace.target.join("test-tools"))
     }
 
     /// The redis-server alone, found or brought; without it there is nothing to compare with.

@@ -1,0 +1,66 @@
+//! `cargo xtask lint`: the checks that run no test and change nothing.
+
+use anyhow::Result;
+
+use crate::report::Report;
+use crate::run::{Cargo, program, succeeds};
+use crate::tidy;
+use crate::tools::Tools;
+use crate::workspace::Workspace;
+
+/// Adds a row to the report for each check.
+pub(crate) fn run(workspace: &Workspace, report: &mut Report) {
+    report.overlap(
+        |report| rust(workspace, report),
+        |report| python(workspace, report),
+    );
+}
+
+fn python(workspace: &Workspace, report: &mut Report) {
+    report.check("ruff", || {
+        let mut ruff = program(Tools::python(workspace)?);
+        ruff.current_dir(&workspace.root);
+        succeeds(ruff.args(["-m", "ruff", "check", "--no-cache"]))
+    });
+}
+
+fn rust(workspace: &Workspace, report: &mut Report) {
+    let cargo = Cargo::new(workspace);
+    report.check("formatting", || {
+        cargo.succeeds(&["fmt", "--all", "--check"])
+    });
+    report.check("clippy", || {
+        let lints = [
+            "clippy",
+            "--workspace",
+            "--all-targets",
+            "--locked",
+            "--keep-going",
+            "--",
+            "-D",
+            "warnings",
+        ];
+        cargo.succeeds(&lints)
+    });
+    tidy::run(workspace, report);
+    report.check("docs", || {
+        cargo.with("RUSTDOCFLAGS", "-D warnings").succeeds(&[
+            "doc",
+            "--workspace",
+            "--no-deps",
+            "--locked",
+        ])
+    });
+    report.check("fuzz targets", || check_fuzz_targets(workspace, &cargo));
+}
+
+/// They run by hand, with another compiler, and are a workspace of their own: here only whether they compile.
+fn check_fuzz_targets(workspace: &Workspace, cargo: &Cargo<'_>) -> Result<bool> {
+    let manifest = workspace.root.join("fuzz/Cargo.toml").display().to_string();
+    let target = workspace.target.display().to_string();
+    let arguments = ["check", "--locked", "--manifest-path", &manifest];
+    // Nothing is linked, so libFuzzer need not be built, which takes a compiler of C++.
+    cargo
+        .with("CUSTOM_LIBFUZZER_PATH", "/nowhere/libfuzzer.a")
+        .succeeds(&[&arguments[..], &["--target-dir", &target]].concat())
+}
