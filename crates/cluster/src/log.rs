@@ -92,6 +92,8 @@ const IDLE: Duration = Duration::from_millis(20);
 /// To find what keeps a full log may take reading all of it, and purges wait meanwhile: attempts are so many times as far apart as
 /// they take.
 const CARRY_SPACING: u32 = 10;
+/// Each unsynced segment is an open file, so with this many the log is synced whatever the setting.
+const UNSYNCED_SEGMENTS: usize = 32;
 const EVERY_SECOND: Duration = Duration::from_secs(1);
 
 impl std::fmt::Debug for LogWriter {
@@ -503,6 +505,9 @@ impl LogWriter {
 
     fn keep_up(&self, next_carry: &mut Instant) -> Result<(), WalError> {
         self.upkeep_requested.store(false, Ordering::Relaxed);
+        if lock(&self.wal).unsynced_segments() >= UNSYNCED_SEGMENTS {
+            self.sync()?;
+        }
         let mut outcome = self.run_upkeep();
         let began = Instant::now();
         if matches!(outcome, Err(WalError::NoRoom { .. })) && began >= *next_carry {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
@@ -17,7 +18,7 @@ use crate::hang_up::{HangUp, Refusal};
 use crate::outage::{Outage, Strangers};
 use crate::shared::{Shared, stopped};
 
-/// How many accepted connections may be open.
+/// How many accepted connections may be open; at most a tenth of the limit of open files, so that the log keeps its share.
 pub const CONNECTIONS_LIMIT: usize = 1024;
 
 /// How long accepting rests after it failed, because this process has no file descriptor left, say.
@@ -26,7 +27,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Accepts until the node stops. One connection's trouble is its own.
 pub(crate) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
     let mut stop = shared.stop.subscribe();
-    let room = Arc::new(Semaphore::new(CONNECTIONS_LIMIT));
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let limit = (files / 10).min(CONNECTIONS_LIMIT as u64) as usize;
+    let room = Arc::new(Semaphore::new(limit));
     let mut outage = Outage::default();
     let strangers = Arc::new(Mutex::new(Strangers::default()));
     loop {
@@ -47,9 +50,7 @@ pub(crate) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
                         shared.spawn(connection);
                     }
                     Err(_) => {
-                        let why = Refusal::TooManyConnections {
-                            limit: CONNECTIONS_LIMIT,
-                        };
+                        let why = Refusal::TooManyConnections { limit };
                         let text = why.to_string();
                         let tell = locked(&strangers).failed(now, remote.ip(), &text);
                         let level = if tell { Level::WARN } else { Level::DEBUG };

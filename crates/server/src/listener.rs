@@ -1,12 +1,14 @@
 //! Accepting clients and spreading them over the cores.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Core;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, info, warn};
 
 use crate::connection::Moving;
@@ -25,10 +27,13 @@ pub(crate) type Cores = Vec<UnboundedSender<Arrival>>;
 /// A connection that a core is to serve from now on.
 pub(crate) enum Arrival {
     /// It was just accepted, as the connection of that number.
-    New(std::net::TcpStream, usize),
+    New(std::net::TcpStream, usize, OwnedSemaphorePermit),
     /// Another core served it before.
     Moved(Box<Moving>),
 }
+
+/// So many connections may be accepted and not yet counted against `maxclients`: a burst must not use up the open files.
+const UNCOUNTED: usize = 32;
 
 /// After an error that time may heal, such as too many open files.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -75,7 +80,10 @@ impl Listener {
         let mut number = 0;
         // How often accepting has failed in a row.
         let mut failures = 0_u64;
+        let uncounted = Arc::new(Semaphore::new(UNCOUNTED));
         loop {
+            let permit = Arc::clone(&uncounted).acquire_owned().await;
+            let permit = permit.expect("the semaphore is never closed");
             let stream = match listener.accept().await {
                 Ok((stream, address)) => {
                     if failures > 0 {
@@ -99,7 +107,7 @@ impl Listener {
             let core = &self.cores[server.placement().core_of(number)];
             match stream
                 .into_std()
-                .map(|stream| core.send(Arrival::New(stream, number)))
+                .map(|stream| core.send(Arrival::New(stream, number, permit)))
             {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Ok(()),
@@ -125,7 +133,7 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server, random_se
     let core = CoreServer::new(core, &server, cores, random_seed);
     while let Some(arrival) = arrivals.recv().await {
         match arrival {
-            Arrival::New(stream, number) => {
+            Arrival::New(stream, number, _permit) => {
                 let adopted = stream
                     .set_nodelay(true)
                     .and_then(|()| SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE))

@@ -371,6 +371,11 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
+    /// The number of full segments that stay open until the next sync.
+    pub fn unsynced_segments(&self) -> usize {
+        self.unsynced.len()
+    }
+
     /// The end of what was appended.
     pub fn end(&self) -> LogPosition {
         self.end
