@@ -91,15 +91,11 @@ def test_waitaof_syncs_a_log_that_is_never_synced(make_node, tmp_path):
         assert syncs() >= before + 10
 
 
-def test_format_1_nodes_are_neither_overcounted_nor_waited_for(make_cluster, tool, monkeypatch):
+def test_format_1_nodes_are_neither_overcounted_nor_waited_for(make_cluster, tool):
     cluster = make_cluster(3)
     new, _, old = cluster.nodes
-    with monkeypatch.context() as patch:
-        patch.setenv("PICCOLO_BIN", tool("PICCOLO_FORMAT1_BIN"))
-        old.spawn()
-    for node in cluster.others(old):
-        node.spawn()
-    cluster.wait_until_ok()
+    old.program = tool("PICCOLO_FORMAT1_BIN")
+    cluster.start()
     for leader, in_logs, on_disks in [(new, 2, [1, 1]), (old, 1, [0, 0])]:
         with new.connect() as connection:
 

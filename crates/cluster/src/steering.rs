@@ -456,12 +456,12 @@ impl Steering {
     /// Brings up what is on disk. A node that has lost its copy of the map and has no replica of shard 0 does
     /// not know how many shards there are: it waits until another node tells it.
     fn recover(&self, map: Option<&ClusterMap>) -> Result<(), SteeringError> {
-        let opened = self.store.open(&self.dirs())?;
         // What the replica of shard 0 has applied so far may be older than the kept map, and a password that is not
-        // known yet would let everybody in.
+        // known yet would let everybody in. Clients also authenticate by it during the load.
         if let Some(kept) = map {
             self.store.hear_settings_of(kept);
         }
+        let opened = self.store.open(&self.dirs())?;
         let Some(map) = opened.map().or(map).cloned() else {
             warn!(
                 "the map of the cluster is not here; the shards start when another node tells it"

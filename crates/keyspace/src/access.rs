@@ -4,7 +4,35 @@
 //! and Redis's logarithmic counter, which uses raise more rarely the higher it is, and which loses one for each minute without any. An entry
 //! that still has the other form is taken as well as that goes, and changed when somebody asks for it.
 
+use std::cell::Cell;
+
 use base::Timestamp;
+
+thread_local! {
+    static NO_TOUCH: Cell<bool> = const { Cell::new(false) };
+}
+
+/// While this exists, [`Entry::touch`](crate::Entry::touch) does nothing on its thread.
+pub struct NoTouch(());
+
+impl NoTouch {
+    /// To be held around one read.
+    pub fn begin() -> NoTouch {
+        NO_TOUCH.set(true);
+        NoTouch(())
+    }
+
+    #[inline]
+    pub(crate) fn is_on() -> bool {
+        NO_TOUCH.get()
+    }
+}
+
+impl Drop for NoTouch {
+    fn drop(&mut self) {
+        NO_TOUCH.set(false);
+    }
+}
 
 /// See the module. Times go round after 68 years, and minutes after 16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

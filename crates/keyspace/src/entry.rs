@@ -161,7 +161,9 @@ impl<'k> Entry<'k> {
     /// Notes a use at `now`. Not part of the state.
     #[inline]
     pub fn touch(&self, now: Timestamp) {
-        self.set_access(self.access().used(now));
+        if !crate::NoTouch::is_on() {
+            self.set_access(self.access().used(now));
+        }
     }
 
     /// The seconds since the last use that was noted, or the last write. Not part of the state.

@@ -64,6 +64,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+pub use access::NoTouch;
 pub use collection::Absent;
 pub use digest::StateDigest;
 pub use entry::Entry;

@@ -1,15 +1,19 @@
 //! The ways from the sessions of clients to the peers and to steering, of which `server` knows nothing.
 
+use std::sync::{Arc, OnceLock};
+
 use cluster::{AdminCommand, ClusterState, Helm};
 use peer::{PeerState, Peers};
 use server::{AdminRequest, ClusterFacts, Links, PeerFacts};
 
-/// Those of a node.
-pub(crate) fn to(peers: Peers, helm: Helm) -> Links {
+/// Those of a node. `linked` is set once the node has loaded its data.
+pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>) -> Links {
+    let [for_peers, for_view, for_admin] = [linked; 3].map(Arc::clone);
     let peer_facts = move || {
-        peers
-            .statuses()
+        for_peers
+            .get()
             .into_iter()
+            .flat_map(|(peers, _)| peers.statuses())
             .map(|peer| PeerFacts {
                 name: peer.name,
                 address: peer.address.to_string(),
@@ -19,8 +23,15 @@ pub(crate) fn to(peers: Peers, helm: Helm) -> Links {
             })
             .collect()
     };
-    let view = helm.view();
     let cluster = move || {
+        let Some((_, helm)) = for_view.get() else {
+            return ClusterFacts {
+                cluster_id: None,
+                state: "forming",
+                voters: 0,
+            };
+        };
+        let view = helm.view();
         let view = view.borrow();
         ClusterFacts {
             cluster_id: view.id,
@@ -36,7 +47,10 @@ pub(crate) fn to(peers: Peers, helm: Helm) -> Links {
     Links {
         peers: Box::new(peer_facts),
         cluster: Box::new(cluster),
-        admin: Box::new(move |request| Box::pin(helm.ask(admin_command(request)))),
+        admin: Box::new(move |request| {
+            let (_, helm) = for_admin.get().expect("PICCOLO is refused while loading");
+            Box::pin(helm.ask(admin_command(request)))
+        }),
     }
 }
 

@@ -7,14 +7,14 @@
 //! 3. the folder `node-<peer port>` (`folder.rs`), locked, and the identity in it, with the next incarnation on disk
 //!    before anything is said to anybody;
 //! 4. the port for clients, because other nodes are told where it is; nobody is let in yet;
-//! 5. recovery of what the node held, which tells its progress; clients that come while it takes long are told so (`loading.rs`);
-//! 6. the peers: accepting and dialling;
-//! 7. the cores, which serve clients: the first on the main thread, the others on threads of their own;
+//! 5. the cores, which serve clients: the first on the main thread, the others on threads of their own;
+//! 6. recovery of what the node held, which logs its progress; if it takes long, clients can connect meanwhile (`loading.rs`);
+//! 7. the peers: accepting and dialling;
 //! 8. steering: founding or joining where there is no cluster, and from then on what
 //!    concerns the node as a whole;
 //! 9. the line "ready to serve", with the command that talks to it, once the node votes where it is needed.
 //!
-//! It stops in the reverse order, after it has handed over what it leads.
+//! To stop, it hands over what it leads, then ends the cores, the log and the peers.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -38,7 +38,7 @@ use crate::bind::{self, Listener};
 use crate::config::{Config, Fsync, Reads};
 use crate::folder::{self, Folder};
 use crate::links;
-use crate::loading::Loading;
+use crate::loading::Admission;
 use crate::signals::Stop;
 
 /// So long clients of a node without a cluster wait at the port, in case it founds one, before they are
@@ -66,7 +66,7 @@ pub(crate) fn run(
         }
     };
     let started = SystemClock.now();
-    let allowed = server::allow_clients(config.redis.max_clients);
+    let allowed = server::allow_clients(config.redis.max_clients, threads.get());
     if allowed < config.redis.max_clients {
         warn!(
             "the limit of open files is too low for redis.max_clients = {}: {allowed} clients are \
@@ -109,35 +109,9 @@ pub(crate) fn run(
         &config.redis.bind_host,
         &mut config.redis.bind_port,
     )?;
-    let loading = Loading::begin(&redis_listener, stop_early(stop.clone()))?;
     let (failed, failure) = watch::channel(None);
     let store = Store::new(store_config(&config, identity.node, threads));
     let advertised = config.advertise(peer_address);
-    let (steering, helm) = Steering::start(
-        Arc::clone(&store),
-        Arc::clone(&folder),
-        identity.clone(),
-        control_config(&config, &identity, &node_name, peer_address, redis_address),
-        move |failure| {
-            failed.send_replace(Some(failure.to_owned()));
-        },
-    )?;
-
-    drop(loading);
-
-    let runtime = new_runtime()?;
-    let peers = {
-        let _entered = runtime.enter();
-        start_peers(
-            &config,
-            &identity,
-            node_name.clone(),
-            peer_listener,
-            peer_address,
-            &store,
-        )?
-    };
-    store.set_peers(peers.clone());
     if Config::protected_mode(redis_address) && config.redis.password.is_none() {
         warn!(
             address = %redis_address,
@@ -147,27 +121,50 @@ pub(crate) fn run(
     let facts = NodeFacts {
         version: env!("CARGO_PKG_VERSION"),
         node_id: identity.node,
-        node_name,
+        node_name: node_name.clone(),
         run_id: identity.run.to_string(),
         peer_address: advertised.to_string(),
         redis_address,
         config_file,
         started,
     };
-    let links = links::to(peers.clone(), helm.clone());
+    let linked = Arc::default();
+    let links = links::to(&linked);
     let server = new_server(&config, facts, &store, redis_address, links);
     let (end_cores, end) = watch::channel(false);
-    let (open, opened) = watch::channel(false);
+    let (admission, opened) = Admission::new(server.clone());
     let (first_core, cores) = start_cores(&store, &server, redis_listener, &opened, &end)?;
 
+    let runtime = new_runtime()?;
     let serving = runtime.spawn_local(first_core.serve());
+    let load = {
+        let control = control_config(&config, &identity, &node_name, peer_address, redis_address);
+        let (store, folder, identity) = (Arc::clone(&store), Arc::clone(&folder), identity.clone());
+        let on_failure = move |failure: &str| drop(failed.send_replace(Some(failure.to_owned())));
+        move || Steering::start(store, folder, identity, control, on_failure)
+    };
+    let (steering, helm) = runtime.block_on(admission.load(stop.clone(), load))??;
+    let peers = {
+        let _entered = runtime.enter();
+        start_peers(
+            &config,
+            &identity,
+            node_name,
+            peer_listener,
+            peer_address,
+            &store,
+        )?
+    };
+    store.set_peers(peers.clone());
+    linked.get_or_init(|| (peers.clone(), helm.clone()));
+
     let stopping = note_stopping(stop.clone(), Arc::clone(&folder));
     let outcome = runtime.block_on(async {
         tokio::spawn(stopping);
         let ticks = tokio::spawn(tick(Arc::clone(&store), config.cluster.heartbeat / 2));
         let steered = steering.run(peers.clone(), config.cluster.heartbeat);
         let outcome = tokio::select! {
-            outcome = live(&store, &helm, redis_address, &open, stop) => outcome,
+            outcome = live(&store, &helm, redis_address, &admission, stop) => outcome,
             reason = steered => Err(match reason {
                 SteeringError::Stopped(reason) => anyhow!("this node stops: {reason}"),
                 other => other.into(),
@@ -195,16 +192,6 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// What is stored is as safe as after `kill -9` while it is only read.
-fn stop_early(stop: Stop) -> impl Fn() + Send + 'static {
-    move || {
-        if stop.borrow().is_some() {
-            info!("stopped before all data was read");
-            std::process::exit(0);
-        }
-    }
-}
-
 /// Whoever starts this node again at once is to wait for its end.
 async fn note_stopping(mut stop: Stop, folder: Arc<DataDir>) {
     if stop.wait_for(Option::is_some).await.is_ok()
@@ -220,7 +207,7 @@ async fn live(
     store: &Store,
     helm: &Helm,
     redis_address: SocketAddr,
-    open: &watch::Sender<bool>,
+    admission: &Admission,
     mut stop: Stop,
 ) -> anyhow::Result<()> {
     let mut patience = pin!(tokio::time::sleep(PATIENCE));
@@ -236,21 +223,22 @@ async fn live(
         anyhow::Ok(())
     };
     let mut ready = pin!(ready);
-    let mut is_ready = false;
+    let (mut is_ready, mut has_waited) = (false, false);
     loop {
         tokio::select! {
             outcome = &mut ready, if !is_ready => {
                 outcome?;
                 is_ready = true;
-                open.send_replace(true);
+                admission.open();
                 info!(
                     "ready to serve: redis-cli{} -p {}",
                     host_option(redis_address),
                     redis_address.port()
                 );
             }
-            () = &mut patience, if !*open.borrow() => {
-                open.send_replace(true);
+            () = &mut patience, if !has_waited => {
+                has_waited = true;
+                admission.open();
             }
             signal = stop.wait_for(Option::is_some) => {
                 signal.context("the signals are no longer heard")?;

@@ -81,6 +81,13 @@ impl Batch {
         self.size_bytes
     }
 
+    /// See [`Commands::set_no_touch`].
+    pub(crate) fn set_no_touch(&mut self) {
+        for part in &mut self.parts {
+            part.commands.set_no_touch();
+        }
+    }
+
     /// The shards that it writes to.
     pub(crate) fn written(&self) -> impl Iterator<Item = ShardId> {
         let writing = self.parts.iter().filter(|part| part.commands.has_writes());

@@ -20,6 +20,7 @@ mod export;
 mod key_events;
 mod latency;
 mod listener;
+mod loading;
 mod monitors;
 mod open_files;
 mod pause;

@@ -3,15 +3,18 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::debug;
 
-/// What a node opens besides the connections of its clients: up to 1,024 connections of peers that it
-/// accepted and those that it dialled, the log, snapshots, listeners and the runtime.
-const OTHER_FILES: u64 = 1_200;
+/// Peers may open a tenth of the limit, up to this many connections; their listener enforces that.
+const ACCEPTED_PEERS: u64 = 1_024;
+/// For the log, snapshots, dialled peers, listeners and clients that are being refused; at most half of the limit.
+const OTHER_FILES: u64 = 176;
+/// For the runtime of each core.
+const FILES_PER_CORE: u64 = 4;
 
 /// Raises this process's limit of open files to what `max_clients` connections need, as far as the
 /// system lets it. Returns how many connections the limit allows for: at most `max_clients` and at
 /// least 1.
-pub fn allow_clients(max_clients: u32) -> u32 {
-    let wanted = u64::from(max_clients) + OTHER_FILES;
+pub fn allow_clients(max_clients: u32, cores: usize) -> u32 {
+    let wanted = (u64::from(max_clients) + reserved(u64::MAX, cores)).max(10 * ACCEPTED_PEERS);
     let limit = getrlimit(Resource::Nofile);
     let Some(current) = limit.current.filter(|current| *current < wanted) else {
         return max_clients;
@@ -26,12 +29,17 @@ pub fn allow_clients(max_clients: u32) -> u32 {
         Err(_) => current,
     };
     debug!(from = current, to = reached, "limit of open files");
-    within(reached, max_clients)
+    within(reached, max_clients, cores)
+}
+
+/// The part of a limit that clients must leave free: a node that cannot open a log segment stops.
+fn reserved(limit: u64, cores: usize) -> u64 {
+    (limit / 10).min(ACCEPTED_PEERS) + (limit / 2).min(OTHER_FILES) + FILES_PER_CORE * cores as u64
 }
 
 /// How many of `max_clients` connections fit into a limit of open files.
-fn within(limit: u64, max_clients: u32) -> u32 {
-    let room = limit.saturating_sub(OTHER_FILES).max(1);
+fn within(limit: u64, max_clients: u32, cores: usize) -> u32 {
+    let room = limit.saturating_sub(reserved(limit, cores)).max(1);
     u32::try_from(room).map_or(max_clients, |room| room.min(max_clients))
 }
 
@@ -42,24 +50,26 @@ mod tests {
     #[test]
     fn the_limit_is_raised_as_far_as_it_goes() {
         let before = getrlimit(Resource::Nofile);
-        allow_clients(100);
-        let allowed = allow_clients(1_000_000);
+        allow_clients(100, 2);
+        let allowed = allow_clients(1_000_000, 2);
         let after = getrlimit(Resource::Nofile);
         assert_eq!(after.maximum, before.maximum);
-        let reachable = after
-            .maximum
-            .unwrap_or(u64::MAX)
-            .min(1_000_000 + OTHER_FILES);
+        let reachable = after.maximum.unwrap_or(u64::MAX).min(1_001_208);
         assert!(after.current.is_none_or(|current| current >= reachable));
-        assert_eq!(allowed, within(reachable, 1_000_000));
+        assert_eq!(allowed, within(reachable, 1_000_000, 2));
     }
 
     #[test]
     fn a_low_limit_lets_fewer_clients_in_but_always_one() {
-        assert_eq!(within(OTHER_FILES + 10_000, 10_000), 10_000);
-        assert_eq!(within(OTHER_FILES + 9_999, 10_000), 9_999);
-        assert_eq!(within(u64::MAX, 10_000), 10_000);
-        assert_eq!(within(OTHER_FILES, 10_000), 1);
-        assert_eq!(within(256, 10_000), 1);
+        for (limit, clients) in [
+            (u64::MAX, 10_000),
+            (11_207, 9_999),
+            (1_024, 738),
+            (256, 95),
+            (16, 1),
+        ] {
+            assert_eq!(within(limit, 10_000, 2), clients);
+        }
+        assert_eq!(within(1_024, 10_000, 64), 490);
     }
 }

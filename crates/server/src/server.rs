@@ -25,6 +25,7 @@ use crate::connection::{Connection, Moving};
 use crate::key_events::{KeyEvents, Wanted};
 use crate::latency::Latency;
 use crate::listener::{Arrival, Cores};
+use crate::loading::Loading;
 use crate::monitors::Monitors;
 use crate::pause::Pause;
 use crate::placement::Placement;
@@ -159,6 +160,7 @@ pub(crate) struct Shared {
     pub(crate) latency: Latency,
     pub(crate) monitors: Arc<Monitors>,
     pub(crate) pause: Pause,
+    pub(crate) loading: Arc<Loading>,
     pub(crate) tracking: Arc<Tracking>,
     /// When the log last told of an attack, in milliseconds; 0 for never.
     attack_told: AtomicU64,
@@ -214,6 +216,7 @@ impl Server {
             latency: Latency::default(),
             monitors,
             pause: Pause::default(),
+            loading: Arc::default(),
             tracking,
             attack_told: AtomicU64::new(0),
             store,
@@ -231,6 +234,11 @@ impl Server {
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.shared
+    }
+
+    /// While the node loads its data, clients can connect and authenticate; commands on data get `LOADING`.
+    pub fn set_loading(&self, is_loading: bool) {
+        self.shared.loading.set(is_loading);
     }
 
     /// Ends all connections as soon as they wait for nothing but their sockets.
@@ -295,12 +303,17 @@ impl Shared {
         let (settings, key_events) = (Arc::clone(&self.settings), Arc::clone(&self.key_events));
         let (clients, store) = (Arc::clone(&self.clients), Arc::downgrade(&self.store));
         let (users, pubsub) = (Arc::clone(&self.users), Arc::clone(&self.pubsub));
+        let loading = Arc::clone(&self.loading);
         self.store.set_settings_follower(move |newer| {
             let overruled = settings.overrules_file();
             settings.follow(newer);
             let password = settings.password().map(|password| password.text());
             if users.follow(newer, password.as_deref()) {
                 acl::revoke(&users, &clients, &pubsub);
+                if loading.is_on() {
+                    // They were admitted by outdated credentials.
+                    clients.list().iter().for_each(|client| client.kill());
+                }
             }
             if settings.overrules_file() && !overruled {
                 tracing::warn!(

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{Db, ShardId};
+use base::{Db, Format, ShardId};
 use cluster::ReadGuard;
 use commands::{Flags, Reply, Spec};
 use keyspace::Lookups;
@@ -78,6 +78,10 @@ pub(crate) struct Session {
     pub(crate) heard_before: Vec<u8>,
     /// Reads may be served by any replica, however old (`READONLY`).
     pub(crate) stale: bool,
+    /// Reads do not count as uses of their keys (`CLIENT NO-TOUCH`).
+    pub(crate) no_touch: bool,
+    /// Whether the node was loading when the session last began to take commands.
+    is_loading: bool,
     pub(crate) sync_options: SyncOptions,
     /// The shards that it has written to, for `WAIT`; not kept while there is only one.
     pub(crate) written: BTreeSet<ShardId>,
@@ -199,6 +203,8 @@ impl Session {
             publishing_bytes: 0,
             heard_before: Vec::new(),
             stale: false,
+            no_touch: false,
+            is_loading: false,
             sync_options: SyncOptions::default(),
             written: BTreeSet::new(),
             shared,
@@ -252,6 +258,7 @@ impl Session {
     pub(crate) fn reset(&mut self) {
         self.db = Db::default();
         self.stale = false;
+        self.no_touch = false;
         self.sync_options = SyncOptions::default();
         self.discard();
         self.set_protocol(Protocol::Resp2);
@@ -307,6 +314,7 @@ impl Session {
         server: &CoreServer,
         still_valid: fn(&ReadGuard<'_>) -> bool,
     ) -> Step {
+        self.is_loading = self.shared.loading.is_on();
         let shards = u32::try_from(server.core.store().shards()).unwrap_or(u32::MAX);
         if self.users_version != self.shared.users.version() {
             self.look_up_user();
@@ -370,7 +378,10 @@ impl Session {
             return step;
         }
         // Whatever the step was, it comes again once these are answered.
-        let batch = taking.batch;
+        let mut batch = taking.batch;
+        if self.no_touch && self.shared.store().format() > Format::V1 {
+            batch.set_no_touch();
+        }
         if shards > 1 {
             self.written.extend(batch.written());
         }
@@ -454,7 +465,9 @@ impl Session {
         taking: &mut Taking<'_>,
         last: &mut Option<&'static str>,
     ) -> Outcome {
-        if taking.paused != Paused::Nothing && self.waits_for(taking.paused, args) {
+        if taking.paused != Paused::Nothing && self.waits_for(taking.paused, args)
+            || self.is_loading && self.authenticated && crate::loading::delays(args)
+        {
             taking.held = true;
             return Outcome::Later;
         }

@@ -6,7 +6,7 @@ use base::{Db, Format, Timestamp};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, apply_unheard};
 use commands::{Applied, Command, Handler, ReadContext, Reply, WriteContext, apply};
-use keyspace::{Keyspace, Lookups, Place, Sought};
+use keyspace::{Keyspace, Lookups, NoTouch, Place, Sought};
 
 use crate::effects::Effects;
 use crate::request::{Access, Commands, Request, Response};
@@ -129,7 +129,13 @@ impl<'e> Batch<'e> {
             let reply = match access {
                 Access::Write => self.apply_next(keyspace, apply, effects),
                 Access::Read if full => continue,
-                Access::Read => run_read(&mut reads, &mut read_args, keyspace, context),
+                Access::Read => run_read(
+                    &mut reads,
+                    &mut read_args,
+                    keyspace,
+                    context,
+                    commands.no_touch,
+                ),
             };
             if !full {
                 reply_bytes += reply.size_bytes();
@@ -264,7 +270,13 @@ pub(crate) fn read_all(
             return None;
         }
         *short_bytes = short_bytes.checked_sub(effort)?;
-        let reply = run(command, &args, keyspace, ReadContext { db, now, random });
+        let reply = run(
+            command,
+            &args,
+            keyspace,
+            ReadContext { db, now, random },
+            commands.no_touch,
+        );
         reply_bytes += reply.size_bytes();
         replies.push(reply);
     }
@@ -300,9 +312,10 @@ fn run_read<'r>(
     args: &mut Vec<&'r [u8]>,
     keyspace: &Keyspace,
     context: impl FnOnce(Db) -> ReadContext,
+    no_touch: bool,
 ) -> Reply<'static> {
     let (command, db) = decode_read(reads, args);
-    run(command, args, keyspace, context(db))
+    run(command, args, keyspace, context(db), no_touch)
 }
 
 fn run(
@@ -310,10 +323,12 @@ fn run(
     args: &[&[u8]],
     keyspace: &Keyspace,
     context: ReadContext,
+    no_touch: bool,
 ) -> Reply<'static> {
     let Handler::Read(run) = command.handler else {
         unreachable!("only reads are put among the reads");
     };
+    let _no_touch = (no_touch && command.spec.name != "touch").then(NoTouch::begin);
     let before = Lookups::of_thread();
     let reply = run(keyspace, args, context).into_owned();
     keyspace.note_lookups(Lookups::of_thread().since(before));

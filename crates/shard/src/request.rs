@@ -75,6 +75,8 @@ pub struct Commands {
     grows: bool,
     /// See [`Commands::may_serve`].
     may_serve: bool,
+    /// See [`Commands::set_no_touch`].
+    pub(crate) no_touch: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,6 +152,11 @@ impl Commands {
         !self.grows
     }
 
+    /// The reads, except TOUCH, do not count as uses of their keys. Nodes of format 1 cannot decode such a request.
+    pub fn set_no_touch(&mut self) {
+        self.no_touch = true;
+    }
+
     /// Whether any of them writes.
     pub fn has_writes(&self) -> bool {
         !self.writes.is_empty()
@@ -157,14 +164,18 @@ impl Commands {
 
     /// Appends the form in which they travel to the node of the leader: the length of the writes and
     /// they, the length of the reads and they (lengths of 8 bytes, little-endian), and a byte for each
-    /// command, 1 for a write.
+    /// command, 0 for a read, 1 for a write, 2 for a read after [`Commands::set_no_touch`].
     pub fn encode(&self, out: &mut Vec<u8>) {
         for part in [&self.writes, &self.reads] {
             out.extend_from_slice(&(part.len() as u64).to_le_bytes());
             out.extend_from_slice(part);
         }
         let order = self.order.iter();
-        out.extend(order.map(|access| u8::from(*access == Access::Write)));
+        out.extend(order.map(|access| match access {
+            Access::Write => 1,
+            Access::Read if self.no_touch => 2,
+            Access::Read => 0,
+        }));
     }
 
     /// Reads what [`Commands::encode`] wrote. Each command is looked at, since one that cannot be run
@@ -178,7 +189,7 @@ impl Commands {
         let order: Vec<Access> = bytes
             .iter()
             .map(|&byte| match byte {
-                0 => Ok(Access::Read),
+                0 | 2 => Ok(Access::Read),
                 1 => Ok(Access::Write),
                 _ => Err(CommandsError::Order),
             })
@@ -209,6 +220,7 @@ impl Commands {
             waits,
             grows,
             may_serve: serves,
+            no_touch: bytes.contains(&2),
         })
     }
 
@@ -245,6 +257,7 @@ impl Commands {
         self.order.shrink_to(KEPT_BYTES);
         self.waits = false;
         self.may_serve = false;
+        self.no_touch = false;
     }
 }
 

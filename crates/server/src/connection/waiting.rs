@@ -97,16 +97,20 @@ impl Serving<'_, '_, '_> {
         }
     }
 
-    /// Waits until a pause may be over; false if the connection ended before, and what the client has sent is not to run.
+    /// Waits until the load and a pause may be over; false if the connection ended before, and what the client has sent is not to run.
     pub(super) async fn pause(&mut self) -> io::Result<bool> {
         let shared = self.server.shared();
-        let mut over = pin!(shared.pause.over(shared.now()));
+        let mut over = pin!(async {
+            shared.loading.over().await;
+            shared.pause.over(shared.now()).await;
+        });
         loop {
             let event = {
                 let mut news = pin!(self.has_news());
-                poll_fn(|context| match over.as_mut().poll(context) {
-                    Poll::Ready(()) => Poll::Ready(Ok(Event::Answered)),
-                    Poll::Pending => news.as_mut().poll(context),
+                // A client that was disconnected meanwhile must not get to run its commands.
+                poll_fn(|context| match news.as_mut().poll(context) {
+                    Poll::Pending => over.as_mut().poll(context).map(|()| Ok(Event::Answered)),
+                    news => news,
                 })
                 .await?
             };

@@ -9,7 +9,7 @@ use commands::{Command, Flags, Reply, Spec};
 use super::transaction::QueuedCalls;
 use super::{Outcome, Session, Taking};
 use crate::acl::{Context, Entry, User};
-use crate::session_commands;
+use crate::{loading, session_commands};
 
 const NO_KEY: Reply<'static> = Reply::Error(Cow::Borrowed(
     "NOPERM this user has no permissions to access one of the keys used as arguments",
@@ -58,6 +58,9 @@ impl Session {
         }
         if !self.unrestricted {
             self.check_access(spec, args)?;
+        }
+        if self.is_loading && !loading::allows(spec.name) {
+            return Err(loading::LOADING);
         }
         Ok(spec)
     }

@@ -10,7 +10,7 @@ use cluster::ReadGuard;
 use commands::blocking::Wait;
 use commands::split::{self, Gather, Part, Route};
 use commands::{Command, Flags, Handler, ReadContext, Reply, SHORT_BYTES, effort, hangs_on_clock};
-use keyspace::{Keyspace, Sought};
+use keyspace::{Keyspace, NoTouch, Sought};
 use resp::{Limits, Parser};
 
 use super::{Outcome, Session, Silence, Taking};
@@ -213,6 +213,7 @@ impl Session {
             let effort = effort_unless_asked(command, args, &reading.keyspace, context)?;
             taking.effort = taking.effort.checked_add(effort).filter(is_short)?;
         }
+        let _no_touch = (self.no_touch && command.spec.name != "touch").then(NoTouch::begin);
         let reply = run(&reading.keyspace, args, context);
         self.reply(&reply, taking.output);
         Some(Outcome::Replied)
@@ -341,6 +342,7 @@ impl Session {
         if !self.stale {
             effort_unless_asked(command, args, &keyspace, context).filter(is_short)?;
         }
+        let _no_touch = (self.no_touch && command.spec.name != "touch").then(NoTouch::begin);
         let reply = run(&keyspace, args, context).into_owned();
         let valid = self.stale || (taking.still_valid)(&keyspace);
         valid.then_some(reply)

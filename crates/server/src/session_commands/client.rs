@@ -149,7 +149,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "client|no-touch",
             arity: 3,
             since: "7.2.0",
-            summary: "Notes that reads of this connection are not to count as uses of a key.",
+            summary: "Stops this connection's reads, except TOUCH, from counting as uses of a key.",
             syntax: "ON | OFF",
             ..SUBCOMMAND
         },
@@ -330,7 +330,10 @@ fn no_evict(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
 
 fn no_touch(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     match on_off(args[2]) {
-        Ok(on) => session.client().described().no_touch = on,
+        Ok(on) => {
+            session.no_touch = on;
+            session.client().described().no_touch = on;
+        }
         Err(refusal) => return refusal,
     }
     Reply::Ok

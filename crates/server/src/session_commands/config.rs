@@ -78,11 +78,11 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "config|rewrite",
             arity: 2,
             since: "2.8.0",
-            summary: "Has nothing to do: what CONFIG SET changes is kept by the cluster.",
+            summary: "Confirms that all changes by CONFIG SET survive a restart; fails if maxclients was changed.",
             complexity: "O(1)",
             ..SUBCOMMAND
         },
-        run: |_, _, _| Reply::Ok,
+        run: rewrite,
     },
     SessionCommand {
         spec: Spec {
@@ -321,7 +321,7 @@ impl Configure {
         };
         match parameter.set {
             Set::Now { check, apply } => {
-                check(value)?;
+                check(shared, value)?;
                 self.node.push((apply, value.to_vec()));
                 Ok(())
             }
@@ -331,6 +331,17 @@ impl Configure {
             )),
             Set::Never(why) => Err(why.to_owned()),
         }
+    }
+}
+
+/// The settings of the cluster are durable already. `maxclients` is the only other one that can change.
+fn rewrite(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    match session.shared.max_clients() {
+        most if most == session.shared.config.max_clients => Reply::Ok,
+        most => Reply::error(format_args!(
+            "ERR maxclients lasts only until this node stops: set redis.max_clients = {most} in its configuration; \
+             all other settings are already saved"
+        )),
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) enum Set {
     /// It takes effect at once.
     Now {
         /// Says why a value is refused.
-        check: fn(&[u8]) -> Result<(), String>,
+        check: fn(&Shared, &[u8]) -> Result<(), String>,
         /// Puts a value in force that `check` has let pass.
         apply: fn(&Shared, &[u8]),
     },
@@ -117,9 +117,9 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
         name: "maxclients",
         get: |shared| shared.max_clients().to_string(),
         set: Set::Now {
-            check: |value| max_clients(value).map(|_| ()),
+            check: |shared, value| max_clients(shared, value).map(|_| ()),
             apply: |shared, value| {
-                if let Ok(most) = max_clients(value) {
+                if let Ok(most) = max_clients(shared, value) {
                     shared.set_max_clients(most);
                 }
             },
@@ -175,14 +175,14 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
 
 const FOLLOWS: &str = "replicas are kept by Raft, see the section `cluster` of the configuration";
 
-fn max_clients(value: &[u8]) -> Result<usize, String> {
+fn max_clients(shared: &Shared, value: &[u8]) -> Result<usize, String> {
     let text = std::str::from_utf8(value).unwrap_or_default();
     let most = i128::from_str(text).map_err(|_| "argument couldn't be parsed into an integer")?;
     let most = u32::try_from(most)
         .ok()
         .filter(|most| *most > 0)
         .ok_or("argument must be between 1 and 4294967295 inclusive")?;
-    match allow_clients(most) {
+    match allow_clients(most, shared.store().cores()) {
         allowed if allowed < most => Err(format!(
             "the limit of open files allows for {allowed} clients; raise it (ulimit -n) before the start"
         )),

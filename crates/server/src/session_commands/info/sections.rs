@@ -134,7 +134,7 @@ pub(super) fn persistence(shared: &Shared, fields: &mut Fields) {
         |time: Option<std::time::Duration>| time.map_or(-1, |time| i128::from(time.as_secs()));
     let running = saves.running_since.map(|since| since.elapsed());
     let last_save = saves.last_save.unwrap_or(shared.facts.started);
-    fields.put("loading", 0);
+    fields.put("loading", u8::from(shared.loading.is_on()));
     fields.put("async_loading", 0);
     fields.put("rdb_changes_since_last_save", saves.unsaved_entries);
     fields.put("rdb_bgsave_in_progress", u8::from(running.is_some()));

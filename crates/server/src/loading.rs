@@ -1,0 +1,87 @@
+//! What clients may do while the node loads its data.
+//!
+//! Handshakes work, so that a client library can connect, poll `INFO` for `loading:0` and keep its connection. Users and
+//! passwords are those of the stored cluster map; if the log turns out to have newer ones, all clients are disconnected.
+
+use std::borrow::Cow;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use commands::Reply;
+use tokio::sync::Notify;
+
+/// Client libraries know the first word, and try again.
+pub(crate) const LOADING: Reply<'static> = Reply::Error(Cow::Borrowed(
+    "LOADING the node is reading its data, try again soon",
+));
+
+/// Whether the node is loading.
+#[derive(Default)]
+pub(crate) struct Loading {
+    is_on: AtomicBool,
+    changed: Notify,
+}
+
+impl Loading {
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set(&self, is_on: bool) {
+        self.is_on.store(is_on, Ordering::Release);
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until the node is not loading.
+    pub(crate) async fn over(&self) {
+        // Registered before the check, so that the end is not missed.
+        let changed = self.changed.notified();
+        if self.is_on() {
+            changed.await;
+        }
+    }
+}
+
+/// Whether a command runs during the load: it needs neither data nor other nodes.
+pub(crate) fn allows(full_name: &str) -> bool {
+    let (name, _) = full_name.split_once('|').unwrap_or((full_name, ""));
+    name.ends_with("subscribe")
+        || full_name == "config|get"
+        || matches!(
+            name,
+            "auth"
+                | "client"
+                | "command"
+                | "discard"
+                | "echo"
+                | "exec"
+                | "hello"
+                | "info"
+                | "lastsave"
+                | "latency"
+                | "monitor"
+                | "multi"
+                | "quit"
+                | "readonly"
+                | "readwrite"
+                | "reset"
+                | "role"
+                | "select"
+                | "shutdown"
+                | "slowlog"
+                | "time"
+                | "unwatch"
+        )
+}
+
+/// Whether a call waits for the end of the load. Redis accepts these while loading, so libraries send them early and expect
+/// no refusal, but here they need the cluster.
+#[cold]
+pub(crate) fn delays(args: &[&[u8]]) -> bool {
+    let is = |at: usize, word: &str| {
+        args.get(at)
+            .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    let delayed = ["acl", "publish", "pubsub", "spublish", "watch"];
+    delayed.iter().any(|name| is(0, name)) || is(0, "config") && !is(1, "get")
+}
