@@ -78,6 +78,10 @@ impl Captures {
         state.files.retain(|(other, _), _| *other != node);
     }
 
+    fn file(&self, node: NodeId, id: u64) -> Option<service::OpenFile> {
+        self.lock().files.get(&(node, id)).cloned()
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -197,9 +201,7 @@ impl<'s> Call<'s> {
         let started = Instant::now();
         while keepalive() {
             return match self.reply.recv_timeout(KEEPALIVE) {
-                Ok(Body::Unavailable(reason)) => Err(self.unavailable(&reason)),
-                Ok(Body::Disk(reason)) => Err(CaptureError::Disk(self.locate(&reason))),
-                Ok(body) => Ok(body),
+                Ok(body) => self.check(body),
                 Err(RecvTimeoutError::Timeout) if started.elapsed() < timeout => continue,
                 Err(RecvTimeoutError::Timeout) => Err(self.unavailable("the request timed out")),
                 Err(RecvTimeoutError::Disconnected) => {
@@ -208,6 +210,14 @@ impl<'s> Call<'s> {
             };
         }
         Err(CaptureError::Cancelled)
+    }
+
+    fn check(&self, reply: Body) -> Result<Body, CaptureError> {
+        match reply {
+            Body::Unavailable(reason) => Err(self.unavailable(&reason)),
+            Body::Disk(reason) => Err(CaptureError::Disk(self.locate(&reason))),
+            reply => Ok(reply),
+        }
     }
 
     fn locate(&self, reason: &str) -> String {
@@ -301,9 +311,15 @@ impl<'s> CapturedShard<'s> {
             id: file,
             ..
         } = self.file;
-        let call = Call::start(store, node, shard, Body::Read { file, chunk });
-        let Body::Chunk(bytes) = call.reply(REPLY_TIMEOUT, &|| true)? else {
-            return Err(call.unavailable("unexpected reply"));
+        let reply = if node == store.config().node {
+            self.file
+                .check(service::read(store.captures.file(node, file), chunk))
+        } else {
+            Call::start(store, node, shard, Body::Read { file, chunk })
+                .reply(REPLY_TIMEOUT, &|| true)
+        };
+        let Body::Chunk(bytes) = reply? else {
+            return Err(self.file.unavailable("unexpected reply"));
         };
         self.cache.truncate(CACHED_CHUNKS - 1);
         self.cache.push_front((chunk, bytes));

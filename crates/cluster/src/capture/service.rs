@@ -66,7 +66,6 @@ impl Request {
     pub(crate) async fn answer(self, core: Rc<Core>) {
         let (from, Message { id, shard, body }) = (self.from, self.message);
         let store = core.store();
-        let file_of = |id| store.captures.lock().files.get(&(from, id)).cloned();
         let body = match (body, store.cell_of(shard)) {
             (Body::Close, _) => {
                 let file = store.captures.lock().files.remove(&(from, id));
@@ -76,12 +75,14 @@ impl Request {
             }
             (Body::ReadIndex, Some(cell)) => read_index(&core, cell).await,
             (Body::Open { index }, Some(cell)) => {
-                let Some(file) = file_of(id) else { return };
+                let Some(file) = store.captures.file(from, id) else {
+                    return;
+                };
                 open(store, cell, index, &file).await
             }
             (Body::Read { file, chunk }, _) => {
-                let file = file_of(file).unwrap_or_default();
-                let read = tokio::task::spawn_blocking(move || read(&file, chunk));
+                let file = store.captures.file(from, file);
+                let read = tokio::task::spawn_blocking(move || read(file, chunk));
                 read.await
                     .unwrap_or_else(|_| Body::Unavailable("the node is stopping".into()))
             }
@@ -133,7 +134,9 @@ async fn open(store: &Store, cell: &Cell, index: u64, file: &OpenFile) -> Body {
     }
 }
 
-fn read(file: &OpenFile, chunk: u64) -> Body {
+/// Blocks.
+pub(super) fn read(file: Option<OpenFile>, chunk: u64) -> Body {
+    let file = file.unwrap_or_default();
     let Some(reader) = file.get() else {
         return Body::Unavailable("the snapshot was closed when the connection was lost".into());
     };
