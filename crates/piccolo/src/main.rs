@@ -29,6 +29,7 @@ const USAGE: u8 = 2;
 const NOT_OK: u8 = 3;
 
 fn main() -> ExitCode {
+    abort_on_panic();
     let arguments = Arguments::parse();
     match arguments.command {
         None => start(&arguments.start),
@@ -41,6 +42,16 @@ fn main() -> ExitCode {
         Some(Command::Import(arguments)) => transfer(cli::import::import(&arguments)),
         Some(Command::Bench(arguments)) => ask(cli::bench::run(&arguments).map(|()| Ended::Well)),
     }
+}
+
+/// A node must not go on without one of its threads. The release profile aborts anyway; the dev profile, which the
+/// end-to-end tests run, would unwind.
+fn abort_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::abort();
+    }));
 }
 
 fn start(arguments: &StartArguments) -> ExitCode {
