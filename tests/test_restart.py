@@ -91,7 +91,10 @@ def test_old_log_goes_once_a_snapshot_holds_it(make_node):
             written += 500 * len(value)
 
     def size():
-        return sum(path.stat().st_size for path in node.data.rglob("*") if path.is_file())
+        try:
+            return sum(path.stat().st_size for path in node.data.rglob("*") if path.is_file())
+        except FileNotFoundError:  # The node deleted a file during the listing.
+            return size()
 
     wait_until(lambda: size() < 20 << 20, "old segments go")
     node.kill()

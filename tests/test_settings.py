@@ -1,5 +1,7 @@
 """Settings that clients change with CONFIG SET: for all nodes, at once, and for good."""
 
+import contextlib
+
 import pytest
 import redis
 
@@ -106,7 +108,8 @@ def test_settings_are_kept_and_those_who_join_later_have_them(make_cluster):
     for node in cluster.nodes:
         assert password not in node.log_path.read_text()
         for path in node.data.rglob("*"):
-            assert not path.is_file() or password.encode() not in path.read_bytes(), path
+            with contextlib.suppress(FileNotFoundError):  # A running node deletes files.
+                assert not path.is_file() or password.encode() not in path.read_bytes(), path
 
 
 def test_a_cluster_that_cannot_decide_changes_nothing(make_cluster):
