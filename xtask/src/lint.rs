@@ -12,7 +12,10 @@ use crate::workspace::Workspace;
 pub(crate) fn run(workspace: &Workspace, report: &mut Report) {
     report.overlap(
         |report| rust(workspace, report),
-        |report| python(workspace, report),
+        |report| {
+            python(workspace, report);
+            javascript(workspace, report);
+        },
     );
 }
 
@@ -21,6 +24,20 @@ fn python(workspace: &Workspace, report: &mut Report) {
         let mut ruff = program(Tools::python(workspace)?);
         ruff.current_dir(&workspace.root);
         succeeds(ruff.args(["-m", "ruff", "check", "--no-cache"]))
+    });
+}
+
+fn javascript(workspace: &Workspace, report: &mut Report) {
+    let modules = match Tools::node_modules(workspace) {
+        Ok(modules) => modules,
+        Err(error) => return report.skip("eslint", &format!("{error:#}")),
+    };
+    report.check("eslint", || {
+        let mut eslint = program(modules.join(".bin/eslint"));
+        eslint
+            .current_dir(&workspace.root)
+            .env("NODE_PATH", &modules);
+        succeeds(eslint.args(["--max-warnings=0", "."]))
     });
 }
 

@@ -28,7 +28,7 @@ const USAGE: &str = "\
 cargo xtask COMMAND
 
   verify   what CI runs, and changes nothing: lint, then test
-  lint     formatting, clippy, tidy, docs, fuzz targets, ruff
+  lint     formatting, clippy, tidy, docs, fuzz targets, ruff, eslint
   test     every test, each scenario briefly; brings what they need: Python packages in a virtual
            environment and a redis-server as oracle, both under target/, nothing installed
              --full           at full size, on the release build, with an upgrade from format 1

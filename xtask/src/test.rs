@@ -71,6 +71,11 @@ pub(crate) fn prepare(workspace: &Workspace, report: &mut Report, size: Size) ->
     built.then_some(tools)
 }
 
+/// How many tests run at once: more than there are cores, because many wait for timers and disks.
+fn parallelism() -> usize {
+    thread::available_parallelism().map_or(1, usize::from) + 1
+}
+
 /// At the lowest priority, so that it does not delay the nodes under test.
 fn build_tests(workspace: &Workspace) -> Result<bool> {
     run::succeeds(
@@ -98,8 +103,7 @@ fn end_to_end(workspace: &Workspace, tools: &Tools, report: &mut Report, size: S
         }
     };
     if size == Size::Brief {
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        let workers = format!("--numprocesses={}", (cores + 1).min(8));
+        let workers = format!("--numprocesses={}", parallelism().min(8));
         let arguments = ["tests", &workers, "--dist=worksteal", "--durations=10"];
         report.count("pytest", || pytest.run(&arguments, &[]));
         return Ok(());
@@ -175,6 +179,7 @@ fn cargo_test(cargo: &Cargo<'_>) -> Result<Counts> {
         "--",
         "--show-output",
         "--color=never",
+        &format!("--test-threads={}", parallelism()),
     ];
     let mut results = CargoResults::default();
     let status = run::streamed(&mut cargo.command(&arguments), |line| results.read(line))?;

@@ -54,6 +54,11 @@ impl Tools {
         python::bring(workspace, &workspace.target.join("test-tools"))
     }
 
+    /// The Node.js packages alone.
+    pub(crate) fn node_modules(workspace: &Workspace) -> Result<PathBuf> {
+        node::bring(workspace, &workspace.target.join("test-tools"))
+    }
+
     /// The redis-server alone, found or brought; without it there is nothing to compare with.
     pub(crate) fn redis_server(workspace: &Workspace) -> Result<PathBuf> {
         let programs = redis::bring(&workspace.target.join("test-tools"))?;

@@ -1,0 +1,10 @@
+// For `cargo xtask lint`, which installs these packages under target/ and sets NODE_PATH.
+const js = require('@eslint/js');
+const globals = require('globals');
+
+module.exports = [
+  // bullmq.js predates the linter.
+  { ignores: ['**/target/', 'tests/programs/bullmq.js'] },
+  js.configs.recommended,
+  { languageOptions: { sourceType: 'commonjs', globals: globals.node } },
+];
