@@ -5,3 +5,12 @@ mod regressions;
 mod seeds;
 mod settings;
 mod versions;
+
+/// Whether this is `cargo xtask test --full`.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "it chooses how many runs there are, not what they do"
+)]
+fn is_full() -> bool {
+    std::env::var("PICCOLO_FULL").is_ok_and(|value| value == "1")
+}

@@ -14,17 +14,47 @@ use sim::run::run;
 /// Each is found within so many seeds.
 const SEEDS: u64 = 10_000;
 
+/// Seeds that have shown the bug, tried before the search. A change of timing may outdate them, which only costs time.
+fn known_seeds(bug: Planted) -> &'static [u64] {
+    match bug {
+        Planted::DurableTooSoon => &[225],
+        Planted::LostVotes => &[4, 8, 11],
+        Planted::VotesAtOnce => &[53, 75, 78],
+        Planted::SwappedEntries => &[4, 8, 16],
+        Planted::TornRecord => &[40, 88, 99],
+        Planted::RetriedForward => &[1, 2, 3],
+        Planted::ReusedIdentity => &[7, 26, 66],
+        Planted::ReadWithoutLease => &[49, 74, 78],
+        Planted::LeaseAsFlag => &[318, 415],
+        Planted::LeaseOnStaleClock => &[78, 95, 119],
+        Planted::SnapshotWithoutContent => &[2, 4, 7],
+        Planted::UncertainToldAsRefused => &[4, 8, 25],
+        Planted::ExpiryByOtherClock => &[7, 11, 15],
+        Planted::FoundsAlone => &[1, 2, 3],
+        Planted::LostTail => &[4, 8, 10],
+        Planted::LostPieces => &[2, 4, 7],
+        Planted::UnsyncedIdentity => &[4, 8, 10],
+        Planted::LostCall => &[10, 40, 41],
+        Planted::RetriedTake => &[1, 2, 4],
+        Planted::HangUpUnnoticed => &[2, 16, 33],
+    }
+}
+
 /// The first seed that shows the bug, and what it shows. One that fails without it as well shows nothing.
 fn caught(bug: Planted) -> Option<(u64, String)> {
-    (1..=SEEDS).find_map(|seed| {
-        let plan = Plan::of(seed);
-        if !bug.may_show(&plan) {
-            return None;
-        }
-        let violation = run(&plan, Some(bug), false).result.err()?;
-        run(&plan, None, false).result.ok()?;
-        Some((seed, violation.to_string()))
-    })
+    known_seeds(bug)
+        .iter()
+        .copied()
+        .chain(1..=SEEDS)
+        .find_map(|seed| {
+            let plan = Plan::of(seed);
+            if !bug.may_show(&plan) {
+                return None;
+            }
+            let violation = run(&plan, Some(bug), false).result.err()?;
+            run(&plan, None, false).result.ok()?;
+            Some((seed, violation.to_string()))
+        })
 }
 
 #[test]

@@ -1,4 +1,7 @@
 //! Runs that once failed, stored as plans in `tests/plans`.
+//!
+//! A plan fixes faults and requests. Message delays still follow from its seed and shift whenever the nodes change, so each
+//! plan runs with several seeds.
 
 use std::fs;
 
@@ -9,9 +12,15 @@ use sim::run::run;
 fn holds(name: &str) {
     let path = format!("{}/tests/plans/{name}.plan", env!("CARGO_MANIFEST_DIR"));
     let text = fs::read_to_string(&path).expect("the plan is stored");
-    let plan = file::decode(&text).unwrap_or_else(|error| panic!("{path}: {error}"));
-    if let Err(violation) = run(&plan, None, false).result {
-        panic!("{violation}; cargo xtask sim --plan {path}");
+    let mut plan = file::decode(&text).unwrap_or_else(|error| panic!("{path}: {error}"));
+    for _ in 0..if crate::is_full() { 25 } else { 4 } {
+        if let Err(violation) = run(&plan, None, false).result {
+            let seed = plan.seed;
+            panic!(
+                "{violation}; set \"seed\":{seed} in the file and run: cargo xtask sim --plan {path}"
+            );
+        }
+        plan.seed += 1;
     }
 }
 

@@ -9,9 +9,6 @@ use std::thread;
 use sim::plan::Plan;
 use sim::run::run;
 
-/// How many seeds are run here; `cargo xtask sim` runs as many as one likes.
-const SEEDS: u64 = 200;
-
 #[track_caller]
 fn holds(seed: u64) {
     if let Err(violation) = run(&Plan::of(seed), None, false).result {
@@ -21,6 +18,7 @@ fn holds(seed: u64) {
 
 #[test]
 fn some_hundred_seeds_hold() {
+    let seeds = if crate::is_full() { 200 } else { 100 };
     let next = AtomicU64::new(1);
     let threads = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
@@ -28,7 +26,7 @@ fn some_hundred_seeds_hold() {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed > SEEDS {
+                    if seed > seeds {
                         return;
                     }
                     holds(seed);
