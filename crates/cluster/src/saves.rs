@@ -265,7 +265,7 @@ impl Store {
             .collect();
         let mut request = vec![SAVE];
         put_record(&mut request, |out| {
-            put_list(out, targets.iter().copied(), put_u64)
+            put_list(out, targets.iter().copied(), put_u64);
         });
         let mut others = JoinSet::new();
         if scope == SaveScope::Cluster {
