@@ -59,7 +59,7 @@ fn next_multiple(period: Duration, now: Duration) -> Duration {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     /// It greeted and there is nothing to refuse it for here. The owner calls [`Session::admit`] or hangs up.
-    Introduced(Greeting),
+    Introduced(Box<Greeting>),
     /// It admitted this side in turn: from now on payloads may be sent. It comes once, after the admission.
     Confirmed,
     /// It sent this.
@@ -211,7 +211,7 @@ impl Session {
                 };
                 self.judge(&greeting)?;
                 self.phase = Phase::Introduced;
-                return Ok(Some(Input::Introduced(greeting)));
+                return Ok(Some(Input::Introduced(Box::new(greeting))));
             }
             match kind {
                 Kind::PAYLOAD => {

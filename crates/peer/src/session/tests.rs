@@ -89,10 +89,10 @@ fn the_dialling_side_greets_first_and_both_learn_the_other() {
     let inputs = feed(&mut two, &one.take_output(), at(0));
     assert_eq!(
         inputs,
-        Ok(vec![Input::Introduced(greeting(1, Side::Dialled))])
+        Ok(vec![Input::Introduced(greeting(1, Side::Dialled).into())])
     );
     let inputs = feed(&mut one, &two.take_output(), at(0));
-    let introduced = Input::Introduced(greeting(2, Side::Accepted));
+    let introduced = Input::Introduced(greeting(2, Side::Accepted).into());
     assert_eq!(inputs, Ok(vec![introduced, Input::Confirmed]));
     assert!(one.is_greeted() && two.is_admitted() && !two.is_greeted());
     let inputs = feed(&mut two, &one.take_output(), at(0));

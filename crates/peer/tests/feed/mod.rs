@@ -103,7 +103,10 @@ fn feed<'p>(side: Side, pieces: impl Iterator<Item = &'p [u8]>) -> Outcome {
             loop {
                 match session.poll(NOW) {
                     Ok(Some(Input::Introduced(greeting))) => {
-                        assert_eq!(Greeting::decode(&greeting.encode()).as_ref(), Ok(&greeting));
+                        assert_eq!(
+                            Greeting::decode(&greeting.encode()).as_ref(),
+                            Ok(&*greeting)
+                        );
                         assert!(!session.is_admitted() && session.poll(NOW) == Ok(None));
                         session.admit(NOW);
                         outcome.inputs.push(Input::Introduced(greeting));
