@@ -271,7 +271,8 @@ impl Control {
     }
 
     /// Whether a member that tells the address of one that is silent for so long came in its place. Machines that merely have the
-    /// same name were both there before. Of one that was gone already when this node started that is not known.
+    /// same name were both there before. Of one that was gone already when this node started that is not known, so it
+    /// leaves early only once its replicas are elsewhere.
     fn has_taken_over(&self, member: NodeId, gone: NodeId, silent: Duration) -> bool {
         let noticed_within = 4 * self.config.election;
         match self.peers.lost_at(gone) {
@@ -279,7 +280,14 @@ impl Control {
                 let noticed = lost.saturating_sub(noticed_within);
                 !self.old_members.contains(&member) && self.peers.is_new_since(member, noticed)
             }
-            None => silent > self.config.down_after,
+            None => {
+                let is_empty = self
+                    .map
+                    .as_ref()
+                    .is_some_and(|map| map.shards_on(gone).is_empty());
+                let is_replaced = is_empty && !self.old_members.contains(&member);
+                silent > self.config.down_after || (is_replaced && silent > TAKEN_OVER_AFTER)
+            }
         }
     }
 

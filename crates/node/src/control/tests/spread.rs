@@ -457,6 +457,8 @@ fn a_node_that_was_wiped_while_all_were_down_votes_again_at_once() {
     network.run(9);
     assert_eq!(network.voters(0), [0, 1, 2]);
     assert!(network.machines.iter().all(|machine| machine.is_ready));
+    network.run(9);
+    assert_eq!(network.map(0).nodes.len(), 3, "the old node has left");
 }
 
 #[test]
