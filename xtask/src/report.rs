@@ -198,7 +198,7 @@ mod tests {
         let mut report = Report::new();
         let step = |passed| {
             move |report: &mut Report| {
-                report.add("step", Counts::of("step", passed), Duration::ZERO)
+                report.add("step", Counts::of("step", passed), Duration::ZERO);
             }
         };
         report.overlap(step(true), step(false));
