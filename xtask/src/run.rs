@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use crate::workspace::{Workspace, cargo};
 
 /// Variables that would change what a test sees.
-const UNWANTED: [&str; 12] = [
+const UNWANTED: [&str; 13] = [
     "RUST_LOG",
     "NO_COLOR",
     "CARGO_MANIFEST_DIR",
@@ -21,6 +21,7 @@ const UNWANTED: [&str; 12] = [
     "PYTEST_PLUGINS",
     "VIRTUAL_ENV",
     "PICCOLO_ORACLE",
+    "PICCOLO_ORACLE_8",
     "PICCOLO_REDIS_CLI",
     "PICCOLO_REDIS_BENCHMARK",
 ];

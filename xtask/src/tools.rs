@@ -8,6 +8,7 @@ pub(crate) mod format1;
 mod node;
 pub(crate) mod python;
 mod redis;
+mod redis8;
 pub(crate) mod suites;
 
 use std::path::PathBuf;
@@ -39,6 +40,10 @@ impl Tools {
                 Vec::new()
             }
         };
+        match redis8::bring(&folder) {
+            Ok(server) => others.push(("PICCOLO_ORACLE_8", server)),
+            Err(error) => println!("redis-server 8.8: not available: {error:#}"),
+        }
         match node::bring(workspace, &folder) {
             Ok(modules) => others.push(("PICCOLO_NODE_MODULES", modules)),
             Err(error) => println!("packages of Node.js: not to be had: {error:#}"),
@@ -69,7 +74,7 @@ impl Tools {
         Ok(server)
     }
 
-    /// What tests find the programs of Redis by: `PICCOLO_ORACLE` (redis-server),
+    /// What tests find the programs of Redis by: `PICCOLO_ORACLE` and `PICCOLO_ORACLE_8` (redis-server),
     /// `PICCOLO_REDIS_CLI`, `PICCOLO_REDIS_BENCHMARK`; and the packages of Node.js: `PICCOLO_NODE_MODULES`. Each is set
     /// if it is there.
     pub(crate) fn variables(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {

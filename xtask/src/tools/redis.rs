@@ -54,7 +54,7 @@ fn usable(find: impl Fn(&str) -> Option<PathBuf>) -> Option<Vec<(&'static str, P
     Some(found.collect())
 }
 
-fn in_path(name: &str) -> Option<PathBuf> {
+pub(super) fn in_path(name: &str) -> Option<PathBuf> {
     env::split_paths(&env::var_os("PATH")?)
         .map(|folder| folder.join(name))
         .find(|path| {
