@@ -13,7 +13,7 @@ use keyspace::Element;
 /// Reading an element in sequence, or looking one up by its hash.
 pub(crate) const VISIT: u64 = 8;
 /// Inserting an element into a collection, or sorting it into place.
-pub(crate) const INSERT: u64 = 40;
+pub(crate) const INSERT: u64 = 24;
 
 thread_local! {
     /// Per thread, as reads share the keyspace. Only differences within one command mean anything.
@@ -43,7 +43,7 @@ pub(crate) fn add(count: usize, steps: u64) {
 /// Counts bytes that are scanned, hashed or copied in bulk.
 #[inline]
 pub(crate) fn bytes(len: usize) {
-    add(len / 32, 1);
+    add(len / 64, 1);
 }
 
 /// Counts an operation that reads the whole of an element.

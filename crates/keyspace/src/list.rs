@@ -117,16 +117,6 @@ impl<'k> List<'k> {
             }
         }
     }
-
-    /// The number of the first element that is equal to one.
-    pub fn position(&self, sought: &[u8]) -> Option<usize> {
-        let mut found = None;
-        self.positions(sought, End::Head, usize::MAX, &mut |index| {
-            found = Some(index);
-            ControlFlow::Break(())
-        });
-        found
-    }
 }
 
 fn from_head<'k>(

@@ -260,7 +260,6 @@ proptest! {
         prop_assert!(list.get(model.len()).is_none());
         let equal = |(index, element): (usize, &Vec<u8>)| (*element == sought).then_some(index);
         let all: Vec<usize> = model.iter().enumerate().filter_map(equal).collect();
-        prop_assert_eq!(list.position(&sought), all.first().copied());
         let head: Vec<usize> = all.iter().copied().filter(|&at| at < most).take(stop).collect();
         prop_assert_eq!(positions(list, &sought, End::Head, most, stop), head);
         let len = model.len();
