@@ -110,6 +110,12 @@ impl Recovery {
         Recovery::new(config, &nothing, keyspace)
     }
 
+    /// Supplies the snapshot's content late. Must precede the first entry after the snapshot.
+    pub fn set_keyspace(&mut self, keyspace: Keyspace) {
+        assert_eq!(self.replayed.entries, 0, "no entry was replayed yet");
+        self.keyspace = keyspace;
+    }
+
     /// Takes the next record of this replica.
     ///
     /// # Errors

@@ -69,6 +69,12 @@ impl<D: Disk> Loading<D> {
         Ok(true)
     }
 
+    /// Reads no further than the head.
+    pub(crate) fn into_meta(mut self) -> Result<SnapshotMeta, LoadError> {
+        while self.meta.is_none() && self.step()? {}
+        Ok(self.meta.ok_or(SnapshotMetaError::Truncated)?)
+    }
+
     /// What the snapshot holds.
     pub(crate) fn finish(self) -> Result<(SnapshotMeta, Keyspace), LoadError> {
         let meta = self.meta.ok_or(SnapshotMetaError::Truncated)?;

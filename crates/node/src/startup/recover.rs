@@ -1,5 +1,9 @@
 //! Recovering what a node held.
+//!
+//! Shards take their snapshots at different times, so all snapshots together can be larger than the node's data ever
+//! was. Each is therefore loaded only when the log reaches the first entry after it.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -79,18 +83,20 @@ pub fn recover<D: Disk>(
     }
     let files = snapshots.list().map_err(OpenError::Snapshots)?;
     // They are sorted, so the last one of a replica is its newest.
-    let newest: BTreeMap<Key, SnapshotId> = files
+    let mut unloaded: BTreeMap<Key, SnapshotId> = files
         .iter()
         .map(|id| ((id.shard, id.replica), *id))
         .collect();
     let mut found = BTreeMap::new();
-    for (key, id) in newest {
-        let state = match load(&snapshots, id, config, progress) {
+    for (&key, &id) in &unloaded {
+        let state = match begin(&snapshots, id, config) {
             Ok((recovery, meta, bytes)) => Found::Filled(Box::new((recovery, meta)), id, bytes),
             Err(error) => Found::Unusable(error),
         };
         found.insert(key, state);
     }
+    let progress = RefCell::new(progress);
+    let report = |step| (progress.borrow_mut())(step);
     let (mut wal, log) = Wal::open(
         Arc::clone(disk),
         &dirs.log,
@@ -102,17 +108,26 @@ pub fn recover<D: Disk>(
             }
             let key = (record.shard, record.replica);
             let state = found.entry(key).or_insert(Found::Bare(None));
+            if let Body::Entry { index, .. } = record.body
+                && unloaded.get(&key).is_some_and(|id| index > id.index)
+            {
+                unloaded.remove(&key);
+                state.load(&snapshots, &report);
+            }
             state.record(key, &record.body, &dirs.snapshots);
             Ok(())
         },
-        &mut |told| progress(Progress::Log(told)),
+        &mut |told| report(Progress::Log(told)),
     )?;
     let left_behind = forget_leftovers(&mut found, &mut wal)?;
 
     let (mut replicas, mut replayed) = (Vec::new(), Replayed::default());
     let mut alive = BTreeMap::new();
     let mut terms = Vec::new();
-    for (key, state) in found {
+    for (key, mut state) in found {
+        if unloaded.contains_key(&key) {
+            state.load(&snapshots, &report);
+        }
         let (mut recovery, snapshot) = match state {
             Found::Filled(filled, id, bytes) => (filled.0, Some((filled.1, id, bytes))),
             Found::Bare(hard_state) => (empty(config(key.0, key.1), hard_state, key)?, None),
@@ -187,6 +202,16 @@ enum Found {
 }
 
 impl Found {
+    /// Loads the content of its snapshot.
+    fn load<D: Disk>(&mut self, snapshots: &Snapshots<D>, progress: &dyn Fn(Progress)) {
+        if let Found::Filled(filled, id, _) = self {
+            match load(snapshots, *id, progress) {
+                Ok(keyspace) => filled.0.set_keyspace(keyspace),
+                Err(error) => *self = Found::Unusable(error),
+            }
+        }
+    }
+
     fn record(&mut self, key: Key, body: &Body<'_>, folder: &Path) {
         match (&mut *self, *body) {
             (Found::Forgotten, _) => {}
@@ -286,35 +311,47 @@ fn empty(
     Ok(recovery)
 }
 
-fn load<D: Disk>(
+/// A recovery from the head of a snapshot, without its content yet.
+fn begin<D: Disk>(
     snapshots: &Snapshots<D>,
     id: SnapshotId,
     config: &mut dyn FnMut(ShardId, ReplicaId) -> shard::Config,
-    progress: &mut dyn FnMut(Progress),
 ) -> Result<(Recovery, SnapshotMeta, u64), OpenError> {
-    let SnapshotId {
-        shard,
-        replica,
-        index,
-        ..
-    } = id;
     let reader = snapshots
         .read(id)
-        .map_err(|source| OpenError::Snapshot { shard, source })?;
-    let bytes_total = reader.length();
-    let mut loading = Loading::new(reader);
-    let mut loaded = || {
+        .map_err(|error| unreadable(id, error.into()))?;
+    let bytes = reader.length();
+    let meta = Loading::new(reader)
+        .into_meta()
+        .map_err(|error| unreadable(id, error))?;
+    let recovery = Recovery::new(config(id.shard, id.replica), &meta, Keyspace::new(0));
+    Ok((recovery, meta, bytes))
+}
+
+fn load<D: Disk>(
+    snapshots: &Snapshots<D>,
+    id: SnapshotId,
+    progress: &dyn Fn(Progress),
+) -> Result<Keyspace, OpenError> {
+    let loaded = || {
+        let reader = snapshots.read(id)?;
+        let bytes_total = reader.length();
+        let mut loading = Loading::new(reader);
         while loading.step()? {
             progress(Progress::Snapshot {
-                shard,
+                shard: id.shard,
                 bytes_read: loading.bytes_read(),
                 bytes_total,
             });
         }
-        Ok(())
+        loading.finish()
     };
-    let loaded = loaded().and_then(|()| loading.finish());
-    let (meta, keyspace) = loaded.map_err(|error| match error {
+    let (_, keyspace) = loaded().map_err(|error| unreadable(id, error))?;
+    Ok(keyspace)
+}
+
+fn unreadable(SnapshotId { shard, index, .. }: SnapshotId, error: LoadError) -> OpenError {
+    match error {
         LoadError::File(source) => OpenError::Snapshot { shard, source },
         LoadError::Head(source) => OpenError::SnapshotHead {
             shard,
@@ -326,7 +363,5 @@ fn load<D: Disk>(
             index,
             source,
         },
-    })?;
-    let recovery = Recovery::new(config(shard, replica), &meta, keyspace);
-    Ok((recovery, meta, bytes_total))
+    }
 }
