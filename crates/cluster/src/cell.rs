@@ -59,8 +59,8 @@ pub(crate) struct Cell {
     turn: Mutex<Holder>,
     /// Closed while long reads are under way.
     pub(crate) gate: Gate,
-    /// What the data takes, as of the last tick.
-    memory: Share,
+    /// [`Turn::memory_guard_bytes`]; 0 for none.
+    pub(crate) memory_guard: AtomicUsize,
     /// The time spent applying entries since the last snapshot began.
     replay_nanos: AtomicU64,
     /// What requests take that wait.
@@ -190,12 +190,7 @@ pub struct ShardStatus {
 }
 
 impl Cell {
-    pub(crate) fn new(
-        turn: Turn,
-        keyspace: Keyspace,
-        random: Random,
-        [memory, waiting]: [Share; 2],
-    ) -> Cell {
+    pub(crate) fn new(turn: Turn, keyspace: Keyspace, random: Random, waiting: Share) -> Cell {
         Cell {
             shard: turn.config().shard,
             keyspace: RwLock::new(keyspace),
@@ -225,7 +220,7 @@ impl Cell {
                 told: Told::default(),
             }),
             gate: Gate::default(),
-            memory,
+            memory_guard: AtomicUsize::new(0),
             replay_nanos: AtomicU64::new(0),
             waiting,
             notices: AtomicU16::default(),
@@ -323,7 +318,7 @@ impl Cell {
         ReplayCost {
             shard: self.shard,
             replay: Duration::from_nanos(self.replay_nanos.load(Ordering::Relaxed)),
-            memory_bytes: self.memory.here.load(Ordering::Relaxed) as u64,
+            memory_bytes: self.keyspace_as_is().memory_used() as u64,
         }
     }
 
@@ -475,9 +470,6 @@ impl Cell {
         } = holder;
         let probes = self.take_inputs(inputs);
         let tick = inputs.tick;
-        if tick {
-            self.memory.note(self.keyspace_as_is().memory_used());
-        }
         let mut surroundings = Surroundings {
             cell: self,
             clock,
@@ -548,6 +540,8 @@ impl Cell {
             self.began_to_serve.notify_waiters();
         }
         if tick || lead_changed || voters_changed {
+            let guard = turn.memory_guard_bytes().unwrap_or(0);
+            self.memory_guard.store(guard, Ordering::Relaxed);
             let status = turn.status();
             let learners = status.as_ref().map_or(0, ReplicaStatus::caught_up_learners);
             self.caught_up_learners.store(learners, Ordering::Relaxed);
@@ -611,10 +605,6 @@ impl Outside for Surroundings<'_> {
 
     fn is_full(&self) -> bool {
         self.log.is_full()
-    }
-
-    fn memory_elsewhere(&self) -> usize {
-        self.cell.memory.elsewhere()
     }
 
     fn waiting_elsewhere(&self) -> usize {

@@ -152,6 +152,7 @@ impl Core {
                     Message::Responses(all) => self.deliver(all),
                     Message::Turn(shard) if !due.contains(&shard) => due.push(shard),
                     Message::Turn(_) => {}
+                    Message::Purge(purge) => purge.run(),
                     Message::Capture(request) => {
                         tokio::task::spawn_local(request.answer(Rc::clone(&self)));
                     }

@@ -27,6 +27,7 @@ mod mailbox;
 mod memory_limit;
 mod news;
 mod notices;
+mod purge;
 mod random;
 mod replication;
 mod saves;

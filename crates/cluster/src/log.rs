@@ -67,6 +67,7 @@ struct Pending {
 enum Chore {
     Drop(Vec<Discarded>),
     DropState(Box<Keyspace>),
+    PurgeMemory(crate::purge::Purge),
     Upkeep,
     /// The log need not keep what the replica has up to that entry.
     Purge(ShardId, ReplicaId, u64),
@@ -310,6 +311,11 @@ impl LogWriter {
         }
     }
 
+    /// Runs a memory purge once everything handed over so far is dropped.
+    pub(crate) fn purge_after_drops(&self, purge: crate::purge::Purge) {
+        self.ask(Chore::PurgeMemory(purge));
+    }
+
     /// Writes and syncs what is pending, and ends the threads.
     pub(crate) fn stop(&self) {
         lock(&self.pending).stopping = true;
@@ -471,6 +477,7 @@ impl LogWriter {
             match chore {
                 Chore::Drop(discarded) => drop(discarded),
                 Chore::DropState(keyspace) => drop(keyspace),
+                Chore::PurgeMemory(purge) => purge.run(),
                 chore @ (Chore::Upkeep | Chore::Purge(..)) => {
                     let purged = match chore {
                         // Segments go only if what follows them is durable.

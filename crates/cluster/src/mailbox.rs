@@ -12,6 +12,8 @@ pub(crate) enum Message {
     Responses(Vec<Response>),
     /// A shard that this core looks after has something to do.
     Turn(usize),
+    /// The core is to return its free memory.
+    Purge(crate::purge::Purge),
     /// A request about the snapshots of a backup.
     Capture(Box<crate::capture::Request>),
 }

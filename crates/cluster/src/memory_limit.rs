@@ -2,8 +2,11 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use rustix::process::{Resource, getrlimit};
+
+use crate::store::Store;
 
 /// The tightest limit on the resident memory of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,22 +18,45 @@ pub struct MemoryLimit {
 }
 
 impl MemoryLimit {
-    /// Reads the limits, which may change while the process runs. `None` if the system reports none.
-    pub fn detect() -> Option<MemoryLimit> {
+    /// Reads the limits of a node with that many cores; they may change while it runs. `None` if the system reports none.
+    pub fn detect(cores: usize) -> Option<MemoryLimit> {
         let rlimits = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current);
-        MemoryLimit::under(Path::new("/"), rlimits.into_iter().flatten().min())
+        let rlimit = rlimits.into_iter().flatten().min();
+        MemoryLimit::under(
+            Path::new("/"),
+            rlimit.map(|bytes| resident_within(bytes, cores)),
+        )
     }
 
     fn under(root: &Path, rlimit: Option<u64>) -> Option<MemoryLimit> {
         let limits = [
             (cgroup_bytes(root), "cgroup"),
-            // An rlimit counts address space. The allocator maps it in 32 MiB segments, which large values half fill.
-            (rlimit.map(|bytes| bytes / 2), "rlimit"),
+            (rlimit, "rlimit"),
             (ram_bytes(root), "ram"),
         ];
         let limits = limits.map(|(bytes, source)| bytes.map(|bytes| MemoryLimit { bytes, source }));
         limits.into_iter().flatten().min()
     }
+}
+
+impl Store {
+    /// The limit on this node's data that applies without `maxmemory`: the lowest of the shards that have a replica here.
+    pub fn memory_guard_bytes(&self) -> Option<usize> {
+        let cells = self.running()?.cells.iter();
+        cells
+            .map(|cell| cell.memory_guard.load(Ordering::Relaxed))
+            .filter(|&bytes| bytes > 0)
+            .min()
+    }
+}
+
+/// The resident memory that fits into an address space. Each thread maps a stack and a 32 MiB allocator segment, and large
+/// values leave parts of their segments unused.
+fn resident_within(address_bytes: u64, cores: usize) -> u64 {
+    const THREAD_BYTES: u64 = 36 << 20;
+    const OTHER_THREADS: u64 = 8;
+    let left = address_bytes.saturating_sub(THREAD_BYTES * (cores as u64 + OTHER_THREADS));
+    (left / 4 * 3).max(address_bytes / 8)
 }
 
 /// The lowest limit of the process's cgroup and its ancestors, in version 1 or 2. A container often has its own cgroup
@@ -87,7 +113,7 @@ mod tests {
             ("sys/fs/cgroup/pods/a:b/db/memory.max", "max\n"),
         ];
         assert_eq!(limit(&files, None), (5000, "cgroup"));
-        assert_eq!(limit(&files, Some(6000)), (3000, "rlimit"));
+        assert_eq!(limit(&files, Some(3000)), (3000, "rlimit"));
     }
 
     #[test]

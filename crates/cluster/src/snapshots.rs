@@ -45,7 +45,7 @@ type Waiter = oneshot::Sender<Result<DurableSnapshot, SnapshotFailure>>;
 pub(crate) struct SnapshotThreads {
     demands: Arc<Demands>,
     maker: Mutex<Option<JoinHandle<()>>>,
-    transfers: Transfers,
+    pub(crate) transfers: Transfers,
 }
 
 /// What the thread that makes snapshots is told.

@@ -8,7 +8,7 @@ use base::{Clock, NodeId, ShardId};
 use keyspace::Keyspace;
 use meta::ClusterMap;
 use node::startup::{self, Dirs, Progress, Recovered, RecoveredReplica};
-use node::{SnapshotPolicy, Turn};
+use node::{NodeMemory, SnapshotPolicy, Turn};
 use shard::Shard;
 use thiserror::Error;
 use tracing::{info, warn};
@@ -175,9 +175,14 @@ impl Store {
             .into_iter()
             .map(|replica| (replica.shard.id(), replica))
             .collect();
-        let (mut cells, memory, waiting) = (Vec::new(), Arc::default(), Arc::default());
+        let (mut cells, waiting) = (Vec::new(), Arc::default());
+        let memory = Arc::new(NodeMemory::new(map.shards as usize));
+        if let Some(limit) = crate::MemoryLimit::detect(self.cores()) {
+            memory.note_limit(self.config().node, limit.bytes as usize);
+        }
         for shard in (0..map.shards).map(ShardId) {
             let mut turn = Turn::new(self.turn_config(shard, map));
+            turn.share_memory(Arc::clone(&memory));
             let keyspace = match replicas.remove(&shard) {
                 Some(replica) => {
                     turn.set_replica(replica.shard);
@@ -186,9 +191,8 @@ impl Store {
                 None => Keyspace::new(map.hash_seed),
             };
             let random = Random::new(random.draw());
-            let shares = [&memory, &waiting].map(Share::of);
             let was_replayed = turn.shard().is_some_and(Shard::has_outgrown_snapshot);
-            let cell = Cell::new(turn, keyspace, random, shares);
+            let cell = Cell::new(turn, keyspace, random, Share::of(&waiting));
             if was_replayed {
                 // Any one of them may have taken all of the time.
                 cell.add_replay_cost(replay);
@@ -213,6 +217,7 @@ impl Store {
         )
         .map_err(OpenError::Thread)?;
         let running = Arc::new(Running {
+            memory,
             cells,
             log,
             saves: Saves::default(),

@@ -28,6 +28,7 @@ use wal::{DataDir, DataDirError, Identity};
 use crate::clock::{SystemClock, ticks};
 use crate::memory_limit::MemoryLimit;
 use crate::news::News;
+use crate::purge::Purger;
 use crate::startup::OpenError;
 use crate::store::Store;
 
@@ -124,6 +125,7 @@ pub struct Steering {
     /// The leader and the numbers of voters and of caught-up learners of each shard.
     seen: Vec<(Option<NodeId>, usize, usize)>,
     told_status: Duration,
+    purger: Purger,
     /// Why there is no cluster, as it was logged last.
     forming: String,
 }
@@ -187,6 +189,7 @@ impl Steering {
             hosts: Vec::new(),
             seen: Vec::new(),
             told_status: Duration::ZERO,
+            purger: Purger::default(),
             forming: String::new(),
             identity,
         };
@@ -287,6 +290,10 @@ impl Steering {
                 self.compare_clusters(peers, actions);
             }
         }
+        if let Some(running) = self.store.running() {
+            running.memory.note_statuses(self.control.statuses());
+        }
+        self.purger.tick(&self.store, now, memory);
         self.hear(ControlInput::Tick, actions);
     }
 
@@ -334,7 +341,8 @@ impl Steering {
             disk_free_bytes,
             disk_total_bytes,
             memory_bytes: memory(),
-            memory_limit_bytes: MemoryLimit::detect().map_or(0, |limit| limit.bytes),
+            memory_limit_bytes: MemoryLimit::detect(self.store.cores())
+                .map_or(0, |limit| limit.bytes),
             refuses_writes: self.store.is_disk_full(),
             replicas: self.store.replica_statuses(),
         }

@@ -87,6 +87,7 @@ pub(crate) struct Running {
     /// One for each shard of the cluster, whether there is a replica of it here or not.
     pub(crate) cells: Vec<Cell>,
     pub(crate) log: Arc<LogWriter>,
+    pub(crate) memory: Arc<node::NodeMemory>,
     pub(crate) saves: Saves,
 }
 

@@ -18,6 +18,7 @@ use tracing::{debug, error, info, warn};
 use wal::{Disk, SnapshotId, Snapshots};
 
 use crate::clock::SystemClock;
+use crate::purge::Purge;
 
 /// What peers said about snapshots and was not looked at yet takes no more than this.
 const WAITING_BYTES: usize = 16 << 20;
@@ -61,6 +62,7 @@ struct Inbox {
     links: Vec<Link>,
     /// Replicas that are no longer here.
     destroyed: Vec<(ShardId, ReplicaId)>,
+    purges: Vec<Purge>,
     stopping: bool,
 }
 
@@ -157,6 +159,11 @@ impl Transfers {
             .put(|inbox| inbox.destroyed.push((shard, replica)));
     }
 
+    /// The thread is to return its free memory.
+    pub(crate) fn purge(&self, purge: Purge) {
+        self.shared.put(|inbox| inbox.purges.push(purge));
+    }
+
     /// Ends the thread; what is under way is given up.
     pub(crate) fn stop(&self) {
         self.shared.put(|inbox| inbox.stopping = true);
@@ -201,6 +208,7 @@ impl Inbox {
             && self.reads.is_empty()
             && self.links.is_empty()
             && self.destroyed.is_empty()
+            && self.purges.is_empty()
             && !self.stopping
     }
 }
@@ -242,6 +250,7 @@ impl<D: Disk, S: Fn() -> bool, F: Fn(Event)> Worker<D, S, F> {
     }
 
     fn deal_with(&mut self, inbox: Inbox) {
+        inbox.purges.into_iter().for_each(Purge::run);
         for (shard, wanted) in inbox.reads {
             (self.on_event)(Event::Read(shard, wanted));
         }

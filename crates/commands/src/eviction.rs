@@ -2,12 +2,13 @@
 //!
 //! Clients never call the two commands here; leaders propose them before the writes that need the room. [`EVICT`] removes keys that the
 //! leader has picked, and [`FULL`] says that none could be: from then on commands that may add something are refused with `OOM`, until it
-//! says otherwise.
+//! says otherwise. Format 2 leaders do not set that flag: their entries carry a budget, which [`admit`] enforces.
 
-use keyspace::Keyspace;
+use base::Db;
+use keyspace::{Budget, Keyspace};
 
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
-use crate::{Command, CommandId, Handler, Reply, WriteContext};
+use crate::{Command, CommandId, Handler, Reply, WriteContext, growth};
 
 /// Removes keys, but for those that are safe by now.
 pub static EVICT: Command = Command {
@@ -43,6 +44,42 @@ pub const NO: &[u8] = b"0";
 pub(crate) const OOM: Reply<'static> =
     Reply::refusal("OOM command not allowed when used memory > 'maxmemory'.");
 
+/// The refusal of a command for which a replica has too little memory, whatever `maxmemory` says.
+pub(crate) const NO_MEMORY: Reply<'static> = Reply::refusal(
+    "OOM command not allowed when it could exhaust the memory of a node. Delete keys or add memory; see memory_guard in INFO.",
+);
+
+/// The refusal that names the limit which a full shard has reached.
+pub(crate) fn refusal(keyspace: &Keyspace) -> Reply<'static> {
+    let is_at_maxmemory = keyspace.eviction().limit_bytes > 0
+        && keyspace.data_bytes() >= keyspace.budget().refuse_bytes;
+    let has_budget = *keyspace.budget() != Budget::UNLIMITED;
+    if is_at_maxmemory || !has_budget {
+        OOM
+    } else {
+        NO_MEMORY
+    }
+}
+
+/// Enforces the entry's budget before one of its commands. Never called inside a transaction or script, so no key is
+/// evicted in the middle of one.
+#[inline]
+pub fn admit(keyspace: &mut Keyspace, command: &Command, args: &[&[u8]], context: WriteContext) {
+    let growth = growth::predict(keyspace, command, context.db, args);
+    keyspace.enforce_budget(growth, context.seed);
+}
+
+/// Whether a command inside a transaction or script would pass the hard ceiling of the budget.
+pub(crate) fn exceeds_headroom(
+    keyspace: &Keyspace,
+    command: &Command,
+    db: Db,
+    args: &[&[u8]],
+) -> bool {
+    command.spec.flags.contains(Flags::DENYOOM)
+        && growth::predict(keyspace, command, db, args) >= keyspace.memory_headroom()
+}
+
 /// The command of that id, if it is one of these.
 pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
     [&EVICT, &FULL].into_iter().find(|command| command.id == id)
@@ -67,7 +104,7 @@ fn full(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Reply<'stat
 
 #[cfg(test)]
 mod tests {
-    use base::{Db, Timestamp};
+    use base::Timestamp;
 
     use super::*;
     use crate::{apply, by_name, log, transaction};

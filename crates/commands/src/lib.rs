@@ -36,6 +36,7 @@ mod extended;
 pub mod format1;
 mod geo;
 pub mod glob;
+pub mod growth;
 mod hashes;
 pub mod help;
 mod hyperloglog;

@@ -14,6 +14,7 @@
 //! accepts is what was written is the log's checksum to say.
 
 use base::{Db, Format, Timestamp};
+use keyspace::Budget;
 
 use crate::scripts::guarded;
 use crate::varint::{self, VarintError};
@@ -62,7 +63,8 @@ impl From<VarintError> for LogError {
 }
 
 /// What the commands of an entry have in common: the format as one byte, then stamp and seed as
-/// little-endian 64-bit numbers.
+/// little-endian 64-bit numbers. From format 2 on, the four fields of the budget follow as varints, each plus one, so that
+/// 0 means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// The format whose semantics apply to the commands.
@@ -71,18 +73,23 @@ pub struct BatchHeader {
     pub stamp: Timestamp,
     /// What picks where a command picks at random; see [`WriteContext`](crate::WriteContext).
     pub seed: u64,
+    /// The memory limits for the commands; unlimited in format 1.
+    pub budget: Budget,
 }
 
 impl BatchHeader {
-    /// The encoded size in bytes.
-    pub const SIZE: usize = 17;
+    /// The size of format, stamp and seed.
+    const FIXED_BYTES: usize = 17;
+    /// The greatest encoded size.
+    pub const MAX_BYTES: usize = BatchHeader::FIXED_BYTES + 4 * 10;
 
-    /// A header of the latest format.
+    /// A header of the latest format, without memory limits.
     pub const fn new(stamp: Timestamp, seed: u64) -> BatchHeader {
         BatchHeader {
             format: Format::LATEST,
             stamp,
             seed,
+            budget: Budget::UNLIMITED,
         }
     }
 
@@ -91,6 +98,17 @@ impl BatchHeader {
         out.push(self.format.number());
         out.extend_from_slice(&self.stamp.millis().to_le_bytes());
         out.extend_from_slice(&self.seed.to_le_bytes());
+        if self.format >= Format::V2 {
+            let budget = &self.budget;
+            for bytes in [
+                budget.refuse_bytes,
+                budget.evict_bytes,
+                budget.hard_bytes,
+                budget.string_bytes,
+            ] {
+                varint::put(out, bytes.wrapping_add(1) as u64);
+            }
+        }
     }
 
     /// Takes a header from the front of `bytes`.
@@ -101,7 +119,7 @@ impl BatchHeader {
         let (&version, _) = bytes.split_first().ok_or(LogError::Truncated)?;
         let format = Format::from_number(version.into()).ok_or(LogError::Version(version))?;
         let (head, rest) = bytes
-            .split_first_chunk::<{ BatchHeader::SIZE }>()
+            .split_first_chunk::<{ BatchHeader::FIXED_BYTES }>()
             .ok_or(LogError::Truncated)?;
         let number = |at: usize| {
             u64::from_le_bytes(
@@ -111,10 +129,21 @@ impl BatchHeader {
             )
         };
         *bytes = rest;
+        let mut limit = || varint::take(bytes).map(|number| (number as usize).wrapping_sub(1));
+        let budget = match format >= Format::V2 {
+            true => Budget {
+                refuse_bytes: limit()?,
+                evict_bytes: limit()?,
+                hard_bytes: limit()?,
+                string_bytes: limit()?,
+            },
+            false => Budget::UNLIMITED,
+        };
         Ok(BatchHeader {
             format,
             stamp: Timestamp::from_millis(number(1)),
             seed: number(9),
+            budget,
         })
     }
 }
@@ -252,15 +281,27 @@ mod tests {
 
     #[test]
     fn a_header_reads_back_and_another_version_is_refused() {
-        let header = BatchHeader::new(Timestamp::from_millis(0x0102_0304), u64::MAX);
+        let mut header = BatchHeader::new(Timestamp::from_millis(0x0102_0304), u64::MAX);
+        (header.budget.refuse_bytes, header.budget.hard_bytes) = (0, 127);
+        let mut old = Vec::new();
+        BatchHeader {
+            format: Format::V1,
+            ..header
+        }
+        .encode(&mut old);
+        assert_eq!(old, [&[1, 4, 3, 2, 1, 0, 0, 0, 0][..], &[0xff; 8]].concat());
+        assert_eq!(
+            BatchHeader::decode(&mut &old[..]).unwrap().budget,
+            Budget::UNLIMITED
+        );
         let mut bytes = Vec::new();
         header.encode(&mut bytes);
-        assert_eq!(bytes.len(), BatchHeader::SIZE);
+        assert_eq!(bytes[17..], [1, 0, 0x80, 1, 0]);
         bytes.push(7);
         let mut rest = bytes.as_slice();
         assert_eq!(BatchHeader::decode(&mut rest), Ok(header));
         assert_eq!(rest, [7]);
-        for len in 0..BatchHeader::SIZE {
+        for len in 0..bytes.len() - 1 {
             assert_eq!(
                 BatchHeader::decode(&mut &bytes[..len]),
                 Err(LogError::Truncated)

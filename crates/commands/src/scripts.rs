@@ -324,11 +324,16 @@ fn check(digest: Digest, text: &[u8], is_new: bool) -> Result<ScriptFlags, Reply
 
 /// The budgets of a script that starts now.
 fn limits(keyspace: &Keyspace) -> Limits {
+    /// Scripts that delete must run on a full node.
+    const LEAST_HEAP_BYTES: usize = 64 << 20;
     match keyspace.format() {
         Format::V1 => format1::SCRIPT_LIMITS,
         format @ Format::V2 => Limits {
             steps: keyspace.limits().script_max_steps,
-            memory_bytes: keyspace.limits().script_max_memory,
+            memory_bytes: keyspace
+                .limits()
+                .script_max_memory
+                .min(keyspace.memory_headroom().max(LEAST_HEAP_BYTES)),
             format,
         },
     }
@@ -348,9 +353,15 @@ fn interpret<'k>(
     start: impl FnOnce(&mut Interpreter, Limits, &mut Running<'k>) -> Result<Value, Failure>,
 ) -> Reply<'static> {
     let limits = limits(running.keyspace());
+    let is_clamped = limits.format >= Format::V2
+        && limits.memory_bytes < running.keyspace().limits().script_max_memory;
     INTERPRETER.with_borrow_mut(|interpreter| {
         let reply = match start(interpreter, limits, running) {
             Ok(value) => reply::of_value(interpreter.heap(), value, running.resp3),
+Err(Failure::Memory) if is_clamped => Reply::error(format_args!(
+                "OOM the script was ended: it needs more than the {} MiB that the nodes have free. Its writes so far \
+                 remain; split the work into several calls, or add memory. script: {}",
+limits.memory_bytes >> 20, name())),
             Err(failure) => ended(&failure, &name(), limits),
         };
         interpreter.rest();

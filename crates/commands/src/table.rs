@@ -105,15 +105,30 @@ pub fn apply(
     );
     if eviction::is_refused(keyspace, command) {
         return Applied {
-            reply: eviction::OOM,
+            reply: eviction::refusal(keyspace),
             discarded: None,
         };
     }
-    apply_if_full(keyspace, command, args, context)
+    run_handler(keyspace, command, args, context)
 }
 
-/// The same, whether or not the shard is full.
+/// The same inside a transaction or script that was admitted: only the hard ceiling of the budget refuses it.
 pub(crate) fn apply_if_full(
+    keyspace: &mut Keyspace,
+    command: &'static Command,
+    args: &[&[u8]],
+    context: WriteContext,
+) -> Applied {
+    if eviction::exceeds_headroom(keyspace, command, context.db, args) {
+        return Applied {
+            reply: eviction::NO_MEMORY,
+            discarded: None,
+        };
+    }
+    run_handler(keyspace, command, args, context)
+}
+
+fn run_handler(
     keyspace: &mut Keyspace,
     command: &'static Command,
     args: &[&[u8]],

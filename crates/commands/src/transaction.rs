@@ -18,7 +18,7 @@ use keyspace::{Discarded, Keyspace, Version};
 use crate::argument::Outcome;
 use crate::log::{self, LogError};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
-use crate::table::reads;
+use crate::table::{apply_if_full, reads};
 use crate::{
     Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, apply, eviction, varint,
 };
@@ -258,7 +258,7 @@ fn run_all(
             seed,
             ..context
         };
-        let applied = apply(keyspace, command, &args, context);
+        let applied = apply_if_full(keyspace, command, &args, context);
         match (&mut discarded, applied.discarded) {
             (Some(all), Some(more)) => all.join(*more),
             (all, more) => *all = all.take().or(more),

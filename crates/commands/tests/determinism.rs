@@ -4,8 +4,8 @@
 use base::{Db, Timestamp};
 use commands::log::{self, BatchHeader};
 use commands::transaction::{EXEC, Watched};
-use commands::{Reply, WriteContext, apply, by_name};
-use keyspace::{Keyspace, SnapshotLoader};
+use commands::{Reply, WriteContext, apply, by_name, eviction};
+use keyspace::{Budget, Keyspace, SnapshotLoader};
 
 use crate::random_calls::{Random, RandomCalls};
 
@@ -78,6 +78,7 @@ fn queued(random: &mut Random, calls: &mut RandomCalls) -> Vec<u8> {
 fn apply_entry(keyspace: &mut Keyspace, mut entry: &[u8]) -> String {
     let header = BatchHeader::decode(&mut entry).unwrap();
     keyspace.set_stamp(header.stamp);
+    keyspace.set_budget(header.budget);
     let mut replies = format!("{} swept\n", keyspace.sweep(8));
     let mut args = Vec::new();
     let mut seed = header.seed;
@@ -88,6 +89,7 @@ fn apply_entry(keyspace: &mut Keyspace, mut entry: &[u8]) -> String {
             stamp: header.stamp,
             seed,
         };
+        eviction::admit(keyspace, command, &args, context);
         let reply = apply(keyspace, command, &args, context).reply;
         replies.push_str(&format!("{reply:?}\n"));
         seed = seed.wrapping_add(1);
@@ -155,4 +157,92 @@ fn the_same_entries_give_the_same_bytes() {
         let [one, other] = replicas.each_mut().map(snapshot);
         assert!(one == other, "seed {seed}: the states differ");
     }
+}
+
+/// Commands that give values of every type their large form, whose allocations depend on their history.
+fn push_large_write(random: &mut Random, entry: &mut Vec<u8>) {
+    let line = random.pick(&[
+        "append a# LONG",
+        "set a# LONG ex 9000#",
+        "setbit a# #0000 1",
+        "copy l# c# replace",
+        "rpush l# LONG LONG LONG",
+        "lpop l#",
+        "lset l# 1 LONG",
+        "hset h# f# LONG",
+        "hdel h# f#",
+        "sadd s# LONG",
+        "spop s#",
+        "zadd z# # LONG",
+        "zunionstore z# 2 z# s#",
+        "xadd x# maxlen 5 * f LONG",
+        "xgroup create x# g 0",
+        "xreadgroup group g c# streams x# >",
+        "expire l# 9000#",
+        "eval for/i=1,9/do/redis.call('append','e#','LONG')end 0",
+    ]);
+    let words = line.split(' ').map(|word| {
+        let word = word.replace('#', &(1 + random.below(3)).to_string());
+        word.replace("LONG", &"x".repeat(random.below(4000)))
+            .replace('/', " ")
+    });
+    let words: Vec<String> = words.collect();
+    let args: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+    log::encode(
+        entry,
+        by_name(args[0]).unwrap().id,
+        Db::default(),
+        &args[1..],
+    );
+}
+
+#[test]
+fn replicas_refuse_and_evict_alike_although_their_memory_differs() {
+    let (mut refused, mut evicted, mut differed) = (0, 0, 0);
+    for seed in 0..24 {
+        let mut random = Random::new(seed);
+        let policy =
+            ["noeviction", "allkeys-lru", "volatile-lfu", "volatile-ttl"][seed as usize % 4];
+        let mut whole = Keyspace::new(7);
+        whole
+            .change_settings(&[("maxmemory-policy", Some(policy.as_bytes()))])
+            .unwrap();
+        let mut restored = load(&snapshot(&mut whole), &mut random);
+        for (index, plain) in entries(seed, 300).iter().enumerate() {
+            let mut commands = &plain[..];
+            let mut header = BatchHeader::decode(&mut commands).unwrap();
+            let limit = (whole.data_bytes() + random.below(20_000)).saturating_sub(1000);
+            header.budget = Budget {
+                refuse_bytes: limit,
+                evict_bytes: limit + 500,
+                hard_bytes: limit + 5000,
+                string_bytes: 30_000,
+            };
+            let mut entry = Vec::new();
+            header.encode(&mut entry);
+            (0..3).for_each(|_| push_large_write(&mut random, &mut entry));
+            entry.extend_from_slice(commands);
+            if random.one_in(40) {
+                whole.abandon_snapshot();
+                restored = load(&snapshot(&mut whole), &mut random);
+                // One replica keeps old values for a snapshot in progress.
+                whole.begin_snapshot();
+            }
+            let [one, other] = [&mut whole, &mut restored]
+                .map(|replica| (apply_entry(replica, &entry), replica.data_bytes()));
+            assert_eq!(one, other, "seed {seed}, entry {index}");
+            refused += one.0.matches("OOM").count();
+            differed += usize::from(whole.memory_used() != restored.memory_used());
+        }
+        evicted += whole.evicted_keys();
+        whole.abandon_snapshot();
+        assert!(
+            snapshot(&mut whole) == snapshot(&mut restored),
+            "seed {seed}: the states differ"
+        );
+    }
+    assert!(
+        refused > 500 && evicted > 500 && differed > 500,
+        "{refused} {evicted} {differed}"
+    );
 }

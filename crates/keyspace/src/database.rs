@@ -20,6 +20,8 @@ pub(crate) struct Database {
     expiring: usize,
     /// The memory of entries, tables and marks.
     memory: usize,
+    /// The sum of [`Entry::data_bytes`]; not maintained once the database is flushed.
+    data_bytes: usize,
 }
 
 /// Aligned so that what a slot has lies in one cache line.
@@ -56,6 +58,10 @@ impl Database {
 
     pub(crate) fn expiring_len(&self) -> usize {
         self.expiring
+    }
+
+    pub(crate) fn data_bytes(&self) -> usize {
+        self.data_bytes
     }
 
     pub(crate) fn memory_used(&self) -> usize {
@@ -142,6 +148,7 @@ impl Database {
     /// Puts an absent key at the spot that [`Database::find`] gave for it; where it is now.
     pub(crate) fn insert(&mut self, hasher: Hasher, place: Place, spot: Spot, item: Item) -> Spot {
         let entry = item.occupied();
+        self.data_bytes += entry.data_bytes();
         let (bytes, expires_at) = (entry.allocated_bytes(), entry.expires_at());
         let block = self.block_mut(place.slot);
         block.keys += 1;
@@ -165,6 +172,7 @@ impl Database {
         let entry = item.occupied();
         let kept = slot.table.bytes();
         self.memory = self.memory + kept - table_bytes - entry.allocated_bytes();
+        self.data_bytes -= entry.data_bytes();
         self.keys -= 1;
         self.expiry_changed(hasher, place, entry.expires_at(), None);
         item
@@ -181,9 +189,11 @@ impl Database {
         let item = self.slot_mut(place.slot).table.item_mut(spot);
         let entry = item.occupied();
         let (old_bytes, old_expiry) = (entry.allocated_bytes(), entry.expires_at());
+        let old_data_bytes = entry.data_bytes();
         let result = change(item);
         let entry = item.occupied();
         let (bytes, expiry) = (entry.allocated_bytes(), entry.expires_at());
+        self.data_bytes = entry.data_bytes() + self.data_bytes - old_data_bytes;
         self.memory = self.memory + bytes - old_bytes;
         self.expiry_changed(hasher, place, old_expiry, expiry);
         result
@@ -350,6 +360,9 @@ impl Database {
             (keys, expiring, memory),
             (self.keys, self.expiring, self.memory)
         );
+        let items = self.slots_from(0).flat_map(|(_, slot)| slot.table.iter());
+        let sizes = items.map(|item| item.occupied().data_bytes());
+        assert_eq!(sizes.sum::<usize>(), self.data_bytes);
         for (number, block) in self.blocks.iter().enumerate() {
             let Some(block) = block else { continue };
             assert_eq!(

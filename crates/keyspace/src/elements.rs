@@ -21,6 +21,8 @@ pub(crate) struct Elements {
     len: usize,
     /// The memory of the parts.
     bytes: usize,
+    /// The length of their runs.
+    run_bytes: usize,
 }
 
 /// A list of so many parts is one of many.
@@ -68,6 +70,11 @@ impl Elements {
 
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    /// See [`crate::budget`].
+    pub(crate) fn data_bytes(&self) -> usize {
+        self.run_bytes + 40 * self.parts.len()
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -234,6 +241,7 @@ impl Elements {
             for part in self.parts.drain(first + 1..last) {
                 self.len -= part.len();
                 self.bytes -= part.memory_bytes();
+                self.run_bytes -= part.run().len();
             }
             let len = self.parts[first].len();
             self.cut(first, from..len);
@@ -367,9 +375,11 @@ impl Elements {
         let part = &mut self.parts[at];
         self.len -= part.len();
         self.bytes -= part.memory_bytes();
+        self.run_bytes -= part.run().len();
         change(part);
         self.len += part.len();
         self.bytes += part.memory_bytes();
+        self.run_bytes += part.run().len();
     }
 
     fn put(&mut self, at: usize, part: Part) {
@@ -379,6 +389,7 @@ impl Elements {
         }
         self.len += part.len();
         self.bytes += part.memory_bytes();
+        self.run_bytes += part.run().len();
         self.parts.insert(at, part);
     }
 
@@ -386,6 +397,7 @@ impl Elements {
         let part = self.parts.remove(at).expect("the part is there");
         self.len -= part.len();
         self.bytes -= part.memory_bytes();
+        self.run_bytes -= part.run().len();
         self.shrink();
         part
     }
@@ -404,6 +416,10 @@ impl Elements {
         assert!(parts().all(|part| part.len() == part.packed().len()));
         assert_eq!(parts().map(Part::len).sum::<usize>(), self.len);
         assert_eq!(parts().map(Part::memory_bytes).sum::<usize>(), self.bytes);
+        assert_eq!(
+            parts().map(|part| part.run().len()).sum::<usize>(),
+            self.run_bytes
+        );
         assert!(self.parts.capacity() <= self.parts.len() * 4 + 8);
     }
 }

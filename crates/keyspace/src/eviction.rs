@@ -61,7 +61,7 @@ impl Policy {
     }
 
     /// Whether keys that do not expire are safe.
-    fn is_volatile(self) -> bool {
+    pub fn is_volatile(self) -> bool {
         matches!(
             self,
             Policy::Ttl
@@ -149,9 +149,9 @@ impl Keyspace {
         Access::new(self.stamp, self.eviction.policy.counts_uses())
     }
 
-    /// Whether the log has said that nothing more fits in.
+    /// Whether commands that may add data are refused: by the entry's budget, or by the flag of format 1.
     pub fn is_full(&self) -> bool {
-        self.full
+        self.full || self.is_over_budget
     }
 
     /// The log says whether anything fits in.
@@ -159,20 +159,15 @@ impl Keyspace {
         self.full = full;
     }
 
-    /// What is to be done now, if all other data of the node takes `elsewhere` bytes; at most so many keys go.
+    /// What is to be done now, if the node is `excess` bytes over its limit; at most so many keys go.
     /// For the leader; `random` is what it picks by.
     pub fn relief(
         &self,
-        elsewhere: usize,
+        excess: usize,
         most: usize,
         now: Timestamp,
         random: u64,
     ) -> Option<Relief> {
-        let limit = self.eviction.limit_bytes;
-        let excess = match limit {
-            0 => 0,
-            _ => (self.memory_used() + elsewhere).saturating_sub(limit),
-        };
         let victims = match excess {
             0 => Vec::new(),
             _ => self.victims(excess, most, now, random),
@@ -313,6 +308,13 @@ mod tests {
         keyspace
     }
 
+    fn excess(keyspace: &Keyspace) -> usize {
+        match keyspace.eviction.limit_bytes {
+            0 => 0,
+            limit => keyspace.memory_used().saturating_sub(limit),
+        }
+    }
+
     /// The numbers of the keys that go, after `used` were used at the end.
     fn gone(policy: &str, used: impl Fn(u64) -> bool) -> Vec<u64> {
         let mut keyspace = filled(policy, -30_000);
@@ -325,7 +327,7 @@ mod tests {
                 }
             });
         }
-        let Some(Relief::Evict(victims)) = keyspace.relief(0, 1000, now, 7) else {
+        let Some(Relief::Evict(victims)) = keyspace.relief(excess(&keyspace), 1000, now, 7) else {
             panic!("{policy}: some must go");
         };
         let numbers = victims.iter().map(|(db, key)| {
@@ -335,7 +337,7 @@ mod tests {
         });
         let numbers: Vec<u64> = numbers.collect();
         assert_eq!(
-            keyspace.relief(0, 1000, now, 7),
+            keyspace.relief(excess(&keyspace), 1000, now, 7),
             None,
             "{policy}: it fits now"
         );
@@ -388,13 +390,19 @@ mod tests {
     fn a_shard_is_full_when_nothing_may_go() {
         let mut keyspace = filled("noeviction", -1);
         let now = at(KEYS);
-        assert_eq!(keyspace.relief(0, 1000, now, 7), Some(Relief::Full(true)));
+        assert_eq!(
+            keyspace.relief(excess(&keyspace), 1000, now, 7),
+            Some(Relief::Full(true))
+        );
         keyspace.set_full(true);
-        assert_eq!(keyspace.relief(0, 1000, now, 7), None);
+        assert_eq!(keyspace.relief(excess(&keyspace), 1000, now, 7), None);
         drop(keyspace.flush_all());
-        assert_eq!(keyspace.relief(0, 1000, now, 7), Some(Relief::Full(false)));
+        assert_eq!(
+            keyspace.relief(excess(&keyspace), 1000, now, 7),
+            Some(Relief::Full(false))
+        );
         keyspace.set_full(false);
-        assert_eq!(keyspace.relief(0, 1000, now, 7), None);
+        assert_eq!(keyspace.relief(excess(&keyspace), 1000, now, 7), None);
         assert_eq!(
             keyspace.relief(1 << 40, 1000, now, 7),
             Some(Relief::Full(true))

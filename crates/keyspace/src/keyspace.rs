@@ -2,6 +2,7 @@
 
 use base::{Db, Format, Slot, Timestamp};
 
+use crate::budget::Budget;
 use crate::database::Database;
 use crate::entry::{Entry, Item};
 use crate::eviction::Eviction;
@@ -41,6 +42,10 @@ pub struct Keyspace {
     pub(crate) eviction: Eviction,
     /// Commands that may add something are refused.
     pub(crate) full: bool,
+    /// Not part of the state: each entry sets it.
+    pub(crate) budget: Budget,
+    /// Not part of the state: decided before each command.
+    pub(crate) is_over_budget: bool,
     /// How many keys were evicted. Not part of the state.
     pub(crate) evicted: u64,
     pub(crate) versions: Versions,
@@ -63,8 +68,15 @@ pub struct Discarded {
 }
 
 impl Discarded {
-    /// Takes over what another one holds.
-    pub fn join(&mut self, other: Discarded) {
+    /// Takes over what another one holds, or frees that now if it already holds much: a script that fills and flushes in
+    /// a loop must not keep every generation.
+    pub fn join(&mut self, mut other: Discarded) {
+        const DATABASES_MAX: usize = 2 * Db::COUNT;
+        other._databases.retain(|database| database.len() > 0);
+        let held: usize = self._databases.iter().map(Database::data_bytes).sum();
+        if held > crate::write::DISCARDED_BYTES || self._databases.len() > DATABASES_MAX {
+            return;
+        }
         let Discarded {
             _databases,
             _values,
@@ -107,6 +119,8 @@ impl Keyspace {
             limits: Limits::default(),
             eviction: Eviction::default(),
             full: false,
+            budget: Budget::UNLIMITED,
+            is_over_budget: false,
             evicted: 0,
             versions: Versions::default(),
             scripts: Scripts::default(),
@@ -157,6 +171,18 @@ impl Keyspace {
             _databases: Vec::new(),
             _values: std::mem::take(&mut self.discarded),
         })
+    }
+
+    /// Whether a snapshot has left memory behind for [`Keyspace::take_leftovers`].
+    pub fn has_leftovers(&self) -> bool {
+        !self.leftovers.is_empty() || !self.discarded.is_empty()
+    }
+
+    /// The deleted data that snapshots no longer need. Otherwise only later entries would free it.
+    pub fn take_leftovers(&mut self) -> Discarded {
+        let mut discarded = self.take_discarded().unwrap_or_default();
+        discarded._databases.append(&mut self.leftovers);
+        discarded
     }
 
     pub(crate) fn database(&self, db: Db) -> &Database {

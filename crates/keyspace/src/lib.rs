@@ -17,6 +17,7 @@
 //! Left out: what commands mean (`commands`), where snapshots go and when (`shard`).
 
 mod access;
+mod budget;
 mod collection;
 mod database;
 mod digest;
@@ -65,6 +66,7 @@ mod write;
 mod tests;
 
 pub use access::NoTouch;
+pub use budget::Budget;
 pub use collection::Absent;
 pub use digest::StateDigest;
 pub use entry::Entry;

@@ -27,6 +27,11 @@ impl Members {
         self.table.len()
     }
 
+    /// See [`crate::budget`].
+    pub(crate) fn data_bytes(&self) -> usize {
+        self.bytes + 8 * self.len()
+    }
+
     pub(crate) fn memory_bytes(&self) -> usize {
         self.table.bytes() + self.bytes
     }

@@ -58,6 +58,11 @@ impl Ranking {
         self.order.len()
     }
 
+    /// See [`crate::budget`].
+    pub(crate) fn data_bytes(&self) -> usize {
+        self.bytes + 24 * self.len()
+    }
+
     pub(crate) fn memory_bytes(&self) -> usize {
         self.table.bytes() + self.order.bytes() + self.bytes
     }

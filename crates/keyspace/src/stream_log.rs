@@ -33,6 +33,8 @@ pub(crate) struct Log {
     groups: Option<Order<Group>>,
     /// The memory of nodes and groups beside their places in the trees.
     bytes: usize,
+    /// The content of nodes and groups.
+    data_bytes: usize,
 }
 
 /// What a stream counts.
@@ -99,6 +101,11 @@ pub enum TrimWork {
 }
 
 impl Log {
+    /// See [`crate::budget`].
+    pub(crate) fn data_bytes(&self) -> usize {
+        128 + self.data_bytes + 64 * self.nodes.len()
+    }
+
     pub(crate) fn memory_bytes(&self) -> usize {
         let groups = self.groups.as_ref().map_or(0, Order::bytes);
         size_class(size_of::<Log>()) + self.nodes.bytes() + groups + self.bytes
@@ -175,7 +182,9 @@ impl Log {
     fn change_node<R>(&mut self, rank: usize, change: impl FnOnce(&mut Node) -> R) -> R {
         let (before, after, result) = self.nodes.change(rank, |node| {
             let before = node.memory_bytes();
+            self.data_bytes -= node.bytes().len();
             let result = change(node);
+            self.data_bytes += node.bytes().len();
             (before, node.memory_bytes(), result)
         });
         self.bytes = self.bytes - before + after;
@@ -184,12 +193,14 @@ impl Log {
 
     fn push_node(&mut self, node: Node) {
         self.bytes += node.memory_bytes();
+        self.data_bytes += node.bytes().len();
         self.nodes.insert(self.nodes.len(), node);
     }
 
     fn take_node(&mut self, rank: usize) -> Node {
         let node = self.nodes.take(rank);
         self.bytes -= node.memory_bytes();
+        self.data_bytes -= node.bytes().len();
         node
     }
 
@@ -334,6 +345,7 @@ impl Log {
         };
         let group = Group::new(name, last_id, entries_read);
         self.bytes += group.memory_bytes();
+        self.data_bytes += group.data_bytes();
         self.groups.get_or_insert_default().insert(rank, group);
         true
     }
@@ -343,7 +355,9 @@ impl Log {
         let (Ok(rank), Some(groups)) = (self.group_rank(name), &mut self.groups) else {
             return false;
         };
-        self.bytes -= groups.take(rank).memory_bytes();
+        let group = groups.take(rank);
+        self.bytes -= group.memory_bytes();
+        self.data_bytes -= group.data_bytes();
         if groups.len() == 0 {
             self.groups = None;
         }
@@ -360,7 +374,9 @@ impl Log {
         let groups = self.groups.as_mut()?;
         let (before, after, result) = groups.change(rank, |group| {
             let before = group.memory_bytes();
+            self.data_bytes -= group.data_bytes();
             let result = change(group);
+            self.data_bytes += group.data_bytes();
             (before, group.memory_bytes(), result)
         });
         self.bytes = self.bytes - before + after;
@@ -396,5 +412,10 @@ impl Log {
             group.check();
         }
         assert_eq!(bytes, self.bytes);
+        let nodes = self.nodes.range(0..self.nodes.len());
+        let sizes = nodes
+            .map(|node| node.bytes().len())
+            .chain(self.groups().map(Group::data_bytes));
+        assert_eq!(sizes.sum::<usize>(), self.data_bytes);
     }
 }

@@ -13,7 +13,7 @@ use crate::table::Spot;
 use crate::value::{Encoding, Expiry, Kind, WrongKind};
 
 /// So much that was removed may wait to be dropped elsewhere.
-const DISCARDED_BYTES: usize = 64 << 20;
+pub(crate) const DISCARDED_BYTES: usize = 64 << 20;
 
 impl Keyspace {
     /// Sets a key to a string.

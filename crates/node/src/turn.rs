@@ -93,7 +93,7 @@ pub struct Turn {
     log_state: LogState,
     /// Expired keys wait to be swept.
     sweeping: bool,
-    decided: memory::Decided,
+    memory: memory::Memory,
     /// What matters to data of the newest settings that this node knows.
     settings: Option<Arc<Settings>>,
     /// Long reads are under way. Nothing is applied meanwhile; all else goes on, the heartbeats above all.
@@ -148,7 +148,7 @@ impl Turn {
             forgotten: Vec::new(),
             log_state: LogState::Takes,
             sweeping: false,
-            decided: memory::Decided::default(),
+            memory: memory::Memory::new(Arc::new(crate::NodeMemory::new(1))),
             settings: None,
             reads_long: false,
             guests: Guests::default(),
@@ -296,7 +296,7 @@ impl Turn {
             {
                 shard.propose_check();
             }
-            self.make_room(0, &mut clock, outside);
+            self.make_room(&mut clock, outside);
         }
         if self.routes.has_waiting() && self.leads() {
             self.routes.give_to_replica(&mut inputs.requests);
@@ -310,6 +310,7 @@ impl Turn {
         }
         if inputs.requests.is_empty() {
             self.held = None;
+            self.memory.waits_since = None;
         }
         if !self.settle(tick, &mut clock, outside) {
             return false;
@@ -321,6 +322,7 @@ impl Turn {
             }
         }
         self.note_leader();
+        self.account_memory(tick, outside);
         self.hand_out(&mut clock, outside, out);
         if !self.waits.is_empty() || !inputs.leaves.is_empty() || !self.effects.touched.is_empty() {
             let Inputs {
@@ -353,6 +355,11 @@ impl Turn {
             return true;
         }
         if requests.is_empty() || self.must_wait(clock, outside) || self.holds(requests) {
+            return false;
+        }
+        if self.memory.waits_since.is_some() {
+            let retry = clock.now(outside).monotonic + memory::BURST_RETRY;
+            out.next_turn = out.next_turn.into_iter().chain([retry]).min();
             return false;
         }
         let gathers = self.gathers(requests, clock, outside);

@@ -1,6 +1,7 @@
 //! The binary: command line, configuration, log, signals, and the wiring of a node. No logic of the
 //! store is here.
 
+mod allocator;
 mod args;
 mod bind;
 mod config;
@@ -21,14 +22,12 @@ use tracing::{error, info};
 
 use crate::args::{Arguments, Command, StartArguments};
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 const FAILED: u8 = 1;
 const USAGE: u8 = 2;
 const NOT_OK: u8 = 3;
 
 fn main() -> ExitCode {
+    allocator::configure();
     abort_on_panic();
     let arguments = Arguments::parse();
     match arguments.command {

@@ -283,6 +283,12 @@ async fn tick(store: Arc<Store>, period: Duration) {
     }
 }
 
+/// Lowers a buffer limit to one part in `parts` of the process's memory: a request is copied several times on its way.
+fn at_most_of_memory(bytes: u64, parts: u64, cores: usize) -> usize {
+    cluster::MemoryLimit::detect(cores).map_or(bytes, |limit| bytes.min(limit.bytes / parts))
+        as usize
+}
+
 fn store_config(config: &Config, node: NodeId, threads: NonZeroUsize) -> cluster::Config {
     cluster::Config {
         cores: threads.get(),
@@ -298,7 +304,11 @@ fn store_config(config: &Config, node: NodeId, threads: NonZeroUsize) -> cluster
         election: config.cluster.election,
         patience: config.cluster.patience,
         lease: config.cluster.reads == Reads::Lease,
-        forward_limit_bytes: config.cluster.request_limit.bytes() as usize,
+        forward_limit_bytes: at_most_of_memory(
+            config.cluster.request_limit.bytes(),
+            4,
+            threads.get(),
+        ),
         catch_up_bytes: config.transfer.catch_up_log.bytes() as usize,
         transfer: cluster::TransferSettings {
             window: (config.transfer.window.bytes()
@@ -413,7 +423,11 @@ fn new_server(
             .as_ref()
             .map(|password| password.reveal().to_owned()),
         protected: Config::protected_mode(address),
-        query_limit_bytes: config.redis.query_buffer_limit.bytes() as usize,
+        query_limit_bytes: at_most_of_memory(
+            config.redis.query_buffer_limit.bytes(),
+            8,
+            store.cores(),
+        ),
         output_limit_bytes: config.redis.output_buffer_limit.bytes() as usize,
         pubsub_limit_bytes: config.redis.pubsub_buffer_limit.bytes() as usize,
     };

@@ -479,6 +479,10 @@ impl CoreServer {
             Asked::Save => crate::session_commands::save(self.core.store()).await,
             Asked::Shutdown(shutdown) => shutdown.carry_out(self.core.store()).await,
             Asked::Replicas(wait) => wait.carry_out(self.core.store()).await,
+            Asked::Purge => {
+                self.core.store().purge_memory().await;
+                Reply::Ok
+            }
             Asked::Sleep(time) => {
                 tokio::time::sleep(time).await;
                 Reply::Ok

@@ -5,8 +5,8 @@ use std::ops::Range;
 use base::{Db, Format, Timestamp};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, apply_unheard};
-use commands::{Applied, Command, Handler, ReadContext, Reply, WriteContext, apply};
-use keyspace::{Keyspace, Lookups, NoTouch, Place, Sought};
+use commands::{Applied, Command, Handler, ReadContext, Reply, WriteContext, apply, eviction};
+use keyspace::{Budget, Keyspace, Lookups, NoTouch, Place, Sought};
 
 use crate::effects::Effects;
 use crate::request::{Access, Commands, Request, Response};
@@ -14,6 +14,9 @@ use crate::request::{Access, Commands, Request, Response};
 /// At most this many expired keys go with one entry, so that applying it stays short; or twice as many as it has commands, so
 /// that no more can come than go.
 const SWEEP_LIMIT: usize = 256;
+
+/// Budgets count flushed data as gone. Once an entry has added this much after a flush, it frees that data itself.
+const REFILL_BYTES: usize = 16 << 20;
 
 /// Runs one batch. `requests` are those that it was made of, or none on a replica that did not
 /// propose it; the keyspace ends up the same either way.
@@ -74,6 +77,8 @@ struct Batch<'e> {
     next: usize,
     /// The arguments of all that are decoded.
     args: Vec<&'e [u8]>,
+    /// The data size after a flush in this entry, while its memory is not yet freed.
+    flushed_to: Option<usize>,
 }
 
 struct Decoded<'e> {
@@ -95,6 +100,7 @@ impl<'e> Batch<'e> {
             .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
         keyspace.set_stamp(header.stamp);
         keyspace.set_format(header.format);
+        keyspace.set_budget(header.budget);
         let (decoded, args) = (Vec::with_capacity(DECODE_AT_ONCE), Vec::new());
         Batch {
             header,
@@ -104,6 +110,7 @@ impl<'e> Batch<'e> {
             decoded,
             next: 0,
             args,
+            flushed_to: None,
         }
     }
 
@@ -151,6 +158,8 @@ impl<'e> Batch<'e> {
             self.apply_next(keyspace, apply_unheard, effects);
         }
         keyspace.sweep(SWEEP_LIMIT.max(2 * self.position as usize));
+        keyspace.enforce_budget(0, !self.header.seed);
+        keyspace.set_budget(Budget::UNLIMITED);
         keyspace.set_format(Format::LATEST);
         effects.discarded.extend(keyspace.take_discarded());
         let notices = keyspace.take_notices();
@@ -193,14 +202,25 @@ impl<'e> Batch<'e> {
             seed,
         };
         let args = &self.args[args.clone()];
+        eviction::admit(keyspace, command, args, context);
         let run = |keyspace: &mut Keyspace| apply(keyspace, command, args, context);
         let Applied { reply, discarded } = match place {
             Some(place) => keyspace.expecting(key, place, run),
             None => run(keyspace),
         };
-        effects
-            .discarded
-            .extend(discarded.map(|discarded| *discarded));
+        if let Some(discarded) = discarded {
+            match effects.discarded.last_mut() {
+                Some(earlier) => earlier.join(*discarded),
+                None => effects.discarded.push(*discarded),
+            }
+            self.flushed_to = Some(keyspace.data_bytes());
+        } else if self
+            .flushed_to
+            .take_if(|size| keyspace.data_bytes() > *size + REFILL_BYTES)
+            .is_some()
+        {
+            effects.discarded.clear();
+        }
         reply
     }
 

@@ -3,7 +3,8 @@
 use base::{Db, NodeId};
 use commands::blocking::{Wait, may_serve};
 use commands::log::{LogError, decode};
-use commands::{Command, Flags, Reply};
+use commands::{Command, Flags, Reply, growth};
+use keyspace::Keyspace;
 use thiserror::Error;
 
 /// Tells a request from others; the driver chooses it and finds the waiting session by it.
@@ -73,6 +74,8 @@ pub struct Commands {
     waits: bool,
     /// Whether a write may make the data grow.
     grows: bool,
+    /// Whether [`Commands::growth_bytes`] has anything to predict.
+    amplifies: bool,
     /// See [`Commands::may_serve`].
     may_serve: bool,
     /// See [`Commands::set_no_touch`].
@@ -94,6 +97,7 @@ impl Commands {
     /// Adds a command. `args[0]` is its name.
     pub fn push(&mut self, command: &Command, db: Db, args: &[&[u8]]) {
         self.grows |= may_grow(command);
+        self.amplifies |= growth::is_predicted(command);
         let (access, out) = if command.handler.is_write() {
             (Access::Write, &mut self.writes)
         } else {
@@ -157,6 +161,21 @@ impl Commands {
         self.no_touch = true;
     }
 
+    /// The sum of [`growth::predict`] over the writes.
+    pub fn growth_bytes(&self, keyspace: &Keyspace) -> usize {
+        let mut bytes = 0;
+        if self.amplifies {
+            self.for_each_write(|command, db, args| {
+                match growth::predict(keyspace, command, db, args) {
+                    // It will be refused.
+                    usize::MAX => {}
+                    more => bytes += more,
+                }
+            });
+        }
+        bytes
+    }
+
     /// Whether any of them writes.
     pub fn has_writes(&self) -> bool {
         !self.writes.is_empty()
@@ -195,6 +214,7 @@ impl Commands {
             })
             .collect::<Result<_, _>>()?;
         let (mut waits, mut serves, mut grows) = (false, false, false);
+        let mut amplifies = false;
         for (mut part, access) in [(writes, Access::Write), (reads, Access::Read)] {
             let mut args = Vec::new();
             let mut count = 0;
@@ -206,6 +226,7 @@ impl Commands {
                 }
                 waits |= may_wait(command, &args);
                 grows |= may_grow(command);
+                amplifies |= growth::is_predicted(command);
                 serves |= may_serve(&command.spec);
                 count += 1;
             }
@@ -219,6 +240,7 @@ impl Commands {
             order,
             waits,
             grows,
+            amplifies,
             may_serve: serves,
             no_touch: bytes.contains(&2),
         })
@@ -253,6 +275,7 @@ impl Commands {
             buffer.shrink_to(KEPT_BYTES);
         }
         self.grows = false;
+        self.amplifies = false;
         self.order.clear();
         self.order.shrink_to(KEPT_BYTES);
         self.waits = false;

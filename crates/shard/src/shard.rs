@@ -41,6 +41,10 @@ pub use members::{ChangeRefused, Progress};
 pub use snapshots::Incoming;
 pub use stored::WantedEntries;
 
+/// After entries that free this much, the commit index is recorded at once. A restart then applies them before the
+/// entries of other shards that reuse the memory.
+const FREED_BYTES: usize = 4 << 20;
+
 /// One replica of a shard.
 pub struct Shard {
     config: Config,
@@ -426,6 +430,7 @@ impl Shard {
         keyspace.heed(self.heeded);
         self.thrift.is_watched = keyspace.wanted_notices() != Classes::default();
         keyspace.answer_clients(self.is_leader());
+        let data_bytes = keyspace.data_bytes();
         let mut committed = std::mem::take(&mut self.committed);
         for entry in committed.drain(..) {
             let waiting = self.in_flight.take(entry.index, entry.term, effects);
@@ -462,6 +467,10 @@ impl Shard {
             self.applied_term = entry.term;
         }
         self.committed = committed;
+        if self.commit_unrecorded && keyspace.data_bytes() + FREED_BYTES < data_bytes {
+            self.record_hard_state(effects);
+            effects.mark = Some(self.handed_out);
+        }
         if self.is_quarantined {
             // Replies computed from this state must not reach a client.
             effects.learnt.clear();

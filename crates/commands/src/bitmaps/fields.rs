@@ -170,6 +170,21 @@ enum Action {
     Add(i64, Overflow),
 }
 
+fn last_written(operations: &[Operation]) -> Option<usize> {
+    let written = operations
+        .iter()
+        .filter_map(|operation| match operation.action {
+            Action::Get => None,
+            Action::Set(..) | Action::Add(..) => Some(operation.field.last_byte()),
+        });
+    written.max()
+}
+
+/// The string length that these operations need; `None` if they are malformed or only read.
+pub(crate) fn written_len(operations: &[&[u8]]) -> Option<usize> {
+    Some(last_written(&parse(operations).ok()?)? + 1)
+}
+
 fn parse(mut args: &[&[u8]]) -> Result<Vec<Operation>, Reply<'static>> {
     let mut operations = Vec::new();
     let mut overflow = Overflow::Wrap;
@@ -210,13 +225,7 @@ fn parse(mut args: &[&[u8]]) -> Result<Vec<Operation>, Reply<'static>> {
 
 fn bitfield(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let (key, operations) = (args[1], parse(&args[2..])?);
-    let written = operations
-        .iter()
-        .filter_map(|operation| match operation.action {
-            Action::Get => None,
-            Action::Set(..) | Action::Add(..) => Some(operation.field.last_byte()),
-        });
-    let last = written.max();
+    let last = last_written(&operations);
     let len = string(keyspace, key, context)?.len();
     let grown_to = last.filter(|&last| last >= len);
     if let Some(last) = grown_to {

@@ -209,6 +209,9 @@ impl Item {
         if boxed {
             let bytes = self.string_object();
             bytes.clear();
+            if bytes.capacity() < value.len() {
+                *bytes = Vec::with_capacity(size_class(value.len()));
+            }
             bytes.extend_from_slice(value);
             if bytes.capacity() / 2 > bytes.len() {
                 bytes.shrink_to_fit();
@@ -264,6 +267,11 @@ impl Item {
         let (boxed, inline_len) = (entry.is_boxed(), entry.header().value_len as usize);
         if boxed {
             let bytes = self.string_object();
+            if bytes.capacity() < len {
+                // Doubling would let one appended byte take much memory that no budget counts.
+                let capacity = len.max(bytes.capacity() + bytes.capacity() / 8);
+                bytes.reserve_exact(size_class(capacity) - bytes.len());
+            }
             if bytes.len() < len {
                 bytes.resize(len, 0);
             }

@@ -120,6 +120,11 @@ impl Group {
         }
     }
 
+    /// See [`crate::budget`].
+    pub(super) fn data_bytes(&self) -> usize {
+        self.name.len() + 64 * (1 + self.pending.len() + self.consumers.len())
+    }
+
     /// The memory beside the group's place in the tree.
     pub(super) fn memory_bytes(&self) -> usize {
         name_bytes(&self.name)

@@ -268,7 +268,7 @@ impl Control {
     }
 
     /// The statuses that count: this node's and those of members that are alive.
-    pub(super) fn statuses(&self) -> impl Iterator<Item = (NodeId, &NodeStatus)> {
+    pub fn statuses(&self) -> impl Iterator<Item = (NodeId, &NodeStatus)> {
         let own = self.own.iter().map(|status| (self.node(), status));
         let theirs = self
             .peers

@@ -1,66 +1,266 @@
-//! Making room where the data takes more than `maxmemory` allows.
+//! The leader's side of memory limits: it logs evictions, and gives each entry a [`Budget`].
 //!
-//! The leader decides, by what the data of its own node takes and by what it knows of the use of keys, and logs what is to go before the writes that
-//! need the room. What was decided is done before more is: only then is it known what it has brought.
+//! Only the leader knows which keys were read, so it chooses the keys to evict, one entry at a time. The budget bounds
+//! what writes add meanwhile. It is the shard's data size plus the shard's share of the node's free memory. Writes that
+//! are predicted to exceed the share are a burst: one shard of a node at a time may have one in flight.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
-use base::Db;
+use base::{Db, Format};
 use commands::eviction::{EVICT, FULL, NO, YES};
-use keyspace::Relief;
-use shard::Commands;
+use keyspace::{Budget, Keyspace, Policy, Relief};
+use shard::{Commands, Request, Shard};
 
 use super::outside::TurnClock;
 use super::{LogState, Outside, Turn};
+use crate::memory::{Capacity, Limits, NodeMemory};
 
 /// So many keys go at a time at most, and twice as many as there were writes since the last time.
 const EVICTED: usize = 1000;
+/// A request counts as one more write for each this many bytes, because one command may hold many keys.
+const WRITE_BYTES: usize = 64;
+/// Less growth than this is never a burst, and no reason for replicas to evict on their own.
+const SMALL_BYTES: usize = 1 << 20;
+/// A burst that waits for another one tries again this often.
+pub(super) const BURST_RETRY: Duration = Duration::from_millis(1);
+/// After this time it goes on with the shard's ordinary share.
+const BURST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What a leader has decided last.
-#[derive(Default)]
-pub(super) struct Decided {
-    /// The term and the index of its entry.
-    entry: (u64, u64),
+/// The term and index of an entry.
+type EntryId = (u64, u64);
+
+/// The memory accounting of one shard.
+pub(super) struct Memory {
+    node: Arc<NodeMemory>,
+    /// As of the last tick.
+    capacity: Option<Capacity>,
+    /// This shard's part of [`NodeMemory::used_bytes`], and the applied index at which it was measured.
+    published: (usize, u64),
+    /// The last eviction entry.
+    eviction: EntryId,
+    /// The bytes that it frees. Other shards count them as free, so that they do not evict for the same excess.
+    eviction_bytes: usize,
     /// The writes that were proposed since.
     writes: usize,
+    /// The entry of this shard's burst.
+    burst: Option<EntryId>,
+    /// Since when writes have waited to begin a burst.
+    pub(super) waits_since: Option<Duration>,
+}
+
+impl Memory {
+    pub(super) fn new(node: Arc<NodeMemory>) -> Memory {
+        Memory {
+            node,
+            capacity: None,
+            published: (0, 0),
+            eviction: (0, 0),
+            eviction_bytes: 0,
+            writes: 0,
+            burst: None,
+            waits_since: None,
+        }
+    }
+
+    /// Scales a buffer size, meant for 4 GiB of memory per shard, down for smaller replicas.
+    pub(super) fn buffer_bytes(&self, bytes: usize) -> usize {
+        let per_shard = self.capacity.map_or(usize::MAX, |capacity| {
+            capacity.process_bytes / self.node.shards()
+        });
+        bytes / 64 * (per_shard >> 26).clamp(1, 64)
+    }
+
+    fn limits(&self, keyspace: &Keyspace) -> Option<Limits> {
+        Limits::new(keyspace.eviction().limit_bytes, self.capacity)
+    }
+
+    fn elsewhere(&self) -> usize {
+        self.node.used_bytes().saturating_sub(self.published.0)
+    }
+
+    /// The budget for an entry of `writes`, and whether they are a burst.
+    fn budget(&self, shard: &Shard, keyspace: &Keyspace, writes: &[Request]) -> (Budget, bool) {
+        let Some(limits) = self.limits(keyspace) else {
+            return (Budget::UNLIMITED, false);
+        };
+        let (shards, policy) = (self.node.shards(), keyspace.eviction().policy);
+        let evicts = policy != Policy::NoEviction;
+        let writes = writes.iter().map(|request| &request.commands);
+        let logged =
+            shard.in_flight_bytes() + writes.clone().map(Commands::size_bytes).sum::<usize>();
+        let predicted: usize = match shards > 1 || evicts {
+            true => writes.map(|commands| commands.growth_bytes(keyspace)).sum(),
+            false => 0,
+        };
+        let (size, used) = (
+            keyspace.data_bytes(),
+            keyspace.memory_used() + self.elsewhere(),
+        );
+        // Leaders on other nodes hand out the same free memory at the same time.
+        let leaders = shards.min(shard.membership().members().len()).max(1);
+        let sharers = if self.burst.is_some() {
+            leaders
+        } else {
+            shards
+        };
+        let ceiling = |limit: usize| match limit.checked_sub(used) {
+            // Small keys take several times their bytes in the log.
+            Some(free) => {
+                let share = (free / sharers).saturating_add(4 * logged);
+                size.saturating_add(share.min(free).min(limits.spare_bytes))
+            }
+            None => size.saturating_sub(used - limit),
+        };
+        // Replicas evict at random, so they wait until the leader's better choice is clearly late.
+        let soft = limits.soft_bytes;
+        let late =
+            soft.saturating_add(SMALL_BYTES + soft / 32 + 2 * logged + predicted.min(soft / 16));
+        // Even above the hard limit, a script that removes more than it adds must be able to finish.
+        let headroom = (limits.hard_bytes.saturating_sub(used) / leaders).min(limits.spare_bytes);
+        let budget = Budget {
+            // A shard without keys to evict relies on the other shards.
+            refuse_bytes: match evicts && shards > 1 {
+                true if policy.is_volatile() => ceiling(late),
+                true => usize::MAX,
+                false => ceiling(soft),
+            },
+            evict_bytes: match evicts {
+                true => ceiling(late.min(soft.midpoint(limits.hard_bytes))).max(size),
+                false => usize::MAX,
+            },
+            hard_bytes: size.saturating_add(headroom.max(SMALL_BYTES)),
+            string_bytes: limits.string_bytes,
+        };
+        let share = soft.saturating_sub(used) / shards;
+        (budget, shards > 1 && predicted > share.max(SMALL_BYTES))
+    }
+}
+
+/// Whether an entry that this replica proposed is applied, or no longer its concern.
+fn is_done(shard: &Shard, (term, index): EntryId) -> bool {
+    !shard.is_leader() || term != shard.term() || index <= shard.applied()
 }
 
 impl Turn {
-    /// Before so many writes are proposed, or at a tick.
-    pub(super) fn make_room(
+    /// Joins the accounting of the node's other shards. To be called before the first turn.
+    pub fn share_memory(&mut self, node: Arc<NodeMemory>) {
+        self.memory = Memory::new(node);
+    }
+
+    /// The limit that applies without `maxmemory`; `None` without a replica, or while no node has reported its memory.
+    pub fn memory_guard_bytes(&self) -> Option<usize> {
+        Limits::new(0, self.memory.capacity).map(|limits| limits.soft_bytes)
+    }
+
+    /// Exchanges measurements with the node, at the end of a turn.
+    pub(super) fn account_memory(&mut self, tick: bool, outside: &mut impl Outside) {
+        if tick && !self.reads_long && outside.read_keyspace(Keyspace::has_leftovers) {
+            self.effects
+                .discarded
+                .push(outside.write_keyspace(Keyspace::take_leftovers));
+        }
+        let (memory, shard) = (&mut self.memory, self.shard.as_ref());
+        if tick || memory.capacity.is_none() {
+            let members = shard.map_or(&[][..], |shard| shard.membership().members());
+            memory.capacity = memory
+                .node
+                .capacity(members.iter().map(|member| member.node));
+        }
+        let is_done = |entry| shard.is_none_or(|shard| is_done(shard, entry));
+        if is_done(memory.eviction) {
+            memory.eviction_bytes = 0;
+        }
+        let applied = shard.map_or(0, Shard::applied);
+        let has_changed = applied != memory.published.1 || memory.eviction_bytes > 0;
+        if tick || (has_changed && memory.node.shards() > 1) {
+            let used = outside
+                .read_keyspace(Keyspace::memory_used)
+                .saturating_sub(memory.eviction_bytes);
+            memory.node.replace_used(memory.published.0, used);
+            memory.published = (used, applied);
+        }
+        // The entry does not exist if its writes were refused.
+        let is_over = |entry: &mut EntryId| is_done(*entry) || shard.is_some_and(Shard::is_idle);
+        if memory.burst.take_if(is_over).is_some() {
+            memory.node.end_burst();
+        }
+    }
+
+    /// Evicts ahead of `writes` and returns their budget; `None` if they have to wait for another burst.
+    pub(super) fn budget_for(
         &mut self,
-        writes: usize,
+        writes: &[Request],
         clock: &mut TurnClock,
         outside: &mut impl Outside,
-    ) {
-        self.decided.writes += writes;
+    ) -> Option<Budget> {
+        if self.memory.waits_since.is_none() {
+            let count = |request: &Request| {
+                request.commands.len() + request.commands.size_bytes() / WRITE_BYTES
+            };
+            self.memory.writes += writes.iter().map(count).sum::<usize>();
+        }
+        self.make_room(clock, outside);
+        let (memory, shard) = (&mut self.memory, self.shard.as_ref()?);
+        let (mut budget, is_burst) =
+            outside.read_keyspace(|keyspace| memory.budget(shard, keyspace, writes));
+        if is_burst && memory.node.try_begin_burst() {
+            memory.burst = Some((shard.term(), shard.last_index() + 1));
+            (budget, _) = outside.read_keyspace(|keyspace| memory.budget(shard, keyspace, writes));
+        } else if is_burst {
+            let now = clock.now(outside).monotonic;
+            if now < *memory.waits_since.get_or_insert(now) + BURST_TIMEOUT {
+                return None;
+            }
+        }
+        memory.waits_since = None;
+        Some(budget)
+    }
+
+    /// Proposes evictions if the node is over its limit. In format 1, also whether the shard is full.
+    pub(super) fn make_room(&mut self, clock: &mut TurnClock, outside: &mut impl Outside) {
+        let memory = &mut self.memory;
         let Some(shard) = self.shard.as_mut().filter(|shard| shard.is_leader()) else {
             return;
         };
-        let (term, index) = self.decided.entry;
-        let is_done = term != shard.term() || index <= shard.applied();
-        let is_limited = |outside: &mut _| {
-            Outside::read_keyspace(outside, |keyspace| {
-                keyspace.eviction().limit_bytes > 0 || keyspace.is_full()
-            })
-        };
-        if !is_done
-            || !is_limited(outside)
-            || self.log_state != LogState::Takes
-            || !outside.has_room(0)
-        {
+        if !is_done(shard, memory.eviction) {
+            return;
+        }
+        let most = EVICTED + 2 * std::mem::take(&mut memory.writes);
+        let (excess, is_full) = outside.read_keyspace(|keyspace| {
+            let excess = |limits: Limits| {
+                (keyspace.memory_used() + memory.elsewhere()).saturating_sub(limits.soft_bytes)
+            };
+            (
+                memory.limits(keyspace).map_or(0, excess),
+                keyspace.is_full(),
+            )
+        });
+        if (excess == 0 && !is_full) || self.log_state != LogState::Takes || !outside.has_room(0) {
             return;
         }
         let (now, random) = (clock.now(outside), outside.draw());
-        let elsewhere = outside.memory_elsewhere();
-        let most = EVICTED + 2 * self.decided.writes;
-        let relief =
-            outside.read_keyspace(|keyspace| keyspace.relief(elsewhere, most, now.wall, random));
-        self.decided.writes = 0;
-        if let Some(relief) = relief {
-            shard.propose_own(now, random, &commands(relief), &mut self.effects);
-            self.decided.entry = (shard.term(), shard.last_index());
-        }
+        let has_budgets = self.config.format >= Format::V2;
+        let relief = match has_budgets && is_full {
+            true => Some(Relief::Full(false)),
+            false => {
+                outside.read_keyspace(|keyspace| keyspace.relief(excess, most, now.wall, random))
+            }
+        };
+        let Some(relief) = relief.filter(|relief| !has_budgets || *relief != Relief::Full(true))
+        else {
+            return;
+        };
+        memory.eviction_bytes = match &relief {
+            Relief::Evict(keys) if memory.node.shards() > 1 => outside.read_keyspace(|keyspace| {
+                let entries = keys.iter().filter_map(|(db, key)| keyspace.entry(*db, key));
+                entries.map(|entry| entry.memory_bytes()).sum()
+            }),
+            _ => 0,
+        };
+        shard.propose_own(now, random, &commands(relief), &mut self.effects);
+        memory.eviction = (shard.term(), shard.last_index());
     }
 }
 

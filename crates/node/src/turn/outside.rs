@@ -81,8 +81,6 @@ pub trait Outside {
     fn has_room(&self, bytes: usize) -> bool;
     /// Whether the disk is known to be full.
     fn is_full(&self) -> bool;
-    /// What the data of the node's other shards takes, about.
-    fn memory_elsewhere(&self) -> usize;
     /// What requests take that wait in the node's other shards, as [`Turn::waiting_bytes`](crate::Turn::waiting_bytes) tells.
     fn waiting_elsewhere(&self) -> usize;
     /// Whether so much waits for the log that more should wait elsewhere. A turn comes when that is over.

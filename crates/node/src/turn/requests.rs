@@ -53,7 +53,7 @@ impl Turn {
         }
         shard.is_leader()
             && ((outside.is_congested() && !outside.is_full())
-                || shard.in_flight_bytes() > IN_FLIGHT_BYTES)
+                || shard.in_flight_bytes() > self.memory.buffer_bytes(IN_FLIGHT_BYTES))
     }
 
     /// Whether writes wait for others to share an entry with: they are less than what is on its way. A turn
@@ -107,9 +107,10 @@ impl Turn {
                 self.hold(requests, clock, outside, out);
             }
             Some(shard) if shard.is_leader() => {
+                let entry_bytes = self.memory.buffer_bytes(ENTRY_BYTES);
                 let (mut size, mut all_write) = (0, true);
                 let fitting = requests.iter().take_while(|request| {
-                    let fits = size < ENTRY_BYTES;
+                    let fits = size < entry_bytes;
                     if fits {
                         size += request.commands.size_bytes();
                         all_write &= request.commands.has_writes();
@@ -134,11 +135,13 @@ impl Turn {
                     *requests = writes;
                     return;
                 }
+                let Some(budget) = self.budget_for(&writes, clock, outside) else {
+                    requests.splice(..0, writes);
+                    return;
+                };
                 if !self.waits.is_empty() {
                     writes = self.waits.ride_along(writes);
                 }
-                let commands = writes.iter().map(|request| request.commands.len());
-                self.make_room(commands.sum(), clock, outside);
                 let Some(shard) = &mut self.shard else { return };
                 let others_take = !shard.others_are_full();
                 let takes = |bytes| self.log_state == LogState::Takes && outside.has_room(bytes);
@@ -165,7 +168,14 @@ impl Turn {
                 let now = clock.now(outside);
                 self.proposed_at = now.monotonic;
                 let origin = |ticket| self.guests.origin(ticket);
-                shard.propose(now, outside.draw(), writes, origin, &mut self.effects);
+                shard.propose_within(
+                    budget,
+                    now,
+                    outside.draw(),
+                    writes,
+                    origin,
+                    &mut self.effects,
+                );
             }
             _ => {
                 let now = clock.now(outside).monotonic;

@@ -53,6 +53,8 @@ pub(crate) enum Asked {
     Shutdown(Shutdown),
     /// The replicas, for their progress. The client is blocked meanwhile.
     Replicas(ReplicaWait),
+    /// The threads of this node, to return their free memory.
+    Purge,
     /// Nobody: it only waits.
     Sleep(Duration),
 }

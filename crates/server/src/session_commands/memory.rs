@@ -5,7 +5,7 @@ use commands::{Flags, KeyFlags, KeySpec, Reply, Spec};
 use super::argument::word;
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
 use crate::server::CoreServer;
-use crate::session::Session;
+use crate::session::{Asked, Session};
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
@@ -62,11 +62,14 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "memory|purge",
-            summary: "Does nothing: the allocator gives back what is free by itself.",
+            summary: "Returns this node's free memory to the operating system.",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             ..SUBCOMMAND
         },
-        run: |_, _, _| Reply::Ok,
+        run: |session, _, _| {
+            session.asked = Some(Asked::Purge);
+            Reply::Ok
+        },
     },
     SessionCommand {
         spec: Spec {

@@ -177,7 +177,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("loglevel", "notice", Form::Word(&["debug", "verbose", "notice", "warning"])).idle(PROCESS),
     setting("masteruser", "", Form::Text).idle(REPLICAS),
     setting("maxmemory", "0", SIZE)
-        .says("The bytes that the data may take on each node, as `used_memory` in `INFO` tells them; 0 for any."),
+        .says("The bytes that the data may take on each node, as `used_memory` in `INFO` reports them. With 0, the [memory guard](memory.md) applies."),
     setting("maxmemory-clients", "0", Form::MemoryOrPercent)
         .idle("each connection has limits of its own, see `redis.output_buffer_limit` and its kin"),
     setting("maxmemory-eviction-tenacity", "10", PERCENT)

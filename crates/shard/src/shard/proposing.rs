@@ -2,6 +2,7 @@
 
 use base::{Format, Moment, Timestamp};
 use commands::log::BatchHeader;
+use keyspace::Budget;
 use meta::Change;
 
 use super::Shard;
@@ -18,11 +19,12 @@ impl Shard {
         self.format = self.format.max(format);
     }
 
-    fn header(&self, stamp: Timestamp, seed: u64) -> BatchHeader {
+    fn header(&self, stamp: Timestamp, seed: u64, budget: Budget) -> BatchHeader {
         BatchHeader {
             format: self.format,
             stamp,
             seed,
+            budget,
         }
     }
 
@@ -33,6 +35,19 @@ impl Shard {
     /// Where they cannot be taken, each gets its refusal in `effects`.
     pub fn propose(
         &mut self,
+        now: Moment,
+        seed: u64,
+        requests: Vec<Request>,
+        origin: impl Fn(Ticket) -> Option<Origin>,
+        effects: &mut Effects,
+    ) {
+        self.propose_within(Budget::UNLIMITED, now, seed, requests, origin, effects);
+    }
+
+    /// As [`Shard::propose`], with memory limits. A format 1 entry cannot carry them.
+    pub fn propose_within(
+        &mut self,
+        budget: Budget,
         now: Moment,
         seed: u64,
         requests: Vec<Request>,
@@ -51,7 +66,7 @@ impl Shard {
             before += request.commands.count_writes();
         }
         let writes = requests.iter().map(|request| &request.commands.writes[..]);
-        let data = batch(&origins, self.header(stamp, seed), writes);
+        let data = batch(&origins, self.header(stamp, seed, budget), writes);
         if self.propose_data(data, Waiting::Requests(requests), effects) {
             self.time.note(stamp, now.monotonic);
         }
@@ -68,7 +83,7 @@ impl Shard {
         let stamp = self.time.at(now);
         let data = batch(
             &[],
-            self.header(stamp, seed),
+            self.header(stamp, seed, Budget::UNLIMITED),
             [&commands.writes[..]].into_iter(),
         );
         if self.propose_data(data, Waiting::Requests(Vec::new()), effects) {
@@ -145,7 +160,7 @@ fn batch<'w>(
     writes: impl Iterator<Item = &'w [u8]> + Clone,
 ) -> Vec<u8> {
     let size: usize = writes.clone().map(<[u8]>::len).sum();
-    let head = 1 + Origins::size_bytes(origins.len()) + BatchHeader::SIZE;
+    let head = 1 + Origins::size_bytes(origins.len()) + BatchHeader::MAX_BYTES;
     let mut data = Vec::with_capacity(head + size);
     if !origins.is_empty() {
         data.push(entry::FORWARDED);

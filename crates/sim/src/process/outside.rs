@@ -53,10 +53,6 @@ impl Outside for SimOutside<'_> {
         self.log.is_full()
     }
 
-    fn memory_elsewhere(&self) -> usize {
-        0
-    }
-
     fn waiting_elsewhere(&self) -> usize {
         0
     }

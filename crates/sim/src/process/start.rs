@@ -300,7 +300,8 @@ pub fn take_torn_record(disk: &Arc<MemDisk>, unsynced: &[u8]) {
         return;
     };
     // The start of a batch of commands is whole, what follows is torn off.
-    let commands = shard::batch_of(payload).and_then(|batch| batch.get(BatchHeader::SIZE..));
+    let commands = shard::batch_of(payload)
+        .and_then(|mut batch| BatchHeader::decode(&mut batch).ok().map(|_| batch));
     let kept = payload.len() - commands.map_or(0, <[u8]>::len);
     let mut torn = Vec::new();
     Record {

@@ -116,10 +116,6 @@ impl Outside for FakeOutside {
         self.has_no_room || self.room.is_some()
     }
 
-    fn memory_elsewhere(&self) -> usize {
-        0
-    }
-
     fn waiting_elsewhere(&self) -> usize {
         self.waiting_elsewhere
     }

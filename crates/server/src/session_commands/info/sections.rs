@@ -110,6 +110,13 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
         "maxmemory_policy",
         shared.settings.text_of("maxmemory-policy"),
     );
+    let guard = shared.store().memory_guard_bytes().unwrap_or(0) as u64;
+    fields.put("memory_guard", guard);
+    fields.put("memory_guard_human", human(guard));
+    if let Some(limit) = cluster::MemoryLimit::detect(shared.store().cores()) {
+        fields.put("process_memory_limit", limit.bytes);
+        fields.put("process_memory_limit_source", limit.source);
+    }
     fields.put("mem_not_counted_for_evict", 0);
     fields.put("mem_replication_backlog", 0);
     fields.put("mem_total_replication_buffers", 0);

@@ -1,0 +1,110 @@
+//! Returns freed memory to the operating system.
+//!
+//! mimalloc releases a page only when the thread that allocated it calls into the allocator. Large values and flushed
+//! databases are freed on another thread, so an idle node would keep their memory. A purge visits the threads that
+//! allocate data: the cores, and the thread that loads received snapshots.
+
+use std::time::Duration;
+
+// Links the library that defines `mi_collect`.
+use mimalloc as _;
+use tokio::sync::mpsc;
+
+use crate::mailbox::Message;
+use crate::store::Store;
+
+// SAFETY: this is the signature in `mimalloc.h`. The function has no preconditions and may be called on any thread.
+#[allow(unsafe_code)]
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
+/// Resident memory beyond the data, an eighth of it and this much is worth a purge.
+const SLACK_BYTES: usize = 32 << 20;
+/// The time between full purges while there is such a surplus.
+const FULL_EVERY: Duration = Duration::from_secs(5);
+/// For this long after the data shrank, each tick collects, so that no single purge stalls a core.
+const FOLLOW_FOR: Duration = Duration::from_secs(10);
+
+/// A request to one thread.
+#[derive(Clone, Debug)]
+pub(crate) struct Purge {
+    is_full: bool,
+    /// The channel closes when all threads have dropped their requests.
+    _done: Option<mpsc::Sender<()>>,
+}
+
+impl Purge {
+    /// Purges the heap of the calling thread.
+    pub(crate) fn run(self) {
+        mi_collect(self.is_full);
+        if self.is_full {
+            // The first pass only schedules the release of the pages that it frees.
+            mi_collect(true);
+        }
+    }
+
+    async fn wait_for(send: impl FnOnce(Purge)) {
+        let (done, mut all_done) = mpsc::channel(1);
+        send(Purge {
+            is_full: true,
+            _done: Some(done),
+        });
+        all_done.recv().await;
+    }
+}
+
+/// Decides when a node purges by itself.
+#[derive(Default)]
+pub(crate) struct Purger {
+    used_bytes: usize,
+    follow_until: Duration,
+    next_full: Duration,
+}
+
+impl Purger {
+    pub(crate) fn tick(
+        &mut self,
+        store: &Store,
+        now: Duration,
+        resident_bytes: impl FnOnce() -> u64,
+    ) {
+        let used = store
+            .running()
+            .map_or(0, |running| running.memory.used_bytes());
+        if std::mem::replace(&mut self.used_bytes, used) > used + SLACK_BYTES {
+            self.follow_until = now + FOLLOW_FOR;
+        }
+        let is_full = now >= self.next_full;
+        if is_full {
+            self.next_full = now + FULL_EVERY;
+        }
+        if now < self.follow_until
+            || (is_full && resident_bytes() as usize > used + used / 8 + SLACK_BYTES)
+        {
+            store.send_purge(Purge {
+                is_full,
+                _done: None,
+            });
+        }
+    }
+}
+
+impl Store {
+    /// Waits until deleted values are freed, then returns the free memory of this node to the operating system.
+    pub async fn purge_memory(&self) {
+        if let Some(running) = self.running() {
+            Purge::wait_for(|purge| running.log.purge_after_drops(purge)).await;
+        }
+        Purge::wait_for(|purge| self.send_purge(purge)).await;
+    }
+
+    fn send_purge(&self, purge: Purge) {
+        for core in 0..self.cores() {
+            self.mailbox(core).post(Message::Purge(purge.clone()));
+        }
+        if let Some(threads) = self.traffic.snapshots() {
+            threads.transfers.purge(purge);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Predicts the growth of commands that can add far more data than their arguments hold.
+//!
+//! Replicas refuse a command whose prediction exceeds the hard ceiling of the entry's [`keyspace::Budget`], so the
+//! predictions are part of format 2. Commands that store a selection (SORT, ZRANGESTORE, GEOSEARCHSTORE) are not
+//! predicted: the size of the source says too little about the result.
+
+use std::collections::BTreeMap;
+
+use base::Db;
+use keyspace::Keyspace;
+
+use crate::argument::{STRING_BYTES_MAX, is, parse_integer};
+use crate::bitmaps::fields;
+use crate::transaction::EXEC;
+use crate::{Command, Flags, log};
+
+/// How the size of the destination follows from the arguments.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rule {
+    Append,
+    SetRange,
+    SetBit,
+    BitField,
+    BitOp,
+    Copy,
+    Union,
+    Intersection,
+    Difference,
+}
+
+#[inline]
+fn rule(command: &Command) -> Option<Rule> {
+    Some(match command.spec.name {
+        "append" => Rule::Append,
+        "setrange" => Rule::SetRange,
+        "setbit" => Rule::SetBit,
+        "bitfield" => Rule::BitField,
+        "bitop" => Rule::BitOp,
+        "copy" => Rule::Copy,
+        "sunionstore" | "zunionstore" => Rule::Union,
+        "sinterstore" | "zinterstore" => Rule::Intersection,
+        "sdiffstore" | "zdiffstore" => Rule::Difference,
+        _ => return None,
+    })
+}
+
+/// Whether [`predict`] can be other than 0 for this command.
+#[inline]
+pub fn is_predicted(command: &Command) -> bool {
+    command.id == EXEC.id || rule(command).is_some()
+}
+
+/// The bytes that a call is expected to add; `usize::MAX` if it would make a longer string than the budget allows.
+#[inline]
+pub fn predict(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -> usize {
+    if command.id == EXEC.id {
+        return of_transaction(keyspace, args[2]);
+    }
+    let growth = rule(command).and_then(|rule| of_call(keyspace, rule, command, db, args));
+    growth.map_or(0, |(_, bytes)| bytes)
+}
+
+fn of_transaction(keyspace: &Keyspace, mut commands: &[u8]) -> usize {
+    /// The allowance for storing an argument, beside its bytes.
+    const ARGUMENT_BYTES: usize = 24;
+    let (mut args, mut plain, mut by_key) = (Vec::new(), 0, BTreeMap::new());
+    while let Ok((command, db)) = log::decode_listed(&mut commands, &mut args) {
+        if command.spec.flags.contains(Flags::DENYOOM) {
+            plain += args[1..]
+                .iter()
+                .map(|arg| arg.len() + ARGUMENT_BYTES)
+                .sum::<usize>();
+        }
+        if let Some(rule) = rule(command)
+            && let Some((key, bytes)) = of_call(keyspace, rule, command, db, &args)
+        {
+            let most = by_key.entry((db, key)).or_insert(0);
+            *most = bytes.max(*most);
+        }
+    }
+    by_key.into_values().fold(plain, usize::saturating_add)
+}
+
+/// The destination key and its growth; `None` for arguments that the command will reject.
+fn of_call<'a>(
+    keyspace: &Keyspace,
+    rule: Rule,
+    command: &Command,
+    db: Db,
+    args: &[&'a [u8]],
+) -> Option<(&'a [u8], usize)> {
+    let size = |key: &[u8]| {
+        keyspace
+            .entry(db, key)
+            .map_or(0, |entry| entry.data_bytes())
+    };
+    let number = |arg| usize::try_from(parse_integer(arg)?).ok();
+    let extend = |end: &dyn Fn(usize) -> Option<usize>| {
+        let entry = keyspace.entry(db, args[1]);
+        let len = entry.map_or(Some(0), |entry| entry.string().map(<[u8]>::len))?;
+        let end = end(len).filter(|&end| end <= STRING_BYTES_MAX)?;
+        match end > len.max(keyspace.budget().string_bytes) {
+            true => Some((args[1], usize::MAX)),
+            false => Some((args[1], end.saturating_sub(len))),
+        }
+    };
+    let sources = || {
+        let keys = match command.spec.name.starts_with('z') {
+            true => args[3..].get(..number(args[2])?)?,
+            false => &args[2..],
+        };
+        Some(keys.iter().map(|key| size(key)))
+    };
+    let replace = |key: &'a [u8], bytes: usize| Some((key, bytes.saturating_sub(size(key))));
+    match rule {
+        Rule::Append => extend(&|len| Some(len + args[2].len())),
+        Rule::SetRange if args[3].is_empty() => None,
+        Rule::SetRange => extend(&|_| number(args[2])?.checked_add(args[3].len())),
+        Rule::SetBit => extend(&|_| Some(number(args[2])? / 8 + 1)),
+        Rule::BitField => extend(&|_| fields::written_len(&args[2..])),
+        Rule::BitOp => replace(args[2], args[3..].iter().map(|key| size(key)).max()?),
+        Rule::Copy if args[3..].iter().any(|arg| is(arg, "DB")) => Some((args[2], size(args[1]))),
+        Rule::Copy => replace(args[2], size(args[1])),
+        Rule::Union => replace(args[1], sources()?.sum()),
+        Rule::Intersection => replace(args[1], sources()?.min()?),
+        Rule::Difference => replace(args[1], sources()?.next()?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Timestamp;
+
+    use super::*;
+    use crate::{WriteContext, apply, by_name};
+
+    /// Format 2 logs replay differently if one of these numbers changes.
+    #[test]
+    fn format_2_sizes_and_predictions_are_fixed() {
+        let mut keyspace = Keyspace::new(1);
+        let db = Db::default();
+        let calls = [
+            ("set a 1", 0, 40),
+            ("expire a 9", 0, 8),
+            ("append a LONG", 10_000, 10_208),
+            ("setbit b 79999 1", 10_000, 10_248),
+            ("setbit b 7 1", 0, 0),
+            ("setbit b 4294967296 1", 0, 0),
+            ("setrange b 19999 x", 10_000, 10_240),
+            ("bitfield c set u8 #9999 1", 10_000, 10_248),
+            ("bitop or c a b", 10_240, 10_240),
+            ("copy b d", 20_488, 20_488),
+            ("copy b d replace", 0, 0),
+            ("copy b b db 1", 20_488, 20_488),
+            ("hset h f LONG", 0, 10_288),
+            ("sadd s LONG", 0, 10_288),
+            ("sdiffstore t s none", 10_288, 10_288),
+            ("sinterstore u s none", 0, 0),
+            ("zadd z 1 LONG", 0, 10_304),
+            ("zunionstore y 2 z s", 20_592, 10_304),
+            ("rpush l LONG LONG", 0, 20_134),
+            ("xadd x 1 f LONG", 0, 10_244),
+            ("xgroup create x g 0", 0, 65),
+            ("xreadgroup group g c streams x >", 0, 128),
+        ];
+        let found = calls.map(|(call, ..)| {
+            let line = call.replace("LONG", &"x".repeat(10_000));
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let command = by_name(args[0]).unwrap();
+            let (predicted, before) = (
+                predict(&keyspace, command, db, &args),
+                keyspace.data_bytes(),
+            );
+            let context = WriteContext {
+                db,
+                stamp: Timestamp::ZERO,
+                seed: 1,
+            };
+            apply(&mut keyspace, command, &args, context);
+            (call, predicted, keyspace.data_bytes() - before)
+        });
+        assert_eq!(found, calls);
+    }
+}

@@ -1,0 +1,212 @@
+//! The memory accounting that the shards of a node share, and the limits that follow from it.
+//!
+//! Leaders read it to compute the budgets of their entries. Apply never reads it. See `docs/adr/0022-memory-budgets.md`.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use base::NodeId;
+use meta::NodeStatus;
+
+/// The part of a process's memory that is left to buffers: a quarter, and at most this.
+const BUFFER_BYTES: usize = 512 << 20;
+
+/// See the module.
+#[derive(Debug)]
+pub struct NodeMemory {
+    shards: usize,
+    used_bytes: AtomicUsize,
+    /// Whether a shard has a burst in flight: an entry that may use more than the shard's share of the free memory.
+    has_burst: AtomicBool,
+    processes: Mutex<BTreeMap<NodeId, Process>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Process {
+    limit_bytes: usize,
+    resident_bytes: usize,
+}
+
+/// The limits on the data of a node, for the leader of one shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Limits {
+    /// `maxmemory`, or the guard in its place.
+    pub(crate) soft_bytes: usize,
+    /// Transactions and scripts stop here.
+    pub(crate) hard_bytes: usize,
+    /// The longest string.
+    pub(crate) string_bytes: usize,
+    /// How far the resident memory of the fullest replica may still grow.
+    pub(crate) spare_bytes: usize,
+}
+
+/// The memory that the replicas of one shard have.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Capacity {
+    /// The limit of the smallest process.
+    pub(crate) process_bytes: usize,
+    spare_bytes: usize,
+    shards: usize,
+    replicas: usize,
+}
+
+impl NodeMemory {
+    /// For a node of a cluster with that many shards.
+    pub fn new(shards: usize) -> NodeMemory {
+        NodeMemory {
+            shards: shards.max(1),
+            used_bytes: AtomicUsize::new(0),
+            has_burst: AtomicBool::new(false),
+            processes: Mutex::default(),
+        }
+    }
+
+    /// Takes the process limit of a node ahead of its first status.
+    pub fn note_limit(&self, node: NodeId, limit_bytes: usize) {
+        self.processes().insert(
+            node,
+            Process {
+                limit_bytes,
+                resident_bytes: 0,
+            },
+        );
+    }
+
+    /// Takes the statuses of the live nodes. A node that is down keeps its limit, because it has to catch up later.
+    pub fn note_statuses<'s>(&self, statuses: impl Iterator<Item = (NodeId, &'s NodeStatus)>) {
+        let mut processes = self.processes();
+        for process in processes.values_mut() {
+            process.resident_bytes = 0;
+        }
+        for (node, status) in statuses.filter(|(_, status)| status.memory_limit_bytes > 0) {
+            let process = Process {
+                limit_bytes: status.memory_limit_bytes as usize,
+                resident_bytes: status.memory_bytes as usize,
+            };
+            processes.insert(node, process);
+        }
+    }
+
+    /// The memory that the data of all shards here takes, as of their last turns.
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes.load(Ordering::Relaxed)
+    }
+
+    fn processes(&self) -> MutexGuard<'_, BTreeMap<NodeId, Process>> {
+        self.processes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn shards(&self) -> usize {
+        self.shards
+    }
+
+    pub(crate) fn replace_used(&self, old_bytes: usize, new_bytes: usize) {
+        self.used_bytes
+            .fetch_add(new_bytes.wrapping_sub(old_bytes), Ordering::Relaxed);
+    }
+
+    pub(crate) fn try_begin_burst(&self) -> bool {
+        !self.has_burst.swap(true, Ordering::Acquire)
+    }
+
+    pub(crate) fn end_burst(&self) {
+        self.has_burst.store(false, Ordering::Release);
+    }
+
+    /// `None` while none of the nodes has reported a limit.
+    pub(crate) fn capacity(
+        &self,
+        nodes: impl ExactSizeIterator<Item = NodeId> + Clone,
+    ) -> Option<Capacity> {
+        let processes = self.processes();
+        let known = nodes.clone().filter_map(|node| processes.get(&node));
+        let spare = |process: &Process| {
+            (process.limit_bytes / 20 * 19).saturating_sub(process.resident_bytes)
+        };
+        Some(Capacity {
+            process_bytes: known.clone().map(|process| process.limit_bytes).min()?,
+            spare_bytes: known.map(spare).min()?,
+            shards: self.shards,
+            replicas: nodes.len(),
+        })
+    }
+}
+
+impl Limits {
+    /// `None` if there is no limit. A `maxmemory` below the process limit overrides the guard.
+    pub(crate) fn new(maxmemory: usize, capacity: Option<Capacity>) -> Option<Limits> {
+        let Some(capacity) = capacity else {
+            return (maxmemory > 0).then_some(Limits {
+                soft_bytes: maxmemory,
+                hard_bytes: usize::MAX,
+                string_bytes: usize::MAX,
+                spare_bytes: usize::MAX,
+            });
+        };
+        let Capacity {
+            process_bytes,
+            spare_bytes,
+            shards,
+            replicas,
+        } = capacity;
+        let string_bytes = process_bytes / 8;
+        let usable = process_bytes - (process_bytes / 4).min(BUFFER_BYTES);
+        // The last eighth is for fragmentation.
+        let mut hard_bytes = usable / 8 * 7;
+        if (1..process_bytes).contains(&maxmemory) {
+            return Some(Limits {
+                soft_bytes: maxmemory,
+                hard_bytes: hard_bytes.max(maxmemory.midpoint(process_bytes)),
+                string_bytes,
+                spare_bytes: usize::MAX,
+            });
+        }
+        if replicas > 1 {
+            // A replica that catches up by snapshot holds its old state until the new one is loaded.
+            let copies = shards.min(crate::transfer::Settings::default().receiving);
+            hard_bytes = hard_bytes.min(usable / (shards + copies) * shards);
+        }
+        Some(Limits {
+            soft_bytes: hard_bytes / 10 * 9,
+            hard_bytes,
+            string_bytes,
+            spare_bytes,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The soft and hard limit and the spare memory for replicas with (limit, resident), all in MiB.
+    fn limits(maxmemory: usize, shards: usize, replicas: &[(usize, usize)]) -> [usize; 3] {
+        let memory = NodeMemory::new(shards);
+        let nodes = (0..replicas.len()).map(|number| NodeId(number as u64));
+        let processes = replicas.iter().map(|(limit, resident)| Process {
+            limit_bytes: limit << 20,
+            resident_bytes: resident << 20,
+        });
+        *memory.processes.lock().unwrap() = nodes.clone().zip(processes).collect();
+        let limits = Limits::new(maxmemory << 20, memory.capacity(nodes)).unwrap();
+        [limits.soft_bytes, limits.hard_bytes, limits.spare_bytes].map(|bytes| bytes >> 20)
+    }
+
+    #[test]
+    fn the_guard_follows_the_smallest_and_the_fullest_replica() {
+        assert_eq!(limits(0, 1, &[(1024, 0)]), [604, 672, 972]);
+        let three = [(4096, 3800), (1024, 0), (8192, 0)];
+        assert_eq!(limits(0, 1, &three), [345, 384, 91]);
+        assert_eq!(limits(0, 16, &three), [604, 672, 91]);
+    }
+
+    #[test]
+    fn maxmemory_overrides_the_guard_only_if_the_process_can_reach_it() {
+        assert_eq!(limits(100, 1, &[(1024, 0)])[..2], [100, 672]);
+        assert_eq!(limits(900, 1, &[(1024, 0)])[..2], [900, 962]);
+        assert_eq!(limits(2000, 1, &[(1024, 0)])[..2], [604, 672]);
+    }
+}

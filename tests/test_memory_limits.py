@@ -1,0 +1,210 @@
+"""maxmemory per command, the guard that keeps a process alive, and the return of freed memory."""
+
+import os
+import re
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+import redis
+
+from support.waiting import wait_until
+
+MIB = 1 << 20
+OFFSET = 50_000_000
+BITMAP = 6 * MIB
+ADDRESS_SPACE = 1000 * MIB
+PROCESS_LIMIT = 480 * MIB
+FULL = os.environ.get("PICCOLO_FULL") == "1"
+
+
+def accepted(client, commands):
+    """Pipelines the commands and counts those that ran. All others must have been answered with OOM."""
+    with client.pipeline(transaction=False) as pipeline:
+        for command in commands:
+            pipeline.execute_command(*command)
+        replies = pipeline.execute(raise_on_error=False)
+    errors = [reply for reply in replies if isinstance(reply, Exception)]
+    assert [error for error in errors if "command not allowed when" not in str(error)] == []
+    return len(replies) - len(errors)
+
+
+def bitmaps(count, prefix="day"):
+    return [("SETBIT", f"{prefix}:{number}", OFFSET, 1) for number in range(count)]
+
+
+def used(node):
+    return node.client().info("memory")["used_memory"]
+
+
+def peak(node):
+    return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[1]) * 1024
+
+
+def cap(node):
+    if shutil.which("prlimit") is None:
+        pytest.skip("prlimit is not installed")
+    node.enter = ["prlimit", f"--as={ADDRESS_SPACE}"]
+    return node
+
+
+def guard(node):
+    """Waits until the node knows of the capped replica."""
+    client = node.client()
+    wait_until(lambda: 0 < client.info("memory")["memory_guard"] < PROCESS_LIMIT, "the guard is known")
+    return client.info("memory")["memory_guard"]
+
+
+def local_keys(node):
+    client = node.client()
+    client.execute_command("READONLY")
+    return sorted(client.keys())
+
+
+@pytest.mark.parametrize("shards", [1, 16])
+def test_a_pipeline_stops_at_maxmemory(make_node, shards):
+    node = make_node(cluster__shards=shards).start()
+    client = node.client()
+    client.config_set("maxmemory", "100mb")
+    assert accepted(client, bitmaps(100)) == 17
+    assert 100 * MIB < used(node) < 103 * MIB
+    keys = local_keys(node)
+    node.kill()
+    client = node.start().client()
+    assert sorted(client.keys()) == keys
+    assert accepted(client, [("SET", keys[0], 1)]) == 0
+    assert accepted(client, [("DEL", keys[0]), ("SET", keys[0], 1)]) == 2
+
+
+def test_every_kind_of_growth_stops_at_maxmemory(make_node):
+    node = make_node().start()
+    client = node.client()
+    client.set("string", "x" * MIB)
+    members = [f"{number:04}" * 1000 for number in range(256)]
+    client.sadd("set", *members)
+    client.zadd("zset", dict.fromkeys(members, 1))
+    limit = used(node) + 9 * MIB // 2
+    client.config_set("maxmemory", limit)
+    keys = [f"new:{number}" for number in range(12)]
+    for command in [
+        ("SETRANGE", None, MIB, "x"),
+        ("BITFIELD", None, "SET", "u8", f"#{MIB}", 1),
+        ("APPEND", None, "x" * MIB),
+        ("COPY", "string", None),
+        ("BITOP", "NOT", None, "string"),
+        ("SUNIONSTORE", None, "set"),
+        ("ZINTERSTORE", None, 2, "set", "zset"),
+        ("ZRANGESTORE", None, "zset", 0, -1),
+        ("SORT", "set", "ALPHA", "STORE", None),
+        ("RESTORE", None, 0, client.dump("string")),
+        ("EVAL", f"return redis.call('setrange', KEYS[1], {MIB}, 'x')", 1, None),
+    ]:
+        calls = [[key if word is None else word for word in command] for key in keys]
+        assert accepted(client, calls) == 5, command[0]
+        assert limit < used(node) < limit + MIB, command[0]
+        assert client.delete(*keys) == 5
+
+
+def test_a_transaction_or_script_that_crosses_maxmemory_finishes(make_node):
+    client = make_node().start().client()
+    client.config_set("maxmemory", "8mb")
+    first, second = ([("MULTI",), *bitmaps(3, prefix), ("EXEC",)] for prefix in "ab")
+    assert accepted(client, first + second) == 9
+    assert sorted(client.keys()) == ["a:0", "a:1", "a:2"]
+    client.flushall()
+    script = f"for i = 0, 2 do redis.call('setbit', ARGV[1] .. i, {OFFSET}, 1) end"
+    assert accepted(client, [("EVAL", script, 0, "a"), ("EVAL", script, 0, "b")]) == 1
+    assert sorted(client.keys()) == ["a0", "a1", "a2"]
+
+
+@pytest.mark.parametrize("shards", [1, 8])
+def test_many_clients_share_one_limit_and_a_cache_keeps_evicting(make_cluster, shards):
+    cluster = make_cluster(3, cluster__shards=shards).start()
+    clients = [node.client() for node in cluster.nodes * 3]
+
+    def load(prefix):
+        def run(number):
+            calls = [("SETRANGE", f"{prefix}:{number}:{key}", MIB, "x") for key in range(30)]
+            return accepted(clients[number], calls)
+
+        with ThreadPoolExecutor(len(clients)) as pool:
+            return sum(pool.map(run, range(len(clients))))
+
+    clients[0].config_set("maxmemory", "20mb")
+    assert load("store") in ([20] if shards == 1 else range(15, 36))
+    clients[0].config_set("maxmemory-policy", "allkeys-lru")
+    assert load("cache") == 270
+    wait_until(lambda: all(used(node) <= 20 * MIB for node in cluster.nodes), "the data fits")
+    wait_until(lambda: len({tuple(local_keys(node)) for node in cluster.nodes}) == 1, "replicas have the same keys")
+    assert clients[0].dbsize() > 0
+    assert max(peak(node) for node in cluster.nodes) < 200 * MIB
+
+
+def test_the_smallest_replica_survives_and_restarts_without_maxmemory(make_cluster):
+    cluster = make_cluster(3).start()
+    leader = cluster.leader()
+    small = cap(cluster.others(leader)[0])
+    small.kill()
+    info = small.start("--threads", "2").client().info("memory")
+    assert (info["process_memory_limit"], info["process_memory_limit_source"]) == (PROCESS_LIMIT, "rlimit")
+    assert {guard(node) // MIB for node in cluster.nodes} == {162}
+    client = leader.client()
+    assert accepted(client, bitmaps(200)) == 28
+    with pytest.raises(redis.OutOfMemoryError, match="memory_guard"):
+        client.set("more", 1)
+    wait_until(lambda: len(local_keys(small)) == 28, "the small replica has the data")
+    small.kill()
+    small.start("--threads", "2")
+    assert client.delete("day:0") == 1
+    assert client.set("more", 1)
+    wait_until(lambda: local_keys(small) == local_keys(leader), "the small replica follows")
+
+
+def test_no_single_request_exhausts_the_memory(make_node):
+    node = cap(make_node()).start("--threads", "2")
+    client = node.client()
+    assert guard(node) // MIB == 283
+    assert accepted(client, [("SETBIT", "huge", 2**32 - 1, 1)]) == 0
+    with pytest.raises(redis.exceptions.ExecAbortError, match="OOM"), client.pipeline() as transaction:
+        for command in bitmaps(200):
+            transaction.execute_command(*command)
+        transaction.execute()
+    assert client.dbsize() == 0
+    with pytest.raises(redis.OutOfMemoryError):
+        client.eval(f"for i = 1, 200 do redis.call('setbit', i, {OFFSET}, 1) end", 0)
+    assert client.dbsize() == 52
+    assert accepted(client, [("FLUSHALL",), *bitmaps(40)] * 2) == 82
+    assert peak(node) < PROCESS_LIMIT
+
+
+def test_a_restart_needs_no_more_memory_than_the_run(make_node):
+    """Shard `a` has a large old snapshot and was emptied since; then shard `b` took the memory."""
+    node = make_node(cluster__shards=2).start()
+    client = node.client()
+    assert accepted(client, bitmaps(20, "{a}")) == 20
+    assert client.save()
+    assert client.delete(*client.keys()) == 20
+    assert accepted(client, bitmaps(20, "{b}")) == 20
+    assert client.set("{b}:last", 1)
+    node.kill()
+    assert node.start().client().dbsize() == 21
+    assert peak(node) < 34 * BITMAP
+
+
+@pytest.mark.parametrize("purges", [False, True])
+def test_freed_memory_returns_to_the_system(make_node, purges):
+    node = make_node().start()
+    client = node.client()
+    before = node.memory
+    for batch in range(30 if FULL else 12):
+        client.eval("for i = 1, 2500 do redis.call('setrange', ARGV[1] .. ':' .. i, 4000, 'x') end", 0, batch)
+    assert node.memory > before + 100 * MIB
+    # A snapshot in progress would keep the flushed data.
+    assert client.save()
+    client.flushall()
+    if purges:
+        assert client.memory_purge()
+        assert node.memory < before + 30 * MIB
+    else:
+        wait_until(lambda: node.memory < before + 30 * MIB, "the memory is returned")
