@@ -99,6 +99,14 @@ impl Store {
         Purge::wait_for(|purge| self.send_purge(purge)).await;
     }
 
+    /// Starts a purge without waiting for it.
+    pub fn begin_memory_purge(&self) {
+        self.send_purge(Purge {
+            is_full: true,
+            _done: None,
+        });
+    }
+
     fn send_purge(&self, purge: Purge) {
         for core in 0..self.cores() {
             self.mailbox(core).post(Message::Purge(purge.clone()));

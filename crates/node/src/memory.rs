@@ -117,10 +117,7 @@ impl NodeMemory {
     }
 
     /// `None` while none of the nodes has reported a limit.
-    pub(crate) fn capacity(
-        &self,
-        nodes: impl ExactSizeIterator<Item = NodeId> + Clone,
-    ) -> Option<Capacity> {
+    pub(crate) fn capacity(&self, nodes: impl Iterator<Item = NodeId> + Clone) -> Option<Capacity> {
         let processes = self.processes();
         let known = nodes.clone().filter_map(|node| processes.get(&node));
         let spare = |process: &Process| {
@@ -130,7 +127,7 @@ impl NodeMemory {
             process_bytes: known.clone().map(|process| process.limit_bytes).min()?,
             spare_bytes: known.map(spare).min()?,
             shards: self.shards,
-            replicas: nodes.len(),
+            replicas: nodes.count(),
         })
     }
 }

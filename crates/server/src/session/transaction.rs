@@ -330,8 +330,10 @@ impl Session {
             let since = Instant::now();
             let command = session_commands::by_name(args[0]);
             let reply = command.map_or(Reply::Null, |command| (command.run)(self, &args, server));
-            if let Some(Asked::Configure(change)) = self.asked.take() {
-                changes.push(change);
+            match self.asked.take() {
+                Some(Asked::Configure(change)) => changes.push(change),
+                Some(Asked::Purge) => server.core.store().begin_memory_purge(),
+                _ => {}
             }
             let reply = self.publish_at_once(server).unwrap_or(reply);
             if let Some(spec) = command.and_then(|command| command.spec.check(&args).ok()) {

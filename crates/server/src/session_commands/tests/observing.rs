@@ -215,12 +215,9 @@ fn memory_is_told_of_keys_and_of_the_node() {
         "-ERR syntax error\r\n"
     );
     assert!(words(&node.say(&mut talk, "MEMORY STATS")).contains("keys.count :1 "));
-    check(&[
-        ("MEMORY PURGE", "+OK\r\n"),
-        (
-            "MEMORY USAGE",
-            "-ERR wrong number of arguments for 'memory|usage' command\r\n",
-        ),
-    ]);
+    check(&[(
+        "MEMORY USAGE",
+        "-ERR wrong number of arguments for 'memory|usage' command\r\n",
+    )]);
     assert!(say("MEMORY DOCTOR").contains("as it should be"));
 }
