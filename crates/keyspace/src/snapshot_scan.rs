@@ -103,7 +103,8 @@ impl<R: Read + Seek> Scan<R> {
         if found != VERSION.0 {
             return Err(invalid(SnapshotError::Version { found }));
         }
-        (scan.hasher.seed, scan.stamp) = (header.hash_seed, header.stamp);
+        // The members of a piece have adjacent hashes under the snapshot's seed: in a table of their own all would collide.
+        (scan.hasher.seed, scan.stamp) = (!header.hash_seed, header.stamp);
         Ok(scan)
     }
 

@@ -6,6 +6,7 @@ use keyspace::Keyspace;
 use rdb::{File, Part};
 
 use super::*;
+use crate::dump::reading::put;
 use crate::dump::writing::payload;
 use crate::{Reply, WriteContext, apply, by_name};
 
@@ -59,7 +60,17 @@ fn transcode(snapshot: &[u8]) -> io::Result<Content> {
     let (mut file, mut content) = (File::open(&bytes[..]).unwrap(), Content::new());
     while let Some(Part::Entry(entry)) = file.next_part().unwrap() {
         let mut value = entry.value.unwrap();
-        rdb::seal(&mut value, rdb::VERSION_WRITTEN);
+        if ["set", "numbers", "hash"]
+            .iter()
+            .any(|name| entry.key.starts_with(name.as_bytes()))
+        {
+            // A keyspace with the source's seed puts the members in the source's order.
+            let (mut copy, db) = (Keyspace::new(7), Db::default());
+            assert!(put(&mut copy, db, b"key", None, &value).is_ok());
+            value = payload(copy.view(copy.entry(db, b"key").unwrap()));
+        } else {
+            rdb::seal(&mut value, rdb::VERSION_WRITTEN);
+        }
         assert!(
             content
                 .insert(entry.key, (entry.expires_at, value))
