@@ -40,7 +40,7 @@ fn a_large_collection_takes_several_steps_and_is_hashed_as_it_was() {
     fill_hash(&mut keyspace, b"large", 3000, &[b'v'; 100]);
     let (whole, _) = digest(&mut keyspace, usize::MAX, |_| {});
     let (stepwise, steps) = digest(&mut keyspace, 1000, |keyspace| {
-        fill_hash(keyspace, b"large", 3000, b"other")
+        fill_hash(keyspace, b"large", 3000, b"other");
     });
     assert_eq!(stepwise, whole);
     assert!(steps >= 10, "{steps}");
