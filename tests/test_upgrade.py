@@ -1,0 +1,150 @@
+"""Rolling upgrades from the release of format 1, which `cargo xtask test --full` builds."""
+
+import itertools
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+import redis
+from celery import Celery
+from rq import Queue
+
+from make_fixtures import write_every_type
+from support.content import content
+from support.node import environment
+from support.waiting import wait_until
+from test_programs import PROGRAMS, Workers, patient
+from test_verify import ask, verify
+
+NEW = None
+PRICE = "redis.call('set', KEYS[1], 19.99) return redis.call('get', KEYS[1])"
+
+
+@pytest.fixture
+def old(tool):
+    return tool("PICCOLO_FORMAT1_BIN")
+
+
+def start(make_cluster, program, **settings):
+    cluster = make_cluster(3, **settings)
+    for node in cluster.nodes:
+        node.program = program
+    return cluster.start()
+
+
+def switch(cluster, node, program):
+    cluster.stop(node)
+    node.program = program
+    node.start()
+    cluster.wait_until_ok().wait_until_caught_up()
+
+
+def wait_for_format_2(cluster):
+    for node in cluster.nodes:
+        cluster.wait_for(lambda status: status["cluster"]["format"] == 2, "format 2 starts", node=node)
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+def test_a_rolling_upgrade_and_a_rollback_under_load_keep_all_data(make_cluster, old, tmp_path, shards):
+    cluster = start(make_cluster, old, cluster__shards=shards, storage__segment_size="1MiB")
+    first, second, last = cluster.nodes
+    with first.connect() as connection:
+        write_every_type(connection, "old")
+    load = cluster.load(pause=0.01)
+
+    switch(cluster, first, NEW)
+    switch(cluster, second, NEW)
+    assert ask(first, "shard", "lead", 0, "n1").returncode == 0
+    with first.connect() as connection:
+        write_every_type(connection, "mixed")
+        assert connection.call("SAVE") == "OK"
+        write_every_type(connection, "tail")
+        assert connection.call("EVAL", PRICE, 1, "price:mixed") == b"19.989999999999998"
+    assert "format 2 starts once these nodes are upgraded: n3" in ask(first, "status").stdout
+    assert "upgrade all nodes first" in ask(first, "verify").stderr
+
+    def data():
+        return {name: value for name, value in content(first).items() if not name.startswith("0/k:")}
+
+    load.judge(tmp_path)
+    expected = data()
+    load = cluster.load(pause=0.01, name="k:again")
+    for node, program in ((first, old), (second, old), (first, NEW), (second, NEW), (last, NEW)):
+        switch(cluster, node, program)
+        load.acknowledged_after(time.monotonic())
+    wait_for_format_2(cluster)
+    assert verify(first) == (0, ["consistent"] * shards)
+    load.judge(tmp_path)
+    assert data() == expected
+    assert first.client().eval(PRICE, 1, "price:new") == "19.99"
+
+    # Too late for a rollback: the old binary exits and damages nothing.
+    cluster.stop(last)
+    last.program = old
+    assert last.spawn().wait(60) != 0
+    assert "newer" in last.log_text()
+    last.program = NEW
+    last.start()
+    cluster.wait_until_ok()
+    assert verify(last) == (0, ["consistent"] * shards)
+
+
+def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_cluster, old, tool, tmp_path):
+    modules = tool("PICCOLO_NODE_MODULES")
+    cluster = start(make_cluster, old)
+    # Celery and RQ can drop a job that is in flight when their connection ends, on Redis too. So their own node
+    # restarts while they are idle, and they must reconnect. BullMQ works through all three restarts.
+    home = cluster.nodes[1]
+    host, port = cluster.client_address(home)
+    url = f"redis://{host}:{port}/0"
+    client, numbers, acknowledged = patient(url), itertools.count(), set()
+    rq, celery = Queue("default", connection=client), Celery(broker=url)
+    producers = {"rq": lambda job: rq.enqueue("jobs.note", job), "celery": lambda job: celery.send_task("note", [job])}
+    commands = {
+        "rq": ("-m", "rq.cli", "worker", "--url", url, "--worker-class", "rq.worker.SimpleWorker"),
+        "celery": ("-m", "celery", "-A", "jobs", "worker", "--pool", "solo"),
+    }
+    workers = [Workers(tmp_path / name, url, *command) for name, command in commands.items()]
+
+    def enqueue():
+        for name, produce in producers.items():
+            job = f"{name}:{next(numbers)}"
+            try:
+                produce(job)
+            except redis.ResponseError as refused:
+                assert str(refused).split()[0] in ("UNCERTAIN", "CLUSTERDOWN", "TRYAGAIN"), refused
+            else:
+                acknowledged.add(job.encode())
+
+    def all_ran():
+        for each in workers:
+            each.keep_running()
+        return acknowledged <= client.smembers("done")
+
+    with ExitStack() as stack:
+        pool = stack.enter_context(ThreadPoolExecutor(1))
+        for each in workers:
+            each.folder.mkdir()
+            stack.callback(each.end)
+        for node in cluster.nodes:
+            enqueue()
+            wait_until(all_ran, "the workers are at work", 120, interval=0.2)
+            if node is not home:
+                assert ask(node, "shard", "lead", 0, cluster.name(node)).returncode == 0
+            words = ["node", PROGRAMS / "bullmq.js", host, str(port), "1000"]
+            bullmq = subprocess.Popen(words, env=environment(NODE_PATH=modules), stdout=subprocess.PIPE, text=True)
+            stack.callback(bullmq.kill)
+            assert bullmq.stdout.readline() == "half\n"
+            restart = pool.submit(switch, cluster, node, NEW)
+            while node is not home and not restart.done():
+                enqueue()
+            restart.result()
+            assert bullmq.communicate(timeout=120)[0] == "taken 1000\ndone\n"
+        wait_for_format_2(cluster)
+        enqueue()
+        wait_until(all_ran, "every job has run", 120, interval=0.2)
+    print(f"{len(acknowledged)} of {next(numbers)} Celery and RQ jobs were acknowledged and ran")
+    assert len(acknowledged) > 8
+    assert verify(home) == (0, ["consistent"])
