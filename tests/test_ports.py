@@ -65,6 +65,16 @@ def test_who_is_started_again_at_once_waits_for_the_one_before(make_node, ended)
     assert again.info()["peer_address"] == f"127.0.0.1:{before.settings['discovery.bind_port']}"
 
 
+def test_a_port_that_is_released_during_the_start_is_used(node):
+    node.client().set("key", "value")
+    port = node.settings["discovery.bind_port"]
+    node.kill()
+    with socket.create_server(("127.0.0.1", port)):
+        node.spawn().wait_for_text("is taken by another program")
+    node.wait_until_ready()
+    assert node.client().get("key") == "value"
+
+
 def test_port_zero_takes_any(make_node):
     node = make_node(discovery__bind_port=0).spawn()
     assert node.peer_address[1] != 0 and node.redis_address[1] != 0

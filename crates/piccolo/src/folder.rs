@@ -1,7 +1,7 @@
 //! The folder of a node, which its peer port names, and who the node is.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -50,6 +50,10 @@ pub(crate) fn open(config: &Config, wanted: u16, address: SocketAddr) -> anyhow:
             return Ok(Folder::Held(path));
         }
         if is_left_alone(&path) {
+            // The previous process may have exited between the failed bind and the look at its lock.
+            if TcpListener::bind((address.ip(), port)).is_ok() {
+                return Ok(Folder::Held(path));
+            }
             bail!(
                 "port {port} is taken by another program, and {} has the data of the node that had it: end that program \
                  and start again; or, if this is to be another node, set discovery.bind_port, or move the folder away",
