@@ -100,6 +100,15 @@ def test_clients_admitted_by_an_outdated_map_are_disconnected(node):
         assert connection.closed() == b""
 
 
+def test_nobody_is_admitted_while_the_passwords_are_unknown(make_node):
+    node, _ = stopped_with_password(make_node, "requirepass")
+    stored_map(node).unlink()
+    with loading(node), node.connect(timeout=2.5) as connection, pytest.raises(TimeoutError):
+        connection.call("CLIENT", "LIST")
+    with node.connect() as connection:
+        assert refusal(connection, "CLIENT", "LIST") == "NOAUTH"
+
+
 def test_a_signal_ends_the_load(node):
     node.kill()
     with loading(node), node.connect() as connection:

@@ -3,7 +3,7 @@
 //! Shard 0 has them, and the map brings them to all nodes. Who changes them tells the other nodes at once, which spares
 //! them the wait for the map. However they come, older ones never replace newer ones.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use base::Format;
@@ -21,6 +21,7 @@ pub(crate) struct Known {
     follower: OnceLock<Follower>,
     /// The number of the format in use; 0 without a map.
     format: AtomicU8,
+    has_map: AtomicBool,
 }
 
 type Follower = Box<dyn Fn(&Arc<Settings>) + Send + Sync>;
@@ -37,6 +38,11 @@ impl Store {
     pub fn format(&self) -> Format {
         let number = self.known.format.load(Ordering::Relaxed);
         Format::from_number(number.into()).unwrap_or(Format::V1)
+    }
+
+    /// Whether the settings, and with them users and passwords, have been read from a cluster map.
+    pub fn knows_settings(&self) -> bool {
+        self.known.has_map.load(Ordering::Acquire)
     }
 
     /// The newest settings that this node knows.
@@ -78,6 +84,7 @@ impl Store {
                 Err(error) => warn!(error, "the settings of the cluster cannot be read"),
             }
         }
+        self.known.has_map.store(true, Ordering::Release);
     }
 
     /// Tells the shards what matters to data: one that was not told by whoever changed it adopts it from its leader.

@@ -1,9 +1,11 @@
 //! When clients are accepted. Most starts are short, and clients wait at the port until they can be served. During a long
 //! one they are accepted early and see that the node is loading.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use cluster::Store;
 use server::Server;
 use tokio::sync::{oneshot, watch};
 
@@ -15,15 +17,23 @@ const QUIET: Duration = Duration::from_secs(1);
 /// See the module.
 pub(crate) struct Admission {
     server: Server,
+    store: Arc<Store>,
     accepting: watch::Sender<bool>,
 }
 
 impl Admission {
     /// Marks the server as loading. The receiver turns true when the listener is to accept clients.
-    pub(crate) fn new(server: Server) -> (Admission, watch::Receiver<bool>) {
+    pub(crate) fn new(server: Server, store: Arc<Store>) -> (Admission, watch::Receiver<bool>) {
         server.set_loading(true);
         let (accepting, accepts) = watch::channel(false);
-        (Admission { server, accepting }, accepts)
+        (
+            Admission {
+                server,
+                store,
+                accepting,
+            },
+            accepts,
+        )
     }
 
     /// Runs `load` on a thread of its own. A signal during a long load ends the process, which is as safe as `kill -9`.
@@ -42,7 +52,8 @@ impl Admission {
             .context("a thread could not be started")?;
         let stopped = async {
             tokio::time::sleep(QUIET).await;
-            self.accepting.send_replace(true);
+            // Without its stored map the node knows no passwords until the load ends.
+            self.accepting.send_replace(self.store.knows_settings());
             stop.wait_for(Option::is_some).await.is_ok()
         };
         tokio::select! {

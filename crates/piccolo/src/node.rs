@@ -132,7 +132,7 @@ pub(crate) fn run(
     let links = links::to(&linked);
     let server = new_server(&config, facts, &store, redis_address, links);
     let (end_cores, end) = watch::channel(false);
-    let (admission, opened) = Admission::new(server.clone());
+    let (admission, opened) = Admission::new(server.clone(), Arc::clone(&store));
     let (first_core, cores) = start_cores(&store, &server, redis_listener, &opened, &end)?;
 
     let runtime = new_runtime()?;
