@@ -108,7 +108,9 @@ impl Store {
         let config = self.config();
         let mut random = Random::new(config.random_seed);
         let started = Instant::now();
-        let (mut told, mut loaded) = (started, started);
+        let mut told = started;
+        // Snapshots load in the middle of the replay, and their time is not part of its cost.
+        let (mut loading, mut last_step) = (Duration::ZERO, None);
         let recovered = startup::recover(
             &Arc::new(RealDisk),
             dirs,
@@ -127,8 +129,11 @@ impl Store {
                 lease: config.lease,
             },
             &mut |progress| {
-                if matches!(progress, Progress::Snapshot { .. }) {
-                    loaded = Instant::now();
+                if let Progress::Snapshot { shard, .. } = progress
+                    && let Some((before, at)) = last_step.replace((shard, Instant::now()))
+                    && before == shard
+                {
+                    loading += at.elapsed();
                 }
                 if told.elapsed() >= TELL_EVERY {
                     told = Instant::now();
@@ -140,7 +145,7 @@ impl Store {
         Ok(Opened {
             recovered,
             random,
-            replay: loaded.elapsed(),
+            replay: started.elapsed().saturating_sub(loading),
         })
     }
 
