@@ -16,6 +16,8 @@ OFFSET = 50_000_000
 BITMAP = 6 * MIB
 ADDRESS_SPACE = 1000 * MIB
 PROCESS_LIMIT = 480 * MIB
+# Filling hundreds of megabytes can take a busy machine longer than the default timeouts.
+SLOW = {"cluster__election_ms": 2000, "cluster__patience_ms": 12_000}
 FULL = os.environ.get("PICCOLO_FULL") == "1"
 
 
@@ -64,7 +66,7 @@ def local_keys(node):
 
 @pytest.mark.parametrize("shards", [1, 16])
 def test_a_pipeline_stops_at_maxmemory(make_node, shards):
-    node = make_node(cluster__shards=shards).start()
+    node = make_node(cluster__shards=shards, **SLOW).start()
     client = node.client()
     client.config_set("maxmemory", "100mb")
     assert accepted(client, bitmaps(100)) == 17
@@ -120,7 +122,7 @@ def test_a_transaction_or_script_that_crosses_maxmemory_finishes(make_node):
 
 @pytest.mark.parametrize("shards", [1, 8])
 def test_many_clients_share_one_limit_and_a_cache_keeps_evicting(make_cluster, shards):
-    cluster = make_cluster(3, cluster__shards=shards).start()
+    cluster = make_cluster(3, cluster__shards=shards, **SLOW).start()
     clients = [node.client() for node in cluster.nodes * 3]
 
     def load(prefix):
@@ -132,7 +134,8 @@ def test_many_clients_share_one_limit_and_a_cache_keeps_evicting(make_cluster, s
             return sum(pool.map(run, range(len(clients))))
 
     clients[0].config_set("maxmemory", "20mb")
-    assert load("store") in ([20] if shards == 1 else range(15, 36))
+    # At worst, each of the three nodes hands out the free memory before it has applied the writes of the others.
+    assert load("store") in ([20] if shards == 1 else range(15, 3 * 20 + shards + 1))
     clients[0].config_set("maxmemory-policy", "allkeys-lru")
     assert load("cache") == 270
     wait_until(lambda: all(used(node) <= 20 * MIB for node in cluster.nodes), "the data fits")
@@ -159,6 +162,26 @@ def test_the_smallest_replica_survives_and_restarts_without_maxmemory(make_clust
     assert client.delete("day:0") == 1
     assert client.set("more", 1)
     wait_until(lambda: local_keys(small) == local_keys(leader), "the small replica follows")
+
+
+@pytest.mark.parametrize("maxmemory", ["0", "8gb"])
+def test_the_guard_refuses_writes_and_never_evicts(make_node, maxmemory):
+    node = cap(make_node()).start("--threads", "2")
+    client = node.client()
+    client.config_set("maxmemory", maxmemory, "maxmemory-policy", "allkeys-lru")
+    assert guard(node) // MIB == 283
+    assert accepted(client, bitmaps(60)) == 48
+    assert accepted(client, bitmaps(1, "more")) == 0
+    assert client.dbsize() == 48
+
+
+def test_a_large_prediction_evicts_nothing(make_node):
+    client = cap(make_node()).start("--threads", "2").client()
+    client.config_set("maxmemory", "100mb", "maxmemory-policy", "allkeys-lru")
+    assert accepted(client, bitmaps(10)) == 10
+    with pytest.raises(redis.ResponseError):
+        client.sunionstore("union", ["day:0"] * 48)
+    assert client.dbsize() == 10
 
 
 def test_no_single_request_exhausts_the_memory(make_node):

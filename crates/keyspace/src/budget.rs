@@ -19,7 +19,7 @@ use crate::object::Object;
 pub struct Budget {
     /// From this size on, commands that may add data are refused, unless the policy has keys to evict.
     pub refuse_bytes: usize,
-    /// Above this size, replicas evict keys themselves, if the policy allows it.
+    /// Above this size, replicas evict keys themselves, if the policy allows it. `usize::MAX` forbids all eviction.
     pub evict_bytes: usize,
     /// The ceiling that keeps the process alive. It also stops a transaction or script that has begun.
     pub hard_bytes: usize,
@@ -89,8 +89,11 @@ impl Keyspace {
     #[inline]
     pub fn enforce_budget(&mut self, growth_bytes: usize, seed: u64) {
         let fits_below = self.budget.hard_bytes.saturating_sub(growth_bytes);
-        // Nothing is evicted for a command that cannot fit anyway.
-        let fits_at = fits_below.checked_sub(1).unwrap_or(usize::MAX);
+        // A prediction is an upper bound, and the command may fail: a large one is refused, not evicted for.
+        let fits_at = match growth_bytes < self.budget.hard_bytes / 8 {
+            true => fits_below - 1,
+            false => usize::MAX,
+        };
         let target = self.budget.evict_bytes.min(fits_at);
         let (mut size, mut random) = (self.data_bytes(), seed);
         while size > target && self.evict_one(random) {
@@ -104,6 +107,7 @@ impl Keyspace {
         let database = self.database(db);
         match self.eviction.policy {
             Policy::NoEviction => 0,
+            _ if self.budget.evict_bytes == usize::MAX => 0,
             policy if policy.is_volatile() => {
                 database.earliest().map_or(0, |_| database.expiring_len())
             }

@@ -33,6 +33,8 @@ struct Process {
 pub(crate) struct Limits {
     /// `maxmemory`, or the guard in its place.
     pub(crate) soft_bytes: usize,
+    /// Whether that is the guard. It never evicts, because it falls whenever a smaller node joins.
+    pub(crate) is_guard: bool,
     /// Transactions and scripts stop here.
     pub(crate) hard_bytes: usize,
     /// The longest string.
@@ -138,6 +140,7 @@ impl Limits {
         let Some(capacity) = capacity else {
             return (maxmemory > 0).then_some(Limits {
                 soft_bytes: maxmemory,
+                is_guard: false,
                 hard_bytes: usize::MAX,
                 string_bytes: usize::MAX,
                 spare_bytes: usize::MAX,
@@ -156,6 +159,7 @@ impl Limits {
         if (1..process_bytes).contains(&maxmemory) {
             return Some(Limits {
                 soft_bytes: maxmemory,
+                is_guard: false,
                 hard_bytes: hard_bytes.max(maxmemory.midpoint(process_bytes)),
                 string_bytes,
                 spare_bytes: usize::MAX,
@@ -168,6 +172,7 @@ impl Limits {
         }
         Some(Limits {
             soft_bytes: hard_bytes / 10 * 9,
+            is_guard: true,
             hard_bytes,
             string_bytes,
             spare_bytes,

@@ -25,8 +25,6 @@ const WRITE_BYTES: usize = 64;
 const SMALL_BYTES: usize = 1 << 20;
 /// A burst that waits for another one tries again this often.
 pub(super) const BURST_RETRY: Duration = Duration::from_millis(1);
-/// After this time it goes on with the shard's ordinary share.
-const BURST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The term and index of an entry.
 type EntryId = (u64, u64);
@@ -86,7 +84,7 @@ impl Memory {
             return (Budget::UNLIMITED, false);
         };
         let (shards, policy) = (self.node.shards(), keyspace.eviction().policy);
-        let evicts = policy != Policy::NoEviction;
+        let evicts = policy != Policy::NoEviction && !limits.is_guard;
         let writes = writes.iter().map(|request| &request.commands);
         let logged =
             shard.in_flight_bytes() + writes.clone().map(Commands::size_bytes).sum::<usize>();
@@ -210,7 +208,8 @@ impl Turn {
             (budget, _) = outside.read_keyspace(|keyspace| memory.budget(shard, keyspace, writes));
         } else if is_burst {
             let now = clock.now(outside).monotonic;
-            if now < *memory.waits_since.get_or_insert(now) + BURST_TIMEOUT {
+            // Before a forwarding node would give up, the writes go on with the shard's ordinary share.
+            if now < *memory.waits_since.get_or_insert(now) + self.config.patience / 2 {
                 return None;
             }
         }
@@ -218,7 +217,7 @@ impl Turn {
         Some(budget)
     }
 
-    /// Proposes evictions if the node is over its limit. In format 1, also whether the shard is full.
+    /// Proposes evictions if the node is over `maxmemory`. In format 1, also whether the shard is full.
     pub(super) fn make_room(&mut self, clock: &mut TurnClock, outside: &mut impl Outside) {
         let memory = &mut self.memory;
         let Some(shard) = self.shard.as_mut().filter(|shard| shard.is_leader()) else {
@@ -233,7 +232,7 @@ impl Turn {
                 (keyspace.memory_used() + memory.elsewhere()).saturating_sub(limits.soft_bytes)
             };
             (
-                memory.limits(keyspace).map_or(0, excess),
+                Limits::new(keyspace.eviction().limit_bytes, None).map_or(0, excess),
                 keyspace.is_full(),
             )
         });
