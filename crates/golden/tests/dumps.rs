@@ -147,6 +147,20 @@ fn ok() -> Value {
     Value::Simple("OK".to_owned())
 }
 
+/// Redis 7.0 prints 17 digits; later versions print the shortest form of the same number.
+fn shorten_scores(reply: &mut Value) {
+    let Value::Array(pairs) = reply else {
+        panic!("{reply}")
+    };
+    for score in pairs.iter_mut().skip(1).step_by(2) {
+        let Value::Bulk(digits) = score else {
+            panic!("{score}")
+        };
+        let number: f64 = std::str::from_utf8(digits).unwrap().parse().unwrap();
+        *digits = number.to_string().into_bytes();
+    }
+}
+
 #[test]
 fn values_of_redis_come_and_go_unchanged() {
     let Some(redis) = Redis::start() else { return };
@@ -164,7 +178,11 @@ fn values_of_redis_come_and_go_unchanged() {
             if matches!(*what, "list" | "set") && call == "OBJECT ENCODING key" {
                 continue;
             }
-            let theirs = both.redis.call(&words(call)).unwrap().sorted();
+            let mut theirs = both.redis.call(&words(call)).unwrap();
+            if call.ends_with("WITHSCORES") {
+                shorten_scores(&mut theirs);
+            }
+            let theirs = theirs.sorted();
             assert_eq!(
                 both.ours.call(&words(call)).sorted(),
                 theirs,
