@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use base::{Incarnation, Lineage, NodeId};
-use cluster::ClusterMap;
+use runtime::ClusterMap;
 use tracing::{info, warn};
 use wal::{DataDir, Holder, Identity, RunId};
 

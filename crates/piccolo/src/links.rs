@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use cluster::{AdminCommand, ClusterState, Helm};
 use peer::{PeerState, Peers};
+use runtime::{AdminCommand, ClusterState, Helm};
 use server::{AdminRequest, ClusterFacts, Links, PeerFacts};
 
 /// Those of a node. `linked` is set once the node has loaded its data.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster::Store;
+use runtime::Store;
 use server::Server;
 use tokio::sync::{oneshot, watch};
 

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use base::{Clock, NodeId};
-use cluster::{Core, Helm, Steering, SteeringError, Store, SystemClock};
 use peer::Peers;
+use runtime::{Core, Helm, Steering, SteeringError, Store, SystemClock};
 use server::{Arrivals, Links, NodeFacts, Server};
 use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::watch;
@@ -276,7 +276,7 @@ async fn failure_of(mut failure: watch::Receiver<Option<String>>) -> String {
 }
 
 async fn tick(store: Arc<Store>, period: Duration) {
-    let mut ticks = cluster::ticks(period);
+    let mut ticks = runtime::ticks(period);
     loop {
         store.tick();
         ticks.tick().await;
@@ -285,17 +285,17 @@ async fn tick(store: Arc<Store>, period: Duration) {
 
 /// Lowers a buffer limit to one part in `parts` of the process's memory: a request is copied several times on its way.
 fn at_most_of_memory(bytes: u64, parts: u64, cores: usize) -> usize {
-    cluster::MemoryLimit::detect(cores).map_or(bytes, |limit| bytes.min(limit.bytes / parts))
+    runtime::MemoryLimit::detect(cores).map_or(bytes, |limit| bytes.min(limit.bytes / parts))
         as usize
 }
 
-fn store_config(config: &Config, node: NodeId, threads: NonZeroUsize) -> cluster::Config {
-    cluster::Config {
+fn store_config(config: &Config, node: NodeId, threads: NonZeroUsize) -> runtime::Config {
+    runtime::Config {
         cores: threads.get(),
         fsync: match config.storage.fsync {
-            Fsync::Always => cluster::Fsync::Always,
-            Fsync::Everysec => cluster::Fsync::EverySec,
-            Fsync::Never => cluster::Fsync::Never,
+            Fsync::Always => runtime::Fsync::Always,
+            Fsync::Everysec => runtime::Fsync::EverySec,
+            Fsync::Never => runtime::Fsync::Never,
         },
         segment_size_bytes: config.storage.segment_size.bytes(),
         snapshot_every_bytes: config.storage.snapshot_every.map(|size| size.bytes()),
@@ -310,12 +310,12 @@ fn store_config(config: &Config, node: NodeId, threads: NonZeroUsize) -> cluster
             threads.get(),
         ),
         catch_up_bytes: config.transfer.catch_up_log.bytes() as usize,
-        transfer: cluster::TransferSettings {
+        transfer: runtime::TransferSettings {
             window: (config.transfer.window.bytes()
-                / u64::from(cluster::TransferSettings::CHUNK_BYTES_MAX))
+                / u64::from(runtime::TransferSettings::CHUNK_BYTES_MAX))
                 as usize,
             bytes_per_second: config.transfer.rate_limit.map_or(0, |rate| rate.bytes()),
-            ..cluster::TransferSettings::default()
+            ..runtime::TransferSettings::default()
         },
         random_seed: draw(),
     }
@@ -327,10 +327,10 @@ fn control_config(
     name: &str,
     peer: SocketAddr,
     redis: SocketAddr,
-) -> cluster::ControlConfig {
+) -> runtime::ControlConfig {
     let advertised = config.advertise(peer);
-    cluster::ControlConfig {
-        local: cluster::Founder {
+    runtime::ControlConfig {
+        local: runtime::Founder {
             node: identity.node,
             incarnation: identity.incarnation,
             lineage: identity.lineage,
@@ -338,7 +338,7 @@ fn control_config(
             address: advertised.to_string(),
             redis: Config::advertise_redis(redis, &advertised),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            formats: cluster::FORMATS,
+            formats: runtime::FORMATS,
         },
         hosts: config
             .discovery
@@ -368,7 +368,7 @@ fn listens_first(config: &Config, peer: SocketAddr) -> Duration {
     if peer.ip().is_loopback() && !nodes_beside {
         Duration::ZERO
     } else {
-        cluster::ControlConfig::LISTENING
+        runtime::ControlConfig::LISTENING
     }
 }
 

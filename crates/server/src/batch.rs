@@ -10,10 +10,10 @@ use std::task::Poll;
 use std::vec;
 
 use base::{Db, ShardId};
-use cluster::{Commands, Core, Refusal};
 use commands::blocking::{ENDS, Wait};
 use commands::split::{self, Gather};
 use commands::{Command, Reply};
+use runtime::{Commands, Core, Refusal};
 
 use crate::buffers::Buffers;
 use crate::refusals;

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use cluster::Commands;
+use runtime::Commands;
 
 use crate::batch::Batch;
 use crate::stats::Calls;

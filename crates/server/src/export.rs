@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use base::{Clock, Db};
-use cluster::{CAPTURES_MAX, CaptureError, CapturedShard, Commands, Core, Store, SystemClock};
 use commands::{ExportedConfig, RdbFile, Reply};
 use keyspace::Settings;
+use runtime::{CAPTURES_MAX, CaptureError, CapturedShard, Commands, Core, Store, SystemClock};
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tracing::{info, warn};

@@ -1,14 +1,14 @@
 //! Keyspace events: what keys go through, published on the channels that Redis has for it; and what scripts publish and call.
 //!
 //! They are delivered on each node to those who listen there, from what its own replicas apply; see
-//! [`cluster::Store::set_notice_listener`] for nodes without one.
+//! [`runtime::Store::set_notice_listener`] for nodes without one.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cluster::{Heard, Store};
 use keyspace::{Class, Classes};
+use runtime::{Heard, Store};
 
 use crate::pubsub::{Message, PubSub};
 

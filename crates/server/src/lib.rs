@@ -8,7 +8,7 @@
 //! 3. What was gathered goes to the shards, to each in one piece; the connection waits for the replies.
 //! 4. All replies go out in one write.
 //!
-//! It knows the store through `cluster` alone: no log, no Raft, no peers.
+//! It knows the store through `runtime` alone: no log, no Raft, no peers.
 
 mod acl;
 mod admin;

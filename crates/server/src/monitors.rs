@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::{Clock, Db, Timestamp};
-use cluster::{Heard, SystemClock};
 use keyspace::called_args;
+use runtime::{Heard, SystemClock};
 
 use crate::clients::Client;
 use crate::redacted::redacted;

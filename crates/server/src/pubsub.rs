@@ -1,6 +1,6 @@
 //! Publish and subscribe: who listens to what on this node, and how a message reaches all nodes.
 //!
-//! Every message goes to every node ([`cluster::Store::ask_others`]), whose answer is how many it has
+//! Every message goes to every node ([`runtime::Store::ask_others`]), whose answer is how many it has
 //! reached there. So whoever subscribed hears all that is published anywhere after his subscription was
 //! confirmed. A message that meets a broken connection is lost, as Redis has it: nothing is kept for those who
 //! are away.
@@ -15,8 +15,8 @@ mod wire;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
-use cluster::Store;
 use commands::{Reply, glob};
+use runtime::Store;
 
 use crate::clients::Client;
 

@@ -11,8 +11,8 @@
 
 use std::borrow::Cow;
 
-use cluster::Refusal;
 use commands::Reply;
+use runtime::Refusal;
 
 /// A refusal with a text that is known beforehand.
 const fn text(text: &'static str) -> Reply<'static> {

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::{Clock, ClusterId, NodeId, Timestamp};
-use cluster::{Core, ReadGuard, Store, SystemClock};
 use commands::Reply;
 use keyspace::Keyspace;
 use resp::Limits;
+use runtime::{Core, ReadGuard, Store, SystemClock};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::net::TcpStream;
 

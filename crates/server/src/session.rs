@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{Db, Format, ShardId};
-use cluster::ReadGuard;
 use commands::{Flags, Reply, Spec};
 use keyspace::Lookups;
 use resp::{Parser, Protocol, ProtocolError};
+use runtime::ReadGuard;
 
 use self::data::{Mark, Reading};
 pub(crate) use self::steps::{Asked, Step};

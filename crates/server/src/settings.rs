@@ -1,7 +1,7 @@
 //! The settings of the cluster, as this node goes by them.
 //!
 //! `CONFIG SET` changes them for all nodes at once, and for good ([`change`]). They live in the state of shard 0
-//! ([`keyspace::Settings`]); [`cluster::Store`] tells of newer ones, wherever they were changed. What is looked at for each command
+//! ([`keyspace::Settings`]); [`runtime::Store`] tells of newer ones, wherever they were changed. What is looked at for each command
 //! stands ready as a number.
 
 pub(crate) mod change;

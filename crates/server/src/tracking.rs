@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cluster::Heard;
 use keyspace::{Class, REPLICA_GONE};
 use resp::{Protocol, encode};
+use runtime::Heard;
 
 use crate::clients::{Client, Clients};
 use crate::server::Shared;

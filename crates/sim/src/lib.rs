@@ -22,7 +22,7 @@
 //!   out for that much.
 //! - No majority of the disks of a shard is lost at once: nothing is promised then.
 //!
-//! What it leaves out: threads and locks (`cluster`), the Redis protocol (`server`), real disks and sockets.
+//! What it leaves out: threads and locks (`runtime`), the Redis protocol (`server`), real disks and sockets.
 //! They are tested by killing real processes.
 
 pub mod chance;

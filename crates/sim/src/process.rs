@@ -1,5 +1,5 @@
 //! One run of a node: the parts that ship, driven by the simulated world instead of threads, sockets and
-//! clocks. What `cluster` does with threads and locks is done here one after the other.
+//! clocks. What `runtime` does with threads and locks is done here one after the other.
 
 pub mod log;
 mod mail;

@@ -1,7 +1,7 @@
 //! Clients of other nodes: what is done to one by its number may be asked of any node.
 
-use cluster::Store;
 use commands::Reply;
+use runtime::Store;
 
 use super::Clients;
 

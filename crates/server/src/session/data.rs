@@ -6,12 +6,12 @@
 //! are held at once: each may have a writer that waits for the other's reader.
 
 use base::{Db, ShardId};
-use cluster::ReadGuard;
 use commands::blocking::Wait;
 use commands::split::{self, Gather, Part, Route};
 use commands::{Command, Flags, Handler, ReadContext, Reply, SHORT_BYTES, effort, hangs_on_clock};
 use keyspace::{Keyspace, NoTouch, Sought};
 use resp::{Limits, Parser};
+use runtime::ReadGuard;
 
 use super::{Outcome, Session, Silence, Taking};
 use crate::refusals;

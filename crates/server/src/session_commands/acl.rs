@@ -5,9 +5,9 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use cluster::Core;
 use commands::permission::Denied;
 use commands::{Categories, Flags, Reply, Spec};
+use runtime::Core;
 
 use super::argument::{NOT_AN_INTEGER, bulk, is, parse_integer, refusal, shown, word};
 use super::config::Configure;

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use base::Format;
-use cluster::Core;
 use commands::{Flags, Reply, Spec, format1, glob};
+use runtime::Core;
 
 use super::acl::UserChange;
 use super::argument::{SYNTAX, bulk, shown};

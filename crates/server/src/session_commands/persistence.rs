@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cluster::{SaveScope, Store};
 use commands::{Categories, Flags, Reply, Spec};
+use runtime::{SaveScope, Store};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::SessionCommand;

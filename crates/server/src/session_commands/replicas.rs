@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ShardId;
-use cluster::{Copies, Fsync, Replication, Store};
 use commands::{Categories, Flags, Reply, Spec};
+use runtime::{Copies, Fsync, Replication, Store};
 
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, parse_integer, refusal};

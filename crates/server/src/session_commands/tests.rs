@@ -28,7 +28,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use base::{ClusterId, NodeId, Timestamp};
-use cluster::{Core, Fsync, Store};
+use runtime::{Core, Fsync, Store};
 
 use crate::clients::Client;
 use crate::server::{ClusterFacts, Config, CoreServer, Links, NodeFacts, PeerFacts, Server};
@@ -83,7 +83,7 @@ impl Node {
             config_file: String::new(),
             started: Timestamp::ZERO,
         };
-        let store = Store::new(cluster::Config {
+        let store = Store::new(runtime::Config {
             cores: 1,
             fsync: Fsync::EverySec,
             segment_size_bytes: 1 << 20,
@@ -95,7 +95,7 @@ impl Node {
             lease: true,
             forward_limit_bytes: 64 << 20,
             catch_up_bytes: 16 << 20,
-            transfer: cluster::TransferSettings::default(),
+            transfer: runtime::TransferSettings::default(),
             random_seed: 1,
         });
         store.set_forming("no founder was met".into());

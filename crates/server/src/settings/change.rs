@@ -4,15 +4,15 @@
 //! 2. The other nodes that can be reached are told, and every other shard takes what matters to its data into its own log.
 //! 3. Once all have answered the client has its reply: whatever it does next, on any node, finds the change in force.
 //!
-//! Who cannot be reached learns of it later, as [`cluster::Store::hear_settings`] tells.
+//! Who cannot be reached learns of it later, as [`runtime::Store::hear_settings`] tells.
 
 use std::rc::Rc;
 
 use base::{Db, ShardId};
-use cluster::{Commands, Core, Store};
 use commands::Reply;
 use commands::settings::{ADOPT, CONFIGURE, IF_VERSION, NOTHING, text};
 use keyspace::Settings;
+use runtime::{Commands, Core, Store};
 
 use crate::batch::Batch;
 use crate::buffers::Buffers;

@@ -1,4 +1,4 @@
-//! The log of a node, as the simulated disk and time have it: the part of `cluster`'s log that decides.
+//! The log of a node, as the simulated disk and time have it: the part of `runtime`'s log that decides.
 
 use std::sync::Arc;
 

@@ -3,8 +3,8 @@
 use std::str::FromStr;
 
 use base::Db;
-use cluster::Fsync;
 use resp::Limits;
+use runtime::Fsync;
 
 use crate::open_files::allow_clients;
 use crate::server::Shared;

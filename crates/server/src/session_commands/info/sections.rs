@@ -113,7 +113,7 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     let guard = shared.store().memory_guard_bytes().unwrap_or(0) as u64;
     fields.put("memory_guard", guard);
     fields.put("memory_guard_human", human(guard));
-    if let Some(limit) = cluster::MemoryLimit::detect(shared.store().cores()) {
+    if let Some(limit) = runtime::MemoryLimit::detect(shared.store().cores()) {
         fields.put("process_memory_limit", limit.bytes);
         fields.put("process_memory_limit_source", limit.source);
     }

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 
 use base::{ClusterId, Incarnation, Lineage, NodeId};
-use cluster::{ClusterMap, Dirs, Founder, ReadGuard, Store};
 use commands::Reply;
 use golden::Value;
 use golden::socket::{encode, read_reply};
+use runtime::{ClusterMap, Dirs, Founder, ReadGuard, Store};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::task::yield_now;

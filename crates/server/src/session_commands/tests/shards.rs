@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use cluster::ReadGuard;
+use runtime::ReadGuard;
 
 use super::Talk;
 use super::data::DataNode;

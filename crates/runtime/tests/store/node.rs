@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use base::{ClusterId, Db, Incarnation, Lineage, NodeId, Timestamp};
-use cluster::{Commands, Config, Core, Dirs, Fsync, OpenError, Refusal, Store, TransferSettings};
 use commands::Reply;
 use meta::{ClusterMap, Founder};
+use runtime::{Commands, Config, Core, Dirs, Fsync, OpenError, Refusal, Store, TransferSettings};
 use tokio::runtime::LocalOptions;
 use tokio::sync::Barrier;
 

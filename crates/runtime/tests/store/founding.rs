@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use base::ShardId;
-use cluster::{DataError, Fsync, OpenError};
+use runtime::{DataError, Fsync, OpenError};
 
 use crate::node::{Node, found, increment, log_dir, names, settings, snapshot_dir, try_found};
 

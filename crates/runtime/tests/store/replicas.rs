@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
-use cluster::{ClusterMap, Config, Core, Dirs, Fsync, Order, Refusal, Store};
 use commands::Reply;
 use peer::{HostAddr, LocalNode, Peers};
+use runtime::{ClusterMap, Config, Core, Dirs, Fsync, Order, Refusal, Store};
 use shard::MemberChange;
 use tokio::net::TcpListener;
 use tokio::task::LocalSet;

@@ -1,4 +1,4 @@
-//! The set of shards of one node and the threads that drive them.
+//! One node's I/O runtime: the threads, files and clocks that drive its shards.
 //!
 //! Owns what lies between sessions and shards: routing, the requests that queue for a shard, the
 //! turns that each core takes, the log's threads, snapshots, recovery, founding, and what a node

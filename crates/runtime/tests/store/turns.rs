@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::Db;
-use cluster::{Core, Refusal};
+use runtime::{Core, Refusal};
 use tokio::task::spawn_local;
 
 use crate::node::{ALL_FSYNC, Node, call, commands_of, found, increment, settings, tick, until};
@@ -134,7 +134,7 @@ fn what_has_expired_is_swept_without_requests() {
 #[test]
 fn a_session_that_leaves_is_not_missed() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::found(dir.path(), settings(cluster::Fsync::Always));
+    let node = Node::found(dir.path(), settings(runtime::Fsync::Always));
     node.run_one(async |core| {
         for round in 1..100 {
             // One leaves before it queues anything, one while it waits.
@@ -162,7 +162,7 @@ fn a_session_that_leaves_is_not_missed() {
 #[test]
 fn who_looks_at_the_status_keeps_no_session_waiting() {
     let dir = tempfile::tempdir().unwrap();
-    let mut settings = settings(cluster::Fsync::Never);
+    let mut settings = settings(runtime::Fsync::Never);
     settings.cores = 1;
     let node = Node::found(dir.path(), settings);
     let ended = AtomicBool::new(false);

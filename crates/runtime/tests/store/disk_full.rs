@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cluster::{Core, Fsync, Refusal};
+use runtime::{Core, Fsync, Refusal};
 
 use crate::node::{ALL_FSYNC, Node, call, increment, log_dir, settings, tick};
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use cluster::Fsync;
+use runtime::Fsync;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tokio::task::spawn_local;
 
@@ -21,7 +21,7 @@ const FSYNC: &str = "PICCOLO_TEST_FSYNC";
 const IMAGES: usize = 6;
 const LIMIT: Duration = Duration::from_secs(30);
 
-fn small_settings(fsync: Fsync) -> cluster::Config {
+fn small_settings(fsync: Fsync) -> runtime::Config {
     let mut settings = settings(fsync);
     settings.snapshot_every_bytes = Some(1);
     settings
