@@ -349,13 +349,18 @@ def test_a_node_is_drained_and_undrained(make_cluster, piccolo):
 
 def test_a_shard_is_led_and_moved_where_it_is_wanted(make_cluster, piccolo):
     cluster = make_cluster(4, founders=3, cluster__shards=2).start()
-    for name in ("n1", "n2", "n3"):
-        if name in voters(shard_of(cluster.status(), 1), cluster.status()):
-            asked = piccolo(cluster, cluster.nodes[0], "shard", "lead", "1", name)
-            assert asked.returncode == 0, asked.stderr
-    three_voters = lambda status: all(len(each["voters"]) == 3 and not each["learners"] for each in status["shards"])
-    status = cluster.wait_for(three_voters, "three voters each")
-    of_shard = voters(shard_of(status, 1), status)
+
+    def balanced(status):
+        settled = all(len(each["voters"]) == 3 and not each["learners"] for each in status["shards"])
+        return settled and any("n4" in voters(each, status) for each in status["shards"])
+
+    # The balancer first moves a replica to n4, and would undo a move that leaves a node without one.
+    status = cluster.wait_for(balanced, "every node has a replica")
+    of_other = voters(shard_of(status, 0), status)
+    of_shard = sorted(voters(shard_of(status, 1), status), key=lambda name: name not in of_other)
+    for name in of_shard:
+        asked = piccolo(cluster, cluster.nodes[0], "shard", "lead", "1", name)
+        assert asked.returncode == 0, asked.stderr
     to = next(name for name in ("n1", "n2", "n3", "n4") if name not in of_shard)
     asked = piccolo(cluster, cluster.nodes[0], "shard", "move", "1", of_shard[0], to)
     assert asked.returncode == 0, asked.stderr
