@@ -1,4 +1,4 @@
-//! Listeners: a port that is taken is passed over for the next one that is free.
+//! Listeners: if a port is in use, the next free one is taken, unless `node.strict_ports` is set.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs};
@@ -18,13 +18,30 @@ pub(crate) enum Listener {
     Peer,
     /// Clients: `redis.bind_host`, `redis.bind_port`.
     Redis,
+    /// `redis.tls_port`.
+    RedisTls,
+    /// `redis.sentinel_port`.
+    Sentinel,
+    /// `http.bind_host`, `http.bind_port`.
+    Http,
 }
 
 impl Listener {
     fn table(self) -> &'static str {
         match self {
             Listener::Peer => "discovery",
-            Listener::Redis => "redis",
+            Listener::Redis | Listener::RedisTls | Listener::Sentinel => "redis",
+            Listener::Http => "http",
+        }
+    }
+
+    fn port_key(self) -> &'static str {
+        match self {
+            Listener::Peer => "discovery.bind_port",
+            Listener::Redis => "redis.bind_port",
+            Listener::RedisTls => "redis.tls_port",
+            Listener::Sentinel => "redis.sentinel_port",
+            Listener::Http => "http.bind_port",
         }
     }
 
@@ -32,6 +49,9 @@ impl Listener {
         match self {
             Listener::Peer => "peer",
             Listener::Redis => "redis",
+            Listener::RedisTls => "tls",
+            Listener::Sentinel => "sentinel",
+            Listener::Http => "http",
         }
     }
 }
@@ -56,24 +76,32 @@ pub(crate) enum BindError {
         address: SocketAddr,
     },
     #[error(
-        "cannot bind {address}: no permission; set {table}.bind_port to 1024 or above, or give this \
+        "cannot bind {address}: no permission; set {key} to 1024 or above, or give this \
          program the capability CAP_NET_BIND_SERVICE"
     )]
     NoPermission {
-        table: &'static str,
+        key: &'static str,
         address: SocketAddr,
     },
     #[error(
-        "cannot bind {table}.bind_port: every port from {first} to 65535 of {ip} is taken; set it to \
+        "cannot bind {key}: every port from {first} to 65535 of {ip} is taken; set it to \
          a lower one"
     )]
     NoPortLeft {
-        table: &'static str,
+        key: &'static str,
         ip: IpAddr,
         first: u16,
     },
-    #[error("cannot bind {address} ({table}.bind_host, {table}.bind_port): {source}")]
+    #[error(
+        "cannot bind {address}: the port is in use and node.strict_ports is set; stop the other program or change {key}"
+    )]
+    InUse {
+        key: &'static str,
+        address: SocketAddr,
+    },
+    #[error("cannot bind {address} ({table}.bind_host, {key}): {source}")]
     Other {
+        key: &'static str,
         table: &'static str,
         address: SocketAddr,
         source: io::Error,
@@ -81,7 +109,7 @@ pub(crate) enum BindError {
 }
 
 /// Listens on `host` and the first free port from `port` on; 0 takes any free one. The listener does
-/// not block, and `port` is the one that it has.
+/// not block, and `port` is the one that it has. With `strict`, only `port` itself is tried.
 ///
 /// A name is resolved, and its addresses are tried in the resolver's order until one is of this
 /// machine.
@@ -92,11 +120,12 @@ pub(crate) fn bind(
     listener: Listener,
     host: &Host,
     port: &mut u16,
+    strict: bool,
 ) -> Result<(TcpListener, SocketAddr), BindError> {
     info!(listener = listener.name(), host = %host, port = *port, "binding");
     let mut last_error = None;
     for ip in addresses(listener, host)? {
-        match bind_ip(listener, ip, *port) {
+        match bind_ip(listener, ip, *port, strict) {
             Ok((socket, address)) => {
                 *port = address.port();
                 info!(listener = listener.name(), address = %address, "bound");
@@ -138,8 +167,9 @@ fn bind_ip(
     listener: Listener,
     ip: IpAddr,
     first: u16,
+    strict: bool,
 ) -> Result<(TcpListener, SocketAddr), BindError> {
-    let table = listener.table();
+    let (table, key) = (listener.table(), listener.port_key());
     let mut port = first;
     loop {
         let address = SocketAddr::new(ip, port);
@@ -148,8 +178,9 @@ fn bind_ip(
             Err(error) => error,
         };
         match source.kind() {
+            io::ErrorKind::AddrInUse if strict => return Err(BindError::InUse { key, address }),
             io::ErrorKind::AddrInUse if port == u16::MAX || port == 0 => {
-                return Err(BindError::NoPortLeft { table, ip, first });
+                return Err(BindError::NoPortLeft { key, ip, first });
             }
             io::ErrorKind::AddrInUse => {
                 error!(
@@ -168,10 +199,11 @@ fn bind_ip(
                 return Err(BindError::NotOfThisMachine { table, address });
             }
             io::ErrorKind::PermissionDenied => {
-                return Err(BindError::NoPermission { table, address });
+                return Err(BindError::NoPermission { key, address });
             }
             _ => {
                 return Err(BindError::Other {
+                    key,
                     table,
                     address,
                     source,
@@ -208,7 +240,7 @@ mod tests {
     const LOCALHOST: Host = Host::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
 
     fn bind_port(mut port: u16) -> (TcpListener, u16) {
-        let (listener, address) = bind(Listener::Redis, &LOCALHOST, &mut port).unwrap();
+        let (listener, address) = bind(Listener::Redis, &LOCALHOST, &mut port, false).unwrap();
         assert_eq!(address.port(), port);
         (listener, port)
     }
@@ -242,12 +274,12 @@ mod tests {
     #[test]
     fn the_last_port_has_no_next() {
         let mut port = u16::MAX;
-        let first = bind(Listener::Peer, &LOCALHOST, &mut port);
-        let error = bind(Listener::Peer, &LOCALHOST, &mut port).unwrap_err();
+        let first = bind(Listener::Peer, &LOCALHOST, &mut port, false);
+        let error = bind(Listener::Peer, &LOCALHOST, &mut port, false).unwrap_err();
         assert!(matches!(
             error,
             BindError::NoPortLeft {
-                table: "discovery",
+                key: "discovery.bind_port",
                 first: u16::MAX,
                 ..
             }
@@ -259,7 +291,7 @@ mod tests {
     fn an_address_of_another_machine_is_refused_with_the_key_to_set() {
         // 192.0.2.0/24 is kept for documentation (RFC 5737).
         let host = Host::Ip(Ipv4Addr::new(192, 0, 2, 1).into());
-        let error = bind(Listener::Redis, &host, &mut 0).unwrap_err();
+        let error = bind(Listener::Redis, &host, &mut 0, false).unwrap_err();
         assert!(
             matches!(error, BindError::NotOfThisMachine { .. }),
             "{error}"
@@ -269,15 +301,20 @@ mod tests {
 
     #[test]
     fn a_name_is_resolved() {
-        let (_listener, address) =
-            bind(Listener::Redis, &Host::Name("localhost".to_owned()), &mut 0).unwrap();
+        let (_listener, address) = bind(
+            Listener::Redis,
+            &Host::Name("localhost".to_owned()),
+            &mut 0,
+            false,
+        )
+        .unwrap();
         assert!(address.ip().is_loopback());
     }
 
     #[test]
     fn a_name_that_does_not_resolve_is_refused_with_the_key_to_set() {
         let host = Host::Name("no-such-host.invalid".to_owned());
-        let error = bind(Listener::Peer, &host, &mut 0).unwrap_err();
+        let error = bind(Listener::Peer, &host, &mut 0, false).unwrap_err();
         assert!(matches!(error, BindError::Resolve { .. }), "{error}");
         assert!(error.to_string().contains("discovery.bind_host"), "{error}");
     }

@@ -21,7 +21,7 @@ use peer::HostAddr;
 use serde::Deserialize;
 
 pub(crate) use source::load;
-pub(crate) use values::{ByteSize, Host, Secret};
+pub(crate) use values::{ByteSize, Endpoint, Host, Secret};
 
 /// The settings of a node.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -30,6 +30,8 @@ pub(crate) struct Config {
     pub(crate) node: Node,
     pub(crate) discovery: Discovery,
     pub(crate) redis: Redis,
+    pub(crate) http: Http,
+    pub(crate) tls: Tls,
     pub(crate) storage: Storage,
     pub(crate) cluster: Cluster,
     pub(crate) transfer: Transfer,
@@ -44,6 +46,8 @@ pub(crate) struct Node {
     pub(crate) name: Option<String>,
     /// Holds a folder for each node that was started here; relative to the working directory.
     pub(crate) data_dir: PathBuf,
+    /// Fail on a port that is in use, instead of trying the next one.
+    pub(crate) strict_ports: bool,
 }
 
 /// How nodes find each other.
@@ -61,6 +65,49 @@ pub(crate) struct Discovery {
     pub(crate) advertise: Option<HostAddr>,
     /// What a node must know to be one of the cluster; `None`: nothing.
     pub(crate) secret: Option<Secret>,
+    /// [`load`] reads it into `secret`.
+    secret_file: Option<PathBuf>,
+    /// Mutual TLS between nodes.
+    pub(crate) tls: TlsMode,
+}
+
+/// Whether the other side of a connection must present a certificate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum TlsMode {
+    #[default]
+    Off,
+    Optional,
+    Required,
+}
+
+/// The PEM files that all TLS listeners share.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub(crate) struct Tls {
+    /// Set, with `key_file`, whenever a listener uses TLS.
+    pub(crate) cert_file: Option<PathBuf>,
+    pub(crate) key_file: Option<PathBuf>,
+    /// Set whenever certificates of clients or peers are verified.
+    pub(crate) ca_file: Option<PathBuf>,
+    pub(crate) client_auth: TlsMode,
+}
+
+/// The HTTP listener: probes, metrics, data API and dashboard.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub(crate) struct Http {
+    pub(crate) enabled: bool,
+    pub(crate) bind_host: Host,
+    #[serde(deserialize_with = "values::port")]
+    pub(crate) bind_port: u16,
+    pub(crate) tls: bool,
+    /// Further names that the `Host` header may carry.
+    pub(crate) allowed_hosts: Vec<String>,
+    /// Origins of web pages that may call the API.
+    pub(crate) allowed_origins: Vec<String>,
+    /// Whether `/metrics` needs credentials when clients do.
+    pub(crate) metrics_auth: bool,
 }
 
 /// The listener for clients and its limits.
@@ -70,9 +117,21 @@ pub(crate) struct Redis {
     pub(crate) bind_host: Host,
     #[serde(deserialize_with = "values::port")]
     pub(crate) bind_port: u16,
+    #[serde(deserialize_with = "values::optional_port")]
+    pub(crate) tls_port: Option<u16>,
+    /// Whether `bind_port` is served. If not, `tls_port` is set.
+    pub(crate) plaintext: bool,
+    pub(crate) unix_socket: Option<PathBuf>,
+    /// See [`Config::advertise_redis`].
+    pub(crate) advertise: Option<Endpoint>,
+    pub(crate) sentinel_name: String,
+    #[serde(deserialize_with = "values::optional_port")]
+    pub(crate) sentinel_port: Option<u16>,
     #[serde(deserialize_with = "values::count")]
     pub(crate) max_clients: u32,
     pub(crate) password: Option<Secret>,
+    /// [`load`] reads it into `password`.
+    password_file: Option<PathBuf>,
     /// How many bytes a connection may have sent that are not yet executed.
     pub(crate) query_buffer_limit: ByteSize,
     /// How many bytes of replies may wait for a connection to read them.
@@ -190,12 +249,14 @@ pub(crate) enum LogFormat {
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const PEER_PORT: u16 = 19919;
 const REDIS_PORT: u16 = 6379;
+const HTTP_PORT: u16 = 8379;
 
 impl Default for Node {
     fn default() -> Node {
         Node {
             name: None,
             data_dir: PathBuf::from("piccolo-data"),
+            strict_ports: false,
         }
     }
 }
@@ -208,6 +269,8 @@ impl Default for Discovery {
             bind_port: PEER_PORT,
             advertise: None,
             secret: None,
+            secret_file: None,
+            tls: TlsMode::Off,
         }
     }
 }
@@ -217,11 +280,32 @@ impl Default for Redis {
         Redis {
             bind_host: Host::Ip(LOCALHOST),
             bind_port: REDIS_PORT,
+            tls_port: None,
+            plaintext: true,
+            unix_socket: None,
+            advertise: None,
+            sentinel_name: "mymaster".to_owned(),
+            sentinel_port: None,
             max_clients: 10_000,
             password: None,
+            password_file: None,
             query_buffer_limit: ByteSize::from_bytes(ByteSize::GIB),
             output_buffer_limit: ByteSize::from_bytes(ByteSize::GIB),
             pubsub_buffer_limit: ByteSize::from_bytes(32 * ByteSize::MIB),
+        }
+    }
+}
+
+impl Default for Http {
+    fn default() -> Http {
+        Http {
+            enabled: true,
+            bind_host: Host::Ip(LOCALHOST),
+            bind_port: HTTP_PORT,
+            tls: false,
+            allowed_hosts: Vec::new(),
+            allowed_origins: Vec::new(),
+            metrics_auth: true,
         }
     }
 }
@@ -299,10 +383,12 @@ impl Config {
         }
     }
 
-    /// Where clients reach the listener that is bound to `redis`, as far as can be told: the host is that which
-    /// other nodes dial where it is bound to every interface.
-    pub(crate) fn advertise_redis(redis: SocketAddr, peer: &HostAddr) -> String {
-        if redis.ip().is_unspecified() {
+    /// The address at which clients reach the listener bound to `redis`: `redis.advertise`, else the
+    /// bound address, with the host of `peer` in place of a wildcard.
+    pub(crate) fn advertise_redis(&self, redis: SocketAddr, peer: &HostAddr) -> String {
+        if let Some(Endpoint { host, port }) = &self.redis.advertise {
+            format!("{host}:{}", port.unwrap_or(redis.port()))
+        } else if redis.ip().is_unspecified() {
             format!("{}:{}", peer.host(), redis.port())
         } else {
             redis.to_string()

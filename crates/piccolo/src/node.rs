@@ -81,6 +81,7 @@ pub(crate) fn run(
             Listener::Peer,
             &config.discovery.bind_host,
             &mut config.discovery.bind_port,
+            config.node.strict_ports,
         )?;
         match folder::open(&config, wanted_port, address)? {
             Folder::Opened(folder, identity) => break (listener, address, folder, identity),
@@ -108,6 +109,7 @@ pub(crate) fn run(
         Listener::Redis,
         &config.redis.bind_host,
         &mut config.redis.bind_port,
+        config.node.strict_ports,
     )?;
     let (failed, failure) = watch::channel(None);
     let store = Store::new(store_config(&config, identity.node, threads));
@@ -336,7 +338,7 @@ fn control_config(
             lineage: identity.lineage,
             name: name.to_owned(),
             address: advertised.to_string(),
-            redis: Config::advertise_redis(redis, &advertised),
+            redis: config.advertise_redis(redis, &advertised),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             formats: runtime::FORMATS,
         },

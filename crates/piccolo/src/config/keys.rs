@@ -5,18 +5,39 @@
 pub(crate) const KEYS: &[&str] = &[
     "node.name",
     "node.data_dir",
+    "node.strict_ports",
     "discovery.hosts",
     "discovery.bind_host",
     "discovery.bind_port",
     "discovery.advertise",
     "discovery.secret",
+    "discovery.secret_file",
+    "discovery.tls",
     "redis.bind_host",
     "redis.bind_port",
+    "redis.tls_port",
+    "redis.plaintext",
+    "redis.unix_socket",
+    "redis.advertise",
+    "redis.sentinel_name",
+    "redis.sentinel_port",
     "redis.max_clients",
     "redis.password",
+    "redis.password_file",
     "redis.query_buffer_limit",
     "redis.output_buffer_limit",
     "redis.pubsub_buffer_limit",
+    "http.enabled",
+    "http.bind_host",
+    "http.bind_port",
+    "http.tls",
+    "http.allowed_hosts",
+    "http.allowed_origins",
+    "http.metrics_auth",
+    "tls.cert_file",
+    "tls.key_file",
+    "tls.ca_file",
+    "tls.client_auth",
     "storage.fsync",
     "storage.segment_size",
     "storage.snapshot_every",
@@ -101,7 +122,8 @@ mod tests {
         );
         assert!(text.contains("level, format"), "{text}");
         assert!(
-            unknown("loging").contains("node, discovery, redis, storage, cluster, transfer, log")
+            unknown("loging")
+                .contains("node, discovery, redis, http, tls, storage, cluster, transfer, log")
         );
     }
 }

@@ -118,6 +118,13 @@ pub(crate) fn port<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u16, D:
     deserializer.deserialize_any(PortVisitor)
 }
 
+/// Reads the port of a listener that is off by default; for `#[serde(deserialize_with)]`.
+pub(crate) fn optional_port<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<u16>, D::Error> {
+    port(deserializer).map(Some)
+}
+
 /// Reads a count of things; for `#[serde(deserialize_with)]`.
 pub(crate) fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
     struct CountVisitor;
@@ -218,6 +225,30 @@ impl<'de> Deserialize<'de> for Host {
         }
 
         deserializer.deserialize_str(HostVisitor)
+    }
+}
+
+/// A host with an optional port.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct Endpoint {
+    pub(crate) host: Host,
+    pub(crate) port: Option<u16>,
+}
+
+impl TryFrom<String> for Endpoint {
+    type Error = HostAddrError;
+
+    fn try_from(text: String) -> Result<Endpoint, HostAddrError> {
+        if let Ok(host) = text.parse() {
+            return Ok(Endpoint { host, port: None });
+        }
+        let address: HostAddr = text.parse()?;
+        let host = address.host();
+        Ok(Endpoint {
+            host: host.parse().map_or(Host::Name(host), Host::Ip),
+            port: Some(address.port()),
+        })
     }
 }
 

@@ -33,6 +33,8 @@ fn every_key_that_the_structs_know_is_in_the_table_and_no_other() {
         "node",
         "discovery",
         "redis",
+        "http",
+        "tls",
         "storage",
         "cluster",
         "transfer",
