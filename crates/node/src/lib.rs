@@ -2,6 +2,7 @@
 //! take, the way to the leaders of others, founding, joining, balancing, snapshots on their way.
 
 mod control;
+mod lease;
 mod memory;
 mod replication;
 mod snapshot_policy;
@@ -14,6 +15,7 @@ pub use control::{
     Action, AdminCommand, ClusterSide, ClusterState, Control, ControlConfig, ControlInput,
     HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder,
 };
+pub use lease::{Lease, ReadView};
 pub use memory::NodeMemory;
 pub use replication::{Copies, Position, Tally};
 pub use snapshot_policy::{ReplayCost, SnapshotPolicy};

@@ -9,7 +9,7 @@ use keyspace::{Classes, Keyspace};
 use meta::ReplicaStatus;
 use node::transfer::Wanted;
 use node::{
-    FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, Position, ReplayCost, Turn,
+    FromPeer, Inputs, Lease, Leave, LogNumber, Order, Outputs, Outside, Position, ReplayCost, Turn,
 };
 use shard::{LongReadsDone, Request, Shard};
 use tokio::sync::{Notify, oneshot};
@@ -30,7 +30,7 @@ use crate::random::Random;
 pub(crate) struct Cell {
     shard: ShardId,
     keyspace: RwLock<Keyspace>,
-    lease: Lease,
+    pub(crate) lease: Lease,
     /// Whether the shard has a leader that serves, here or elsewhere.
     serves: AtomicBool,
     /// Wakes those who wait for `serves`.
@@ -99,34 +99,6 @@ impl Share {
     fn elsewhere(&self) -> usize {
         let here = self.here.load(Ordering::Relaxed);
         self.all.load(Ordering::Relaxed).saturating_sub(here)
-    }
-}
-
-/// Until when reads of the keyspace are linearizable, in nanoseconds of the monotonic clock.
-#[derive(Default)]
-struct Lease(AtomicU64);
-
-/// There is no end to it.
-const FOR_GOOD: u64 = u64::MAX;
-
-impl Lease {
-    fn set(&self, until: Duration) {
-        let until = u64::try_from(until.as_nanos()).unwrap_or(FOR_GOOD);
-        self.0.store(until, Ordering::Release);
-    }
-
-    /// Whether there is nobody else who could lead.
-    fn is_for_good(&self) -> bool {
-        self.0.load(Ordering::Acquire) == FOR_GOOD
-    }
-
-    /// Looks at the clock only where there is an end.
-    fn holds(&self, clock: &SystemClock) -> bool {
-        match self.0.load(Ordering::Acquire) {
-            0 => false,
-            FOR_GOOD => true,
-            until => clock.monotonic().as_nanos() < u128::from(until),
-        }
     }
 }
 
@@ -238,18 +210,6 @@ impl Cell {
         self.shard
     }
 
-    /// The keyspace, if reads of it are linearizable now. They are if [`Cell::may_read`] still says so
-    /// when they have run.
-    pub(crate) fn read(&self, clock: &SystemClock) -> Option<RwLockReadGuard<'_, Keyspace>> {
-        let keyspace = self.keyspace_as_is();
-        self.may_read(clock).then_some(keyspace)
-    }
-
-    /// Whether reads of the keyspace are linearizable.
-    pub(crate) fn may_read(&self, clock: &SystemClock) -> bool {
-        self.lease.holds(clock)
-    }
-
     /// Waits until the shard has a leader that serves.
     pub(crate) async fn serving(&self) {
         loop {
@@ -267,7 +227,7 @@ impl Cell {
     pub(crate) async fn handed_over(&self) {
         loop {
             let duty_changed = self.duty_changed.notified();
-            if !self.on_duty.load(Ordering::Acquire) || self.lease.is_for_good() {
+            if !self.on_duty.load(Ordering::Acquire) || self.lease.is_unlimited() {
                 return;
             }
             duty_changed.await;

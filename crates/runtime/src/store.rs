@@ -1,15 +1,14 @@
 //! What all threads of a node share: its shards, once it has some, and the way to them.
 
-use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
-use base::{Clock, NodeId, ShardId, Timestamp};
+use base::{NodeId, ShardId};
 use keyspace::Keyspace;
 use meta::{ClusterMap, ReplicaStatus};
 use node::transfer::Settings;
-use node::{Order, Outputs, TurnConfig};
+use node::{Order, Outputs, ReadView, TurnConfig};
 
 use crate::Fsync;
 use crate::calls::Calls;
@@ -93,34 +92,7 @@ pub(crate) struct Running {
 
 /// A shard's keyspace as it is right now, for reads. Writes wait while it is held, so it must be
 /// short and never across an `.await`.
-pub struct ReadGuard<'s> {
-    keyspace: RwLockReadGuard<'s, Keyspace>,
-    now: Timestamp,
-    cell: &'s Cell,
-    clock: SystemClock,
-}
-
-impl ReadGuard<'_> {
-    /// The time at which reads judge expiry: the clock's, or the last entry's stamp if that is later.
-    pub fn now(&self) -> Timestamp {
-        self.now
-    }
-
-    /// Whether what has been read so far may be shown as what it was taken for. To be asked after the
-    /// reads and before anybody sees what they gave: this node may have stood still while they ran, and
-    /// another may lead by now.
-    pub fn still_valid(&self) -> bool {
-        self.cell.may_read(&self.clock)
-    }
-}
-
-impl Deref for ReadGuard<'_> {
-    type Target = Keyspace;
-
-    fn deref(&self) -> &Keyspace {
-        &self.keyspace
-    }
-}
+pub type ReadGuard<'s> = ReadView<'s, RwLockReadGuard<'s, Keyspace>, SystemClock>;
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -223,12 +195,11 @@ impl Store {
     }
 
     /// The keyspace of a shard for reading, if its reads are linearizable now. What they give may be shown
-    /// if [`ReadGuard::still_valid`] says so after them. `None` where this node does not lead the shard
+    /// if [`ReadView::still_valid`] says so after them. `None` where this node does not lead the shard
     /// or may not read without asking: [`Core::submit`](crate::Core::submit) takes reads too.
     pub fn read(&self, shard: usize) -> Option<ReadGuard<'_>> {
         let cell = &self.running()?.cells[shard];
-        let keyspace = cell.read(&self.clock)?;
-        Some(self.guard(cell, keyspace))
+        cell.lease.read(cell.keyspace_as_is(), self.clock)
     }
 
     /// The keyspace of a shard as the replica here has it, for clients that take what may be old. `None`
@@ -237,23 +208,13 @@ impl Store {
         let cell = self.running()?.cells.get(shard)?;
         let status = cell.status();
         let has_data = status.applied > 0 && !status.quarantined;
-        has_data.then(|| self.guard(cell, cell.keyspace_as_is()))
+        has_data.then(|| cell.lease.read_stale(cell.keyspace_as_is(), self.clock))
     }
 
     /// The keyspace of a shard, whether it is up to date or not: for figures, not for clients' reads.
     pub fn read_for_status(&self, shard: usize) -> Option<ReadGuard<'_>> {
         let cell = self.running()?.cells.get(shard)?;
-        Some(self.guard(cell, cell.keyspace_as_is()))
-    }
-
-    fn guard<'s>(&self, cell: &'s Cell, keyspace: RwLockReadGuard<'s, Keyspace>) -> ReadGuard<'s> {
-        let now = self.clock.now().max(keyspace.stamp());
-        ReadGuard {
-            keyspace,
-            now,
-            cell,
-            clock: self.clock,
-        }
+        Some(cell.lease.read_stale(cell.keyspace_as_is(), self.clock))
     }
 
     /// Half a heartbeat has passed. Called by a timer.

@@ -6,6 +6,7 @@ mod mail;
 mod orders;
 mod outside;
 pub mod peers;
+mod reads;
 mod requests;
 mod snapshots;
 mod start;
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use base::{Moment, NodeId, ShardId};
 use keyspace::Keyspace;
-use node::{Control, ControlInput, FromPeer, HostView, Inputs, Order, Outputs, Turn};
+use node::{Control, ControlInput, FromPeer, HostView, Inputs, Lease, Order, Outputs, Turn};
 use shard::{LongReads, Ticket, WantedEntries};
 use wal::Identity;
 use wal::testing::MemDisk;
@@ -79,8 +80,7 @@ struct ShardHost {
     long_reads: Option<LongReads>,
     /// To be read from the log.
     wanted_entries: Option<WantedEntries>,
-    /// As of the last turn: until then reads may be served at once.
-    lease_until: Duration,
+    lease: Lease,
 }
 
 /// See the module.
@@ -327,7 +327,7 @@ impl Process {
             next_turn: None,
             long_reads: None,
             wanted_entries: None,
-            lease_until: Duration::ZERO,
+            lease: Lease::default(),
         };
         self.shards.insert(shard, host);
     }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use base::{ShardId, Slot, Timestamp};
+use base::{ShardId, Slot};
 use commands::settings::{CONFIGURE, text};
 use node::Leave;
-use shard::{Commands, LongReads, Refusal, Request, Response, Ticket};
+use shard::{Commands, Refusal, Request, Response, Ticket};
 
 use super::Process;
 use crate::clock::MachineClock;
@@ -109,66 +109,20 @@ impl Process {
         clock: &MachineClock,
         scene: &mut Scene,
     ) -> Option<Answer> {
-        if self.settings.short_read_bytes == 0 {
-            return None;
-        }
-        let host = self.shards.get(&shard)?;
-        let moment = clock.moment(scene.now());
-        let unchecked = scene.has(Planted::ReadWithoutLease) && host.turn.leads();
-        if moment.monotonic >= host.lease_until && !unchecked {
-            return None;
-        }
-        let mut wall = moment.wall.max(host.keyspace.stamp());
-        if scene.has(Planted::ExpiryByOtherClock) {
-            wall = Timestamp::from_millis(wall.millis() + 1_000);
-        }
+        let keyspace = self.read(shard, clock, scene)?;
+        let wall = keyspace.now();
         let by_clock = scene.has(Planted::ExpiryByOtherClock);
         let (db, name) = (base::Db::default(), key_name(key));
-        if !by_clock && !host.keyspace.is_key_settled(db, &name, wall) {
+        if !by_clock && !keyspace.is_key_settled(db, &name, wall) {
             return None;
         }
-        let entry = host.keyspace.get(db, &name, wall);
+        let entry = keyspace.get(db, &name, wall);
         let value = entry.map_or(Answer::Nil, |entry| {
             Answer::Value(entry.string().unwrap_or_default().to_vec())
         });
-        let machine = self.home.machine;
-        self.paused = scene.pause_in_read(machine).unwrap_or_default();
-        scene.pauses_in_read.remove(&machine);
-        let after = clock.moment(scene.now() + self.paused).monotonic;
-        let holds = after < host.lease_until || unchecked;
-        if holds && let Some(replica) = host.turn.shard() {
-            let judged = scene.witness.read(replica);
-            scene.judge(judged);
-        }
+        let holds = keyspace.still_valid();
+        self.end_read(shard, holds, scene);
         holds.then_some(value)
-    }
-
-    /// Reads that a shard wants to be run elsewhere take their time.
-    pub(super) fn begin_long_reads(&mut self, shard: ShardId, reads: LongReads, scene: &mut Scene) {
-        self.host(shard).long_reads = Some(reads);
-        // Who is deposed while it reads has another read anew, which may be reading for others. All three are to take less than
-        // a client's patience.
-        let most = *scene.chance.pick(&[2, 200, 1_500]);
-        let takes = scene.chance.millis(1, most);
-        let (machine, process) = (self.home.machine, self.home.process);
-        scene.after(
-            takes,
-            Event::LongReads {
-                machine,
-                process,
-                shard,
-            },
-        );
-    }
-
-    /// They are done. The state is the one that they began with.
-    pub fn run_long_reads(&mut self, shard: ShardId, clock: &MachineClock, scene: &mut Scene) {
-        let host = self.host(shard);
-        if let Some(reads) = host.long_reads.take() {
-            host.inputs.long_reads = Some(reads.run(&host.keyspace));
-            host.is_due = true;
-        }
-        self.work(clock, scene);
     }
 
     pub(super) fn respond(&mut self, response: Response, scene: &mut Scene) {

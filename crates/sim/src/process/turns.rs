@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use base::ShardId;
 use node::{ControlInput, FromPeer, Outputs, Turn};
+use shard::LongReads;
 
 use super::Process;
 use super::outside::SimOutside;
 use crate::clock::MachineClock;
 use crate::fault::Effect;
 use crate::planted::Planted;
-use crate::scene::Scene;
+use crate::scene::{Event, Scene};
 
 impl Process {
     /// What this node tells of itself.
@@ -61,14 +62,16 @@ impl Process {
         }
         let judged = scene.witness.records(&records);
         scene.judge(judged);
-        host.lease_until = Duration::ZERO;
+        let mut lease_until = Duration::ZERO;
         if let Some(replica) = host.turn.shard() {
-            host.lease_until = replica.lease_until();
-            if scene.has(Planted::LeaseAsFlag) && clock.monotonic(scene.now()) < host.lease_until {
-                host.lease_until = Duration::MAX;
+            lease_until = replica.lease_until();
+            if scene.has(Planted::ReadWithoutLease) && replica.is_leader()
+                || scene.has(Planted::LeaseAsFlag) && clock.monotonic(scene.now()) < lease_until
+            {
+                lease_until = Duration::MAX;
             }
-            if scene.has(Planted::LeaseOnStaleClock) && host.lease_until != Duration::ZERO {
-                host.lease_until = host.lease_until.saturating_add(4 * self.settings.election);
+            if scene.has(Planted::LeaseOnStaleClock) && lease_until != Duration::ZERO {
+                lease_until = lease_until.saturating_add(4 * self.settings.election);
             }
             let judged = scene.witness.turned(replica, &host.keyspace, self.home);
             scene.judge(judged);
@@ -80,6 +83,7 @@ impl Process {
             let judged = scene.witness.lease(replica, until, scene.now());
             scene.judge(judged);
         }
+        host.lease.set(lease_until);
         self.status_is_due |= voters(&host.turn) != voted;
         if (host.turn.leads(), host.turn.leader()) != led {
             self.status_is_due = true;
@@ -96,6 +100,34 @@ impl Process {
         } else {
             self.hand_out(shard, out, scene);
         }
+    }
+
+    /// Reads that a shard wants to be run elsewhere take their time.
+    pub(super) fn begin_long_reads(&mut self, shard: ShardId, reads: LongReads, scene: &mut Scene) {
+        self.host(shard).long_reads = Some(reads);
+        // Who is deposed while it reads has another read anew, which may be reading for others. All three are to take less than
+        // a client's patience.
+        let most = *scene.chance.pick(&[2, 200, 1_500]);
+        let takes = scene.chance.millis(1, most);
+        let (machine, process) = (self.home.machine, self.home.process);
+        scene.after(
+            takes,
+            Event::LongReads {
+                machine,
+                process,
+                shard,
+            },
+        );
+    }
+
+    /// They are done. The state is the one that they began with.
+    pub fn run_long_reads(&mut self, shard: ShardId, clock: &MachineClock, scene: &mut Scene) {
+        let host = self.host(shard);
+        if let Some(reads) = host.long_reads.take() {
+            host.inputs.long_reads = Some(reads.run(&host.keyspace));
+            host.is_due = true;
+        }
+        self.work(clock, scene);
     }
 
     pub(super) fn hand_out(&mut self, shard: ShardId, mut out: Outputs, scene: &mut Scene) {
