@@ -184,7 +184,7 @@ def test_an_export_fails_when_its_replica_dies(make_cluster, node, tmp_path):
         start = export.stdout.read(9)
         next(filter(open_snapshots, cluster.nodes)).kill()
         (tmp_path / "cut.rdb").write_bytes(start + export.stdout.read())
-        assert export.wait() == 1 and b"broke off" in export.stderr.read()
+        assert export.wait() == 1 and b"was interrupted" in export.stderr.read()
     assert "ends too early" in piccolo("import", tmp_path / "cut.rdb", node, code=1)[1]
 
 

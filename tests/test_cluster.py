@@ -383,7 +383,7 @@ def test_a_node_is_removed_and_told_so_when_it_returns(make_cluster, piccolo):
     # One that is there is told at once.
     leaving = cluster.nodes[2]
     asked = piccolo(cluster, cluster.nodes[0], "node", "remove", "n3", timeout=90)
-    assert asked.returncode == 1 and "one may remain" in asked.stderr
+    assert asked.returncode == 1 and "left with one voter" in asked.stderr
     asked = piccolo(cluster, cluster.nodes[0], "node", "remove", "n3", "--single-copy", timeout=90)
     assert asked.returncode == 0, asked.stderr
     wait_until(lambda: not leaving.is_running, "it stops", 30)

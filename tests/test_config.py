@@ -95,7 +95,7 @@ def test_unreadable_files_are_told_apart(tmp_path):
         ("[redis]\n[redis]", "2:2", "duplicate key"),
         ("[discovery]\nhosts = ['a:1',\n 'b']", "3:2", "has no port"),
         ("discovery.hosts = []", "1:19", "expected at least one host"),
-        ("discovery.hosts = ['a:1', 'a:1']", "1:19", "stands twice"),
+        ("discovery.hosts = ['a:1', 'a:1']", "1:19", "is listed twice"),
         ("storage.segment_size = '64MB'", "1:24", "expected a size such as"),
         ("storage.segment_size = '2GiB'", "1:24", "expected a size from 1MiB to 1GiB"),
         ("storage.fsync = 'sometimes'", "1:17", "expected one of `always`, `everysec`, `never`"),

@@ -32,7 +32,7 @@ def test_a_redis_loads_what_is_exported(full, make_redis, tmp_path):
     file = tmp_path / "dump.rdb"
     done = run("export", file, "--address", address(full), cwd=tmp_path)
     assert done.returncode == 0, done.stderr
-    assert done.stdout.startswith("exported 20,010 keys and a library of functions, ")
+    assert done.stdout.startswith("exported 20,010 keys and 1 function library, ")
     redis = make_redis("--dir", str(tmp_path), "--dbfilename", "dump.rdb")
     assert redis.client(db=3).get("far") == b"away"
     assert redis.client().execute_command("FCALL", "answer", 0) == 42

@@ -107,7 +107,7 @@ def test_what_cannot_be_taken_is_listed(make_redis, node, tmp_path):
     lines = done.stdout.splitlines()
     assert lines[0].startswith("imported 1 key")
     assert lines[1:] == [
-        "not taken:",
+        "not imported:",
         "  hashes whose fields expire: 1 (hash)",
         "  keys of databases that the target does not have: 1 (far)",
         "  values of the module type ReJSON-RL: 1 (doc:1)",
@@ -136,8 +136,8 @@ def test_a_redis_with_users_and_one_that_is_away(make_redis, node, tmp_path):
     assert node.client().get("a") == "1"
     redis.kill()
     done = run("import", f"redis://127.0.0.1:{redis.port}", *target, cwd=tmp_path)
-    assert done.returncode == 1 and "nothing listens there" in done.stderr
-    for source, reason in [("absent.rdb", "No such file"), (binary(), "no dump file"), ("http://a", "not known")]:
+    assert done.returncode == 1 and "nothing is listening there" in done.stderr
+    for source, reason in [("absent.rdb", "No such file"), (binary(), "no dump file"), ("http://a", "unsupported source scheme")]:
         done = run("import", source, *target, cwd=tmp_path)
         assert done.returncode == 1 and reason in done.stderr, done.stderr
 

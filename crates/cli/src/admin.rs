@@ -33,13 +33,13 @@ pub enum Ended {
 /// Which node is asked.
 #[derive(Args, Clone, Debug)]
 pub struct NodeToAsk {
-    /// Any node of the cluster: host and port for clients
+    /// Client address of any node in the cluster
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
     pub address: String,
     /// The password (AUTH) [default: the environment variable PICCOLO_PASSWORD, if it is set]
     #[arg(long, value_name = "PASSWORD")]
     pub password: Option<String>,
-    /// Print JSON, for programs
+    /// Print JSON instead of text
     #[arg(long)]
     pub json: bool,
 }
@@ -73,23 +73,23 @@ pub struct NodeArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum NodeWish {
-    /// Take a node out of the cluster for ever: its replicas go elsewhere first
+    /// Move a node's replicas to other nodes, then remove it permanently
     Remove {
         #[command(flatten)]
         of: OfNode,
-        /// Do so even if of each shard one copy remains, on one disk
+        /// Proceed even if each shard is left with a single voting replica
         #[arg(long)]
         single_copy: bool,
     },
-    /// Have a node give away what it leads, and get nothing new, as before maintenance
+    /// Prepare a node for maintenance: transfer its leaderships and assign it no new replicas
     Drain(OfNode),
-    /// The opposite of drain
+    /// Let a drained node lead shards and receive replicas again
     Undrain(OfNode),
 }
 
 #[derive(Args, Clone, Debug)]
 struct OfNode {
-    /// The name or the id of the node, as `piccolo status` shows them
+    /// Name or id of the node, as shown by `piccolo status`
     #[arg(value_name = "NAME|ID")]
     name: String,
     #[command(flatten)]
@@ -107,20 +107,20 @@ pub struct ShardArgs {
 enum ShardWish {
     /// Move a replica of a shard from one node to another
     Move {
-        /// The number of the shard
+        /// Shard number
         shard: u32,
-        /// The name or the id of the node that has the replica
+        /// Name or id of the source node
         from: String,
-        /// The name or the id of the node that is to have it
+        /// Name or id of the destination node
         to: String,
         #[command(flatten)]
         node: NodeToAsk,
     },
-    /// Have a node lead a shard
+    /// Transfer the leadership of a shard to a node
     Lead {
-        /// The number of the shard
+        /// Shard number
         shard: u32,
-        /// The name or the id of the node
+        /// Name or id of the node
         #[arg(value_name = "NAME|ID")]
         leader: String,
         #[command(flatten)]
@@ -195,8 +195,9 @@ fn check_copies(leaving: &OfNode) -> Result<()> {
     let is_there = nodes.any(|node| node.name == *name || node.id == *name);
     if has_copies && is_there && staying < 3 {
         bail!(
-            "without node {name} there are {staying} at work, too few for three copies, and of each shard's voters one may remain, \
-             without failover; start the node that takes its place first, or say --single-copy"
+            "without node {name}, the number of active nodes would be {staying}, too few for 3 replicas: each \
+             shard may be left with one voter and no failover; start a replacement node first, or pass \
+             --single-copy"
         );
     }
     Ok(())
@@ -286,10 +287,10 @@ impl Asker {
         let mut control = Control::connect(target)?;
         match control.exchange(&args)? {
             Value::Bulk(bytes) => String::from_utf8(bytes)
-                .with_context(|| format!("{target} answers with what is no text")),
+                .with_context(|| format!("the reply from {target} is not text")),
             Value::Verbatim { text, .. } => Ok(text),
             Value::Error(text) if text.starts_with("ERR unknown command") => bail!(
-                "{target} is no Piccolo, or one that is too old to be asked: {text}. Name another node with --address"
+                "{target} is not a Piccolo node, or its version is too old: {text}. Choose another node with --address"
             ),
             Value::Error(text) => Err(control::refused(
                 &target.to_string(),
@@ -297,7 +298,7 @@ impl Asker {
                 &text,
             )),
             other => bail!(
-                "{target} answers PICCOLO {} with {other:?}",
+                "unexpected reply from {target} to PICCOLO {}: {other:?}",
                 words.join(" ")
             ),
         }

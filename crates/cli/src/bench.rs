@@ -118,7 +118,7 @@ fn probe(args: &BenchArgs, server: &Server) -> Result<()> {
         for command in batch::words(template, args.value_size) {
             let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
             if words.is_empty() {
-                bail!("--command has an empty command; ` ; ` stands between two of them");
+                bail!("--command contains an empty command; use ` ; ` only between commands");
             }
             control.call(&words)?;
         }
@@ -180,7 +180,7 @@ fn measure(args: &BenchArgs, server: &Server, number: u32) -> Result<Round> {
     if round.commands == 0 {
         match &round.first_error {
             Some(error) => bail!("every reply was an error: {error}"),
-            None => bail!("not one reply within {:.1} s", elapsed.as_secs_f64()),
+            None => bail!("no reply within {:.1} s", elapsed.as_secs_f64()),
         }
     }
     Ok(round)

@@ -36,10 +36,10 @@ impl Target {
     pub(crate) fn new(address: &str, password: Option<&str>) -> Result<Target> {
         let resolved: Vec<_> = address
             .to_socket_addrs()
-            .with_context(|| format!("`{address}` is not the address of a server: give HOST:PORT"))?
+            .with_context(|| format!("invalid server address `{address}`: expected HOST:PORT"))?
             .collect();
         if resolved.is_empty() {
-            bail!("`{address}` has no address");
+            bail!("`{address}` resolves to no address");
         }
         Ok(Target {
             address: address.to_owned(),
@@ -97,9 +97,9 @@ impl Target {
         let error = outcome.expect("a target has an address");
         let advice = match error.kind() {
             ErrorKind::ConnectionRefused => {
-                "nothing listens there. Start a server (`piccolo`), or name another one with --address"
+                "nothing is listening there. Start a server (`piccolo`), or choose another one with --address"
             }
-            ErrorKind::TimedOut => "nothing answers there. Check the address and firewalls",
+            ErrorKind::TimedOut => "no response. Check the address and firewalls",
             _ => "check the address",
         };
         Err(anyhow!(error).context(format!("cannot connect to {self}: {advice}")))
@@ -172,27 +172,25 @@ impl Control {
         let mut piece = [0; 16 * 1024];
         loop {
             let decoded = Value::decode(&answer);
-            if let Some((value, length)) =
-                decoded.context("what answers there does not speak RESP")?
-            {
+            if let Some((value, length)) = decoded.context("the server does not speak RESP")? {
                 if length < answer.len() {
-                    bail!("it answered more than it was asked");
+                    bail!("the server sent more replies than requests");
                 }
                 return Ok(value);
             }
             if answer.len() > MAX_ANSWER_BYTES {
-                bail!("the answer is longer than {} MiB", MAX_ANSWER_BYTES >> 20);
+                bail!("the reply is longer than {} MiB", MAX_ANSWER_BYTES >> 20);
             }
             match self.stream.read(&mut piece) {
                 Ok(0) => bail!(
-                    "the server closed the connection; if this is the port for other nodes, ask the one for clients"
+                    "the server closed the connection; if this is the peer port, use the client port instead"
                 ),
                 Ok(length) => answer.extend_from_slice(&piece[..length]),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
                 {
-                    bail!("no answer within {} s", TIMEOUT.as_secs())
+                    bail!("no reply within {} s", TIMEOUT.as_secs())
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -230,12 +228,10 @@ fn advice(error: &str) -> Option<&'static str> {
     Some(match error.split(' ').next()? {
         "NOAUTH" => "give the password with --password",
         "WRONGPASS" => "check --password",
-        "CLUSTERDOWN" => "the cluster is not up: see `piccolo status` and the log of the node",
-        "LOADING" => "it still reads its data: try again when it is done",
-        "MOVED" | "ASK" => {
-            "a Redis Cluster needs a client that follows it from node to node, which this is not"
-        }
-        "READONLY" => "it is a replica: name its primary",
+        "CLUSTERDOWN" => "the cluster is down: see `piccolo status` and the node's log",
+        "LOADING" => "the server is still loading its data: try again later",
+        "MOVED" | "ASK" => "this command does not follow Redis Cluster redirects",
+        "READONLY" => "the server is a replica: connect to its primary",
         "OOM" => "raise its maxmemory, or choose fewer --keys",
         "MISCONF" => "it cannot write to its disk: see its log",
         _ => return None,

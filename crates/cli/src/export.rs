@@ -28,10 +28,10 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// If the cluster cannot take a snapshot, the keys are read one by one and the exit code is 3.
 #[derive(Args, Clone, Debug)]
 pub struct ExportArgs {
-    /// The dump file to write; - for standard output
+    /// The RDB file to write; - for standard output
     #[arg(value_name = "FILE")]
     file: String,
-    /// Write over a file that is there already
+    /// Overwrite an existing file
     #[arg(long)]
     replace: bool,
     /// Read the keys one by one: inconsistent if clients write meanwhile, and without users and settings
@@ -115,10 +115,10 @@ fn write_file(
     };
     match fs::metadata(&path) {
         Ok(there) if !there.is_file() => {
-            bail!("{shown} is no file: name one, or write to standard output with -")
+            bail!("{shown} is not a regular file: give a file name, or - for standard output")
         }
         Ok(_) if !replace => {
-            bail!("{shown} is there already: name another file, or write over it with --replace")
+            bail!("{shown} already exists: choose another file, or overwrite it with --replace")
         }
         _ => {}
     }
@@ -129,7 +129,7 @@ fn write_file(
     let left = part.clone();
     interrupt::then(move || {
         fs::remove_file(left).ok();
-        "the export was interrupted: there is no new dump file".to_owned()
+        "the export was interrupted: no RDB file was written".to_owned()
     })?;
     let written = File::create_new(&part)
         .map_err(anyhow::Error::from)

@@ -36,28 +36,28 @@ const GLANCE: Duration = Duration::from_millis(100);
 
 /// What becomes of an import that ends early.
 const AFTERWARDS: &str =
-    "the import has stopped: what has arrived stays, and the same command goes on with the rest";
+    "the import stopped: imported keys remain; run the same command again to resume";
 
-/// Bring the keys of a Redis, or of its dump file, into a cluster.
+/// Import keys from a Redis server or an RDB file.
 ///
-/// They come with their values and the time that they have left, each into the database in which it is. A key
-/// that is there already stays as it is; so an import that was interrupted goes on when the same command is run again.
+/// Keys keep their value, TTL and database. Existing keys are skipped, so running the same command again resumes an
+/// interrupted import.
 #[derive(Args, Clone, Debug)]
 pub struct ImportArgs {
-    /// A dump file (dump.rdb), or a running Redis or any node of a Redis Cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]
+    /// An RDB file, a running Redis server or any node of a Redis Cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]
     #[arg(value_name = "FILE|URL")]
     source: String,
-    /// Write over keys that are there already
+    /// Overwrite existing keys
     #[arg(long)]
     replace: bool,
-    /// Read from a node of Piccolo whose cluster has lost most of its disks for good: what that node has, which may lack the
-    /// last writes
+    /// Read the local data of a Piccolo node whose cluster has permanently lost its quorum; the latest writes may be
+    /// missing
     #[arg(long)]
     rescue: bool,
-    /// Also restore the users in a file of `piccolo export`, replacing those of the same names
+    /// Also restore the users saved by `piccolo export`, replacing those of the same names
     #[arg(long)]
     users: bool,
-    /// Also restore the settings in a file of `piccolo export`
+    /// Also restore the settings saved by `piccolo export`
     #[arg(long)]
     settings: bool,
     #[command(flatten)]
@@ -116,13 +116,13 @@ pub fn import_to(args: &ImportArgs, out: &mut dyn Write) -> Result<Ended> {
     });
     if let Some(error) = failure.or_else(|| source.report_gaps(&mut tally).err()) {
         if tally.arrived() > 0 {
-            eprintln!("imported {} and then: {AFTERWARDS}", tally.told());
+            eprintln!("imported {}, then {AFTERWARDS}", tally.told());
         }
         return Err(error);
     }
     if args.rescue {
         eprintln!(
-            "only keys are rescued: functions, users and settings are to be given to the new cluster anew"
+            "--rescue copies only keys: recreate functions, users and settings on the new cluster"
         );
     }
     // After the keys, which a restored password or memory limit could lock out.

@@ -51,7 +51,7 @@ impl<'s> Patience<'s> {
             return Err(error);
         }
         if since.elapsed() > PATIENCE {
-            return Err(error.context(format!("nothing has gone on for {} s", PATIENCE.as_secs())));
+            return Err(error.context(format!("no progress for {} s", PATIENCE.as_secs())));
         }
         thread::sleep(self.pause);
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
@@ -231,7 +231,7 @@ impl Connection {
         match replies.first() {
             // It has just started.
             Some(Value::Error(text)) if text.starts_with("LOADING") => {
-                Err(Failure::Broken(anyhow!("it answers {text}")))
+                Err(Failure::Broken(anyhow!("the server replied {text}")))
             }
             _ => Ok(replies),
         }
@@ -240,7 +240,7 @@ impl Connection {
     fn receive(&mut self) -> Result<Value> {
         loop {
             let decoded = Value::decode(&self.received[self.at..]);
-            let decoded = decoded.context("what answers there does not speak RESP")?;
+            let decoded = decoded.context("the server does not speak RESP")?;
             if let Some((value, length)) = decoded {
                 self.at += length;
                 return Ok(value);

@@ -118,12 +118,12 @@ impl Tally {
         if self.present.count > 0 {
             writeln!(
                 out,
-                "there already, and left as they were (--replace writes over them): {}",
+                "skipped because they already exist (--replace overwrites them): {}",
                 self.present.told()
             )?;
         }
         if !self.refused.is_empty() {
-            writeln!(out, "not taken:")?;
+            writeln!(out, "not imported:")?;
         }
         for (reason, several) in &self.refused {
             writeln!(out, "  {reason}: {}", several.told())?;
@@ -139,8 +139,8 @@ impl Tally {
         };
         let libraries = match self.libraries {
             0 => String::new(),
-            1 => " and a library of functions".to_owned(),
-            libraries => format!(" and {libraries} libraries of functions"),
+            1 => " and 1 function library".to_owned(),
+            libraries => format!(" and {libraries} function libraries"),
         };
         format!("{keys}{libraries}, {},", size(self.bytes))
     }
@@ -205,8 +205,8 @@ mod tests {
             .unwrap();
         let expected = [
             "imported 1,200 keys, 1.1 MiB, from dump.rdb in 2.0 s: 600 keys/s, 585.9 KiB/s",
-            "there already, and left as they were (--replace writes over them): 1,200 (there:0, there:1, there:2 and others)",
-            "not taken:",
+            "skipped because they already exist (--replace overwrites them): 1,200 (there:0, there:1, there:2 and others)",
+            "not imported:",
             &format!(
                 "  values of the module type ReJSON-RL: 2 (doc:1\\n, {}...)",
                 "x".repeat(40)

@@ -97,12 +97,12 @@ fn a_status_is_shown_as_tables() {
     assert_eq!(lines[0].join(" "), "cluster 00c0ffee: degraded");
     assert_eq!(lines[1].join(" "), "who is missing");
     for line in [
-        "node id state alive rtt leads memory disk free version peers at clients at",
+        "node id state alive rtt leads memory disk free version peer address client address",
         "left a1 member yes - 2 1.5 MiB 1.0 GiB (25 %) 0.1.0 127.0.0.1:19919 127.0.0.1:6379",
         "right b2 draining NO 250 µs - - - - 127.0.0.1:19920 -",
         "shard leader term commit applied voters learners",
-        "0 left 3 120 119 left, right (away) c3 (100 behind)",
-        "1 NONE - - - left (as planned) -",
+        "0 left 3 120 119 left, right (down) c3 (100 behind)",
+        "1 NONE - - - left (planned) -",
     ] {
         assert!(
             lines.iter().any(|words| words.join(" ") == line),
@@ -198,7 +198,7 @@ fn the_last_copies_but_one_are_not_given_up_unasked() {
     let refused = run(&format!("node remove b2 --address {address}"));
     let refused = refused.expect_err("one would remain");
     let told = format!("{refused:#}");
-    assert!(told.contains("one may remain"), "{told}");
+    assert!(told.contains("left with one voter"), "{told}");
     assert_eq!(count.load(Ordering::Relaxed), 1);
 }
 
@@ -235,7 +235,7 @@ fn who_is_no_node_is_told() {
     );
     let error = run(&format!("status --address {address}")).expect_err("not a Piccolo");
     assert!(
-        error.contains("is no Piccolo") && error.contains("--address"),
+        error.contains("is not a Piccolo node") && error.contains("--address"),
         "{error}"
     );
     let (address, _) = node(
@@ -257,5 +257,5 @@ fn who_is_no_node_is_told() {
     assert!(error.contains("does not speak RESP"), "{error}");
     web.join().expect("it answered");
     let error = run(&format!("status --address {address}")).expect_err("gone");
-    assert!(error.contains("nothing listens there"), "{error}");
+    assert!(error.contains("nothing is listening there"), "{error}");
 }

@@ -228,7 +228,7 @@ fn nobody_there_is_an_error_with_advice() {
     drop(listener);
     let error = bench(&format!("--address {address}")).expect_err("refused");
     assert!(
-        error.contains("nothing listens there") && error.contains("--address"),
+        error.contains("nothing is listening there") && error.contains("--address"),
         "{error}"
     );
 }
@@ -266,5 +266,5 @@ fn a_server_that_never_answers_costs_no_more_than_the_round() {
         "--address {address} --no-fill --clients 2 --seconds 0.05"
     ))
     .expect_err("silence");
-    assert!(error.contains("not one reply"), "{error}");
+    assert!(error.contains("no reply within"), "{error}");
 }

@@ -83,16 +83,16 @@ const ID_BYTES: usize = 8;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WireError {
     /// They end inside an item.
-    #[error("the payload ends inside an item")]
+    #[error("truncated payload")]
     Truncated,
     /// A version that this program does not read.
-    #[error("the payload has version {0}, this version reads version {VERSION}; start a newer one")]
+    #[error("the payload has version {0}, this node reads version {VERSION}; upgrade this node")]
     Version(u8),
     /// The commands of a forward are none.
     #[error("the forwarded commands are damaged: {0}")]
     Commands(#[from] shard::CommandsError),
     /// What is said of a command that waits cannot be read.
-    #[error("what is said of a waiting command is damaged")]
+    #[error("malformed message about a blocked command")]
     Waiting,
     /// The outcome of a forward is none.
     #[error("the outcome of forwarded commands is damaged: {0}")]

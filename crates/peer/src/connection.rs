@@ -233,10 +233,13 @@ impl Connection<'_> {
                 let error = error.to_string();
                 debug!(
                     connection = self.origin.id.0,
-                    error, "could not say goodbye"
+                    error, "cannot send the disconnect message"
                 );
             }
-            Err(_) => debug!(connection = self.origin.id.0, "the goodbye took too long"),
+            Err(_) => debug!(
+                connection = self.origin.id.0,
+                "timed out sending the disconnect message"
+            ),
         }
     }
 }

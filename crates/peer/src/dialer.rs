@@ -29,19 +29,19 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Why no connection was made.
 #[derive(Debug, thiserror::Error)]
 enum DialError {
-    #[error("the name could not be resolved: {0}")]
+    #[error("cannot resolve the host name: {0}")]
     NotResolved(io::Error),
-    #[error("the name could not be resolved within {RESOLVE_TIMEOUT:?}")]
+    #[error("cannot resolve the host name within {RESOLVE_TIMEOUT:?}")]
     ResolvedLate,
-    #[error("the name has no address")]
+    #[error("the host name resolves to no address")]
     NoAddress,
-    #[error("{0}: refused, nothing listens there")]
+    #[error("{0}: connection refused")]
     Refused(SocketAddr),
     #[error("{0}: unreachable")]
     Unreachable(SocketAddr),
     #[error("{0}: timed out")]
     TimedOut(SocketAddr),
-    #[error("{0}: reset")]
+    #[error("{0}: connection reset")]
     Reset(SocketAddr),
     #[error("{0}: {1}")]
     Other(SocketAddr, io::Error),

@@ -153,7 +153,7 @@ impl Dialling {
             && let Target::Node { node_id, .. } = self.target
             && self.give_up(hub)
         {
-            info!(node = %node_id, address = %to, "not dialled any more, it is long gone");
+            info!(node = %node_id, address = %to, "no longer reconnecting: the peer has been down too long");
         }
         self.rest(hub, to, why, again_in, now);
     }
@@ -184,7 +184,7 @@ impl Dialling {
             (HangUp::Stopping, _) => self.is_over = true,
             (HangUp::Myself, _) => self.is_myself(hub, at, now),
             (HangUp::Duplicate(node_id), _) => {
-                debug!(host = %at, node = %node_id, "leads to a node that is connected already");
+                debug!(host = %at, node = %node_id, "the address belongs to a node that is already connected");
                 if let Target::Host(index) = self.target {
                     hub.set_host(index, HostState::Greeted(*node_id));
                     self.alias = Some((*node_id, now.monotonic + ALIAS_CHECK));
@@ -205,7 +205,7 @@ impl Dialling {
                 let again_in = self.backoff.next_wait();
                 let why = why.to_string();
                 info!(host = %at, node = %node_id, why, ?again_in,
-                    "hung up, reconnecting");
+                    "disconnected, reconnecting");
                 self.rest(hub, at, &why, again_in, now);
             }
         }
@@ -215,7 +215,7 @@ impl Dialling {
     pub fn is_myself(&mut self, hub: &mut Hub, at: HostAddr, now: Moment) {
         match self.target {
             Target::Host(index) => {
-                info!(host = %at, "that is this node itself");
+                info!(host = %at, "the address belongs to this node");
                 hub.set_host(index, HostState::IsSelf);
                 self.is_over = true;
             }

@@ -24,10 +24,10 @@ pub struct Peers {
 pub enum StartError {
     /// `local` has a text that is longer than a greeting can carry or has control characters, an advertised
     /// port of 0, or an id or incarnation of 0.
-    #[error("this node cannot greet others: {0}")]
+    #[error("cannot encode this node's handshake: {0}")]
     Greeting(#[from] GreetingError),
     /// The listener does not tell where it listens.
-    #[error("the address that peers are listened for on is not known: {0}")]
+    #[error("cannot determine the address of the peer listener: {0}")]
     Listener(#[from] std::io::Error),
 }
 
@@ -53,7 +53,7 @@ pub fn start(
 ) -> Result<Peers, StartError> {
     assert!(
         !config.heartbeat.is_zero(),
-        "peers are not pinged without a pause"
+        "the ping interval must not be zero"
     );
     Greeting::decode(&Greeting::of(&local, local.cluster_id, 0, Side::Dialled).encode())?;
     let bound = listener.local_addr()?;

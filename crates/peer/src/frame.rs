@@ -97,13 +97,13 @@ fn checksum(header: &[u8], pieces: &[&[u8]]) -> u32 {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// A layout that this crate does not know: another program, most likely.
-    #[error("what it sends is not Piccolo's protocol")]
+    #[error("not the Piccolo peer protocol")]
     Layout,
     /// A reserved byte is not 0.
     #[error("a reserved byte of a frame is not 0")]
     Reserved,
     /// A payload that is longer than allowed.
-    #[error("a frame announces {length} bytes, {limit} are allowed")]
+    #[error("frame of {length} bytes exceeds the limit of {limit}")]
     TooLong {
         /// What is announced.
         length: usize,
@@ -111,7 +111,7 @@ pub enum FrameError {
         limit: usize,
     },
     /// The checksum is not that of the bytes.
-    #[error("the checksum of a frame does not match")]
+    #[error("frame checksum mismatch")]
     Checksum,
 }
 

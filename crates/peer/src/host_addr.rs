@@ -94,7 +94,7 @@ pub enum HostAddrError {
     #[error("{0:?} has no host: expected \"host:port\", such as \"127.0.0.1:19919\"")]
     NoHost(String),
     /// Several colons and no brackets.
-    #[error("{0:?} is ambiguous: an IPv6 address stands in brackets, as in \"[::1]:19919\"")]
+    #[error("{0:?} is ambiguous: put an IPv6 address in brackets, as in \"[::1]:19919\"")]
     BareIpv6(String),
     /// What stands in brackets is not an IPv6 address.
     #[error("{0:?} does not hold an IPv6 address in its brackets")]

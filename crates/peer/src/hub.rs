@@ -171,7 +171,7 @@ impl Hub {
             assert_eq!(known, cluster_id, "a node never changes its cluster");
             return false;
         }
-        info!(cluster = %cluster_id, "telling peers the cluster");
+        info!(cluster = %cluster_id, "announcing the cluster id to peers");
         self.local.cluster_id = Some(cluster_id);
         true
     }
@@ -283,7 +283,7 @@ impl Hub {
         let (node_id, name) = (status.node_id, status.name.as_str());
         match confirmation {
             Confirmation::Further(given_up) => {
-                debug!(connection = id.0, node = %node_id, name, "greeted on one more connection");
+                debug!(connection = id.0, node = %node_id, name, "additional connection to a peer established");
                 let hang_up = |&other: &ConnectionId| Effect::HangUp(other, HangUp::Superseded);
                 effects.extend(given_up.iter().map(hang_up));
                 if !given_up.is_empty() && !self.is_stopping {
@@ -295,7 +295,7 @@ impl Hub {
                 info!(
                     connection = id.0, node = %node_id, name, address = %status.address,
                     version = status.version.as_str(), side = ?origin.side,
-                    incarnation = status.incarnation.0, "greeted"
+                    incarnation = status.incarnation.0, "connected to a peer"
                 );
                 self.introduce(&status, effects);
                 effects.push(Effect::Tell(Event::Greeted(status)));
@@ -367,7 +367,7 @@ impl Hub {
         let (name, address) = (peer.name.as_str(), &peer.address);
         if self.directory.is_alive(node_id) {
             log_at!(level, node = %node_id, name, %address, why,
-                "lost a connection to a peer and what it carried, another goes on");
+                "lost a connection to a peer and its messages in flight; another connection remains");
         } else {
             log_at!(level, node = %node_id, name, %address, why, "lost a peer");
         }
@@ -411,7 +411,7 @@ impl Hub {
         let given = self.dials.values().filter(|dial| dial.is_given).count();
         let known = self.dials.get_mut(&node_id);
         if given == DIALLED_LIMIT && known.as_ref().is_none_or(|dial| !dial.is_given) {
-            warn!(node = %node_id, %address, "not dialled: {DIALLED_LIMIT} others are already");
+            warn!(node = %node_id, %address, "not connecting: limit of {DIALLED_LIMIT} addresses reached");
             return;
         }
         match known {
@@ -444,7 +444,7 @@ impl Hub {
         }
         let learned = self.dials.values().filter(|dial| !dial.is_given).count();
         if learned == LEARNED_LIMIT {
-            debug!(node = %node_id, %address, "not dialled: {LEARNED_LIMIT} others are already");
+            debug!(node = %node_id, %address, "not connecting: limit of {LEARNED_LIMIT} discovered peers reached");
             return;
         }
         self.add_dial(node_id, address, false, effects);

@@ -62,7 +62,7 @@ pub(crate) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
             Err(error) if is_of_connection(&error) => {
                 debug!(
                     error = error.to_string(),
-                    "a connection was gone before it was accepted"
+                    "connection closed before it was accepted"
                 );
             }
             Err(error) => {
@@ -108,10 +108,7 @@ pub(crate) fn tune(stream: &TcpStream) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     if let Err(error) = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_MOST) {
         // Not every kernel knows it, and all works without: what is urgent then waits for more.
-        debug!(
-            error = error.to_string(),
-            "what waits in the kernel has no limit of its own"
-        );
+        debug!(error = error.to_string(), "cannot set TCP_NOTSENT_LOWAT");
     }
     Ok(())
 }
@@ -128,7 +125,7 @@ async fn serve(
     let level = if tell { Level::INFO } else { Level::DEBUG };
     log_at!(level, %remote, "accepted a connection");
     if let Err(error) = tune(&stream) {
-        debug!(%remote, error = error.to_string(), "gone before it was served");
+        debug!(%remote, error = error.to_string(), "connection closed before it was served");
         return;
     }
     let (reader, writer) = stream.split();
@@ -146,8 +143,8 @@ async fn serve(
     .await;
     let why = ended.why.to_string();
     match (ended.why, ended.greeted) {
-        (HangUp::Myself | HangUp::Stopping, _) => debug!(%remote, why, "hung up"),
-        (_, Some(node_id)) => info!(%remote, node = %node_id, why, "hung up"),
+        (HangUp::Myself | HangUp::Stopping, _) => debug!(%remote, why, "disconnected"),
+        (_, Some(node_id)) => info!(%remote, node = %node_id, why, "disconnected"),
         (reason, None) => {
             let now = shared.moment().monotonic;
             let level = match (locked(&strangers).failed(now, ip, &why), reason) {
@@ -155,7 +152,7 @@ async fn serve(
                 (true, _) => Level::WARN,
                 (false, _) => Level::DEBUG,
             };
-            log_at!(level, %remote, why, "hung up");
+            log_at!(level, %remote, why, "disconnected");
         }
     }
 }
@@ -174,6 +171,6 @@ fn turn_away(stream: TcpStream, remote: SocketAddr, why: &Refusal) {
         .into_std()
         .and_then(|mut stream| stream.write_all(&bytes));
     if let Err(error) = told {
-        debug!(%remote, error = error.to_string(), "could not say why");
+        debug!(%remote, error = error.to_string(), "cannot send the refusal");
     }
 }

@@ -38,7 +38,7 @@ impl Joiner {
     pub(crate) fn check_idle(&self) -> Result<(), HangUp> {
         match self.total {
             0 => Ok(()),
-            _ => Err(HangUp::Protocol("a payload within another")),
+            _ => Err(HangUp::Protocol("nested payload")),
         }
     }
 
@@ -46,14 +46,14 @@ impl Joiner {
     pub(crate) fn first(&mut self, part: &[u8]) -> Result<(), HangUp> {
         self.check_idle()?;
         let Some((length, bytes)) = part.split_first_chunk::<LENGTH_LEN>() else {
-            return Err(HangUp::Protocol("a first part without a length"));
+            return Err(HangUp::Protocol("first fragment without a length"));
         };
         let total = u32::from_le_bytes(*length) as usize;
         if total > SEND_LIMIT {
-            return Err(HangUp::Protocol("a payload that is too long"));
+            return Err(HangUp::Protocol("payload too long"));
         }
         if total <= bytes.len() {
-            return Err(HangUp::Protocol("a first part that is the whole"));
+            return Err(HangUp::Protocol("first fragment holds the entire payload"));
         }
         self.total = total;
         self.add(bytes)
@@ -62,7 +62,7 @@ impl Joiner {
     /// Takes in another part, and gives the whole if that was the last.
     pub(crate) fn next(&mut self, part: &[u8]) -> Result<Option<Vec<u8>>, HangUp> {
         if part.len() > self.total - self.bytes.len() {
-            return Err(HangUp::Protocol("a part that does not fit"));
+            return Err(HangUp::Protocol("fragment does not match the payload"));
         }
         self.add(part)?;
         if self.bytes.len() < self.total {
@@ -74,7 +74,7 @@ impl Joiner {
 
     fn add(&mut self, bytes: &[u8]) -> Result<(), HangUp> {
         if bytes.is_empty() {
-            return Err(HangUp::Protocol("an empty part"));
+            return Err(HangUp::Protocol("empty fragment"));
         }
         let length = self.bytes.len() + bytes.len();
         if length > self.bytes.capacity() {
@@ -119,19 +119,19 @@ mod tests {
     #[test]
     fn parts_that_no_node_sends_are_against_the_protocol() {
         let mut idle = Joiner::default();
-        assert!(why(idle.next(b"a")).contains("does not fit"));
+        assert!(why(idle.next(b"a")).contains("does not match"));
         assert!(why(idle.next(b"")).contains("empty"));
         assert!(why(idle.first(b"abc")).contains("without a length"));
-        assert!(why(idle.first(&first(2, b"ab"))).contains("is the whole"));
+        assert!(why(idle.first(&first(2, b"ab"))).contains("the entire payload"));
         assert!(why(idle.first(&first(u32::MAX, b"ab"))).contains("too long"));
         let begun = || {
             let mut joiner = Joiner::default();
             joiner.first(&first(4, b"ab")).expect("a first part");
             joiner
         };
-        assert!(why(begun().next(b"abc")).contains("does not fit"));
+        assert!(why(begun().next(b"abc")).contains("does not match"));
         assert!(why(begun().next(b"")).contains("empty"));
-        assert!(why(begun().first(&first(4, b"ab"))).contains("within another"));
+        assert!(why(begun().first(&first(4, b"ab"))).contains("nested payload"));
         assert!(why(Joiner::default().first(&first(4, b""))).contains("empty"));
     }
 

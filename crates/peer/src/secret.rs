@@ -116,7 +116,7 @@ impl Guard {
         match (own.side, kind, self.theirs) {
             (Side::Dialled, Kind::CHALLENGE, None) => {
                 let nonce = payload.first_chunk::<NONCE_LEN>().copied();
-                self.theirs = Some(nonce.ok_or(HangUp::Protocol("a challenge that is too short"))?);
+                self.theirs = Some(nonce.ok_or(HangUp::Protocol("challenge too short"))?);
                 self.prove(out);
                 Ok(None)
             }
@@ -140,7 +140,7 @@ impl Guard {
                     return Ok(Some(greeting));
                 }
                 if self.theirs.replace(theirs).is_some() {
-                    return Err(HangUp::Protocol("a second greeting"));
+                    return Err(HangUp::Protocol("duplicate handshake"));
                 }
                 payload.clone_into(&mut self.kept);
                 frame::encode(out, Kind::CHALLENGE, ours);
@@ -158,7 +158,7 @@ fn check(expected: &Hmac<Sha256>, proof: &[u8]) -> Result<(), HangUp> {
 
 fn read_greeting(kind: Kind, payload: &[u8]) -> Result<Greeting, HangUp> {
     if kind != Kind::GREETING {
-        return Err(HangUp::Protocol("a message before the greeting"));
+        return Err(HangUp::Protocol("message before the handshake"));
     }
     Greeting::decode(payload).map_err(|error| match error {
         GreetingError::Version(theirs) => HangUp::Refused(Refusal::Version { theirs }),

@@ -251,7 +251,7 @@ impl Session {
                     let introductions = message::decode_introductions(payload)?;
                     return Ok(Some(Input::Introductions(introductions)));
                 }
-                Kind::GREETING => return Err(HangUp::Protocol("a second greeting")),
+                Kind::GREETING => return Err(HangUp::Protocol("duplicate handshake")),
                 _ => {}
             }
         }
@@ -259,7 +259,9 @@ impl Session {
 
     fn judge(&mut self, theirs: &Greeting) -> Result<(), HangUp> {
         if theirs.side == self.own.side {
-            return Err(HangUp::Protocol("a greeting of the wrong side: an echo?"));
+            return Err(HangUp::Protocol(
+                "handshake with the wrong role, possibly an echo",
+            ));
         }
         if theirs.node_id == self.own.node_id {
             if theirs.run_nonce != self.own.run_nonce {
@@ -310,12 +312,12 @@ impl Session {
     /// Whether the ping was sent lately enough to be measured.
     fn measure(&mut self, pong: Pong, now: Moment) -> Result<bool, HangUp> {
         if pong.ping.sequence > self.sequence {
-            return Err(HangUp::Protocol("an answer to a ping that was not sent"));
+            return Err(HangUp::Protocol("unsolicited pong"));
         }
         while let Some((ping, sent)) = self.waiting.pop_front() {
             if ping.sequence == pong.ping.sequence {
                 if ping != pong.ping {
-                    return Err(HangUp::Protocol("an answer to another ping than was sent"));
+                    return Err(HangUp::Protocol("pong does not match the ping"));
                 }
                 let rtt = now.monotonic.saturating_sub(sent);
                 self.link.measured(rtt, ping.sent_at, pong.answered_at);

@@ -162,7 +162,7 @@ impl fmt::Display for HostState {
         match self {
             HostState::Dialling => f.write_str("dialling"),
             HostState::Failed { why } => write!(f, "failed: {why}"),
-            HostState::Greeted(node_id) => write!(f, "greeted node {node_id}"),
+            HostState::Greeted(node_id) => write!(f, "connected to node {node_id}"),
             HostState::IsSelf => f.write_str("this node"),
         }
     }
@@ -175,7 +175,7 @@ pub enum SendError {
     #[error("the peer is not connected")]
     NotConnected,
     /// The peer takes its messages more slowly than they are sent.
-    #[error("the peer has {SEND_QUEUE_LIMIT} bytes waiting for it")]
+    #[error("the peer's send queue is full ({SEND_QUEUE_LIMIT} bytes)")]
     QueueFull,
     /// The payload is longer than [`SEND_LIMIT`].
     #[error("a payload of {0} bytes is longer than {SEND_LIMIT} bytes")]

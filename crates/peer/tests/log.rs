@@ -30,6 +30,6 @@ async fn a_stop_is_announced_and_a_crash_is_a_warning() {
     two.kill();
     one.lost(id).await;
     log.line(&[" WARN ", lost, "why=\""]).await;
-    log.line(&["hung up ", "node=0000000000000002", "why=\""])
+    log.line(&["disconnected ", "node=0000000000000002", "why=\""])
         .await;
 }

@@ -12,7 +12,7 @@ use cli::import::ImportArgs;
 /// More threads than this were asked for by mistake.
 const THREADS_MAX: usize = 1024;
 
-/// A distributed key:value store that speaks the Redis protocol.
+/// A distributed key-value store that speaks the Redis protocol.
 #[derive(Debug, Parser)]
 #[command(
     name = "piccolo",
@@ -20,7 +20,7 @@ const THREADS_MAX: usize = 1024;
     args_conflicts_with_subcommands = true,
     long_about = LONG_ABOUT,
     after_long_help = AFTER_HELP,
-    after_help = "`piccolo --help` tells more, with examples."
+    after_help = "Run `piccolo --help` for details and examples."
 )]
 pub(crate) struct Arguments {
     #[command(subcommand)]
@@ -31,7 +31,7 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Start a node; the same as no command at all
+    /// Start a node (the default command)
     Start(StartArguments),
     /// Show the cluster, its nodes and its shards
     Status(StatusArgs),
@@ -39,32 +39,32 @@ pub(crate) enum Command {
     Verify(NodeToAsk),
     /// Remove, drain or undrain a node
     Node(NodeArgs),
-    /// Move a shard's replica, or say which node is to lead it
+    /// Move a shard's replica, or transfer its leadership
     Shard(ShardArgs),
-    /// Bring the keys of a Redis, or of its dump file, into a cluster
+    /// Import keys from a Redis server or an RDB file
     Import(ImportArgs),
-    /// Write the keys of a cluster into a dump file, for a backup or for a Redis
+    /// Export the cluster to an RDB file, for backup or migration to Redis
     Export(ExportArgs),
-    /// Drive a server with load and tell what it did
+    /// Benchmark a server
     Bench(BenchArgs),
 }
 
 /// What a node is started with.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StartArguments {
-    /// The configuration, in TOML [default: config.toml, if it is there]
+    /// TOML configuration file [default: config.toml, if it exists]
     #[arg(long, value_name = "PATH")]
     pub(crate) config: Option<PathBuf>,
-    /// Set one key over the configuration, as often as wanted
+    /// Override a configuration key; may be repeated
     ///
     /// The last one wins. VALUE is TOML; a bare word is a string:
     /// --set discovery.bind_port=19925 --set storage.fsync=never
     #[arg(long = "set", value_name = "KEY=VALUE", verbatim_doc_comment)]
     pub(crate) set: Vec<String>,
-    /// Read and check the configuration, and exit
+    /// Validate the configuration and exit
     #[arg(long)]
     pub(crate) check: bool,
-    /// How many threads serve [default: one for each processor]
+    /// Number of worker threads [default: one per CPU]
     #[arg(long, value_name = "N", value_parser = threads)]
     pub(crate) threads: Option<NonZeroUsize>,
 }
@@ -77,46 +77,46 @@ fn threads(text: &str) -> Result<NonZeroUsize, String> {
 }
 
 const LONG_ABOUT: &str = "\
-A distributed key:value store that speaks the Redis protocol.
+A distributed key-value store that speaks the Redis protocol.
 
-Started without any option on a machine of its own, a node founds a cluster of one, listens for
-clients on 127.0.0.1:6379 and for other nodes on 127.0.0.1:19919, and keeps its data in
-piccolo-data. A port that is taken is passed over for the next free one, so the same command in
-several terminals starts several nodes; the log says which ports each has.";
+With no options, a node bootstraps a single-node cluster, listens for clients on 127.0.0.1:6379
+and for peers on 127.0.0.1:19919, and stores its data in piccolo-data. If a port is in use, the
+node takes the next free one, so running the same command in several terminals starts several
+nodes. Each node logs its ports.";
 
 const AFTER_HELP: &str = "\
 Examples:
-  piccolo                                      a node with the defaults
-  piccolo --config /etc/piccolo.toml           a node with that configuration
-  piccolo --config /etc/piccolo.toml --check   is that configuration in order?
+  piccolo                                      start a node with the defaults
+  piccolo --config /etc/piccolo.toml           start a node with a configuration file
+  piccolo --config /etc/piccolo.toml --check   validate the configuration
   piccolo --set redis.bind_port=7000 --set storage.fsync=everysec
-  redis-cli -p 6379                            talk to it
-  piccolo status                               how its cluster does, asked of the node on 127.0.0.1:6379
-  piccolo node remove NAME --address HOST:6379   take a node out of the cluster, asked of any of them
-  piccolo import redis://old:6379              take over the keys of a Redis; a dump file works as well
-  piccolo export backup.rdb                    write all keys into a dump file, which `import` takes
-  piccolo bench --pipeline 16                  measure it; `piccolo bench --help` tells more
+  redis-cli -p 6379                            connect to the node
+  piccolo status                               show the cluster of the node on 127.0.0.1:6379
+  piccolo node remove NAME --address HOST:6379 remove a node; HOST is any member
+  piccolo import redis://old:6379              import the keys of a Redis server or an RDB file
+  piccolo export backup.rdb                    back up the cluster to an RDB file
+  piccolo bench --pipeline 16                  run a benchmark; see `piccolo bench --help`
 
-Every key of the configuration stands in docs/configuration.md.
+All configuration keys are described in docs/configuration.md.
 
 Signals:
-  SIGTERM, SIGINT   stop in order: no new requests, what is under way is answered, the log is
-                    synced. A second one stops at once; what was acknowledged is safe, as after
-                    kill -9.
-  SIGHUP            does nothing: a node outlives the terminal that it was started from.
+  SIGTERM, SIGINT   shut down gracefully: stop accepting requests, finish those in flight and sync
+                    the log. A second signal exits immediately; acknowledged writes are safe, as
+                    after kill -9.
+  SIGHUP            ignored: the node keeps running when its terminal closes.
 
 Environment:
-  PICCOLO_PASSWORD  what `status`, `verify`, `node`, `shard`, `import` and `export` show the node that they ask
-  RUST_LOG          what is logged, over log.level, such as RUST_LOG=info,peer=debug
-  NO_COLOR          if set, the log is without colours
+  PICCOLO_PASSWORD  password for `status`, `verify`, `node`, `shard`, `import` and `export`
+  RUST_LOG          log filter that overrides log.level, such as RUST_LOG=info,peer=debug
+  NO_COLOR          if set, disables colours in the log
 
 Exit codes:
-  0          all went well, or the node was asked to stop and did
-  1          it failed; the log says why
-  2          the command line or the configuration is wrong; standard error says where
-  3          `status` has shown a cluster whose state is not `ok`, `verify` did not find all replicas equal,
-             or `import` could not take all
-  130, 143   it was stopped at once by a second SIGINT or SIGTERM";
+  0          success, or a graceful shutdown
+  1          failure; see the log
+  2          invalid command line or configuration; see standard error
+  3          `status`: the cluster state is not `ok`; `verify`: not all replicas were found equal;
+             `import`: some data was not imported; `export`: the file is not a snapshot
+  130, 143   immediate exit on a second SIGINT or SIGTERM";
 
 #[cfg(test)]
 mod tests {

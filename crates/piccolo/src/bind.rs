@@ -68,8 +68,8 @@ pub(crate) enum BindError {
         source: io::Error,
     },
     #[error(
-        "cannot bind {address}: it is no address of this machine; set {table}.bind_host to one that \
-         is, such as 127.0.0.1 or 0.0.0.0"
+        "cannot bind {address}: not an address of this machine; set {table}.bind_host to a local address, such as \
+         127.0.0.1 or 0.0.0.0"
     )]
     NotOfThisMachine {
         table: &'static str,
@@ -157,7 +157,7 @@ fn addresses(listener: Listener, host: &Host) -> Result<Vec<IpAddr>, BindError> 
     match found.is_empty() {
         true => Err(failed(io::Error::new(
             io::ErrorKind::NotFound,
-            "the name has no address",
+            "the host name resolves to no address",
         ))),
         false => Ok(found),
     }

@@ -55,8 +55,9 @@ pub(crate) fn open(config: &Config, wanted: u16, address: SocketAddr) -> anyhow:
                 return Ok(Folder::Held(path));
             }
             bail!(
-                "port {port} is taken by another program, and {} has the data of the node that had it: end that program \
-                 and start again; or, if this is to be another node, set discovery.bind_port, or move the folder away",
+                "port {port} is taken by another program, and {} holds the data of the node that used it: stop \
+                 that program and start again; to start a different node, set discovery.bind_port or move the \
+                 directory aside",
                 path.display()
             );
         }
@@ -109,7 +110,7 @@ fn check_for_unused_data(data_dir: &Path, own: &Path, wanted: u16) -> anyhow::Re
         if wanted == 0 || others.iter().any(|(_, path)| runs(path)) {
             for (_, path) in &others {
                 if DataDir::holder(path) == Holder::Nobody {
-                    warn!(unused = %path.display(), "starting as a new node beside data that no running node uses");
+                    warn!(unused = %path.display(), "starting as a new node; the data directory also holds data that no running node uses");
                 }
             }
             return Ok(());
@@ -151,7 +152,7 @@ pub(crate) fn outlast(path: &Path) -> anyhow::Result<()> {
     let Holder::Stopping { pid } = DataDir::holder(path) else {
         return Ok(());
     };
-    info!(pid, folder = %path.display(), "waiting for the node that was here before to end");
+    info!(pid, folder = %path.display(), "waiting for the previous process of this node to exit");
     for _ in 0..STOPS.as_millis() / LOOK_EVERY.as_millis() {
         thread::sleep(LOOK_EVERY);
         if !matches!(DataDir::holder(path), Holder::Stopping { .. }) {
@@ -159,7 +160,7 @@ pub(crate) fn outlast(path: &Path) -> anyhow::Result<()> {
         }
     }
     bail!(
-        "process {pid} was told to stop and still has {}: wait for its end, or end it, and start again",
+        "process {pid} is shutting down and still locks {}: wait for it to exit, or kill it, and start again",
         path.display()
     )
 }
@@ -216,9 +217,7 @@ fn as_noted(mut identity: Identity, folder: &DataDir) -> Identity {
     if let Some(noted) = noted
         && !identity.lineage.includes(noted.mark, noted.incarnation)
     {
-        info!(
-            "the identity is older than the other files of its folder, and was brought up to date"
-        );
+        info!("updated the identity file, which was older than the rest of the data directory");
         identity.lineage = Lineage {
             mark: noted.mark,
             noted: noted.mark,

@@ -49,7 +49,7 @@ impl Admission {
         std::thread::Builder::new()
             .name("loading".into())
             .spawn(move || drop(done.send(load())))
-            .context("a thread could not be started")?;
+            .context("cannot start a thread")?;
         let stopped = async {
             tokio::time::sleep(QUIET).await;
             // Without its stored map the node knows no passwords until the load ends.
@@ -57,9 +57,9 @@ impl Admission {
             stop.wait_for(Option::is_some).await.is_ok()
         };
         tokio::select! {
-            loaded = loaded => loaded.context("loading ended in a panic"),
+            loaded = loaded => loaded.context("the loading thread panicked"),
             true = stopped => {
-                tracing::info!("stopped before all data was read");
+                tracing::info!("stopped before loading finished");
                 std::process::exit(0)
             }
         }

@@ -60,8 +60,8 @@ fn start(arguments: &StartArguments) -> ExitCode {
     };
     if arguments.check {
         match &loaded.path {
-            Some(path) => println!("{}: the configuration is in order", path.display()),
-            None => println!("the configuration is in order: there is no file, so the defaults"),
+            Some(path) => println!("{}: the configuration is valid", path.display()),
+            None => println!("the configuration is valid (no file, using the defaults)"),
         }
         return ExitCode::SUCCESS;
     }
@@ -78,7 +78,7 @@ fn start(arguments: &StartArguments) -> ExitCode {
     };
     info!(
         version = env!("CARGO_PKG_VERSION"),
-        configuration, "piccolo starts"
+        configuration, "starting piccolo"
     );
     let ended = signals::listen()
         .map_err(anyhow::Error::from)

@@ -61,16 +61,14 @@ pub(crate) fn run(
 ) -> anyhow::Result<()> {
     let threads = match threads {
         Some(threads) => threads,
-        None => {
-            thread::available_parallelism().context("cannot tell how many processors there are")?
-        }
+        None => thread::available_parallelism().context("cannot determine the number of CPUs")?,
     };
     let started = SystemClock.now();
     let allowed = server::allow_clients(config.redis.max_clients, threads.get());
     if allowed < config.redis.max_clients {
         warn!(
-            "the limit of open files is too low for redis.max_clients = {}: {allowed} clients are \
-             let in; raise it (ulimit -n)",
+            "the open file limit is too low for redis.max_clients = {}: accepting at most {allowed} clients; \
+             raise it (ulimit -n)",
             config.redis.max_clients
         );
         config.redis.max_clients = allowed;
@@ -117,7 +115,7 @@ pub(crate) fn run(
     if Config::protected_mode(redis_address) && config.redis.password.is_none() {
         warn!(
             address = %redis_address,
-            "without redis.password only clients of this machine are served; others are refused"
+            "protected mode: redis.password is not set, so only local clients are accepted"
         );
     }
     let facts = NodeFacts {
@@ -168,11 +166,11 @@ pub(crate) fn run(
         let outcome = tokio::select! {
             outcome = live(&store, &helm, redis_address, &admission, stop) => outcome,
             reason = steered => Err(match reason {
-                SteeringError::Stopped(reason) => anyhow!("this node stops: {reason}"),
+                SteeringError::Stopped(reason) => anyhow!("shutting down: {reason}"),
                 other => other.into(),
             }),
             failure = failure_of(failure) => Err(anyhow!(
-                "the log cannot be written, and nothing more can be acknowledged: {failure}"
+                "cannot write the log, so no more writes can be acknowledged: {failure}"
             )),
         };
         ticks.abort();
@@ -199,7 +197,7 @@ async fn note_stopping(mut stop: Stop, folder: Arc<DataDir>) {
     if stop.wait_for(Option::is_some).await.is_ok()
         && let Err(error) = folder.note_stopping()
     {
-        warn!(%error, "who starts this node again now may come up beside it");
+        warn!(%error, "cannot record the shutdown; an immediate restart may start a second node instead of waiting for this one");
     }
 }
 
@@ -217,11 +215,11 @@ async fn live(
     let ready = async {
         view.wait_for(|view| view.id.is_some())
             .await
-            .context("nobody steers this node")?;
+            .context("the cluster control task has stopped")?;
         store.serving().await;
         view.wait_for(|view| view.is_ready)
             .await
-            .context("nobody steers this node")?;
+            .context("the cluster control task has stopped")?;
         anyhow::Ok(())
     };
     let mut ready = pin!(ready);
@@ -243,7 +241,7 @@ async fn live(
                 admission.open();
             }
             signal = stop.wait_for(Option::is_some) => {
-                signal.context("the signals are no longer heard")?;
+                signal.context("the signal handler has stopped")?;
                 break;
             }
         }
@@ -252,9 +250,7 @@ async fn live(
         .await
         .is_err()
     {
-        warn!(
-            "not all that this node leads was handed over in time; others take it over when it is gone"
-        );
+        warn!("leadership transfer timed out; the remaining shards will elect new leaders");
     }
     Ok(())
 }
@@ -386,7 +382,7 @@ fn start_peers(
     if !address.ip().is_loopback() && secret.is_none() {
         warn!(
             %address,
-            "without discovery.secret whoever reaches this port can join the cluster and read its data"
+            "discovery.secret is not set: anyone who can reach this port can join the cluster and read its data"
         );
     }
     let settings = peer::Config {
@@ -464,7 +460,9 @@ fn start_cores(
         opened: opened.clone(),
         end: end.clone(),
     });
-    let first = cores.next().context("a node has a core at least")?;
+    let first = cores
+        .next()
+        .context("a node needs at least one worker thread")?;
     let mut threads = Vec::new();
     for core in cores {
         let thread = thread::Builder::new()
@@ -473,7 +471,7 @@ fn start_cores(
                 new_runtime()?.block_on(core.serve());
                 Ok(())
             });
-        threads.push(thread.context("a thread could not be started")?);
+        threads.push(thread.context("cannot start a thread")?);
     }
     Ok((first, threads))
 }
@@ -509,7 +507,7 @@ impl ServingCore {
                 // An error means that the node is gone, and the end comes anyway.
                 drop(opened.wait_for(|opened| *opened).await);
                 if let Err(error) = listener.run(&server).await {
-                    error!(%error, "clients are no longer accepted");
+                    error!(%error, "the client listener has stopped");
                 }
             })
         });
@@ -528,7 +526,7 @@ impl ServingCore {
         {
             warn!(
                 clients = server.connected(),
-                "some clients did not take their last replies"
+                "some clients did not read their last replies"
             );
         }
     }
@@ -538,7 +536,7 @@ fn join(threads: Vec<JoinHandle<anyhow::Result<()>>>) -> anyhow::Result<()> {
     for thread in threads {
         match thread.join() {
             Ok(outcome) => outcome?,
-            Err(_) => return Err(anyhow!("a core ended in a panic")),
+            Err(_) => return Err(anyhow!("a worker thread panicked")),
         }
     }
     Ok(())

@@ -68,10 +68,10 @@ pub(crate) fn listen() -> io::Result<Stop> {
                     }
                 };
                 let first = next().await;
-                info!(signal = %first, "asked to stop; a second signal stops at once");
+                info!(signal = %first, "shutting down; a second signal exits immediately");
                 sender.send_replace(Some(first));
                 let second = next().await;
-                warn!(signal = %second, "stopping at once");
+                warn!(signal = %second, "exiting immediately");
                 process::exit(second.exit_code());
             });
         })?;

@@ -84,7 +84,7 @@ impl State {
             && let Some(Waiting { answers, done, .. }) = self.waiting.remove(&number)
             && done.send(answers).is_err()
         {
-            debug!("who asked has gone");
+            debug!("dropped a reply: the caller is gone");
         }
     }
 }
@@ -118,7 +118,7 @@ impl Store {
     /// peers and must be short.
     pub fn set_answerer(&self, answer: impl Fn(&[u8]) -> Vec<u8> + Send + Sync + 'static) {
         if self.calls.answerer.set(Box::new(answer)).is_err() {
-            debug!("somebody answers already");
+            debug!("a call handler is already registered");
         }
     }
 

@@ -323,12 +323,12 @@ impl LogWriter {
         lock(&self.chores).take();
         for thread in lock(&self.threads).drain(..) {
             if thread.join().is_err() {
-                error!("a thread of the log ended in a panic");
+                error!("a WAL thread panicked");
             }
         }
         let synced = self.with_wal(|wal| wal.sync().and_then(|_| wal.mark_synced()));
         if let Err(failure) = synced {
-            error!(%failure, "the log could not be synced at the end");
+            error!(%failure, "cannot sync the log at shutdown");
         }
     }
 
@@ -499,10 +499,11 @@ impl LogWriter {
                     match outcome {
                         Err(failure) if !was_full => warn!(
                             %failure,
-                            "no room for the next log segment: writes are refused once the present \
-                             one is full"
+                            "no space for the next log segment: writes will be refused once the current one is full"
                         ),
-                        Ok(()) if was_full => info!("the log has room again: writes are taken"),
+                        Ok(()) if was_full => {
+                            info!("the log has free space again: accepting writes")
+                        }
                         _ => {}
                     }
                 }
@@ -525,7 +526,7 @@ impl LogWriter {
                 Ok(false) => {}
                 // If it is the log that failed, the next append finds out.
                 Err(failure) => {
-                    warn!(%failure, "what keeps the full log from being cut cannot be moved");
+                    warn!(%failure, "cannot relocate entries to free a segment of the full log");
                 }
             }
         }

@@ -104,7 +104,7 @@ pub(crate) fn begin(running: &Arc<Running>, cell: &Cell, reads: LongReads) {
         run(&on_thread, cell);
     });
     if let Err(error) = begun {
-        warn!(%error, "a thread for long reads could not be started; they hold others up");
+        warn!(%error, "cannot start a thread for long reads; they will delay other requests");
         run(running, cell);
     }
 }

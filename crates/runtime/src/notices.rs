@@ -47,7 +47,7 @@ impl Store {
     /// Who hears of what keys go through; to be set once. It is called by any thread and must be short.
     pub fn set_notice_listener(&self, hear: impl Fn(&[Heard<'_>]) + Send + Sync + 'static) {
         if self.notices.listener.set(Box::new(hear)).is_err() {
-            debug!("somebody listens already");
+            debug!("an event listener is already registered");
         }
     }
 

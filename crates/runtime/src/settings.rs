@@ -56,7 +56,7 @@ impl Store {
         let known = self.known.lock();
         follow(&known);
         if self.known.follower.set(Box::new(follow)).is_err() {
-            debug!("somebody follows already");
+            debug!("a settings listener is already registered");
         }
     }
 
@@ -81,7 +81,7 @@ impl Store {
         if map.settings.version > self.known.lock().version() {
             match Settings::decode(&map.settings.bytes) {
                 Ok(settings) => self.hear_settings(settings),
-                Err(error) => warn!(error, "the settings of the cluster cannot be read"),
+                Err(error) => warn!(error, "cannot read the cluster settings"),
             }
         }
         self.known.has_map.store(true, Ordering::Release);

@@ -183,7 +183,7 @@ impl SnapshotThreads {
         self.transfers.stop();
         let thread = lock(&self.maker).take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
-            error!("the thread that makes snapshots ended in a panic");
+            error!("the snapshot thread panicked");
         }
     }
 }
@@ -391,7 +391,7 @@ impl Worker {
         };
         let abandoned = cell.with_keyspace(|keyspace| making.abandon(Some(keyspace)));
         if let Err(error) = abandoned {
-            warn!(%error, "an unfinished snapshot was left behind");
+            warn!(%error, "cannot remove an unfinished snapshot");
         }
         Err(failure)
     }
@@ -459,7 +459,7 @@ fn read_entries(log: &LogWriter, shard: ShardId, wanted: &WantedEntries) -> Orde
         _ => read(),
     };
     let entries = entries.unwrap_or_else(|error| {
-        warn!(shard = shard.0, %error, "entries cannot be read back: a follower is sent a snapshot instead");
+        warn!(shard = shard.0, %error, "cannot read log entries for a follower; sending a snapshot instead");
         Vec::new()
     });
     Order::EntriesRead { replica, entries }

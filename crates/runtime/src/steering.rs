@@ -99,7 +99,7 @@ impl Helm {
     /// Hands news over.
     pub fn tell(&self, news: News) {
         if self.inputs.send(Input::News(news)).is_err() {
-            debug!("news came after the end");
+            debug!("dropped a control event during shutdown");
         }
     }
 
@@ -149,8 +149,8 @@ impl Steering {
                 warn!(
                     file = %path.display(),
                     what,
-                    "the kept map of the cluster is damaged: it will come from other nodes; where there are none, restore \
-                     this file, and nothing else, from a copy"
+                    "the stored cluster map is damaged and will be fetched from other nodes; if there are none, \
+                     restore only this file from a backup"
                 );
                 None
             }
@@ -159,7 +159,7 @@ impl Steering {
         let map = kept.and_then(|bytes| match ClusterMap::decode(&bytes) {
             Ok(map) => Some(map),
             Err(error) => {
-                warn!(%error, "the kept map cannot be read; it will come from other nodes");
+                warn!(%error, "cannot read the stored cluster map; it will be fetched from other nodes");
                 None
             }
         });
@@ -219,11 +219,11 @@ impl Steering {
             tokio::select! {
                 input = self.inputs.recv() => match input {
                     Some(input) => self.take(input, &mut actions),
-                    None => return SteeringError::Stopped("nobody steers this node".into()),
+                    None => return SteeringError::Stopped("the cluster control task has stopped".into()),
                 },
                 change = changed.changed() => {
                     if change.is_err() {
-                        return SteeringError::Stopped("the peers are gone".into());
+                        return SteeringError::Stopped("the peer transport has stopped".into());
                     }
                     self.look_at_hosts(&peers, &mut actions);
                 }
@@ -359,7 +359,7 @@ impl Steering {
                 Action::Found { map } => {
                     Store::found(&self.dirs(), self.segment_size(), &map, self.identity.node)?;
                     self.belong(&map)?;
-                    info!(cluster_id = %map.cluster, shards = map.shards, "founded a cluster");
+                    info!(cluster_id = %map.cluster, shards = map.shards, "bootstrapped a cluster");
                 }
                 Action::Joined { map, .. } => {
                     Store::join(&self.dirs(), self.segment_size())?;
@@ -371,7 +371,7 @@ impl Steering {
                 Action::Send { to, bytes } => send(peers, to, &bytes),
                 Action::Dial { node, address } => match address.parse() {
                     Ok(address) => peers.dial(node, address),
-                    Err(error) => warn!(%node, address, %error, "a member cannot be dialled"),
+                    Err(error) => warn!(%node, address, %error, "cannot connect to a member"),
                 },
                 Action::Know {
                     node,
@@ -385,13 +385,13 @@ impl Steering {
                     let kept =
                         tokio::task::spawn_blocking(move || folder.store_identity(&identity)).await;
                     if let Ok(Err(error)) = kept {
-                        warn!(%error, "an older copy of the data folder would not be noticed: its identity cannot be written");
+                        warn!(%error, "cannot write the identity file; a restored old copy of the data directory would go undetected");
                     }
                 }
                 Action::Forming(reason) => {
                     let gist = gist(&reason);
                     if self.forming != gist {
-                        info!(reason, "no data is served yet");
+                        info!(reason, "not serving data yet");
                         self.forming = gist;
                     }
                     self.store.set_forming(reason.clone());
@@ -405,7 +405,7 @@ impl Steering {
                     if let Some(reply) = self.asked.remove(&ticket.0)
                         && reply.send(answer).is_err()
                     {
-                        debug!("who asked has gone");
+                        debug!("dropped a reply: the caller is gone");
                     }
                 }
                 Action::Stop(reason) => return Err(SteeringError::Stopped(reason)),
@@ -452,8 +452,8 @@ impl Steering {
         let kept = tokio::task::spawn_blocking(move || folder.store_map(&bytes)).await;
         match kept {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => warn!(%error, "the map could not be kept"),
-            Err(error) => warn!(%error, "the map could not be kept"),
+            Ok(Err(error)) => warn!(%error, "cannot store the cluster map"),
+            Err(error) => warn!(%error, "cannot store the cluster map"),
         }
         if self.store.shards() == 0 && self.identity.cluster.is_some() {
             self.recover(Some(map))?;
@@ -471,9 +471,7 @@ impl Steering {
         }
         let opened = self.store.open(&self.dirs())?;
         let Some(map) = opened.map().or(map).cloned() else {
-            warn!(
-                "the map of the cluster is not here; the shards start when another node tells it"
-            );
+            warn!("no local cluster map; shards will start once another node sends it");
             return Ok(());
         };
         self.store.hear_settings_of(&map);
@@ -487,9 +485,9 @@ impl Steering {
         let before = self.view.borrow().state;
         let is_worse = state > before && before != ClusterState::Forming;
         if is_worse {
-            warn!(%state, %before, "the cluster's state has changed");
+            warn!(%state, %before, "cluster state changed");
         } else if state != before {
-            info!(%state, %before, "the cluster's state has changed");
+            info!(%state, %before, "cluster state changed");
         }
         self.view.send_modify(|view| view.state = state);
     }
@@ -501,7 +499,7 @@ fn send(peers: &Peers, to: NodeId, bytes: &[u8]) {
     for parcel in outbox.drain() {
         // What matters is said again.
         if let Err(error) = peers.send(parcel.to, parcel.payload) {
-            debug!(node = %to, %error, "not sent");
+            debug!(node = %to, %error, "cannot send a message to a peer");
         }
     }
 }
@@ -561,7 +559,7 @@ fn disk_space(folder: &Path) -> (u64, u64) {
     match rustix::fs::statvfs(folder) {
         Ok(disk) => (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize),
         Err(error) => {
-            debug!(%error, "the disk does not tell its space");
+            debug!(%error, "cannot determine free disk space");
             (0, 0)
         }
     }

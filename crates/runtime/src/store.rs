@@ -181,7 +181,7 @@ impl Store {
                 .read()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone(),
-            Some(_) => "the shard has no leader that could be reached; try again".into(),
+            Some(_) => "the shard has no reachable leader; try again".into(),
         }
     }
 

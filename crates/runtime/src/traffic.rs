@@ -38,7 +38,7 @@ impl Store {
     /// `tell` hands the news over and returns: it must not block, nor call the store.
     pub fn set_listener(&self, tell: impl Fn(News) + Send + Sync + 'static) {
         if self.traffic.on_news.set(Box::new(tell)).is_err() {
-            debug!("somebody listens already");
+            debug!("an event listener is already registered");
         }
     }
 
@@ -63,7 +63,7 @@ impl Store {
             }
             peer::Event::Payload { from, bytes } => {
                 if let Err(error) = self.take_payload(from, &bytes) {
-                    warn!(node = %from, %error, "a message of a node cannot be read");
+                    warn!(node = %from, %error, "cannot decode a message from a peer");
                 }
             }
         }
@@ -146,7 +146,7 @@ impl Traffic {
         for Parcel { to, payload, .. } in outbox.drain() {
             let outcome = self.peers.get().map(|peers| peers.send(to, payload));
             if let Some(Err(error)) = outcome {
-                debug!(node = %to, %error, "a message was not sent");
+                debug!(node = %to, %error, "cannot send a message");
                 taken = false;
             }
         }
@@ -192,10 +192,10 @@ impl Traffic {
             self.tell(News::Destroyed { shard, replica });
         }
         for refused in out.not_done.drain(..) {
-            debug!(shard = shard.0, %refused, "a change of members was not made");
+            debug!(shard = shard.0, %refused, "membership change rejected");
         }
         for (node, error) in out.complaints.drain(..) {
-            debug!(shard = shard.0, %node, %error, "a message of a replica was dropped");
+            debug!(shard = shard.0, %node, %error, "dropped a Raft message");
         }
     }
 
@@ -213,7 +213,7 @@ impl Traffic {
             None => Err(peer::SendError::NotConnected),
         };
         if let Err(error) = outcome {
-            debug!(shard = cell.shard().0, node = %to, %error, "not sent");
+            debug!(shard = cell.shard().0, node = %to, %error, "cannot send a message to a peer");
             if !forwards.is_empty() && cell.hear(FromPeer::Unsent { to, forwards }).is_err() {
                 unreachable!("a shard hears of what was not sent");
             }

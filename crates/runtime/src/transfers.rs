@@ -169,7 +169,7 @@ impl Transfers {
         self.shared.put(|inbox| inbox.stopping = true);
         let thread = lock(&self.thread).take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
-            error!("the thread that sends and receives snapshots ended in a panic");
+            error!("the snapshot transfer thread panicked");
         }
     }
 }
@@ -275,7 +275,7 @@ impl<D: Disk, S: Fn() -> bool, F: Fn(Event)> Worker<D, S, F> {
                 self.receiver.chunk(from, &body)
             };
             if let Err(error) = outcome {
-                warn!(%from, %error, "a message about a snapshot was ignored");
+                warn!(%from, %error, "ignored a snapshot transfer message");
             }
         }
         // After the wants: what was being received for it has ended.
@@ -295,7 +295,7 @@ impl<D: Disk, S: Fn() -> bool, F: Fn(Event)> Worker<D, S, F> {
             sender.close(|id| (id.shard, id.replica) == (shard, replica));
             let removed = snapshots.remove_replica(shard, replica);
             if let Err(error) = &removed {
-                warn!(shard = shard.0, replica = replica.0, %error, "a snapshot of a removed replica is still there");
+                warn!(shard = shard.0, replica = replica.0, %error, "cannot delete the snapshot of a removed replica");
             }
             removed.is_err()
         });
@@ -310,7 +310,7 @@ impl<D: Disk, S: Fn() -> bool, F: Fn(Event)> Worker<D, S, F> {
             (self.on_event)(Event::Send(letter));
         }
         for (SnapshotId { shard, index, .. }, error) in damaged {
-            error!(shard = shard.0, index, %error, "a snapshot cannot be sent; another one is made");
+            error!(shard = shard.0, index, %error, "cannot send the snapshot; taking a new one");
             (self.on_event)(Event::Damaged(shard));
         }
         for ((to, id), sent) in self.sender.take_sent() {
@@ -344,7 +344,7 @@ impl<D: Disk, S: Fn() -> bool, F: Fn(Event)> Worker<D, S, F> {
                     "received a snapshot"
                 );
                 if let Some(error) = left_behind {
-                    warn!(shard = id.shard.0, %error, "an older snapshot was left behind");
+                    warn!(shard = id.shard.0, %error, "cannot remove an older snapshot");
                 }
                 let order = Order::Install {
                     replica: id.replica,
@@ -356,12 +356,12 @@ impl<D: Disk, S: Fn() -> bool, F: Fn(Event)> Worker<D, S, F> {
             }
             Received::Failed { wanted, error } => {
                 let (shard, index) = (wanted.id.shard, wanted.id.index);
-                debug!(shard = shard.0, index, from = %wanted.from, %error, "a snapshot did not come");
+                debug!(shard = shard.0, index, from = %wanted.from, %error, "snapshot transfer failed");
                 (self.on_event)(Event::Order(shard, Order::FetchFailed));
             }
             Received::NoRoom { wanted, error } => {
                 let shard = wanted.id.shard;
-                warn!(shard = shard.0, %error, "a snapshot is not received for want of room; trying again later");
+                warn!(shard = shard.0, %error, "not enough disk space to receive a snapshot; trying again later");
             }
         }
     }

@@ -127,7 +127,7 @@ pub(crate) fn content(entry: &Entry) -> Content<'_> {
     match payload.first() {
         None => Content::Nothing,
         Some(&MEMBERS) => Content::Members(MemberChange::decode(payload).unwrap_or_else(|| {
-            panic!("log entry {} changes the members in a way that this version does not know: was it written by a newer one?", entry.index)
+            panic!("log entry {} has an unsupported membership change: was it written by a newer version?", entry.index)
         })),
         Some(&META) => Content::Meta(&payload[1..]),
         Some(&CHECK) => Content::Check(CheckEntry::decode(&payload[1..]).unwrap_or_else(|| {
@@ -135,7 +135,7 @@ pub(crate) fn content(entry: &Entry) -> Content<'_> {
         })),
         Some(_) => {
             let (origins, batch) = split_batch(payload)
-                .unwrap_or_else(|| panic!("log entry {} does not tell whose it is", entry.index));
+                .unwrap_or_else(|| panic!("log entry {} has a malformed origin", entry.index));
             Content::Batch(origins, batch)
         }
     }

@@ -68,7 +68,7 @@ pub enum RecoveryError {
         found: u64,
     },
     /// The replica was removed from this node.
-    #[error("the log says that this replica was removed from this node, but its snapshot is there")]
+    #[error("the log records the removal of this replica, but its snapshot still exists")]
     Removed,
     /// The recorded commit index lies past the end of the log.
     #[error("entries up to {commit} were committed, but the log ends at {last}")]

@@ -292,13 +292,13 @@ fn may_wait(command: &Command, args: &[&[u8]]) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum CommandsError {
     /// They end too early.
-    #[error("the request is cut off")]
+    #[error("truncated request")]
     Truncated,
     /// A command cannot be read.
     #[error("a command of the request cannot be read: {0}")]
     Command(#[from] LogError),
     /// What is said of the order of its commands is not so.
-    #[error("the request mixes up what reads and what writes")]
+    #[error("the request misclassifies reads and writes")]
     Order,
 }
 

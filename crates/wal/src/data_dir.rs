@@ -60,7 +60,7 @@ pub enum DataDirError {
         source: io::Error,
     },
     /// The identity file cannot be understood.
-    #[error("{} cannot be used: {what}. Restore it from a copy; or move the folder away, and the node starts as a new one", path.display())]
+    #[error("{} cannot be used: {what}. Restore it from a backup, or move the data directory aside to start as a new node", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -78,7 +78,7 @@ pub enum DataDirError {
         supported: u32,
     },
     /// There is a log but no identity.
-    #[error("{} is missing, though there is a log beside it. Restore it from a copy; or move the folder away, and the node starts as a new one", path.display())]
+    #[error("{} is missing, but the directory holds a log. Restore it from a backup, or move the data directory aside to start as a new node", path.display())]
     IdentityLost {
         /// The file.
         path: PathBuf,

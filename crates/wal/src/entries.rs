@@ -132,7 +132,7 @@ pub(crate) fn visit_records<D: Disk>(
                 break;
             };
             if last.is_some_and(|last| last != found.previous) {
-                let what = "a block before this one is damaged";
+                let what = "an earlier block is damaged";
                 return Err(WalError::corrupt(&segment.path, offset, what));
             }
             at.0 += found.block_length();
@@ -140,7 +140,7 @@ pub(crate) fn visit_records<D: Disk>(
             let mut records = &block[block::HEADER_BYTES..];
             while !records.is_empty() {
                 let record = Record::decode(&mut records).map_err(|error| {
-                    let what = format!("in an intact block {error}");
+                    let what = format!("invalid record in an intact block: {error}");
                     WalError::corrupt(&segment.path, offset, what)
                 })?;
                 if visit(&record).is_break() {
@@ -149,7 +149,7 @@ pub(crate) fn visit_records<D: Disk>(
             }
         }
         if at < place.end && place.end <= header.end() {
-            let what = "a block that was written there is damaged";
+            let what = "a written block is damaged";
             return Err(WalError::corrupt(
                 &segment.path,
                 at.0 - header.start.0,

@@ -36,7 +36,7 @@ pub enum WalError {
     /// An operation on a file failed. Unless it was while opening, the log is poisoned now: stop
     /// the process.
     #[error(
-        "cannot {operation} {}: {source}; what is on that disk is unknown until a restart reads it again", path.display()
+        "cannot {operation} {}: {source}; the state on disk is unknown until the node restarts", path.display()
     )]
     Io {
         /// What was tried.
@@ -49,15 +49,15 @@ pub enum WalError {
 
     /// A write or a sync failed before, and it is never retried, because the kernel may have
     /// dropped what it could not write: stop the process.
-    #[error("the log is closed, because a write or a sync of it failed before; restart the node")]
+    #[error("the log is closed after a failed write or sync; restart the node")]
     Poisoned,
 
     /// The log is damaged where it must not be. Refuse to start.
     #[error(
-        "{} is damaged at byte {offset}: {what}. This is no torn tail of a power cut: bytes that were safely \
-         stored have changed since. Where other nodes hold copies, move the data folder away: the node rejoins empty \
-         and is filled. Only where there are none restore the file from a backup: beside other copies an old one can \
-         cost what was acknowledged since", path.display()
+        "{} is damaged at byte {offset}: {what}. This is corruption of synced data, not a torn tail. If other \
+         nodes hold replicas, move the data directory aside: the node rejoins empty and catches up. Restore the \
+         file from a backup only if there are no other replicas: an old copy can make them lose acknowledged \
+         writes", path.display()
     )]
     Corrupt {
         /// The file.

@@ -108,7 +108,7 @@ impl Identity {
             .rsplit_once("crc32c ")
             .ok_or_else(|| damaged("its checksum is missing"))?;
         if crc != format!("{:08x}\n", crc32c::crc32c(lines.as_bytes())) {
-            return Err(damaged("its checksum is wrong"));
+            return Err(damaged("checksum mismatch"));
         }
         let mut lines = lines.lines();
         let mut field = |name: &str| {
@@ -123,7 +123,7 @@ impl Identity {
             })
         };
         let found =
-            number(field("piccolo-node")?).ok_or_else(|| damaged("its format is no number"))?;
+            number(field("piccolo-node")?).ok_or_else(|| damaged("the format is not a number"))?;
         if found != FORMAT {
             return Err(DataDirError::Version {
                 path: path.to_owned(),
@@ -135,7 +135,7 @@ impl Identity {
         let run = number(field("run")?).ok_or_else(|| damaged("the run id is malformed"))?;
         let incarnation = number(field("incarnation")?)
             .map(Incarnation)
-            .ok_or_else(|| damaged("the incarnation is no number"))?;
+            .ok_or_else(|| damaged("the incarnation is not a number"))?;
         let cluster = match field("cluster")? {
             "none" => None,
             id => Some(number(id).ok_or_else(|| damaged("the cluster id is malformed"))?),

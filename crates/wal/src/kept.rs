@@ -70,9 +70,9 @@ impl KeptFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(io("open")(error)),
         };
-        let size = file.length().map_err(io("measure"))?;
+        let size = file.length().map_err(io("stat"))?;
         if size > SIZE_MAX {
-            return Err(damaged("it is longer than it can be"));
+            return Err(damaged("the file is too large"));
         }
         let mut bytes = vec![0; size as usize];
         let count = file.read_at(&mut bytes, 0).map_err(io("read"))?;
@@ -80,10 +80,10 @@ impl KeptFile {
             .checked_sub(CRC_BYTES)
             .filter(|&end| end >= HEADER_BYTES && bytes[..8] == MAGIC && count == bytes.len())
         else {
-            return Err(damaged("it is cut off, or something else"));
+            return Err(damaged("the file is truncated or of another type"));
         };
         if u32_at(&bytes, end) != self.crc(&bytes[..end]) {
-            return Err(damaged("its checksum is wrong"));
+            return Err(damaged("checksum mismatch"));
         }
         let found = u32_at(&bytes, 8);
         if found != VERSION {
@@ -94,7 +94,7 @@ impl KeptFile {
             });
         }
         if u64_at(&bytes, 12) != (end - HEADER_BYTES) as u64 {
-            return Err(damaged("its length is wrong"));
+            return Err(damaged("length mismatch"));
         }
         bytes.truncate(end);
         bytes.drain(..HEADER_BYTES);
@@ -139,7 +139,8 @@ pub(crate) fn replace<D: Disk>(
     let file = disk.open(&temporary).or_else(|_| disk.create(&temporary));
     let file = file.map_err(io("create"))?;
     file.write_at(bytes, 0).map_err(io("write"))?;
-    file.set_length(bytes.len() as u64).map_err(io("cut"))?;
+    file.set_length(bytes.len() as u64)
+        .map_err(io("truncate"))?;
     file.sync().map_err(io("sync"))?;
     disk.rename(&temporary, &path).map_err(io("rename"))?;
     disk.sync_dir(data_dir)

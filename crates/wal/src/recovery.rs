@@ -93,7 +93,7 @@ pub(crate) fn recover<D: Disk>(
     let mut last = 0;
     let mut offset = reader.replay_segment(&segments[0], ledger)?;
     if offset == segment::HEADER_BYTES && segments[0].header.sequence > 1 {
-        let what = "the first block of the oldest segment is not intact";
+        let what = "the first block of the oldest segment is damaged";
         return Err(WalError::corrupt(&segments[0].path, offset, what));
     }
     while let Some(next) = segments.get(last + 1) {
@@ -201,7 +201,7 @@ fn open_segments<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<Segment<D>>, WalEr
         if let Some((_, start)) = expected
             && start != segment.header.start
         {
-            let what = "it does not begin where the segment before it ends";
+            let what = "the segment does not start where the previous one ends";
             return Err(WalError::corrupt(&segment.path, 32, what));
         }
         segments.push(segment);
@@ -325,7 +325,11 @@ impl Reader<'_> {
             let mut records = &bytes[block::HEADER_BYTES..];
             while !records.is_empty() {
                 let record = Record::decode(&mut records).map_err(|error| {
-                    WalError::corrupt(&segment.path, offset, format!("in an intact block {error}"))
+                    WalError::corrupt(
+                        &segment.path,
+                        offset,
+                        format!("invalid record in an intact block: {error}"),
+                    )
                 })?;
                 ledger.note(&record, segment.position(offset)..end);
                 (self.replay)(record).map_err(|source| WalError::Replay {
@@ -410,7 +414,7 @@ fn judge<D: Disk>(
         Some(number) => (&segments[number], segment::HEADER_BYTES),
     });
     let beyond = durable.0 - end.0;
-    let what = format!("no intact block begins there, yet {beyond} bytes more had been stored");
+    let what = format!("no valid block at this offset, but {beyond} more bytes had been synced");
     Err(WalError::corrupt(&segment.path, from, what))
 }
 

@@ -75,15 +75,11 @@ impl SegmentHeader {
             return Err(WalError::corrupt(
                 path,
                 bytes.len() as u64,
-                "the file ends in its header",
+                "truncated segment header",
             ));
         }
         if bytes[..8] != MAGIC || u32_at(bytes, 40) != crc32c::crc32c(&bytes[..40]) {
-            return Err(WalError::corrupt(
-                path,
-                0,
-                "the header of the segment is not intact",
-            ));
+            return Err(WalError::corrupt(path, 0, "the segment header is damaged"));
         }
         let found = u16::from_le_bytes([bytes[8], bytes[9]]);
         if found != VERSION.0 {
@@ -205,14 +201,14 @@ impl<D: Disk> Segment<D> {
             .map_err(|error| WalError::io("read", &path, error))?;
         let header = SegmentHeader::decode(&path, &bytes[..count])?;
         if header.sequence != sequence {
-            let what = format!("it says that it is segment {}", header.sequence);
+            let what = format!("the header belongs to segment {}", header.sequence);
             return Err(WalError::corrupt(&path, 16, what));
         }
         let length = file
             .length()
-            .map_err(|error| WalError::io("measure", &path, error))?;
+            .map_err(|error| WalError::io("stat", &path, error))?;
         if length != header.capacity {
-            let what = format!("it has {length} bytes, and {} were made", header.capacity);
+            let what = format!("the file has {length} bytes, expected {}", header.capacity);
             return Err(WalError::corrupt(&path, length.min(header.capacity), what));
         }
         let mut watermarks = [None; 2];
@@ -224,7 +220,7 @@ impl<D: Disk> Segment<D> {
             *watermark = (bytes == encode_watermark(sequence, position)).then_some(position);
         }
         if watermarks == [None; 2] {
-            let what = "neither watermark of the segment is intact";
+            let what = "both watermarks of the segment are damaged";
             return Err(WalError::corrupt(&path, watermark_offset(0), what));
         }
         Ok(Segment {

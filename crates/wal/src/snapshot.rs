@@ -51,7 +51,7 @@ pub enum SnapshotError {
         source: io::Error,
     },
     /// The file is damaged.
-    #[error("{} is damaged at byte {offset}: {what}. Where other nodes hold copies, move the data folder away: the node rejoins empty and is filled. Only where there are none restore the file from a backup: beside other copies an old one can cost what was acknowledged since", path.display())]
+    #[error("{} is damaged at byte {offset}: {what}. If other nodes hold replicas, move the data directory aside: the node rejoins empty and catches up. Restore the file from a backup only if there are no other replicas: an old copy can make them lose acknowledged writes", path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,

@@ -28,7 +28,7 @@ pub(crate) fn then(act: impl FnOnce() -> String + Send + 'static) -> Result<()> 
     let mut interrupts = {
         let _entered = runtime.enter();
         tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt())
-            .context("cannot listen to SIGINT")?
+            .context("cannot install the SIGINT handler")?
     };
     thread::spawn(move || {
         if runtime.block_on(interrupts.recv()).is_some() {

@@ -84,8 +84,7 @@ impl Status {
     /// # Errors
     /// It is no JSON, or has no state of a cluster.
     pub(super) fn read(json: &str) -> Result<Status> {
-        let value: Value =
-            serde_json::from_str(json).context("the node answers with what is no JSON")?;
+        let value: Value = serde_json::from_str(json).context("the node's reply is not JSON")?;
         let cluster = &value["cluster"];
         let nodes: Vec<Node> = list(&value["nodes"]).map(Node::read).collect();
         let replica = |value: &Value| Replica {
@@ -110,8 +109,7 @@ impl Status {
         Ok(Status {
             cluster: Cluster {
                 id: word(&cluster["id"]),
-                state: word(&cluster["state"])
-                    .context("the node does not tell the state of its cluster")?,
+                state: word(&cluster["state"]).context("the node's reply has no cluster state")?,
                 reason: word(&cluster["forming"]),
                 replicas: cluster["replicas"].as_u64(),
             },

@@ -23,7 +23,7 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
         writeln!(out, "  {copies}")?;
     }
     for node in status.nodes.iter().filter(|node| node.refuses_writes) {
-        writeln!(out, "  {} takes no writes: its disk is full", node.name)?;
+        writeln!(out, "  {} rejects writes: its disk is full", node.name)?;
     }
     let mut learners = status.shards.iter().flat_map(|shard| &shard.learners);
     if let Some(Replica { node, .. }) = learners.find(|learner| learner.forked) {
@@ -52,8 +52,8 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
             "memory",
             "disk free",
             "version",
-            "peers at",
-            "clients at",
+            "peer address",
+            "client address",
         ]);
         for node in &status.nodes {
             nodes.add(node_cells(node));
@@ -134,7 +134,7 @@ fn node_cells(node: &Node) -> Vec<String> {
 
 fn shard_cells(shard: &Shard) -> Vec<String> {
     let voters = match replicas(&shard.voters) {
-        voters if shard.is_planned && voters != UNKNOWN => format!("{voters} (as planned)"),
+        voters if shard.is_planned && voters != UNKNOWN => format!("{voters} (planned)"),
         voters => voters,
     };
     vec![
@@ -154,7 +154,7 @@ fn replicas(replicas: &[Replica]) -> String {
         return UNKNOWN.to_owned();
     }
     let one = |replica: &Replica| match (replica.alive, replica.lag) {
-        (Some(false), _) => format!("{} (away)", replica.node),
+        (Some(false), _) => format!("{} (down)", replica.node),
         (_, Some(lag @ 1..)) => format!("{} ({lag} behind)", replica.node),
         _ => replica.node.clone(),
     };

@@ -19,10 +19,10 @@ pub(super) const FAILURES: u32 = 20;
 fn afterwards(words: &[&str]) -> &'static str {
     match words {
         ["NODE", ..] => {
-            "the cluster goes on with that by itself; `piccolo status` shows how far it is"
+            "the operation continues in the background; `piccolo status` shows its progress"
         }
         _ => {
-            "the cluster ends the step that is under way; run the same command again to see the rest through"
+            "the cluster will finish the current step; run the same command again to complete the operation"
         }
     }
 }
@@ -40,10 +40,9 @@ struct Answer {
 impl Answer {
     /// Reads an answer: `done`, and more that depends on the wish.
     fn read(json: &str, words: &[&str]) -> Result<Answer> {
-        let value: Value =
-            serde_json::from_str(json).context("the node answers with what is no JSON")?;
+        let value: Value = serde_json::from_str(json).context("the node's reply is not JSON")?;
         let done = value["done"].as_bool();
-        let done = done.context("the node does not answer whether it is done")?;
+        let done = done.context("the node's reply has no completion status")?;
         Ok(Answer {
             done,
             text: told(&value, words, done),
@@ -68,7 +67,7 @@ fn told(answer: &Value, words: &[&str], done: bool) -> String {
             left("remaining_leaders")
         ),
         (["NODE", "DRAIN", ..], true) => {
-            format!("node {name} is drained: it leads no shard and gets nothing new")
+            format!("node {name} is drained: it leads no shard and gets no new replicas")
         }
         (["NODE", "DRAIN", ..], false) => format!(
             "node {name} is draining: {} leaders to go{}",
@@ -83,15 +82,15 @@ fn told(answer: &Value, words: &[&str], done: bool) -> String {
         (["SHARD", "MOVE", shard, ..], false) => {
             format!(
                 "shard {shard}: {}",
-                answer["step"].as_str().unwrap_or("under way")
+                answer["step"].as_str().unwrap_or("in progress")
             )
         }
         (["SHARD", "LEAD", shard, node], true) => format!("shard {shard} is led by {node}"),
         (["SHARD", "LEAD", shard, node], false) => format!(
-            "shard {shard} is still led by {}; {node} is to take over",
+            "shard {shard} is still led by {}; transferring leadership to {node}",
             answer["leader_name"].as_str().unwrap_or("another node")
         ),
-        _ => "under way".to_owned(),
+        _ => "in progress".to_owned(),
     }
 }
 
@@ -102,7 +101,8 @@ fn stuck(answer: &Value) -> String {
     match shards.join(", ") {
         none if none.is_empty() => none,
         shards => format!(
-            "; no other node may lead shard {shards} now: those with a replica are away, draining or leaving"
+            "; no other node can lead shard {shards} now: its other replicas are on nodes that are down, draining \
+             or leaving"
         ),
     }
 }
@@ -147,7 +147,7 @@ pub(super) fn repeat(node: &NodeToAsk, words: &[&str], out: &mut dyn Write) -> R
             }
             Err(error) if failures < FAILURES && may_pass(&error, answered) => {
                 failures += 1;
-                format!("asking again: {error:#}")
+                format!("retrying: {error:#}")
             }
             Err(error) => {
                 progress.clear();

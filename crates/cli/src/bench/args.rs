@@ -3,18 +3,18 @@
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 
-/// Drive a server (Piccolo, Redis or another that speaks RESP) with load and tell what it did.
+/// Benchmark Piccolo, Redis or any other RESP server.
 ///
 /// Each client sends a batch of PIPELINE requests, waits for all replies, and sends the next. Keys are
-/// drawn uniformly from KEYS keys of 16 bytes, which are written first, into database 0, and stay there. Give a second server with --vs to compare two
-/// in the same minutes, round by round; ratios are those of the first to the second.
+/// drawn uniformly from KEYS keys of 16 bytes, which are first written to database 0 and are not removed
+/// afterwards. With --vs, rounds alternate between two servers; ratios are first to second.
 #[derive(Args, Clone, Debug)]
 pub struct BenchArgs {
-    /// The server: host and port
+    /// Server address
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
     pub address: String,
 
-    /// A second server to compare with: each round runs on both, and which is first alternates
+    /// A second server to compare with: each round runs on both, in alternating order
     #[arg(long, value_name = "HOST:PORT")]
     pub vs: Option<String>,
 
@@ -22,40 +22,40 @@ pub struct BenchArgs {
     #[arg(long, value_name = "PASSWORD")]
     pub password: Option<String>,
 
-    /// How many connections
+    /// Number of connections
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub clients: u32,
 
-    /// How many requests a client sends before it waits for their replies
+    /// Number of requests that a client sends before waiting for replies
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub pipeline: u32,
 
-    /// What to send: GET, SET, both in equal parts at random, or nothing but the fill, to tell memory per key
+    /// Workload to run
     #[arg(long, value_enum, default_value_t = Op::Get)]
     pub op: Op,
 
-    /// What to send instead: words with blanks between them, commands with `;` between them, which a client then sends
-    /// together. {key} stands for a key, {digits} for its number, {value} for a value. Nothing is written first
+    /// Custom workload: one or more commands separated by ` ; `, sent together. {key} expands to a key, {digits} to
+    /// its number, {value} to a value. Keys are not preloaded
     #[arg(long, value_name = "WORDS", conflicts_with = "op")]
     pub command: Option<String>,
 
-    /// How many keys to choose from (`key:000000000000` and up)
+    /// Number of distinct keys (`key:000000000000` and up)
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
     pub keys: u64,
 
-    /// Do not write the keys first: GETs count misses, SETs create
+    /// Do not preload the keys: GETs miss and SETs create keys
     #[arg(long)]
     pub no_fill: bool,
 
-    /// The size of values
+    /// Value size
     #[arg(long, value_name = "BYTES", default_value_t = 64)]
     pub value_size: usize,
 
-    /// How long each round is measured, after a warm-up of at most half a second
+    /// Duration of each round, after a warm-up of at most half a second
     #[arg(long, value_name = "S", default_value_t = 5.0)]
     pub seconds: f64,
 
-    /// How many rounds [default: 1; with --vs: 5]
+    /// Number of rounds [default: 1; with --vs: 5]
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub rounds: Option<u32>,
 
@@ -71,9 +71,9 @@ pub enum Op {
     Get,
     /// `SET key value`.
     Set,
-    /// Either of them, with a probability of one half each.
+    /// GET or SET at random, in equal parts.
     Mixed,
-    /// Each key is set once, pipelined, and memory is compared before and after: on servers started for it.
+    /// Set each key once and report the memory used per key. Use a newly started server.
     Fill,
 }
 
@@ -111,7 +111,10 @@ impl BenchArgs {
     /// What the declarations above cannot say.
     pub(crate) fn check(&self) -> Result<()> {
         if !(0.01..=86_400.0).contains(&self.seconds) {
-            bail!("--seconds is between 0.01 and 86400, not {}", self.seconds);
+            bail!(
+                "--seconds must be between 0.01 and 86400, got {}",
+                self.seconds
+            );
         }
         let batch = self
             .value_size
@@ -119,7 +122,7 @@ impl BenchArgs {
             .saturating_mul(self.pipeline as usize);
         if batch > BenchArgs::MAX_BATCH_BYTES {
             bail!(
-                "--pipeline {} of --value-size {} is more than {} MiB at once: lower one of them",
+                "--pipeline {} with --value-size {} exceeds {} MiB per batch: lower one of them",
                 self.pipeline,
                 self.value_size,
                 BenchArgs::MAX_BATCH_BYTES >> 20

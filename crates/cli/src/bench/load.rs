@@ -123,10 +123,7 @@ impl Load {
                 return Ok(false);
             }
             if now - self.heard > SILENCE {
-                bail!(
-                    "the server has answered nothing for {} s",
-                    SILENCE.as_secs()
-                );
+                bail!("no reply from the server for {} s", SILENCE.as_secs());
             }
             progress.show(now, self.turn.tally.commands);
             let wake = until.min(progress.next());
@@ -189,7 +186,7 @@ impl Client {
                 Ok(read) => read,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(error) => return Err(error).context("the connection broke"),
+                Err(error) => return Err(error).context("connection lost"),
             };
             self.partial.clear();
             let skipped = self.to_skip.min(kept + read);
@@ -229,7 +226,7 @@ fn write(stream: &mut TcpStream, bytes: &[u8]) -> Result<usize> {
             Err(error) if error.kind() == ErrorKind::WouldBlock => break,
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             // As it stands it would be taken for one of standard output.
-            Err(error) => bail!("the connection broke: {error}"),
+            Err(error) => bail!("connection lost: {error}"),
         }
     }
     Ok(written)

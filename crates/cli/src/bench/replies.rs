@@ -110,7 +110,7 @@ impl Counter {
             }
         }
         if *awaited == 0 && at < bytes.len() {
-            bail!("it answered more than it was asked");
+            bail!("the server sent more replies than requests");
         }
         Ok(Counted {
             consumed: at.min(bytes.len()),

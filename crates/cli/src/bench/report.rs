@@ -20,7 +20,7 @@ pub(crate) fn heading(out: &mut dyn Write, args: &BenchArgs, servers: &[Server])
     for (letter, server) in LETTERS.iter().zip(servers) {
         let process = match &server.process {
             Some(process) => format!("process {}", process.pid),
-            None => "not a process of this machine: its CPU and RAM are not known".to_owned(),
+            None => "not a local process: CPU and RAM usage unknown".to_owned(),
         };
         writeln!(
             out,
@@ -39,7 +39,7 @@ pub(crate) fn heading(out: &mut dyn Write, args: &BenchArgs, servers: &[Server])
     }
     writeln!(
         out,
-        "{}: {} clients, pipeline {}, {keys} keys of 16 B{}, values of {} B, {} s a round\n",
+        "{}: {} clients, pipeline {}, {keys} keys of 16 B{}, values of {} B, {} s per round\n",
         args.what(),
         args.clients,
         args.pipeline,
@@ -78,7 +78,7 @@ pub(crate) fn round(
     if round.own_share > BUSY {
         writeln!(
             out,
-            "        the generator used a whole CPU: the server may be able to do more"
+            "        the load generator saturated a CPU: the server may be faster than measured"
         )?;
     }
     if let Some(first) = &round.first_error {
@@ -266,7 +266,7 @@ pub(crate) fn filled(out: &mut dyn Write, index: usize, filled: &Filled) -> Resu
     if filled.was_not_empty() {
         writeln!(
             out,
-            "   It was not empty before: keys that were there are written anew and not counted."
+            "   The server was not empty: existing keys were overwritten and are not counted."
         )?;
     }
     out.flush()?;

@@ -43,7 +43,7 @@ fn server_name(info: &HashMap<String, String>) -> String {
             return format!("{name} {version}");
         }
     }
-    "a server that does not tell its name".to_owned()
+    "unknown server".to_owned()
 }
 
 #[cfg(test)]
@@ -60,6 +60,6 @@ mod tests {
         };
         assert_eq!(server_name(&info(&["redis"])), "redis 7.0.15");
         assert_eq!(server_name(&info(&["redis", "piccolo"])), "piccolo 7.0.15");
-        assert!(server_name(&info(&[])).contains("not tell"));
+        assert!(server_name(&info(&[])).contains("unknown server"));
     }
 }

@@ -134,7 +134,7 @@ impl<W: Write> Exporter<'_, W> {
             Value::Integer(at) => u64::try_from(*at).ok(),
             _ => None,
         };
-        let value = rdb::open(payload).context("a value came damaged")?;
+        let value = rdb::open(payload).context("received a corrupt value")?;
         self.file.entry(db, key, expires_at, value)?;
         self.tally.add_key(payload.len());
         Ok(())
@@ -168,7 +168,7 @@ impl<W: Write> Exporter<'_, W> {
             match refusal {
                 None => return Ok(replies),
                 Some(text) if may_pass(text) => {
-                    patience.wait(anyhow!("{} answers {text}", self.target))?;
+                    patience.wait(anyhow!("{} replied {text}", self.target))?;
                 }
                 Some(text) => bail!("{} refuses: {text}", self.target),
             }

@@ -83,8 +83,7 @@ impl Download {
             ensure!(marker == self.marker.as_bytes(), "the end marker is wrong");
             Ok(exported)
         });
-        whole
-            .context("the transfer broke off (the node's log has the reason); run the export again")
+        whole.context("the transfer was interrupted (see the node's log); run the export again")
     }
 }
 

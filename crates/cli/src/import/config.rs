@@ -61,7 +61,7 @@ pub(super) fn restore(
                 tally.refuse(&format!("{what}, refused with {text}"), args[2]);
                 return Ok(0);
             }
-            patience.wait(anyhow!("{target} answers {text}"))?;
+            patience.wait(anyhow!("{target} replied {text}"))?;
         }
         Ok(1)
     };

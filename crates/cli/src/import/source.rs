@@ -144,7 +144,7 @@ impl Url {
         let (login, host) = host.rsplit_once('@').unwrap_or(("", host));
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         let word = |text: &str| -> Result<Option<String>> {
-            let word = unescaped(text).context("a % in it is not followed by two digits")?;
+            let word = unescaped(text).context("a % is not followed by two hexadecimal digits")?;
             Ok(Some(word).filter(|word| !word.is_empty()))
         };
         let db = match path {
@@ -152,7 +152,7 @@ impl Url {
             number => Some(
                 number
                     .parse()
-                    .context("the database is no number")
+                    .context("the database is not a number")
                     .context(FORM)?,
             ),
         };
@@ -196,14 +196,14 @@ impl Source {
     /// There is nothing that can be imported.
     pub(crate) fn open(text: &str, rescues: bool) -> Result<Source> {
         if let Some(rest) = text.strip_prefix("redis://") {
-            let url = Url::parse(rest).with_context(|| "the source cannot be understood")?;
+            let url = Url::parse(rest).with_context(|| "invalid source URL")?;
             return Source::of_server(url, rescues);
         }
         if rescues {
-            bail!("--rescue reads from a node that runs: give redis://HOST:PORT");
+            bail!("--rescue needs a running node as its source: give redis://HOST:PORT");
         }
         if let Some((scheme, _)) = text.split_once("://") {
-            bail!("a source of {scheme}:// is not known: give a dump file, or redis://HOST:PORT");
+            bail!("unsupported source scheme {scheme}://: give an RDB file or redis://HOST:PORT");
         }
         let path = Path::new(text);
         let cannot = || format!("cannot read {}", path.display());
@@ -211,13 +211,13 @@ impl Source {
         let metadata = file.metadata().with_context(cannot)?;
         if !metadata.is_file() {
             bail!(
-                "{} is no file that can be read twice: save what comes from there to one first",
+                "{} is not a regular file, and import reads its source twice: save it to a file first",
                 path.display()
             );
         }
         let bytes = metadata.len();
         if bytes > LARGE_BYTES {
-            eprintln!("looking whether {} is whole", path.display());
+            eprintln!("validating {}", path.display());
         }
         // Its checksum stands at the end, and what was imported by then would stay.
         let mut input = BufReader::with_capacity(FILE_BUFFER_BYTES, file);
@@ -262,7 +262,7 @@ impl Source {
         }
         let mut control = Control::connect(&target).with_context(|| {
             format!(
-                "cannot read from the source {target}; a user and a password of its own stand in its URL, \
+                "cannot read from the source {target}; put its credentials in the URL, \
                  redis://USER:PASSWORD@HOST:PORT, with %40 for @ and %2F for /"
             )
         })?;
@@ -302,7 +302,7 @@ impl Source {
         let mut control = Control::connect(&target)?;
         if !control.info("piccolo")?.contains_key("piccolo_version") {
             bail!(
-                "{target} is no Piccolo; a Redis writes its dump file itself: redis-cli --rdb FILE"
+                "{target} is not a Piccolo node; to get an RDB file from Redis, run redis-cli --rdb FILE"
             );
         }
         Ok(Source::Server {
@@ -494,7 +494,7 @@ fn databases(control: &mut Control, wanted: Option<u64>) -> Result<Vec<(u64, u64
         for db in (0..PICCOLO_DATABASES).filter(|db| wanted.is_none_or(|only| only == *db)) {
             control.call(&[b"SELECT", db.to_string().as_bytes()])?;
             let Value::Integer(keys) = control.call(&[b"DBSIZE"])? else {
-                bail!("DBSIZE is not answered with a number");
+                bail!("the reply to DBSIZE is not an integer");
             };
             databases.push((db, keys.unsigned_abs()));
         }
@@ -568,10 +568,10 @@ fn scan(
         let count = PIECE_KEYS.to_string();
         let reply = link.call(db, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()])?;
         let Value::Array(parts) = reply else {
-            bail!("{target} answers SCAN with {reply:?}")
+            bail!("unexpected reply from {target} to SCAN: {reply:?}")
         };
         let Ok([Value::Bulk(next), Value::Array(keys)]) = <[Value; 2]>::try_from(parts) else {
-            bail!("{target} answers SCAN with something else than a cursor and keys");
+            bail!("the reply from {target} to SCAN is not a cursor and a list of keys");
         };
         let keys = keys.into_iter().filter_map(|key| match key {
             Value::Bulk(key) => Some(key),
@@ -587,12 +587,12 @@ fn scan(
             let same = std::mem::replace(&mut run, run_id(link)?) == run;
             broken = link.broken();
             if !same && once {
-                bail!("another node has come to {target} while its keys were read: start again");
+                bail!("a different node took over {target} during the scan: run the command again");
             }
             if !same {
                 eprintln!(
-                    "{target} has started anew: its keys are read from the beginning, and those that are here already, also \
-                         by this import, count as such"
+                    "{target} restarted: scanning it again from the beginning; keys imported so far will be \
+                     counted as already existing"
                 );
                 cursor = b"0".to_vec();
                 continue;

@@ -209,7 +209,7 @@ impl<'s> Worker<'s> {
                     return Ok(());
                 }
             }
-            patience.wait(anyhow!("{} answers {text}", self.address))?;
+            patience.wait(anyhow!("{} replied {text}", self.address))?;
         }
     }
 
@@ -335,7 +335,7 @@ impl<'s> Worker<'s> {
                 patience.renew();
             }
             if let Some(text) = last {
-                patience.wait(anyhow!("{} answers {text}", self.address))?;
+                patience.wait(anyhow!("{} replied {text}", self.address))?;
             }
         }
         Ok(())

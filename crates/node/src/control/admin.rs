@@ -100,15 +100,14 @@ impl Control {
                         Err(busy) => Err(busy),
                     }
                 }
-                Some(leader) if leader == self.node() => Err(
-                    "CLUSTERDOWN shard 0 has no majority of its replicas, so nothing can be decided; nothing was changed"
-                        .into(),
-                ),
+                Some(leader) if leader == self.node() => {
+                    Err("CLUSTERDOWN shard 0 has no quorum; nothing was changed".into())
+                }
                 Some(leader) => Err(format!(
                     "CLUSTERDOWN this node has no connection to node {leader}, which leads shard 0; nothing \
                      was changed"
                 )),
-                None => Err("CLUSTERDOWN shard 0 has no leader that this node knows of; nothing was changed".into()),
+                None => Err("CLUSTERDOWN shard 0 has no known leader; nothing was changed".into()),
             }
         };
         actions.push(Action::AdminReply { ticket, answer });
@@ -124,7 +123,7 @@ impl Control {
     ) -> Result<(), String> {
         if self.asked.waiting.len() >= ASKED_MAX {
             return Err(format!(
-                "TRYAGAIN {ASKED_MAX} commands wait for their answers on this node; nothing was changed"
+                "TRYAGAIN {ASKED_MAX} admin requests are already pending on this node; nothing was changed"
             ));
         }
         self.asked.next += 1;
@@ -152,8 +151,8 @@ impl Control {
             let waits = now < *until;
             if !waits {
                 let answer = Err(
-                    "TRYAGAIN the leader of shard 0 did not answer; the command may have been taken, and \
-                     may be given again"
+                    "TRYAGAIN the leader of shard 0 did not reply; the command may have been accepted and is safe \
+                     to retry"
                         .into(),
                 );
                 let ticket = *ticket;
@@ -174,7 +173,7 @@ impl Control {
             Some(map) if self.leads_meta() => map.clone(),
             _ => {
                 return Err(format!(
-                    "TRYAGAIN node {} does not lead shard 0 any more; nothing was changed",
+                    "TRYAGAIN node {} no longer leads shard 0; nothing was changed",
                     self.config.local.name
                 ));
             }
@@ -194,8 +193,7 @@ impl Control {
                     .any(|(&other, entry)| other != node && entry.state == NodeState::Member);
                 if !others {
                     return Err(format!(
-                        "ERR node {} is the last one that may lead, so it cannot be drained; let another node \
-                         join first",
+                        "ERR cannot drain node {}: it is the last node that can lead shards; add another node first",
                         map.nodes[&node].name
                     ));
                 }
@@ -310,7 +308,7 @@ impl Control {
         check_shard(map, shard)?;
         let Move { from, to } = wanted;
         if from == to {
-            return Err("ERR a replica cannot move to the node that it is on".into());
+            return Err("ERR source and destination nodes are the same".into());
         }
         let name = |node: NodeId| map.nodes[&node].name.as_str();
         let membership = self
@@ -336,7 +334,7 @@ impl Control {
             ));
         } else if map.nodes[&to].state != NodeState::Member {
             return Err(format!(
-                "ERR node {} is draining or leaving and gets no replicas; undrain it or choose another node",
+                "ERR node {} is draining or leaving and accepts no replicas; undrain it or choose another node",
                 name(to)
             ));
         } else if !is_under_way
@@ -392,14 +390,14 @@ impl Control {
                 .find(|voter| voter.node == node);
             let voter = voter.ok_or_else(|| {
                 format!(
-                    "ERR node {} has no voting replica of shard {}; `piccolo shard move` brings one there",
+                    "ERR node {} has no voting replica of shard {}; move one there with `piccolo shard move`",
                     map.nodes[&node].name, shard.0
                 )
             })?;
             let name = &map.nodes[&node].name;
             if !self.is_up(node) {
                 return Err(format!(
-                    "ERR node {name} is not there, so it cannot lead; nothing was changed"
+                    "ERR node {name} is down, so it cannot lead; nothing was changed"
                 ));
             }
             if map.nodes[&node].state != NodeState::Member {

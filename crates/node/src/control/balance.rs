@@ -263,7 +263,7 @@ impl Control {
                     self.join_rejected((node, incarnation), answer_to, &rejected, actions);
                 }
                 Purpose::Plan => {
-                    let text = format!("a change of the map was not made: {rejected}");
+                    let text = format!("cluster map change rejected: {rejected}");
                     self.log(false, text, actions);
                 }
             }
@@ -319,8 +319,7 @@ impl Control {
                         && self.has_taken_over(**other, node, silent(&node))
                 })?;
                 let text = format!(
-                    "node {node} ({}, {}) leaves the cluster: it is gone, and node {other} has taken its \
-                     address",
+                    "removing node {node} ({}, {}) from the cluster: it is down, and node {other} has taken its address",
                     entry.name, entry.address
                 );
                 Some((node, text))

@@ -106,8 +106,8 @@ impl Control {
         match clusters[..] {
             [] => match self.founders(None) {
                 Ok(founders) if founders.len() == 1 && now < self.listens_until() => {
-                    let reason = "the cluster is forming: this node would found it alone, and listens first whether \
-                                  one calls that has known it before";
+                    let reason =
+                        "the cluster is forming: waiting for existing members before bootstrapping";
                     self.tell_forming(reason.into(), actions);
                 }
                 Ok(founders) => self.begin(&founders, now, actions),
@@ -124,8 +124,8 @@ impl Control {
                     .collect();
                 self.tell_forming(
                     format!(
-                        "this node joins no cluster, as its peers belong to several: {}; let \
-                         discovery.hosts name nodes of one of them",
+                        "cannot join: the peers belong to different clusters: {}; list nodes of only one cluster \
+                         in discovery.hosts",
                         members.join(", ")
                     ),
                     actions,
@@ -148,11 +148,11 @@ impl Control {
             ));
         }
         if self.founding.views.is_empty() {
-            return Err("the cluster is forming: the hosts were not dialled yet".into());
+            return Err("the cluster is forming: connecting to discovery.hosts".into());
         }
         if !self.founding.is_founder() {
             return Err(
-                "this node is not among discovery.hosts, and its founders have no cluster yet"
+                "this node is not in discovery.hosts, and the nodes listed there have not bootstrapped a cluster yet"
                     .into(),
             );
         }
@@ -160,7 +160,7 @@ impl Control {
             let peer = self.peers.get(node);
             let Some(introduction) = peer.and_then(|peer| peer.introduction.as_ref()) else {
                 return Err(format!(
-                    "the cluster is forming: waiting for {} to introduce itself",
+                    "the cluster is forming: waiting for {} to send its configuration",
                     self.title(node)
                 ));
             };
@@ -168,8 +168,8 @@ impl Control {
                 && cluster != Some(agreed)
             {
                 return Err(format!(
-                    "the cluster is forming: waiting for {}, which has agreed to found cluster {agreed} and \
-                     tells what that needs",
+                    "the cluster is forming: waiting for {}, which has agreed to bootstrap cluster {agreed}; see \
+                     its log",
                     self.title(node)
                 ));
             }
@@ -194,8 +194,8 @@ impl Control {
             return Ok(());
         }
         Err(format!(
-            "discovery.hosts differs between founders, so no cluster is founded: {}; let all of them have \
-             the same list and start them again",
+            "cannot bootstrap: discovery.hosts differs between the initial members: {}; set the same list on all \
+             of them and restart them",
             differences.join("; ")
         ))
     }
@@ -214,8 +214,8 @@ impl Control {
                     true => ("replicas", own.replicas, other.replicas),
                 };
                 return Err(format!(
-                    "cluster.{setting} differs between founders, so no cluster is founded: {here} here, {there} at \
-                     {}; let all of them have the same and start them again",
+                    "cannot bootstrap: cluster.{setting} differs between the initial members: {here} here, \
+                     {there} at {}; set the same value on all of them and restart them",
                     self.title(node)
                 ));
             }
@@ -233,7 +233,8 @@ impl Control {
         match founders.first() {
             Some(&lowest) if lowest != this => {
                 let reason = format!(
-                    "the cluster is forming: all founders have met, and {} is to propose it",
+                    "the cluster is forming: all initial members are connected; waiting for the bootstrap \
+                     proposal from {}",
                     self.title(lowest)
                 );
                 return self.tell_forming(reason, actions);
@@ -321,7 +322,7 @@ impl Control {
             }
         }
         let text = format!(
-            "founded cluster {} of {} nodes, {} shards",
+            "bootstrapped cluster {} of {} nodes, {} shards",
             map.cluster,
             map.nodes.len(),
             map.shards
@@ -381,7 +382,10 @@ impl Control {
             return if held.cluster() == proposal.cluster() {
                 Ok(false)
             } else {
-                Err(format!("it has agreed to found cluster {}", held.cluster()))
+                Err(format!(
+                    "it has agreed to bootstrap cluster {}",
+                    held.cluster()
+                ))
             };
         }
         if let Some((_, member)) = self
@@ -390,7 +394,7 @@ impl Control {
             .find(|(_, peer)| peer.info.cluster.is_some())
         {
             return Err(format!(
-                "it has met {}, which has a cluster",
+                "it is connected to {}, which already belongs to a cluster",
                 member.title()
             ));
         }
@@ -402,7 +406,7 @@ impl Control {
             return Err("its cluster.shards or cluster.replicas differs".into());
         }
         if self.founders(Some(proposal.cluster()))? != *founders {
-            return Err("its hosts lead to other nodes".into());
+            return Err("its discovery.hosts resolve to different nodes".into());
         }
         Ok(true)
     }
@@ -421,17 +425,17 @@ impl Control {
                 let title = self.title_in(proposal, node);
                 if let Some(other) = replaced(node) {
                     return Some(format!(
-                        "{title}, at whose address is now the empty node {other}"
+                        "{title}, whose address now belongs to the empty node {other}"
                     ));
                 }
                 if !missing.contains(&node) {
                     return None;
                 }
                 if !self.peers.is_alive(node) {
-                    return Some(format!("{title}, which is not there"));
+                    return Some(format!("{title}, which is unreachable"));
                 }
                 Some(match self.founding.declined.get(&node) {
-                    Some(why) => format!("{title}, which says: {why}"),
+                    Some(why) => format!("{title}, which declined: {why}"),
                     None => format!("{title} to agree"),
                 })
             })
@@ -451,8 +455,8 @@ impl Control {
                 .all(|&node| node == self.node() || self.peers.is_alive(node));
         if is_replaced && all_are_empty {
             text.push_str(
-                "; this founding cannot end, and nothing is stored yet: stop this node and each other one \
-                 that says so, move its folder away, and start it again",
+                "; this bootstrap cannot complete, and no data is stored yet: stop every node that reports this, \
+                 move its data directory aside, and restart it",
             );
         }
         text
@@ -480,8 +484,8 @@ impl Control {
             })
             .collect();
         format!(
-            "this node has agreed to found cluster {}, but {}; if it is to join that one, stop it, move its \
-             folder away, as it stores nothing yet, and start it again",
+            "this node has agreed to bootstrap cluster {}, but {}; to join that cluster, stop this node, move its \
+             data directory aside (it has no data yet), and restart it",
             proposal.cluster(),
             strangers.join(", ")
         )

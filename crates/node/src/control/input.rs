@@ -148,7 +148,7 @@ impl fmt::Display for HostState {
         match self {
             HostState::Dialling => f.write_str("dialling"),
             HostState::Failed(why) => write!(f, "failed: {why}"),
-            HostState::Greeted(node) => write!(f, "greeted node {node}"),
+            HostState::Greeted(node) => write!(f, "connected to node {node}"),
             HostState::IsSelf => f.write_str("this node"),
         }
     }

@@ -104,7 +104,7 @@ impl Control {
         let (node, incarnation) = (founder.node, founder.incarnation);
         let start = (node, incarnation);
         let Some(map) = &self.map else {
-            let why = "the node that was asked has no map yet".into();
+            let why = "the contacted node has no cluster map yet".into();
             return self.refuse_join(from, start, false, why, actions);
         };
         let is_known = map
@@ -139,7 +139,7 @@ impl Control {
                 self.send(leader, &Message::Join(founder), actions);
             }
             _ => {
-                let why = "the node that was asked does not know who leads shard 0".into();
+                let why = "the contacted node does not know the leader of shard 0".into();
                 self.refuse_join(from, start, false, why, actions);
             }
         }
@@ -257,8 +257,8 @@ impl Control {
             all.find(|(node, _, address)| *node != info.node && **address == info.address)
         {
             let text = format!(
-                "nodes {node} ({name}) and {} ({}) tell others to dial the same address, {address}; if both run, \
-                 give each its own with discovery.advertise",
+                "nodes {node} ({name}) and {} ({}) advertise the same address, {address}; if both are running, \
+                 give each its own discovery.advertise",
                 info.node, info.name
             );
             self.log(true, text, actions);

@@ -48,8 +48,7 @@ impl Control {
         let local = &self.config.local;
         if map.removed.contains_key(&local.node) {
             let why = format!(
-                "this node was removed from cluster {}; to use the machine again, start it with an empty \
-                 data folder",
+                "this node was removed from cluster {}; to reuse the machine, start it with an empty data directory",
                 map.cluster
             );
             return self.stop(why, actions);
@@ -58,8 +57,8 @@ impl Control {
             && entry.incarnation > local.incarnation
         {
             let why = format!(
-                "this node has started {} times, but the cluster has seen its start {}: its data folder is \
-                 an old copy; start it with an empty data folder",
+                "this node has incarnation {}, but the cluster has seen incarnation {}: its data directory is an \
+                 old copy; start it with an empty data directory",
                 local.incarnation.0, entry.incarnation.0
             );
             return self.stop(why, actions);

@@ -9,7 +9,7 @@ use wal::{SnapshotError, WalError};
 #[derive(Debug, Error)]
 pub enum OpenError {
     /// The log cannot be opened.
-    #[error("the log cannot be opened: {0}")]
+    #[error("cannot open the log: {0}")]
     Log(#[from] WalError),
     /// A snapshot cannot be read or written.
     #[error("the snapshot of shard {} cannot be used: {source}", shard.0)]
@@ -20,10 +20,10 @@ pub enum OpenError {
         source: SnapshotError,
     },
     /// The folder of snapshots cannot be used.
-    #[error("the snapshots cannot be listed: {0}")]
+    #[error("cannot list the snapshots: {0}")]
     Snapshots(SnapshotError),
     /// The head of a snapshot is damaged.
-    #[error("the snapshot of shard {} at entry {index} has a damaged head: {source}; restore the file", shard.0)]
+    #[error("the snapshot of shard {} at entry {index} has a damaged header: {source}; restore the file", shard.0)]
     SnapshotHead {
         /// Whose.
         shard: ShardId,
@@ -44,8 +44,7 @@ pub enum OpenError {
     },
     /// The log knows of a replica that held data, but its snapshot is not there.
     #[error(
-        "replica {} of shard {} has no snapshot in {folder}, though the log says that it held data; restore the \
-         folder", replica.0, shard.0
+        "replica {} of shard {} has no snapshot in {folder}, but the log shows that it held data; restore the directory", replica.0, shard.0
     )]
     NoSnapshot {
         /// Of which shard.
@@ -57,8 +56,8 @@ pub enum OpenError {
     },
     /// The node belongs to a cluster, but its log is not there.
     #[error(
-        "there is no log in {folder} (no file log-*.seg), though there was one since the node belongs to its \
-         cluster; what was written since the last snapshot would be lost: restore the folder"
+        "the log is missing from {folder} (no file log-*.seg), but this node is a cluster member; writes since \
+         the last snapshot would be lost: restore the directory"
     )]
     NoLog {
         /// Where it should be.
@@ -66,15 +65,15 @@ pub enum OpenError {
     },
     /// A cluster is to be founded or joined where there is data already.
     #[error(
-        "{folder} holds data, though this node belongs to no cluster: restore the identity file that \
-         belongs to it, or move the node's folder away"
+        "{folder} holds data, but this node belongs to no cluster: restore the matching identity file, or move \
+         the data directory aside"
     )]
     NotEmpty {
         /// Where it is.
         folder: String,
     },
     /// The records of the log do not make a state.
-    #[error("the log does not fit together: shard {}, replica {}: {source}", shard.0, replica.0)]
+    #[error("the log is inconsistent: shard {}, replica {}: {source}", shard.0, replica.0)]
     Recovery {
         /// Of which shard.
         shard: ShardId,

@@ -90,16 +90,16 @@ pub enum Received {
 #[derive(Debug, Error)]
 pub enum TransferError {
     /// The sender has it no more.
-    #[error("the node that offered it does not have it any more")]
+    #[error("the sender no longer has the snapshot")]
     Gone,
     /// The sender fell silent.
-    #[error("nothing of it came for {0:?}")]
+    #[error("no data received for {0:?}")]
     Silence(Duration),
     /// The pieces together are not what the sender has.
-    #[error("its checksum is wrong")]
+    #[error("checksum mismatch")]
     Checksum,
     /// It is of another point of the log than it was offered as.
-    #[error("it is of entry {found}, though it was offered as of entry {offered}")]
+    #[error("the snapshot is at entry {found}, but was offered at entry {offered}")]
     OtherEntry {
         /// What its name says.
         offered: u64,
@@ -110,7 +110,7 @@ pub enum TransferError {
     #[error(transparent)]
     Disk(SnapshotError),
     /// It could not be loaded.
-    #[error("it cannot be loaded: {0}")]
+    #[error("cannot load the snapshot: {0}")]
     Load(LoadError),
 }
 

@@ -23,10 +23,10 @@ pub type Outcome = Result<Vec<Reply<'static>>, Refusal>;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum OutcomeError {
     /// They end too early, or go on after the end.
-    #[error("it has another length than it should")]
+    #[error("unexpected length")]
     Length,
     /// A later version wrote it.
-    #[error("kind {0} is not known")]
+    #[error("unknown type {0}")]
     Kind(u8),
     /// A reply cannot be read.
     #[error("{0}")]

@@ -122,7 +122,11 @@ fn where_there_is_data_nothing_is_founded_and_nothing_joins() {
         let Err(error @ OpenError::NotEmpty { .. }) = refused else {
             panic!("{refused:?}");
         };
-        assert!(error.to_string().contains("restore the identity file"));
+        assert!(
+            error
+                .to_string()
+                .contains("restore the matching identity file")
+        );
         assert_eq!(world.names(), before);
     }
 }

@@ -68,7 +68,7 @@ fn a_replica_that_was_filled_needs_its_snapshot() {
         };
         assert_eq!((shard.0, replica.0), (4, 17));
         let text = error.to_string();
-        assert!(text.contains("node/snapshots") && text.contains("restore the folder"));
+        assert!(text.contains("node/snapshots") && text.contains("restore the directory"));
     }
 }
 

@@ -63,7 +63,7 @@ async fn a_node_that_cannot_reach_itself_knows_itself_by_where_it_listens() {
     .await;
     assert_eq!(states[0], HostState::IsSelf);
     // Another node may start to listen there.
-    assert!(matches!(&states[1], HostState::Failed { why } if why.contains("nothing listens")));
+    assert!(matches!(&states[1], HostState::Failed { why } if why.contains("connection refused")));
 
     let everywhere = SocketAddr::from(([0; 4], port));
     let states = hosts(

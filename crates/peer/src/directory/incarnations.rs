@@ -32,7 +32,7 @@ impl Incarnations {
     /// Takes in what the cluster has noted.
     pub(super) fn told(&mut self, node_id: NodeId, incarnation: Incarnation, mark: u64) {
         if !self.raise(node_id, incarnation, None, INCARNATIONS_LIMIT) {
-            warn!(node = %node_id, "its incarnation is not remembered: {INCARNATIONS_LIMIT} others are");
+            warn!(node = %node_id, "not tracking the peer's incarnation: limit of {INCARNATIONS_LIMIT} reached");
             return;
         }
         if let Some(known) = self.0.get_mut(&node_id)

@@ -130,7 +130,7 @@ fn a_greeting_without_a_proof_is_not_believed() {
     assert_eq!(feed(&mut two, &guess), Ok(vec![]));
     assert!(!two.is_admitted());
     let again = feed(&mut two, &guess);
-    assert_eq!(again, Err(HangUp::Protocol("a second greeting")));
+    assert_eq!(again, Err(HangUp::Protocol("duplicate handshake")));
     // Of who is dialled.
     let mut one = side(Side::Dialled, secret, 1);
     let unproved = greeting(Side::Accepted, Some([7; NONCE_LEN]));

@@ -292,13 +292,13 @@ fn messages_before_the_greeting_and_second_greetings_are_against_the_protocol() 
         Kind(77),
     ] {
         let why = feed(&mut accepted(2), &frame(kind, &[0; 24]), at(0)).unwrap_err();
-        assert_eq!(why, HangUp::Protocol("a message before the greeting"));
+        assert_eq!(why, HangUp::Protocol("message before the handshake"));
     }
     let (_, mut two) = greeted();
     let again = frame(Kind::GREETING, &greeting(1, Side::Dialled).encode());
     assert_eq!(
         feed(&mut two, &again, at(0)),
-        Err(HangUp::Protocol("a second greeting"))
+        Err(HangUp::Protocol("duplicate handshake"))
     );
 }
 

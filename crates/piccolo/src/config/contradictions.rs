@@ -65,7 +65,7 @@ fn node(config: &Config, found: &mut Found) {
     if config.node.data_dir.as_os_str().is_empty() {
         found.add(
             &["node.data_dir"],
-            "an empty path, expected the path of a folder",
+            "an empty path, expected the path of a directory",
         );
     }
 }
@@ -75,26 +75,26 @@ fn discovery(config: &Config, found: &mut Found) {
     if discovery.hosts.is_empty() {
         found.add(
             &["discovery.hosts"],
-            "an empty list, expected at least one host: the nodes that found the cluster",
+            "an empty list, expected at least one host: the nodes that bootstrap the cluster",
         );
     }
     if discovery.hosts.len() > 64 {
         found.add(
             &["discovery.hosts"],
-            format!("{} hosts, expected 64 at the most", discovery.hosts.len()),
+            format!("{} hosts, expected at most 64", discovery.hosts.len()),
         );
     }
     for (index, host) in discovery.hosts.iter().enumerate() {
         if discovery.hosts[..index].contains(host) {
             found.add(
                 &["discovery.hosts"],
-                format!("{host} stands twice, expected it once"),
+                format!("{host} is listed twice, expected it once"),
             );
         }
         if is_unspecified(host) {
             found.add(
                 &["discovery.hosts"],
-                format!("{host} stands for every interface and cannot be dialled, expected the address of a node"),
+                format!("{host} is a wildcard address, expected the address of a node"),
             );
         }
     }
@@ -103,7 +103,9 @@ fn discovery(config: &Config, found: &mut Found) {
     {
         found.add(
             &["discovery.advertise"],
-            format!("{address} cannot be dialled, expected an address that other nodes reach"),
+            format!(
+                "{address} is a wildcard address, expected an address that other nodes can reach"
+            ),
         );
     }
     if let Some(secret) = &discovery.secret
@@ -112,7 +114,8 @@ fn discovery(config: &Config, found: &mut Found) {
         found.add(
             &["discovery.secret"],
             format!(
-                "{} bytes, expected at least {LEAST_SECRET}: a short one can be guessed; `openssl rand -hex 32` draws one",
+                "{} bytes, expected at least {LEAST_SECRET}: a short secret can be guessed; generate one with \
+                 `openssl rand -hex 32`",
                 secret.reveal().len()
             ),
         );
@@ -124,8 +127,8 @@ fn discovery(config: &Config, found: &mut Found) {
         found.add(
             &["discovery.bind_host", "discovery.hosts"],
             format!(
-                "{} is reached from this machine alone, and discovery.hosts has {far}, expected the address under \
-                 which other nodes reach this one, or 0.0.0.0",
+                "{} is only reachable from this machine, but discovery.hosts lists {far}, expected an address \
+                 that other nodes can reach, or 0.0.0.0",
                 discovery.bind_host
             ),
         );
@@ -211,8 +214,8 @@ fn cluster(config: &Config, found: &mut Found) {
         found.add(
             &["cluster.replicas"],
             format!(
-                "{}, expected 1, 3, 5 or 7: an even number of copies survives no more failures \
-                 than the odd one below it",
+                "{}, expected 1, 3, 5 or 7: an even number of replicas tolerates no more failures than the odd \
+                 number below it",
                 cluster.replicas
             ),
         );
@@ -241,9 +244,8 @@ fn cluster(config: &Config, found: &mut Found) {
         found.add(
             &["cluster.election_ms", "cluster.heartbeat_ms"],
             format!(
-                "cluster.election_ms = {} with cluster.heartbeat_ms = {}, expected an election \
-                 timeout of at least 3 heartbeats ({}): a follower must not give its leader up for \
-                 one heartbeat that is late",
+                "cluster.election_ms = {} with cluster.heartbeat_ms = {}, expected an election timeout of at \
+                 least 3 heartbeats ({}): one late heartbeat must not trigger an election",
                 cluster.election.as_millis(),
                 cluster.heartbeat.as_millis(),
                 cluster.heartbeat.saturating_mul(3).as_millis(),

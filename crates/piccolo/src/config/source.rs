@@ -22,13 +22,13 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Why there is no configuration.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
-    #[error("{}: there is no such file, expected the configuration that --config names", path.display())]
+    #[error("{}: no such file, expected the configuration file given by --config", path.display())]
     Missing { path: PathBuf },
     #[error("{}: cannot be read: {source}", path.display())]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("{}: larger than {FILE_BYTES_MAX} bytes, expected a configuration in TOML", path.display())]
+    #[error("{}: larger than {FILE_BYTES_MAX} bytes, expected a TOML configuration file", path.display())]
     TooLarge { path: PathBuf },
-    #[error("{place}: a byte that is not UTF-8, expected a configuration in TOML")]
+    #[error("{place}: invalid UTF-8, expected a TOML configuration file")]
     NotUtf8 { place: Place },
     #[error("{}", lines(.0))]
     Invalid(Vec<Finding>),

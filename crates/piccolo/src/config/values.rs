@@ -57,14 +57,16 @@ impl FromStr for ByteSize {
             .find(|c: char| !c.is_ascii_digit())
             .unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
-        let number: u64 = number.parse().map_err(|_| "no whole number at its start")?;
+        let number: u64 = number
+            .parse()
+            .map_err(|_| "does not start with an integer")?;
         let unit = unit.trim_start();
         let factor = match unit {
             "" => 1,
             _ => ByteSize::UNITS
                 .into_iter()
                 .find_map(|(name, bytes)| (name == unit).then_some(bytes))
-                .ok_or("no such unit")?,
+                .ok_or("unknown unit")?,
         };
         number
             .checked_mul(factor)
@@ -133,7 +135,7 @@ pub(crate) fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D
         type Value = u32;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a whole number")
+            f.write_str("a non-negative integer")
         }
 
         fn visit_i64<E: Error>(self, number: i64) -> Result<u32, E> {
@@ -152,7 +154,7 @@ pub(crate) fn millis<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Durat
         type Value = Duration;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a whole number of milliseconds")
+            f.write_str("an integer number of milliseconds")
         }
 
         fn visit_i64<E: Error>(self, number: i64) -> Result<Duration, E> {
@@ -318,7 +320,7 @@ impl<'de> Deserialize<'de> for Secret {
         impl SecretVisitor {
             fn refuse<T, E: Error>(kind: &str) -> Result<T, E> {
                 Err(E::custom(format_args!(
-                    "{kind}, expected a string that is not empty"
+                    "{kind}, expected a non-empty string"
                 )))
             }
         }
@@ -328,7 +330,7 @@ impl<'de> Deserialize<'de> for Secret {
             type Value = Secret;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a string that is not empty")
+                f.write_str("a non-empty string")
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<Secret, E> {

@@ -21,7 +21,7 @@ pub enum ChangeRefused {
     #[error("this replica does not lead the shard")]
     NotLeader,
     /// There is one change at a time, and none before the leader's first entry is applied.
-    #[error("another change of the shard's members is under way")]
+    #[error("another membership change is in progress")]
     InProgress,
     /// The learner misses too much.
     #[error("the replica has not caught up yet")]

@@ -34,15 +34,15 @@ impl<D: Disk> SnapshotReader<D> {
         };
         let corrupt = |offset, what| Err(SnapshotError::corrupt(&path, offset, what));
         let file = disk.open(&path).map_err(io("open"))?;
-        let size = file.length().map_err(io("measure"))?;
+        let size = file.length().map_err(io("stat"))?;
         if size < HEADER_BYTES + TRAILER_BYTES {
-            return corrupt(size, "the file ends too early");
+            return corrupt(size, "unexpected end of file");
         }
         let mut header = [0; HEADER_BYTES as usize];
         file.read_at(&mut header, 0).map_err(io("read"))?;
         let seed = u32_at(&header, 40);
         if header[..8] != MAGIC || seed != crc32c::crc32c(&header[..40]) {
-            return corrupt(0, "the header is not intact");
+            return corrupt(0, "invalid header");
         }
         let found = u32_at(&header, 8);
         if found != VERSION {
@@ -53,21 +53,18 @@ impl<D: Disk> SnapshotReader<D> {
             });
         }
         if header[..] != Header(id).encode()[..] {
-            return corrupt(12, "it is a snapshot of something else than its name says");
+            return corrupt(12, "the header does not match the file name");
         }
         let mut trailer = [0; TRAILER_BYTES as usize];
         file.read_at(&mut trailer, size - TRAILER_BYTES)
             .map_err(io("read"))?;
         if u32_at(&trailer, 12) != crc32c::crc32c_append(seed, &trailer[..12]) {
-            return corrupt(size - TRAILER_BYTES, "the trailer is not intact");
+            return corrupt(size - TRAILER_BYTES, "invalid trailer");
         }
         let length = u64_at(&trailer, 0);
         let crcs = length.div_ceil(CHUNK_BYTES as u64) * CRC_BYTES as u64;
         if size.checked_sub(HEADER_BYTES + crcs + TRAILER_BYTES) != Some(length) {
-            return corrupt(
-                size,
-                "the file does not have the size that its trailer tells",
-            );
+            return corrupt(size, "the file size does not match the trailer");
         }
         Ok(SnapshotReader {
             crc: u32_at(&trailer, 8),
@@ -115,16 +112,12 @@ impl<D: Disk> SnapshotReader<D> {
             return Err(SnapshotError::corrupt(
                 &self.path,
                 offset,
-                "the file ends in a chunk",
+                "truncated chunk",
             ));
         }
         let (bytes, crc) = bytes.split_at(length);
         if u32_at(crc, 0) != chunk_crc(self.seed, number, bytes) {
-            return Err(SnapshotError::corrupt(
-                &self.path,
-                offset,
-                "the chunk is not intact",
-            ));
+            return Err(SnapshotError::corrupt(&self.path, offset, "invalid chunk"));
         }
         Ok(bytes)
     }
@@ -137,7 +130,7 @@ impl<D: Disk> SnapshotReader<D> {
     pub fn next_chunk(&mut self) -> Result<Option<&[u8]>, SnapshotError> {
         if self.next == self.chunks() {
             if self.crc_so_far != self.crc {
-                let what = "the chunks together are not what was written";
+                let what = "the chunks do not match the trailer";
                 return Err(SnapshotError::corrupt(&self.path, HEADER_BYTES, what));
             }
             return Ok(None);

@@ -86,7 +86,7 @@ fn who_is_not_among_the_hosts_only_joins() {
     network.run(5);
     assert_eq!(network.clusters(), [None, None, None]);
     let forming = &network.machines[0].forming;
-    assert!(forming.contains("not among discovery.hosts"), "{forming}");
+    assert!(forming.contains("not in discovery.hosts"), "{forming}");
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn a_founder_agrees_only_to_the_founders_that_it_sees_itself() {
     };
     let mut fewer = proposal.clone();
     fewer.map.nodes.remove(&network.node((lowest + 2) % 3));
-    assert!(decline(&mut network, &fewer).contains("other nodes"));
+    assert!(decline(&mut network, &fewer).contains("different nodes"));
     let mut elsewhere = proposal.clone();
     elsewhere.hosts.pop();
     assert!(decline(&mut network, &elsewhere).contains("discovery.hosts"));
@@ -319,11 +319,14 @@ fn a_disk_wiped_in_the_middle_is_told_and_the_operator_can_mend_it() {
     network.run(2);
     let forming = network.machines[lowest].forming.clone();
     assert!(
-        forming.contains(&format!("{title}, which is not there")),
+        forming.contains(&format!("{title}, which is unreachable")),
         "{forming}"
     );
     // As long as it may come back, nothing is said of moving folders.
-    assert!(!forming.contains("move its folder away"), "{forming}");
+    assert!(
+        !forming.contains("move its data directory aside"),
+        "{forming}"
+    );
     network.start(wiped);
     network.run(60);
     assert_eq!(network.clusters(), [None, None, None]);
@@ -331,11 +334,11 @@ fn a_disk_wiped_in_the_middle_is_told_and_the_operator_can_mend_it() {
     let new = network.node(wiped);
     assert!(
         forming.contains(&format!(
-            "{title}, at whose address is now the empty node {new}"
+            "{title}, whose address now belongs to the empty node {new}"
         )),
         "{forming}"
     );
-    assert!(forming.contains("nothing is stored yet"), "{forming}");
+    assert!(forming.contains("no data is stored yet"), "{forming}");
     network.wipe(lowest);
     network.start(lowest);
     network.run(5);
@@ -352,7 +355,10 @@ fn folders_are_not_to_be_moved_while_a_founder_may_have_data() {
     network.run(5);
     let forming = &network.machines[lowest].forming;
     assert!(forming.contains("the empty node"), "{forming}");
-    assert!(!forming.contains("move its folder away"), "{forming}");
+    assert!(
+        !forming.contains("move its data directory aside"),
+        "{forming}"
+    );
 }
 
 #[test]
@@ -390,7 +396,7 @@ fn who_meets_two_clusters_joins_neither() {
         network.handle(0, ControlInput::PeerCluster { node, cluster });
     }
     let forming = &network.machines[0].forming;
-    assert!(forming.contains("several"), "{forming}");
+    assert!(forming.contains("different clusters"), "{forming}");
 }
 
 #[test]

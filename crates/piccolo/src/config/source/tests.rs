@@ -87,7 +87,7 @@ fn a_wrong_value_is_told_with_its_place_and_what_is_expected() {
         ),
         (
             "storage.segment_size = '64MB'",
-            "c.toml:1:24: storage.segment_size: invalid value: \"64MB\" (no such unit), expected a size",
+            "c.toml:1:24: storage.segment_size: invalid value: \"64MB\" (unknown unit), expected a size",
         ),
         (
             "[storage]\n\n  fsync = 'sometimes'",
@@ -272,8 +272,5 @@ fn a_file_that_is_not_utf8_is_told_with_its_place() {
     let path = folder.path().join("c.toml");
     std::fs::write(&path, b"# \xc3\xa9\nx = '\xff'").unwrap();
     let error = load(Some(&path), &[]).unwrap_err().to_string();
-    assert!(
-        error.contains("c.toml:2:6: a byte that is not UTF-8"),
-        "{error}"
-    );
+    assert!(error.contains("c.toml:2:6: invalid UTF-8"), "{error}");
 }
