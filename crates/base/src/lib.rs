@@ -1,18 +1,21 @@
 //! The words that every crate shares: identities, slots, databases, time.
 //!
-//! Owns no behaviour beyond what makes each type what it is. It imports nothing but `std` and it is
-//! no place for helpers.
+//! Also the primitives whose output is part of the formats: the seeded RNG, varints and the field reader.
 
 mod double;
+pub mod field;
 mod format;
 mod id;
 mod lineage;
+mod rng;
 mod slot;
 mod time;
+pub mod varint;
 
 pub use double::DoubleText;
 pub use format::Format;
 pub use id::{ClusterId, Db, DbOutOfRange, Incarnation, NodeId, ReplicaId, ShardId};
 pub use lineage::Lineage;
+pub use rng::Rng;
 pub use slot::Slot;
 pub use time::{Clock, Moment, Timestamp};

@@ -1,5 +1,7 @@
 //! Slots: the 16384 parts into which Redis Cluster cuts the space of keys.
 
+use crc::{CRC_16_XMODEM, Crc, Table};
+
 use crate::ShardId;
 
 /// One of [`Slot::COUNT`] parts of the key space; shards own ranges of them.
@@ -80,56 +82,21 @@ fn may_have_tag(key: &[u8]) -> bool {
     found != 0 || rest.contains(&b'{')
 }
 
-/// CRC-16/XMODEM: polynomial 0x1021, initial value 0, nothing reflected. Eight bytes at a time, since
-/// every command on a key computes it.
+/// With sliced tables, since every command on a key computes it.
 fn crc16(bytes: &[u8]) -> u16 {
-    let mut words = bytes.chunks_exact(8);
-    let by_words = words.by_ref().fold(0, |crc: u16, word| {
-        let [high, low] = crc.to_be_bytes();
-        CRC16_TABLES[7][usize::from(word[0] ^ high)]
-            ^ CRC16_TABLES[6][usize::from(word[1] ^ low)]
-            ^ CRC16_TABLES[5][usize::from(word[2])]
-            ^ CRC16_TABLES[4][usize::from(word[3])]
-            ^ CRC16_TABLES[3][usize::from(word[4])]
-            ^ CRC16_TABLES[2][usize::from(word[5])]
-            ^ CRC16_TABLES[1][usize::from(word[6])]
-            ^ CRC16_TABLES[0][usize::from(word[7])]
-    });
-    words.remainder().iter().fold(by_words, |crc, &byte| {
-        (crc << 8) ^ CRC16_TABLES[0][usize::from((crc >> 8) as u8 ^ byte)]
-    })
+    static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
+    // The crate takes 16 bytes a step and the rest one by one, which is slow for short keys: take 8 of them here.
+    let (mut crc, mut rest) = (0, bytes);
+    if bytes.len() % 16 >= 8 {
+        crc = (0..8).fold(0, |crc, at| {
+            crc ^ CRC16.table()[7 - at][usize::from(bytes[at])]
+        });
+        rest = &bytes[8..];
+    }
+    let mut digest = CRC16.digest_with_initial(crc);
+    digest.update(rest);
+    digest.finalize()
 }
-
-/// The table `n` gives the checksum of a byte with `n` zero bytes after it.
-static CRC16_TABLES: [[u16; 256]; 8] = {
-    let mut tables = [[0; 256]; 8];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = (byte as u16) << 8;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 0x8000 == 0 {
-                crc << 1
-            } else {
-                (crc << 1) ^ 0x1021
-            };
-            bit += 1;
-        }
-        tables[0][byte] = crc;
-        byte += 1;
-    }
-    let mut zeros = 1;
-    while zeros < 8 {
-        byte = 0;
-        while byte < 256 {
-            let before = tables[zeros - 1][byte];
-            tables[zeros][byte] = (before << 8) ^ tables[0][(before >> 8) as usize];
-            byte += 1;
-        }
-        zeros += 1;
-    }
-    tables
-};
 
 #[cfg(test)]
 mod tests {

@@ -2,50 +2,26 @@
 
 use std::collections::BTreeSet;
 
+use base::Rng;
+
 use crate::Reply;
 use crate::argument::{SYNTAX, integer, negatable};
 
-/// SplitMix64.
-pub(crate) struct Chance(u64);
-
-impl Chance {
-    pub(crate) fn new(seed: u64) -> Chance {
-        Chance(seed)
+/// `count` different numbers below `end`, or all of them if there are fewer; ascending. Each choice has the same
+/// chance.
+fn different(rng: &mut Rng, count: usize, end: usize) -> Vec<usize> {
+    if count >= end {
+        return (0..end).collect();
     }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// A number below `end`, each with the same chance.
-    ///
-    /// # Panics
-    /// If `end` is 0.
-    pub(crate) fn below(&mut self, end: usize) -> usize {
-        assert!(end > 0, "there is something to pick");
-        ((u128::from(self.next()) * end as u128) >> 64) as usize
-    }
-
-    /// `count` different numbers below `end`, or all of them if there are fewer; ascending. Each choice has the same
-    /// chance.
-    pub(crate) fn different(&mut self, count: usize, end: usize) -> Vec<usize> {
-        if count >= end {
-            return (0..end).collect();
+    // Floyd's algorithm: draws no number in vain, however many are taken.
+    let mut taken = BTreeSet::new();
+    for last in end - count..end {
+        let number = rng.index(last + 1);
+        if !taken.insert(number) {
+            taken.insert(last);
         }
-        // Floyd's algorithm: draws no number in vain, however many are taken.
-        let mut taken = BTreeSet::new();
-        for last in end - count..end {
-            let number = self.below(last + 1);
-            if !taken.insert(number) {
-                taken.insert(last);
-            }
-        }
-        taken.into_iter().collect()
     }
+    taken.into_iter().collect()
 }
 
 /// How many elements are to be picked.
@@ -97,10 +73,10 @@ impl Picks {
     }
 
     /// The numbers of the elements that are picked among `len`.
-    pub(crate) fn pick(self, len: usize, chance: &mut Chance) -> Vec<usize> {
+    pub(crate) fn pick(self, len: usize, chance: &mut Rng) -> Vec<usize> {
         match self {
-            Picks::Different(count) => chance.different(count, len),
-            Picks::Any(count) => (0..count).map(|_| chance.below(len)).collect(),
+            Picks::Different(count) => different(chance, count, len),
+            Picks::Any(count) => (0..count).map(|_| chance.index(len)).collect(),
         }
     }
 }
@@ -112,9 +88,9 @@ mod tests {
     #[test]
     fn picks_are_different_and_even() {
         let mut drawn = [0; 10];
-        let mut chance = Chance::new(1);
+        let mut chance = Rng::new(1);
         for _ in 0..10_000 {
-            let picked = chance.different(3, 10);
+            let picked = different(&mut chance, 3, 10);
             assert!(picked.is_sorted_by(|one, other| one < other) && picked.len() == 3);
             picked.into_iter().for_each(|number| drawn[number] += 1);
         }
@@ -122,13 +98,13 @@ mod tests {
             drawn.iter().all(|&count| (2800..3200).contains(&count)),
             "{drawn:?}"
         );
-        assert_eq!(chance.different(12, 10), (0..10).collect::<Vec<_>>());
-        assert!(chance.different(0, 10).is_empty());
+        assert_eq!(different(&mut chance, 12, 10), (0..10).collect::<Vec<_>>());
+        assert!(different(&mut chance, 0, 10).is_empty());
     }
 
     #[test]
     fn the_same_may_come_again_where_that_is_asked_for() {
-        let mut chance = Chance::new(1);
+        let mut chance = Rng::new(1);
         assert_eq!(
             Picks::parse(b"-40").map(|picks| picks.pick(3, &mut chance).len()),
             Ok(40)

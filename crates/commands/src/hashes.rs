@@ -1,9 +1,10 @@
 //! Hashes: HSET, HGET and their kin.
 
+use base::Rng;
 use keyspace::{Absent, Class, Element, Hash, Keyspace};
 
 use crate::argument::{Outcome, integer, owned};
-use crate::chance::{Chance, Picks};
+use crate::chance::Picks;
 use crate::extended::Extended;
 use crate::scan::{self, Options};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
@@ -439,11 +440,11 @@ fn hscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
 }
 
 fn hrandfield<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    let mut chance = Chance::new(context.random);
+    let mut chance = Rng::new(context.random);
     let Some(count) = args.get(2..).filter(|options| !options.is_empty()) else {
         let hash = hash(keyspace, args, context)?;
         return Ok(hash.map_or(Reply::Null, |hash| {
-            hash.nth(chance.below(hash.len())).0.into()
+            hash.nth(chance.index(hash.len())).0.into()
         }));
     };
     let (picks, with_values) = Picks::parse_with(count, "WITHVALUES")?;

@@ -66,7 +66,6 @@ mod streams;
 mod strings;
 mod table;
 pub mod transaction;
-mod varint;
 pub mod wire;
 mod work;
 

@@ -13,11 +13,11 @@
 //! ids never change meaning. Decoding refuses whatever encoding does not write; that what it
 //! accepts is what was written is the log's checksum to say.
 
+use base::varint::{self, VarintError};
 use base::{Db, Format, Timestamp};
 use keyspace::Budget;
 
 use crate::scripts::guarded;
-use crate::varint::{self, VarintError};
 use crate::{Command, CommandId, blocking, by_id, eviction, memory, settings, transaction};
 
 /// Why bytes are not a batch of commands.
@@ -239,10 +239,7 @@ fn decode_with<'a>(
     args.reserve(count as usize + 1);
     args.push(command.spec.name.as_bytes());
     for _ in 0..count {
-        let len = usize::try_from(varint::take(bytes)?).map_err(|_| LogError::Truncated)?;
-        let (arg, rest) = bytes.split_at_checked(len).ok_or(LogError::Truncated)?;
-        args.push(arg);
-        *bytes = rest;
+        args.push(varint::take_bytes(bytes)?);
     }
     if command.spec.check(&args[start..]).is_err() {
         return Err(LogError::Arity {

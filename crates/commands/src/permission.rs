@@ -5,9 +5,11 @@
 //! with the call, in the form of [`Permission::encode`]. They name commands, not categories: another version of this program
 //! may have put a command elsewhere.
 
+use base::varint;
+
 use crate::log::LogError;
 use crate::spec::{KeyFlags, Spec};
-use crate::{glob, sort, varint};
+use crate::{glob, sort};
 
 /// Allows a call if all of it is allowed. A user may have several, and needs one that allows a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,10 +146,13 @@ impl Permission {
         out.push(u8::from(self.commands.all));
         varint::put(out, self.commands.exceptions.len() as u64);
         for exception in &self.commands.exceptions {
-            put_text(out, &exception.name);
+            varint::put_bytes(out, &exception.name);
             out.push(u8::from(exception.itself));
             varint::put(out, exception.but_with.len() as u64);
-            exception.but_with.iter().for_each(|arg| put_text(out, arg));
+            exception
+                .but_with
+                .iter()
+                .for_each(|arg| varint::put_bytes(out, arg));
         }
         varint::put(
             out,
@@ -155,14 +160,14 @@ impl Permission {
         );
         for key in self.keys.iter().flatten() {
             out.push(u8::from(key.read) | u8::from(key.write) << 1);
-            put_text(out, &key.pattern);
+            varint::put_bytes(out, &key.pattern);
         }
         let channels = self.channels.as_ref();
         varint::put(out, channels.map_or(0, |all| all.len() as u64 + 1));
         channels
             .into_iter()
             .flatten()
-            .for_each(|channel| put_text(out, channel));
+            .for_each(|channel| varint::put_bytes(out, channel));
     }
 
     /// Takes a permission from the front.
@@ -229,11 +234,6 @@ fn channels_of(spec: &Spec, call: &[&[u8]]) -> Option<(std::ops::Range<usize>, b
     }
 }
 
-fn put_text(out: &mut Vec<u8>, text: &[u8]) {
-    varint::put(out, text.len() as u64);
-    out.extend_from_slice(text);
-}
-
 fn take_bits(bytes: &mut &[u8], most: u8) -> Result<u8, LogError> {
     let (&bits, rest) = bytes.split_first().ok_or(LogError::Truncated)?;
     *bytes = rest;
@@ -244,10 +244,7 @@ fn take_bits(bytes: &mut &[u8], most: u8) -> Result<u8, LogError> {
 }
 
 fn take_text(bytes: &mut &[u8]) -> Result<Vec<u8>, LogError> {
-    let length = usize::try_from(varint::take(bytes)?).map_err(|_| LogError::Truncated)?;
-    let (text, rest) = bytes.split_at_checked(length).ok_or(LogError::Truncated)?;
-    *bytes = rest;
-    Ok(text.to_vec())
+    Ok(varint::take_bytes(bytes)?.to_vec())
 }
 
 fn take_list<T>(

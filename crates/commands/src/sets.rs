@@ -2,10 +2,11 @@
 
 pub(crate) mod combining;
 
+use base::Rng;
 use keyspace::{Absent, Class, Keyspace, Set};
 
 use crate::argument::{Outcome, SYNTAX, length};
-use crate::chance::{Chance, Picks};
+use crate::chance::Picks;
 use crate::scan::{self, Options};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
@@ -261,8 +262,8 @@ fn spop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     let Some(set) = present(keyspace, key, context)? else {
         return Ok(nothing);
     };
-    let mut chance = Chance::new(context.seed);
-    let picked = chance.different(count.unwrap_or(1), set.len());
+    let mut chance = Rng::new(context.seed);
+    let picked = Picks::Different(count.unwrap_or(1)).pick(set.len(), &mut chance);
     if picked.is_empty() {
         return Ok(nothing);
     }
@@ -288,11 +289,11 @@ fn spop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
 }
 
 fn srandmember<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    let mut chance = Chance::new(context.random);
+    let mut chance = Rng::new(context.random);
     let picks = match args {
         [_, _] => {
             let set = set(keyspace, args, context)?;
-            return Ok(set.map_or(Reply::Null, |set| set.nth(chance.below(set.len())).into()));
+            return Ok(set.map_or(Reply::Null, |set| set.nth(chance.index(set.len())).into()));
         }
         [_, _, count] => Picks::parse(count)?,
         _ => return Err(SYNTAX),

@@ -8,11 +8,11 @@ pub(crate) mod ranges;
 
 use std::convert::Infallible;
 
-use base::{Db, DoubleText, Format};
+use base::{Db, DoubleText, Format, Rng};
 use keyspace::{Absent, Class, Element, Keyspace, SortedSet};
 
 use crate::argument::{Outcome, SYNTAX, is, owned};
-use crate::chance::{Chance, Picks};
+use crate::chance::Picks;
 use crate::keys::delete;
 use crate::scan::{self, Options};
 use crate::score::{self, LexRange, ScoreRange};
@@ -530,10 +530,10 @@ fn rank<'k>(
 }
 
 fn zrandmember<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    let mut chance = Chance::new(context.random);
+    let mut chance = Rng::new(context.random);
     let Some(count) = args.get(2..).filter(|options| !options.is_empty()) else {
         let set = set(keyspace, args, context)?;
-        return Ok(set.map_or(Reply::Null, |set| set.nth(chance.below(set.len())).0.into()));
+        return Ok(set.map_or(Reply::Null, |set| set.nth(chance.index(set.len())).0.into()));
     };
     let (picks, with_scores) = Picks::parse_with(count, "WITHSCORES")?;
     let Some(set) = set(keyspace, args, context)? else {

@@ -12,7 +12,7 @@
 //!
 //! A command that fails undoes none of the others, as in Redis.
 
-use base::Db;
+use base::{Db, field, varint};
 use keyspace::{Discarded, Keyspace, Version};
 
 use crate::argument::Outcome;
@@ -20,7 +20,7 @@ use crate::log::{self, LogError};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{apply_if_full, reads};
 use crate::{
-    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, apply, eviction, varint,
+    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, apply, eviction,
 };
 
 /// Reads how its keys stand: an array of what [`Watched::push`] takes.
@@ -137,16 +137,11 @@ fn take_watched<'a>(bytes: &mut &'a [u8]) -> Result<(Db, Version, &'a [u8]), Log
         1 => Version::Present(u32::from_le_bytes(take(bytes)?)),
         _ => return Err(LogError::Malformed),
     };
-    let len = usize::try_from(varint::take(bytes)?).map_err(|_| LogError::Truncated)?;
-    let (key, rest) = bytes.split_at_checked(len).ok_or(LogError::Truncated)?;
-    *bytes = rest;
-    Ok((db, version, key))
+    Ok((db, version, varint::take_bytes(bytes)?))
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], LogError> {
-    let (taken, rest) = bytes.split_first_chunk().ok_or(LogError::Truncated)?;
-    *bytes = rest;
-    Ok(*taken)
+    field::take(bytes).ok_or(LogError::Truncated)
 }
 
 /// Whether the arguments are those of a transaction that can run.

@@ -21,7 +21,9 @@
 
 use std::borrow::Cow;
 
-use crate::varint::{self, VarintError};
+use base::field;
+use base::varint::{self, VarintError};
+
 use crate::{Reply, help};
 
 /// Why bytes are not a reply.
@@ -270,19 +272,11 @@ impl<'a> Decoder<'a> {
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
-        let (taken, rest) = self.bytes.split_first_chunk().ok_or(WireError::Truncated)?;
-        self.bytes = rest;
-        Ok(*taken)
+        field::take(&mut self.bytes).ok_or(WireError::Truncated)
     }
 
     fn slice(&mut self) -> Result<&'a [u8], WireError> {
-        let length = varint::take(&mut self.bytes)?;
-        let taken = usize::try_from(length)
-            .ok()
-            .and_then(|length| self.bytes.split_at_checked(length));
-        let (taken, rest) = taken.ok_or(WireError::Truncated)?;
-        self.bytes = rest;
-        Ok(taken)
+        Ok(varint::take_bytes(&mut self.bytes)?)
     }
 
     fn text(&mut self) -> Result<&'a str, WireError> {

@@ -1,6 +1,6 @@
 //! The keyspace and how it is read.
 
-use base::{Db, Format, Slot, Timestamp};
+use base::{Db, Format, Rng, Slot, Timestamp};
 
 use crate::budget::Budget;
 use crate::database::Database;
@@ -360,10 +360,7 @@ impl Keyspace {
     }
 }
 
-/// SplitMix64's finalizer.
+/// A well-mixed function of `value`.
 pub(crate) fn mixed(value: u64) -> u64 {
-    let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ value >> 31
+    Rng::new(value).draw()
 }

@@ -11,10 +11,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use base::varint;
+
 use crate::eviction::Eviction;
 use crate::keyspace::Keyspace;
 use crate::limits::Limits;
-use crate::stream::{decode_length, decode_number, encode_length, encode_number, take};
+use crate::stream::{decode_length, decode_number, encode_length, take};
 
 /// What was set, by name; see the module.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -98,8 +100,8 @@ impl Settings {
 
     /// Appends both versions, and for each setting the lengths of name and text, and both. Numbers are LEB128.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        encode_number(self.version, out);
-        encode_number(self.data_version, out);
+        varint::put(out, self.version);
+        varint::put(out, self.data_version);
         for (name, text) in self.iter() {
             encode_length(name.len(), out);
             encode_length(text.len(), out);

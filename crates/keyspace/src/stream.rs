@@ -35,7 +35,7 @@
 //! writes them, and a piece ends after the element that brings it to [`SLICE_BYTES`]. A count of 1 tells the last
 //! piece, the others have 0.
 
-use base::Timestamp;
+use base::{Timestamp, varint};
 
 use crate::entry::Entry;
 use crate::value::{Encoding, Kind};
@@ -207,17 +207,7 @@ fn encode_form(entry: Entry<'_>, out: &mut Vec<u8>) {
 
 /// Appends a length: LEB128, the shortest form.
 pub(crate) fn encode_length(len: usize, out: &mut Vec<u8>) {
-    encode_number(len as u64, out);
-}
-
-/// Appends a number in the same form.
-pub(crate) fn encode_number(number: u64, out: &mut Vec<u8>) {
-    let mut rest = number;
-    while rest >= 0x80 {
-        out.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    out.push(rest as u8);
+    varint::put(out, len as u64);
 }
 
 /// An entry as it stands in a slice's body, without its value.
@@ -298,21 +288,7 @@ pub(crate) fn decode_length(body: &mut &[u8]) -> Result<usize, &'static str> {
 
 /// Takes a number from the front.
 pub(crate) fn decode_number(body: &mut &[u8]) -> Result<u64, &'static str> {
-    let mut number = 0_u64;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = take(body, 1)?[0];
-        if shift == 63 && byte > 1 {
-            break;
-        }
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            if byte == 0 && shift > 0 {
-                return Err("a number is longer than it needs be");
-            }
-            return Ok(number);
-        }
-    }
-    Err("a number has more than 64 bits")
+    varint::take(body).map_err(|_| "a number is truncated or malformed")
 }
 
 #[cfg(test)]
@@ -367,7 +343,7 @@ mod tests {
         assert!(decode_length(&mut [0x80].as_slice()).is_err());
         for number in [1 << 32, u64::MAX] {
             let mut bytes = Vec::new();
-            encode_number(number, &mut bytes);
+            varint::put(&mut bytes, number);
             assert_eq!(decode_number(&mut bytes.as_slice()), Ok(number));
             assert!(decode_length(&mut bytes.as_slice()).is_err());
             *bytes.last_mut().expect("there are bytes") |= 2;

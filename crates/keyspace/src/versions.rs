@@ -131,9 +131,8 @@ fn bucket(db: Db, hash: u64) -> usize {
 const _: () = assert!(BUCKETS == 1 << (64 - 52));
 
 fn take_u64(bytes: &mut &[u8]) -> Result<u64, &'static str> {
-    let (number, rest) = bytes.split_first_chunk().ok_or("versions are cut off")?;
-    *bytes = rest;
-    Ok(u64::from_le_bytes(*number))
+    let number = base::field::take(bytes).ok_or("versions are cut off")?;
+    Ok(u64::from_le_bytes(number))
 }
 
 impl Keyspace {

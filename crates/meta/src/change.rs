@@ -1,11 +1,11 @@
 //! Changes to the map: what they are, how they stand in the log, and what comes of them.
 
+use base::field::{
+    self, DecodeError, Fields, put_lineage, put_record, put_text, put_u32, put_u64, put_value,
+};
 use base::{Incarnation, Lineage, NodeId, ReplicaId, ShardId};
 use thiserror::Error;
 
-use crate::field::{
-    self, DecodeError, Fields, put_lineage, put_record, put_text, put_u32, put_u64, put_value,
-};
 use crate::{Founder, NODES_MAX, NodeState, REMOVED_MAX, Role};
 
 /// A change to the map. It is proposed to shard 0 and applied with

@@ -9,18 +9,17 @@
 mod apply;
 mod change;
 mod cluster_map;
-pub mod field;
 mod map_encoding;
 mod membership;
 mod plan;
 mod status;
 
+pub use base::field::DecodeError;
 pub use change::{Change, Outcome, Rejected};
 pub use cluster_map::{
     ClusterMap, FindNodeError, Founder, NODES_MAX, NodeEntry, NodeState, Placement, REMOVED_MAX,
     SHARDS_MAX, Settings, wanted_voters,
 };
-pub use field::DecodeError;
 pub use membership::{Member, Membership, Role};
 pub use plan::{Move, Observed, ObservedShard, PlanConfig, Step, plan, shards_awaiting};
 pub use status::{NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use base::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId, Timestamp};
-
-use crate::field::{
+use base::field::{
     self, DecodeError, Fields, put_list, put_record, put_text, put_u32, put_u64, put_value,
 };
+use base::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId, Timestamp};
+
 use crate::{ClusterMap, NodeEntry, NodeState, Placement, Role, SHARDS_MAX, Settings};
 
 const VERSION: (u16, u16) = (1, 1);

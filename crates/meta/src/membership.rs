@@ -1,8 +1,7 @@
 //! Which replicas a shard has, on which nodes, and which of them vote.
 
+use base::field::{self, DecodeError, Fields, put_list, put_u64, put_value};
 use base::{NodeId, ReplicaId};
-
-use crate::field::{self, DecodeError, Fields, put_list, put_u64, put_value};
 
 /// What a replica is to its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,8 +1,8 @@
 //! What each node tells all others of itself and of its replicas, about once a second.
 
+use base::field::{self, DecodeError, Fields, put_list, put_record, put_u32, put_u64, put_value};
 use base::{Incarnation, ReplicaId, ShardId};
 
-use crate::field::{self, DecodeError, Fields, put_list, put_record, put_u32, put_u64, put_value};
 use crate::{Membership, ObservedShard, Role};
 
 /// The state of a node, as it says itself.

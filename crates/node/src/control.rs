@@ -67,7 +67,6 @@
 mod action;
 mod admin;
 mod balance;
-mod chance;
 mod comparison;
 mod conflict;
 mod consistency;
@@ -86,7 +85,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{ClusterId, Moment, NodeId, ReplicaId, ShardId, Timestamp};
+use base::{ClusterId, Moment, NodeId, ReplicaId, Rng, ShardId, Timestamp};
 use meta::{ClusterMap, Membership, NodeStatus};
 use thiserror::Error;
 
@@ -97,7 +96,6 @@ pub use input::{ControlConfig, ControlInput, HostState, HostView, PeerInfo, Rest
 
 use admin::Asked;
 use balance::Balancer;
-use chance::Chance;
 use conflict::Conflicts;
 use consistency::Checks;
 use founding::Founding;
@@ -129,7 +127,7 @@ pub enum RestoreError {
 #[derive(Debug)]
 pub struct Control {
     config: ControlConfig,
-    chance: Chance,
+    chance: Rng,
     started: Duration,
     next_second: Duration,
     stopped: bool,
@@ -202,7 +200,7 @@ impl Control {
         let members = map.iter().flat_map(|map| map.nodes.keys().copied());
         Ok(Control {
             old_members: members.collect(),
-            chance: Chance::new(config.seed),
+            chance: Rng::new(config.seed),
             started: now.monotonic,
             next_second: now.monotonic,
             stopped: false,

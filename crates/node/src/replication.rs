@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::NodeId;
-use meta::field::{Fields, put_list, put_u64};
+use base::field::{Fields, put_list, put_u64};
 use meta::{DecodeError, Role};
 use shard::Shard;
 
@@ -287,7 +287,7 @@ mod tests {
         position.encode(&mut bytes);
         for length in 0..=bytes.len() {
             let mut record = Vec::new();
-            meta::field::put_record(&mut record, |out| out.extend(&bytes[..length]));
+            base::field::put_record(&mut record, |out| out.extend(&bytes[..length]));
             let decoded = Position::decode(&mut Fields::of_record(&record, "test").unwrap());
             assert_eq!(
                 decoded.ok().as_ref(),

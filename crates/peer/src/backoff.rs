@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use base::Rng;
+
 /// Doubles from 100 ms to 2 s, each with jitter, so that nodes that lost the same peer do not all dial
 /// it in the same moment.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     failures: u32,
-    random: u64,
+    rng: Rng,
 }
 
 impl Backoff {
@@ -21,7 +23,7 @@ impl Backoff {
     pub fn new(seed: u64) -> Backoff {
         Backoff {
             failures: 0,
-            random: seed,
+            rng: Rng::new(seed),
         }
     }
 
@@ -33,20 +35,12 @@ impl Backoff {
         let longest = (doubled * 5 / 4).min(Backoff::LONGEST);
         let least = longest * 3 / 5;
         let spread = (longest - least).as_nanos() as u64;
-        least + Duration::from_nanos(self.draw() % (spread + 1))
+        least + Duration::from_nanos(self.rng.draw() % (spread + 1))
     }
 
     /// Starts from the first wait again.
     pub fn reset(&mut self) {
         self.failures = 0;
-    }
-
-    /// SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators).
-    fn draw(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
     }
 }
 

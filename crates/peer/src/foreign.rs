@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use base::field::{DecodeError, Fields};
 use base::{ClusterId, NodeId};
 
 use crate::HostAddr;
-use crate::field::{FieldError, Fields};
 
 /// The age and size of a cluster, as one of its nodes sees them. The default means that nothing is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl ClusterSummary {
         out.push(self.has_all_shards.into());
     }
 
-    pub(crate) fn read(fields: &mut Fields<'_>) -> Result<ClusterSummary, FieldError> {
+    pub(crate) fn read(fields: &mut Fields<'_>) -> Result<ClusterSummary, DecodeError> {
         let age = fields.u64("age of the cluster")?;
         Ok(ClusterSummary {
             age: (age != u64::MAX).then(|| Duration::from_secs(age)),

@@ -1,9 +1,9 @@
 //! Greetings: the first frame of each side, by which nodes know each other.
 
+use base::field::{DecodeError, Fields, put_short_text};
 use base::{ClusterId, Incarnation, Lineage, NodeId};
 
 use crate::HostAddr;
-use crate::field::{FieldError, Fields, put_text};
 use crate::foreign::ClusterSummary;
 use crate::status::LocalNode;
 
@@ -100,7 +100,7 @@ pub enum GreetingError {
     Version(Version),
     /// A field is not what it must be.
     #[error("its greeting is malformed: {0}")]
-    Field(#[from] FieldError),
+    Field(#[from] DecodeError),
 }
 
 impl Greeting {
@@ -175,9 +175,9 @@ impl Greeting {
         ] {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        put_text(&mut out, &self.name);
-        put_text(&mut out, &self.advertised.to_string());
-        put_text(&mut out, &self.version);
+        put_short_text(&mut out, &self.name);
+        put_short_text(&mut out, &self.advertised.to_string());
+        put_short_text(&mut out, &self.version);
         out.extend_from_slice(&self.to.map_or(0, |to| to.0).to_le_bytes());
         out.extend_from_slice(&self.nonce.unwrap_or_default());
         if self.protocol.has_summary() {
@@ -204,7 +204,7 @@ impl Greeting {
         let side = match fields.u8("side")? {
             0 => Side::Dialled,
             1 => Side::Accepted,
-            _ => return Err(FieldError::Value("side").into()),
+            _ => return Err(DecodeError::Value("side").into()),
         };
         let cluster_id = match fields.u64("cluster id")? {
             0 => None,
@@ -223,13 +223,13 @@ impl Greeting {
                 noted_at: Incarnation(fields.u64("incarnation of a mark")?),
             },
             hosts_hash: fields.u64("hash of the host list")?,
-            name: fields.text(1, NAME_LIMIT, "name")?.to_owned(),
+            name: fields.printable(1, NAME_LIMIT, "name")?.to_owned(),
             advertised: fields
-                .text(1, HostAddr::TEXT_LIMIT, "advertised address")?
+                .printable(1, HostAddr::TEXT_LIMIT, "advertised address")?
                 .parse()
-                .map_err(|_| FieldError::Value("advertised address"))?,
+                .map_err(|_| DecodeError::Value("advertised address"))?,
             version: fields
-                .text(0, PICCOLO_VERSION_LIMIT, "version of Piccolo")?
+                .printable(0, PICCOLO_VERSION_LIMIT, "version of Piccolo")?
                 .to_owned(),
             to: Some(NodeId(fields.u64("node that is to answer")?)).filter(|to| to.0 != 0),
             nonce: Some(fields.array("nonce")?).filter(|nonce| *nonce != Nonce::default()),
@@ -333,7 +333,7 @@ mod tests {
             Err(GreetingError::Field(error)) => error,
             other => panic!("{other:?}"),
         };
-        let length = |field, length, least, most| FieldError::Length {
+        let length = |field, length, least, most| DecodeError::Length {
             field,
             length,
             least,
@@ -347,7 +347,7 @@ mod tests {
         };
         assert_eq!(name(""), length("name", 0, 1, 255));
         assert_eq!(name(&"n".repeat(256)), length("name", 256, 1, 255));
-        assert_eq!(name("a\r\nb"), FieldError::Unprintable("name"));
+        assert_eq!(name("a\r\nb"), DecodeError::Unprintable("name"));
         let version = Greeting {
             version: "9".repeat(65),
             ..greeting()
@@ -357,17 +357,17 @@ mod tests {
             node_id: NodeId(0),
             ..greeting()
         };
-        assert_eq!(error(nobody), FieldError::Value("node id"));
+        assert_eq!(error(nobody), DecodeError::Value("node id"));
         let never = Greeting {
             incarnation: Incarnation(0),
             ..greeting()
         };
-        assert_eq!(error(never), FieldError::Value("incarnation"));
+        assert_eq!(error(never), DecodeError::Value("incarnation"));
         let mut bytes = greeting().encode();
         bytes[12] = 2;
         assert_eq!(
             Greeting::decode(&bytes),
-            Err(FieldError::Value("side").into())
+            Err(DecodeError::Value("side").into())
         );
         bytes[0] = b'p';
         assert_eq!(Greeting::decode(&bytes), Err(GreetingError::Magic));
@@ -376,7 +376,7 @@ mod tests {
             advertised: port_zero,
             ..greeting()
         };
-        assert_eq!(error(nowhere), FieldError::Value("advertised address"));
+        assert_eq!(error(nowhere), DecodeError::Value("advertised address"));
     }
 
     proptest! {

@@ -3,9 +3,9 @@
 use std::io;
 use std::time::Duration;
 
+use base::field::DecodeError;
 use base::{ClusterId, Incarnation, NodeId};
 
-use crate::field::FieldError;
 use crate::foreign::ForeignNode;
 use crate::frame::FrameError;
 use crate::greeting::{GreetingError, VERSION, Version};
@@ -148,7 +148,7 @@ pub enum HangUp {
     Greeting(GreetingError),
     /// A message that cannot be read.
     #[error("malformed: {0}")]
-    Message(#[from] FieldError),
+    Message(#[from] DecodeError),
     /// A message that does not belong where it came.
     #[error("against the protocol: {0}")]
     Protocol(&'static str),

@@ -44,7 +44,6 @@ mod dialer;
 pub mod dialling;
 pub mod directory;
 mod driver;
-mod field;
 mod foreign;
 pub mod frame;
 pub mod greeting;
@@ -64,7 +63,6 @@ mod shared;
 mod status;
 
 pub use driver::{Peers, StartError, start};
-pub use field::FieldError;
 pub use foreign::{ClusterSummary, ForeignNode};
 pub use hang_up::{HangUp, Refusal};
 pub use host_addr::{HostAddr, HostAddrError};

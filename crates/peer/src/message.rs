@@ -3,10 +3,10 @@
 //! Integers are little-endian. What follows the fields of a message is of newer minor versions and is
 //! ignored.
 
+use base::field::{DecodeError, Fields, put_short_text};
 use base::{ClusterId, NodeId, Timestamp};
 
 use crate::HostAddr;
-use crate::field::{FieldError, Fields, put_text};
 use crate::frame::UNGREETED_PAYLOAD_LIMIT;
 
 /// The longest text of a [`Refused`] or of a goodbye, in bytes.
@@ -36,8 +36,8 @@ impl Ping {
     /// Reads what [`Ping::encode`] writes.
     ///
     /// # Errors
-    /// [`FieldError`].
-    pub fn decode(payload: &[u8]) -> Result<Ping, FieldError> {
+    /// [`DecodeError`].
+    pub fn decode(payload: &[u8]) -> Result<Ping, DecodeError> {
         let mut fields = Fields(payload);
         let sequence = fields.id("sequence of a ping")?;
         Ok(Ping {
@@ -68,8 +68,8 @@ impl Pong {
     /// Reads what [`Pong::encode`] writes.
     ///
     /// # Errors
-    /// [`FieldError`].
-    pub fn decode(payload: &[u8]) -> Result<Pong, FieldError> {
+    /// [`DecodeError`].
+    pub fn decode(payload: &[u8]) -> Result<Pong, DecodeError> {
         let ping = Ping::decode(payload)?;
         let mut fields = Fields(&payload[16..]);
         Ok(Pong {
@@ -79,7 +79,7 @@ impl Pong {
     }
 }
 
-fn timestamp(fields: &mut Fields<'_>) -> Result<Timestamp, FieldError> {
+fn timestamp(fields: &mut Fields<'_>) -> Result<Timestamp, DecodeError> {
     fields.u64("wall-clock time").map(Timestamp::from_millis)
 }
 
@@ -102,8 +102,8 @@ impl Refused {
     /// Reads what [`Refused::encode`] writes.
     ///
     /// # Errors
-    /// [`FieldError`].
-    pub fn decode(payload: &[u8]) -> Result<Refused, FieldError> {
+    /// [`DecodeError`].
+    pub fn decode(payload: &[u8]) -> Result<Refused, DecodeError> {
         let (code, text) = decode_words(payload, "code of a refusal", "text of a refusal")?;
         Ok(Refused { code, text })
     }
@@ -131,8 +131,8 @@ impl Goodbye {
     /// Reads what [`Goodbye::encode`] writes.
     ///
     /// # Errors
-    /// [`FieldError`].
-    pub fn decode(payload: &[u8]) -> Result<Goodbye, FieldError> {
+    /// [`DecodeError`].
+    pub fn decode(payload: &[u8]) -> Result<Goodbye, DecodeError> {
         let (code, text) = decode_words(payload, "code of a goodbye", "text of a goodbye")?;
         Ok(Goodbye { code, text })
     }
@@ -145,7 +145,7 @@ impl Goodbye {
 
 fn encode_words(code: u16, text: &str) -> Vec<u8> {
     let mut out = code.to_le_bytes().to_vec();
-    put_text(&mut out, &text[..text.floor_char_boundary(TEXT_LIMIT)]);
+    put_short_text(&mut out, &text[..text.floor_char_boundary(TEXT_LIMIT)]);
     out
 }
 
@@ -153,10 +153,10 @@ fn decode_words(
     payload: &[u8],
     code: &'static str,
     text: &'static str,
-) -> Result<(u16, String), FieldError> {
+) -> Result<(u16, String), DecodeError> {
     let mut fields = Fields(payload);
     let code = fields.u16(code)?;
-    Ok((code, fields.text(0, TEXT_LIMIT, text)?.to_owned()))
+    Ok((code, fields.printable(0, TEXT_LIMIT, text)?.to_owned()))
 }
 
 /// Corrects the greeting of its sender.
@@ -175,8 +175,8 @@ impl Update {
     /// Reads what [`Update::encode`] writes.
     ///
     /// # Errors
-    /// [`FieldError`].
-    pub fn decode(payload: &[u8]) -> Result<Update, FieldError> {
+    /// [`DecodeError`].
+    pub fn decode(payload: &[u8]) -> Result<Update, DecodeError> {
         Ok(Update {
             cluster_id: ClusterId(Fields(payload).id("cluster id")?),
         })
@@ -202,7 +202,7 @@ pub fn encode_introductions(introductions: &[Introduction]) -> Vec<u8> {
     let mut out = (introductions.len() as u16).to_le_bytes().to_vec();
     for Introduction { node_id, address } in introductions {
         out.extend_from_slice(&node_id.0.to_le_bytes());
-        put_text(&mut out, &address.to_string());
+        put_short_text(&mut out, &address.to_string());
     }
     out
 }
@@ -210,20 +210,20 @@ pub fn encode_introductions(introductions: &[Introduction]) -> Vec<u8> {
 /// Reads what [`encode_introductions`] writes.
 ///
 /// # Errors
-/// [`FieldError`].
-pub fn decode_introductions(payload: &[u8]) -> Result<Vec<Introduction>, FieldError> {
+/// [`DecodeError`].
+pub fn decode_introductions(payload: &[u8]) -> Result<Vec<Introduction>, DecodeError> {
     let mut fields = Fields(payload);
     let count = fields.u16("number of introductions")?;
     if usize::from(count) > INTRODUCTIONS_LIMIT {
-        return Err(FieldError::Value("number of introductions"));
+        return Err(DecodeError::Value("number of introductions"));
     }
     (0..count)
         .map(|_| {
             let node_id = NodeId(fields.id("introduced node id")?);
-            let text = fields.text(1, HostAddr::TEXT_LIMIT, "introduced address")?;
+            let text = fields.printable(1, HostAddr::TEXT_LIMIT, "introduced address")?;
             let address = text
                 .parse()
-                .map_err(|_| FieldError::Value("introduced address"))?;
+                .map_err(|_| DecodeError::Value("introduced address"))?;
             Ok(Introduction { node_id, address })
         })
         .collect()
@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(Goodbye::decode(&so_long.encode()), Ok(so_long));
         assert!(Goodbye::decode(&goodbye("a\nb").encode()).is_err());
         let mut long = 2_u16.to_le_bytes().to_vec();
-        put_text(&mut long, &"a".repeat(TEXT_LIMIT + 1));
+        put_short_text(&mut long, &"a".repeat(TEXT_LIMIT + 1));
         assert!(Goodbye::decode(&long).is_err());
     }
 
@@ -299,7 +299,7 @@ mod tests {
     fn introductions_are_bounded() {
         let mut bytes = encode_introductions(&[]);
         bytes[..2].copy_from_slice(&(INTRODUCTIONS_LIMIT as u16 + 1).to_le_bytes());
-        let error = FieldError::Value("number of introductions");
+        let error = DecodeError::Value("number of introductions");
         assert_eq!(decode_introductions(&bytes), Err(error));
     }
 }

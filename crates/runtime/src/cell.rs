@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering,
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, TryLockError};
 use std::time::{Duration, Instant};
 
-use base::{Clock, Db, Moment, NodeId, ShardId};
+use base::{Clock, Db, Moment, NodeId, Rng, ShardId};
 use keyspace::{Classes, Keyspace};
 use meta::ReplicaStatus;
 use node::transfer::Wanted;
@@ -18,7 +18,6 @@ use wal::WalError;
 use crate::clock::SystemClock;
 use crate::log::LogWriter;
 use crate::long_reads::Gate;
-use crate::random::Random;
 
 /// A shard: its keyspace, which any core reads, what has come in for it, and its [`Turn`], which one
 /// thread at a time takes.
@@ -118,7 +117,7 @@ const PEER_BYTES: usize = 80 << 20;
 /// What only the holder of the turn touches.
 struct Holder {
     turn: Turn,
-    random: Random,
+    random: Rng,
     /// What the turn left for later.
     inputs: Inputs,
     told: Told,
@@ -162,7 +161,7 @@ pub struct ShardStatus {
 }
 
 impl Cell {
-    pub(crate) fn new(turn: Turn, keyspace: Keyspace, random: Random, waiting: Share) -> Cell {
+    pub(crate) fn new(turn: Turn, keyspace: Keyspace, random: Rng, waiting: Share) -> Cell {
         Cell {
             shard: turn.config().shard,
             keyspace: RwLock::new(keyspace),
@@ -536,7 +535,7 @@ struct Surroundings<'t> {
     cell: &'t Cell,
     clock: &'t SystemClock,
     log: &'t LogWriter,
-    random: &'t mut Random,
+    random: &'t mut Rng,
 }
 
 impl Outside for Surroundings<'_> {

@@ -28,7 +28,6 @@ mod memory_limit;
 mod news;
 mod notices;
 mod purge;
-mod random;
 mod replication;
 mod saves;
 mod settings;

@@ -1,6 +1,6 @@
 //! Polls the nodes for the positions of their replicas, on behalf of [`node::Tally`]. Writes pay nothing for this.
 //!
-//! The request is a record (see [`meta::field`]): sync u8, and the list of shards, u32 each. The answer is a record with the
+//! The request is a record (see [`base::field`]): sync u8, and the list of shards, u32 each. The answer is a record with the
 //! list of the node's replicas among them: shard u32 and [`Position`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,9 +8,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::field::{Fields, put_list, put_record, put_u32};
 use base::{NodeId, ShardId};
 use meta::DecodeError;
-use meta::field::{Fields, put_list, put_record, put_u32};
 use node::{Copies, Position, Tally};
 use tokio::task::JoinSet;
 

@@ -7,16 +7,16 @@
 //!
 //! Both waits end after `cluster.patience_ms`: a replica without a leader, or far behind, saves what it has.
 //!
-//! The request is a record (see [`meta::field`]) with the list of the indexes, u64 each, in the order of the shards. The answer
+//! The request is a record (see [`base::field`]) with the list of the indexes, u64 each, in the order of the shards. The answer
 //! is a record: the error as a text, empty for none, and the list of the shards that were saved, u32 each.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use base::field::{Fields, put_list, put_record, put_text, put_u32, put_u64};
 use base::{Clock, NodeId, ShardId, Timestamp};
 use meta::DecodeError;
-use meta::field::{Fields, put_list, put_record, put_text, put_u32, put_u64};
 use node::Copies;
 use thiserror::Error;
 use tokio::task::JoinSet;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{Clock, NodeId, ShardId};
+use base::{Clock, NodeId, Rng, ShardId};
 use keyspace::Keyspace;
 use meta::ClusterMap;
 use node::startup::{self, Dirs, Progress, Recovered, RecoveredReplica};
@@ -17,7 +17,6 @@ use wal::RealDisk;
 use crate::cell::{Cell, Share};
 use crate::clock::SystemClock;
 use crate::log::LogWriter;
-use crate::random::Random;
 use crate::saves::Saves;
 use crate::snapshots::SnapshotThreads;
 use crate::store::{Running, Store};
@@ -50,7 +49,7 @@ pub enum OpenError {
 /// What a node holds, read from its disk.
 pub struct Opened {
     recovered: Recovered<RealDisk>,
-    random: Random,
+    random: Rng,
     /// How long the replay of the log took, all shards together.
     replay: Duration,
 }
@@ -106,7 +105,7 @@ impl Store {
     /// [`OpenError::Data`]: what is on disk is damaged or cannot be read; the node must not start.
     pub fn open(&self, dirs: &Dirs) -> Result<Opened, OpenError> {
         let config = self.config();
-        let mut random = Random::new(config.random_seed);
+        let mut random = Rng::new(config.random_seed);
         let started = Instant::now();
         let mut told = started;
         // Snapshots load in the middle of the replay, and their time is not part of its cost.
@@ -195,7 +194,7 @@ impl Store {
                 }
                 None => Keyspace::new(map.hash_seed),
             };
-            let random = Random::new(random.draw());
+            let random = Rng::new(random.draw());
             let was_replayed = turn.shard().is_some_and(Shard::has_outgrown_snapshot);
             let cell = Cell::new(turn, keyspace, random, Share::of(&waiting));
             if was_replayed {

@@ -37,9 +37,9 @@ mod table;
 mod thread;
 mod value;
 
+pub use self::sha1::{hex, sha1};
 pub use error::Error;
 pub use heap::Heap;
 pub use host::Host;
 pub use interpreter::{FLAGS, Failure, Function, Interpreter, Limits, Run};
-pub use sha1::{hex, sha1};
 pub use value::{StringRef, TableRef, Value};

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use base::Rng;
+
 use crate::config::Config;
 
 /// The clock of elections of one replica that does not lead.
@@ -13,9 +15,7 @@ use crate::config::Config;
 pub(crate) struct Election {
     timeout: Duration,
     heartbeat: Duration,
-    seed: u64,
-    /// How many times something was drawn.
-    drawn: u64,
+    rng: Rng,
     /// When a leader was last heard from.
     heard: Duration,
     /// When to campaign.
@@ -27,8 +27,7 @@ impl Election {
         let mut election = Election {
             timeout: config.election,
             heartbeat: config.heartbeat,
-            seed: config.seed,
-            drawn: 0,
+            rng: Rng::new(config.seed),
             heard: now,
             due: now,
         };
@@ -74,18 +73,9 @@ impl Election {
 
     /// A time from zero to that one.
     fn some_of(&mut self, most: Duration) -> Duration {
-        self.drawn += 1;
-        let drawn = mixed(self.seed, self.drawn) % 1024;
+        let drawn = self.rng.draw() % 1024;
         most * drawn as u32 / 1024
     }
-}
-
-/// SplitMix64: the number at that place of the sequence that the seed begins.
-fn mixed(seed: u64, place: u64) -> u64 {
-    let value = seed.wrapping_add(place.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ (value >> 31)
 }
 
 #[cfg(test)]

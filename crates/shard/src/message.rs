@@ -15,6 +15,7 @@
 //!
 //! What follows is of newer minor versions and is ignored.
 
+use base::varint::{VarintError, put, put_bytes, take, take_bytes};
 use meta::Membership;
 use raft::eraftpb::{Message, MessageType};
 use thiserror::Error;
@@ -203,47 +204,19 @@ fn contiguous(message: &Message, entries: &[raft::eraftpb::Entry]) -> bool {
             .all(|(entry, index)| entry.index == index)
 }
 
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-fn put(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
 fn take_byte(bytes: &mut &[u8]) -> Result<u8, MessageError> {
     let (&first, rest) = bytes.split_first().ok_or(MessageError::Truncated)?;
     *bytes = rest;
     Ok(first)
 }
 
-fn take(bytes: &mut &[u8]) -> Result<u64, MessageError> {
-    let mut value = 0;
-    for place in 0..10 {
-        let byte = take_byte(bytes)?;
-        if place == 9 && byte > 1 {
-            return Err(MessageError::Field("number"));
-        }
-        value |= u64::from(byte & 0x7f) << (7 * place);
-        if byte < 0x80 {
-            return Ok(value);
+impl From<VarintError> for MessageError {
+    fn from(error: VarintError) -> Self {
+        match error {
+            VarintError::Truncated => Self::Truncated,
+            VarintError::Malformed => Self::Field("number"),
         }
     }
-    Err(MessageError::Field("number"))
-}
-
-fn take_bytes<'b>(bytes: &mut &'b [u8]) -> Result<&'b [u8], MessageError> {
-    let length = usize::try_from(take(bytes)?).map_err(|_| MessageError::Field("length"))?;
-    let (taken, rest) = bytes
-        .split_at_checked(length)
-        .ok_or(MessageError::Truncated)?;
-    *bytes = rest;
-    Ok(taken)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The head of a shard's snapshot: which point of the log the state belongs to.
 
-use meta::field::{Fields, put_record, put_u64, put_value};
+use base::field::{Fields, put_record, put_u64, put_value};
 use meta::{ClusterMap, DecodeError, Membership};
 use thiserror::Error;
 
@@ -8,7 +8,7 @@ use crate::message::Offer;
 
 /// What stands before the keyspace's bytes in a snapshot of a shard.
 ///
-/// Layout: magic `PSHD`, then a value as [`meta::field`] tells, of version 3.0: term u64, index u64, a record
+/// Layout: magic `PSHD`, then a value as [`base::field`] tells, of version 3.0: term u64, index u64, a record
 /// of the members, a record of the map, which is empty where there is none. Later minor versions append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotMeta {

@@ -25,7 +25,6 @@
 //! What it leaves out: threads and locks (`runtime`), the Redis protocol (`server`), real disks and sockets.
 //! They are tested by killing real processes.
 
-pub mod chance;
 pub mod clock;
 pub mod fault;
 pub mod history;

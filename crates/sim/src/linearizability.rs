@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use crate::chance::Chance;
+use base::Rng;
+
 use crate::history::{Call, Outcome};
 use crate::op::{Answer, Op};
 use crate::register::{Clocks, Register};
@@ -121,7 +122,7 @@ fn search(calls: &[&Call], clocks: Clocks, delay: Duration) -> Verdict {
         .iter()
         .filter(|call| call.returned().is_some())
         .count();
-    let (mut chance, count) = (Chance::new(1), calls.len());
+    let (mut chance, count) = (Rng::new(1), calls.len());
     let mut mark = || (u128::from(chance.draw()) << 64) | u128::from(chance.draw());
     let mut search = Search {
         marks: (0..count).map(|_| mark()).collect(),

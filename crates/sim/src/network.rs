@@ -10,9 +10,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use base::Rng;
 use serde::{Deserialize, Serialize};
-
-use crate::chance::Chance;
 
 /// A machine: a place where one process of a node runs at a time. What is on its disk may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -68,7 +67,7 @@ pub struct Delay {
 /// All links and connections.
 #[derive(Debug)]
 pub struct Network {
-    chance: Chance,
+    chance: Rng,
     delay: Delay,
     links: BTreeMap<(Machine, Machine), Link>,
     connections: BTreeMap<u64, Connection>,
@@ -103,7 +102,7 @@ struct End {
 
 impl Network {
     /// Without connections, all links open.
-    pub fn new(chance: Chance, delay: Delay) -> Network {
+    pub fn new(chance: Rng, delay: Delay) -> Network {
         Network {
             chance,
             delay,
@@ -353,7 +352,7 @@ mod tests {
             least: Duration::from_micros(100),
             most: Duration::from_millis(5),
         };
-        Network::new(Chance::new(7), delay)
+        Network::new(Rng::new(7), delay)
     }
 
     fn numbered(number: u8) -> Parcel {

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use base::Rng;
 use serde::{Deserialize, Serialize};
 
-use crate::chance::Chance;
 use crate::fault::{Fault, Machines};
 use crate::network::Machine;
 use crate::op::{Op, QUEUES};
@@ -81,7 +81,7 @@ const SETTLED: Duration = Duration::from_secs(3);
 impl Plan {
     /// The plan of that seed.
     pub fn of(seed: u64) -> Plan {
-        let mut chance = Chance::of(seed, 1);
+        let mut chance = Rng::of(seed, 1);
         let founders = *chance.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7]);
         let joining = *chance.pick(&[0, 0, 0, 1, 1, 2]);
         let machines = founders + joining;
@@ -97,7 +97,7 @@ impl Plan {
             shards,
             replicas,
             lease: chance.per_mille(850),
-            long_reads: Chance::of(seed, 5).per_mille(150),
+            long_reads: Rng::of(seed, 5).per_mille(150),
             newer: newer(seed),
             patient: patient(seed),
             disk_bytes: disk_bytes(seed, shards),
@@ -164,7 +164,7 @@ impl Plan {
     }
 
     fn requests(&self) -> Vec<PlannedRequest> {
-        let mut chance = Chance::of(self.seed, 2);
+        let mut chance = Rng::of(self.seed, 2);
         let mut requests = Vec::new();
         let is_tight = self.is_tight();
         let clients = match is_tight {
@@ -182,8 +182,7 @@ impl Plan {
                 true => *chance.pick(&[10_u64, 10, 20, 100]),
                 false => *chance.pick(&[10, 40, 40, 150, 600]),
             };
-            let machine =
-                |chance: &mut Chance| Machine(chance.below(u64::from(self.machines)) as u8);
+            let machine = |chance: &mut Rng| Machine(chance.below(u64::from(self.machines)) as u8);
             // Most keep to one node.
             let home = chance.per_mille(600).then(|| machine(&mut chance));
             while at < self.quiet_end() {
@@ -211,7 +210,7 @@ impl Plan {
 /// In one run of five, as an upgrade goes on. The first machine stays behind: once all nodes are newer, none of
 /// this version may join.
 fn newer(seed: u64) -> Machines {
-    let mut chance = Chance::of(seed, 4);
+    let mut chance = Rng::of(seed, 4);
     match chance.per_mille(200) {
         true => Machines(chance.draw() as u16 & !1),
         false => Machines(0),
@@ -220,7 +219,7 @@ fn newer(seed: u64) -> Machines {
 
 /// How far apart founders start and when faults may begin. In one run of eight the founding itself is disturbed.
 fn founding(seed: u64) -> (Duration, Duration) {
-    let mut chance = Chance::of(seed, 9);
+    let mut chance = Rng::of(seed, 9);
     match chance.per_mille(125) {
         true => (chance.millis(0, 8_000), Duration::ZERO),
         false => (APART, SETTLED),
@@ -229,7 +228,7 @@ fn founding(seed: u64) -> (Duration, Duration) {
 
 /// In one run of ten.
 fn patient(seed: u64) -> Machines {
-    let mut chance = Chance::of(seed, 8);
+    let mut chance = Rng::of(seed, 8);
     match chance.per_mille(100) {
         true => Machines(chance.draw() as u16),
         false => Machines(0),
@@ -238,13 +237,13 @@ fn patient(seed: u64) -> Machines {
 
 /// In one run of five disks are small: they hold a log of the usual size and the snapshots, and little more.
 fn disk_bytes(seed: u64, shards: u32) -> Option<u64> {
-    let mut chance = Chance::of(seed, 7);
+    let mut chance = Rng::of(seed, 7);
     let is_small = chance.per_mille(200);
     let more = u64::from(shards) * (16 << 10) + chance.below(64 << 10);
     is_small.then_some(Settings::LOG_BYTES + 6 * Settings::SEGMENT_BYTES + more)
 }
 
-fn write(chance: &mut Chance, value: u64, expiring: bool) -> Op {
+fn write(chance: &mut Rng, value: u64, expiring: bool) -> Op {
     let ttl = chance.below(3_000) as u32 + 50;
     match chance.below(if expiring { 14 } else { 11 }) {
         0..=3 => Op::Set(value),

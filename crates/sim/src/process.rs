@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Moment, NodeId, ShardId};
+use base::{Moment, NodeId, Rng, ShardId};
 use keyspace::Keyspace;
 use node::{Control, ControlInput, FromPeer, HostView, Inputs, Lease, Order, Outputs, Turn};
 use shard::{LongReads, Ticket, WantedEntries};
@@ -26,7 +26,6 @@ use wal::testing::MemDisk;
 use self::log::{NodeLog, Written};
 use self::peers::Peers;
 use self::snapshots::Transfers;
-use crate::chance::Chance;
 use crate::clock::MachineClock;
 use crate::fault::{Death, Effect};
 use crate::invariants::Home;
@@ -91,7 +90,7 @@ pub struct Process {
     pub identity: Identity,
     disk: Arc<MemDisk>,
     settings: Settings,
-    chance: Chance,
+    chance: Rng,
     peers: Peers,
     control: Control,
     log: Option<NodeLog>,

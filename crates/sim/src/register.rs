@@ -158,14 +158,14 @@ mod tests {
     use keyspace::Keyspace;
 
     use super::*;
-    use crate::chance::Chance;
     use crate::op::key_name;
+    use base::Rng;
 
     /// The model and the commands themselves agree, so that what the checker blames is the cluster.
     #[test]
     fn the_model_answers_as_the_commands_do() {
         for seed in 0..200 {
-            let mut chance = Chance::new(seed);
+            let mut chance = Rng::new(seed);
             let mut keyspace = Keyspace::new(1);
             let mut register = Register::default();
             for number in 1..60 {

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{NodeId, ShardId};
+use base::{NodeId, Rng, ShardId};
 
-use crate::chance::Chance;
 use crate::fault::{Death, Effect, Machines};
 use crate::history::Outcome;
 use crate::invariants::{Violation, Witness};
@@ -170,8 +169,8 @@ pub struct Scene {
     pub queue: EventQueue<Event>,
     /// The network.
     pub network: Network,
-    /// Chance within the run.
-    pub chance: Chance,
+    /// Rng within the run.
+    pub chance: Rng,
     /// Who sees everything.
     pub witness: Witness,
     /// The first promise that was broken.

@@ -14,10 +14,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::NodeId;
+use base::{NodeId, Rng};
 use wal::testing::MemDisk;
 
-use crate::chance::Chance;
 use crate::clock::MachineClock;
 use crate::history::{History, Outcome};
 use crate::invariants::{Finished, Violation, Witness};
@@ -115,8 +114,8 @@ impl World {
         };
         let scene = Scene {
             queue: EventQueue::default(),
-            network: Network::new(Chance::of(plan.seed, 10), delay),
-            chance: Chance::of(plan.seed, 11),
+            network: Network::new(Rng::of(plan.seed, 10), delay),
+            chance: Rng::of(plan.seed, 11),
             witness: Witness::default(),
             violation: None,
             planted,
@@ -147,7 +146,7 @@ impl World {
                 .map(|number| address(Machine(number)))
                 .collect(),
         };
-        let mut chance = Chance::of(plan.seed, 12);
+        let mut chance = Rng::of(plan.seed, 12);
         let sites = (0..plan.machines).map(|number| {
             let booted = chance.millis(0, 3_600_000);
             Site {

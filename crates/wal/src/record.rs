@@ -1,5 +1,6 @@
 //! Records: what the log holds, one fact about one replica each.
 
+use base::varint::{VarintError, put, take, take_bytes};
 use base::{ReplicaId, ShardId};
 
 /// One fact about one replica. Borrowed from the bytes it was decoded from, or from its owner
@@ -197,38 +198,13 @@ impl<'a> Record<'a> {
     }
 }
 
-fn put(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
-fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], RecordError> {
-    let length = usize::try_from(take(bytes)?).map_err(|_| RecordError::Number)?;
-    let (taken, rest) = bytes
-        .split_at_checked(length)
-        .ok_or(RecordError::Truncated)?;
-    *bytes = rest;
-    Ok(taken)
-}
-
-fn take(bytes: &mut &[u8]) -> Result<u64, RecordError> {
-    let mut value = 0;
-    for (place, &byte) in bytes.iter().enumerate() {
-        let bits = u64::from(byte & 0x7f);
-        // The tenth byte has room for one bit.
-        if place == 9 && byte > 1 {
-            return Err(RecordError::Number);
-        }
-        value |= bits << (7 * place);
-        if byte < 0x80 {
-            *bytes = &bytes[place + 1..];
-            return Ok(value);
+impl From<VarintError> for RecordError {
+    fn from(error: VarintError) -> Self {
+        match error {
+            VarintError::Truncated => Self::Truncated,
+            VarintError::Malformed => Self::Number,
         }
     }
-    Err(RecordError::Truncated)
 }
 
 #[cfg(test)]

@@ -4,13 +4,8 @@ use wal::testing::check_log_decoder;
 
 #[test]
 fn damaged_logs_are_recovered_truly_or_refused() {
-    let mut state = 0x2545_f491_4f6c_dd1d_u64;
-    let mut random = || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state
-    };
+    let mut rng = base::Rng::new(1);
+    let mut random = || rng.draw();
     for _ in 0..1500 {
         let length = random() % 40;
         let bytes: Vec<u8> = (0..length).map(|_| random() as u8).collect();

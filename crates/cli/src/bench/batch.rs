@@ -1,5 +1,6 @@
 //! Requests as bytes: built once, and only the digits of their keys change.
 
+use base::Rng;
 use resp::client::request;
 
 use super::args::Op;
@@ -168,7 +169,7 @@ impl Batch {
 #[derive(Clone, Debug)]
 pub(crate) enum Keys {
     /// Any of the first `count`, each as likely as the others, for ever.
-    Random { state: u64, count: u64 },
+    Random { rng: Rng, count: u64 },
     /// Each once, in order.
     Sequence { next: u64, end: u64 },
 }
@@ -176,7 +177,10 @@ pub(crate) enum Keys {
 impl Keys {
     /// The same seed gives the same keys.
     pub(crate) fn random(count: u64, seed: u64) -> Keys {
-        Keys::Random { state: seed, count }
+        Keys::Random {
+            rng: Rng::new(seed),
+            count,
+        }
     }
 
     #[inline]
@@ -188,8 +192,8 @@ impl Keys {
     #[inline]
     fn next_with_coin(&mut self) -> Option<(u64, bool)> {
         match self {
-            Keys::Random { state, count } => {
-                let random = split_mix(state);
+            Keys::Random { rng, count } => {
+                let random = rng.draw();
                 // The upper half of the product is uniform below `count`: its bias is below 10^12 / 2^64. It
                 // depends on the upper bits of the number, the coin on the lowest one.
                 let key = (u128::from(random) * u128::from(*count)) >> 64;
@@ -204,16 +208,6 @@ impl Keys {
     }
 }
 
-/// SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
-#[inline]
-fn split_mix(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut mixed = *state;
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
-}
-
 /// The key of that number, which is below 10^12.
 pub(crate) fn key(number: u64) -> [u8; 16] {
     let mut key = *b"key:000000000000";
@@ -223,10 +217,8 @@ pub(crate) fn key(number: u64) -> [u8; 16] {
 
 /// A value of that size: the same printable bytes each time, none like the one before it.
 pub(crate) fn value(size: usize) -> Vec<u8> {
-    let mut state = 1;
-    (0..size)
-        .map(|_| b'!' + (split_mix(&mut state) % 94) as u8)
-        .collect()
+    let mut rng = Rng::new(1);
+    (0..size).map(|_| b'!' + (rng.draw() % 94) as u8).collect()
 }
 
 /// Writes a number below 10^12 over the first twelve bytes, with leading zeros.

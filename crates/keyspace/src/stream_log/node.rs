@@ -23,12 +23,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use base::varint;
+
 use super::id::StreamId;
 use crate::limits::Limits;
 use crate::memory::size_class;
 use crate::order::Keyed;
 use crate::packed::{Element, Encoded, element_at};
-use crate::stream::{decode_number, encode_number};
+use crate::stream::decode_number;
 
 /// A node takes no further entry that would bring it beyond this, whatever is configured: a write to a shared
 /// node copies it.
@@ -154,7 +156,7 @@ impl Node {
     pub(super) fn new(id: StreamId, fields: &[&[u8]]) -> Node {
         let mut names = Vec::new();
         let (pairs, _) = fields.as_chunks::<2>();
-        encode_number(pairs.len() as u64, &mut names);
+        varint::put(&mut names, pairs.len() as u64);
         let mut weight =
             listpack::EMPTY + listpack::number(pairs.len() as i64) + listpack::number(0);
         for [name, _] in pairs {
@@ -162,7 +164,7 @@ impl Node {
             weight += listpack::element(name);
         }
         let mut bytes = Vec::new();
-        encode_number(names.len() as u64, &mut bytes);
+        varint::put(&mut bytes, names.len() as u64);
         bytes.extend_from_slice(&names);
         let mut node = Node {
             first: id,
@@ -206,14 +208,14 @@ impl Node {
         let content: usize = fields.iter().map(|part| part.len() + 2).sum();
         let mut entry = Vec::with_capacity(content + 16);
         let ms = id.ms - self.first.ms;
-        encode_number(ms, &mut entry);
+        varint::put(&mut entry, ms);
         let seq = if ms == 0 {
             id.seq - self.first.seq
         } else {
             id.seq
         };
-        encode_number(seq, &mut entry);
-        encode_number(if is_same { 0 } else { pairs.len() as u64 }, &mut entry);
+        varint::put(&mut entry, seq);
+        varint::put(&mut entry, if is_same { 0 } else { pairs.len() as u64 });
         // Flags, and the differences of the id.
         let mut weight = listpack::number(0)
             + listpack::number(ms as i64)
@@ -238,7 +240,7 @@ impl Node {
             // As much as the allocator would give anyhow.
             bytes.reserve_exact(size_class(len) - bytes.len());
         }
-        encode_number(entry.len() as u64, bytes);
+        varint::put(bytes, entry.len() as u64);
         bytes.extend_from_slice(&entry);
         self.last = id;
         self.live += 1;

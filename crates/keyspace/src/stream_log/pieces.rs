@@ -11,13 +11,13 @@
 //! Nodes, groups, consumers of a group and what is pending in it come in their order. Numbers of 4 and 8 bytes are
 //! little-endian, lengths and the last two of what is pending are LEB128 in the shortest form.
 
-use base::Timestamp;
+use base::{Timestamp, varint};
 
 use super::group::{Consumer, Group, Pending};
 use super::node::Node;
 use super::{Log, StreamId};
 use crate::object::Progress;
-use crate::stream::{decode_length, decode_number, encode_length, encode_number, take};
+use crate::stream::{decode_length, decode_number, encode_length, take};
 
 const STREAM: u8 = 0;
 const NODE: u8 = 1;
@@ -93,7 +93,7 @@ fn write_pending(group: &Group, pending: &Pending, out: &mut Vec<u8>) {
     out.push(PENDING);
     push_id(pending.id, out);
     out.extend_from_slice(&pending.delivered_at.millis().to_le_bytes());
-    encode_number(pending.deliveries, out);
+    varint::put(out, pending.deliveries);
     encode_length(group.rank_of_consumer(pending), out);
 }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
+use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId};
 use meta::{
     Change, ClusterMap, Founder, Member, Membership, NodeState, Observed, ObservedShard, Outcome,
     PlanConfig, Rejected, Role, Step, plan, wanted_voters,
@@ -29,7 +29,7 @@ pub(crate) struct Model {
     changes: VecDeque<(u64, Change)>,
     /// When a node last died: what was planned before may then be unlucky.
     last_death: u64,
-    random: u64,
+    random: Rng,
     /// Nodes with little room on their disks, and with none.
     pub(crate) nearly_full: BTreeSet<NodeId>,
     pub(crate) refusing: BTreeSet<NodeId>,
@@ -85,19 +85,15 @@ impl Model {
             observed: BTreeMap::new(),
             changes: VecDeque::new(),
             last_death: 0,
-            random: seed,
+            random: Rng::new(seed),
             nearly_full: BTreeSet::new(),
             refusing: BTreeSet::new(),
         }
     }
 
-    /// A number below `bound` (splitmix64).
+    /// A number below `bound`.
     pub(crate) fn draw(&mut self, bound: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.random;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
+        self.random.draw() % bound
     }
 
     pub(crate) fn join(&mut self, node: u64) {

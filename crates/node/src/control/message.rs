@@ -1,7 +1,7 @@
 //! What the controls of two nodes say to each other.
 
+use base::field::{Fields, put_lineage, put_list, put_record, put_text, put_u32, put_u64};
 use base::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId};
-use meta::field::{Fields, put_lineage, put_list, put_record, put_text, put_u32, put_u64};
 use meta::{ClusterMap, DecodeError, Founder, NodeStatus};
 use shard::CheckRequest;
 
@@ -19,7 +19,7 @@ const TEXT_MAX_BYTES: usize = 4096;
 /// A message. Any of them may get lost, and whoever sends one says it again while it matters.
 ///
 /// # Layout
-/// A kind u8 and a record (see [`meta::field`]) of the fields of that kind in their order. Later minor
+/// A kind u8 and a record (see [`base::field`]) of the fields of that kind in their order. Later minor
 /// versions append fields; a kind that is not known is passed over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {

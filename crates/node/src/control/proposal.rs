@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use base::field::{Fields, put_record, put_u64, put_value, whole};
 use base::{ClusterId, NodeId};
-use meta::field::{Fields, put_record, put_u64, put_value, whole};
 use meta::{ClusterMap, DecodeError};
 
 use super::message::{put_hosts, read_hosts};
@@ -32,7 +32,7 @@ impl Proposal {
     }
 
     /// # Layout
-    /// Version 1.0 (see [`meta::field`]): the list of hosts, the proposer u64, the map as a record. So it
+    /// Version 1.0 (see [`base::field`]): the list of hosts, the proposer u64, the map as a record. So it
     /// stands in the node's folder as well.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_value(out, VERSION, |out| {

@@ -165,9 +165,7 @@ fn decode_place(body: &mut &[u8]) -> Result<(SnapshotId, u64), MessageError> {
 }
 
 fn take<const N: usize>(body: &mut &[u8]) -> Result<[u8; N], MessageError> {
-    let (front, rest) = body.split_first_chunk().ok_or(MessageError::Truncated)?;
-    *body = rest;
-    Ok(*front)
+    base::field::take(body).ok_or(MessageError::Truncated)
 }
 
 #[cfg(test)]

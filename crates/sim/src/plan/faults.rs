@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use base::Rng;
+
 use super::Plan;
-use crate::chance::Chance;
 use crate::fault::{Death, DiskFate, Effect, Fault, Machines};
 use crate::network::Machine;
 
@@ -49,7 +50,7 @@ const BETWEEN_LOST_DISKS: Duration = Duration::from_secs(15);
 /// The faults of a plan that has everything else, in the order of time. Few kinds at a time, as a mix of all
 /// hides what two would show.
 pub(super) fn of(plan: &Plan) -> Vec<(Duration, Fault)> {
-    let mut chance = Chance::of(plan.seed, 3);
+    let mut chance = Rng::of(plan.seed, 3);
     let mut kinds: Vec<Kind> = KINDS
         .into_iter()
         .filter(|_| chance.per_mille(250))
@@ -105,7 +106,7 @@ pub(super) fn of(plan: &Plan) -> Vec<(Duration, Fault)> {
 /// In one run of ten. A leader that was alone for a while, with requests of which nobody else heard, is sent a snapshot; its power
 /// is cut when that is in place, and it is started twice before it makes a snapshot of its own.
 fn filled_in_vain(plan: &Plan) -> Vec<(Duration, Fault)> {
-    let mut chance = Chance::of(plan.seed, 13);
+    let mut chance = Rng::of(plan.seed, 13);
     let (begins, end) = plan.turmoil;
     let alone = chance.millis(1_500, 3_000);
     let healed = begins + STRIKES_AFTER + alone;
@@ -150,13 +151,13 @@ fn filled_in_vain(plan: &Plan) -> Vec<(Duration, Fault)> {
     alone.into_iter().chain(snapshots).collect()
 }
 
-fn machine(plan: &Plan, chance: &mut Chance) -> Machine {
+fn machine(plan: &Plan, chance: &mut Rng) -> Machine {
     Machine(chance.below(u64::from(plan.machines)) as u8)
 }
 
 /// A founder is made to lead, and then it is the leader that meets a fault: what chance alone brings together
 /// too rarely.
-fn strike(plan: &Plan, at: Duration, end: Duration, chance: &mut Chance) -> Vec<(Duration, Fault)> {
+fn strike(plan: &Plan, at: Duration, end: Duration, chance: &mut Rng) -> Vec<(Duration, Fault)> {
     let first = chance.below(u64::from(plan.founders)) as u8;
     let others = plan.founders.max(3).min(plan.machines);
     let [leader, deaf, helper] = [0, 1, 2].map(|step| Machine((first + step) % others));
@@ -230,7 +231,7 @@ pub(super) fn strikes(faults: &[(Duration, Fault)], is_wanted: impl Fn(&Fault) -
     })
 }
 
-fn lost_disk(plan: &Plan, chance: &mut Chance) -> Fault {
+fn lost_disk(plan: &Plan, chance: &mut Rng) -> Fault {
     Fault::Crash {
         machine: machine(plan, chance),
         death: *chance.pick(&[Death::Kill, Death::PowerCut]),
@@ -239,8 +240,8 @@ fn lost_disk(plan: &Plan, chance: &mut Chance) -> Fault {
     }
 }
 
-fn one(plan: &Plan, kind: Kind, chance: &mut Chance) -> Fault {
-    let machine_of = |chance: &mut Chance| machine(plan, chance);
+fn one(plan: &Plan, kind: Kind, chance: &mut Rng) -> Fault {
+    let machine_of = |chance: &mut Rng| machine(plan, chance);
     let place = machine_of(chance);
     // One or two election timeouts are where things get interesting.
     let short = chance.millis(100, 2_500);

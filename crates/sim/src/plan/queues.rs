@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use base::Rng;
+
 use super::{Plan, PlannedRequest};
-use crate::chance::Chance;
 use crate::network::Machine;
 use crate::op::{OTHER_QUEUE, Op, QUEUES};
 
@@ -14,7 +15,7 @@ const FIRST_VALUE: u64 = 1_000_000;
 
 /// What they ask for, in one run of three.
 pub(super) fn of(plan: &Plan) -> Option<Vec<PlannedRequest>> {
-    let mut chance = Chance::of(plan.seed, 6);
+    let mut chance = Rng::of(plan.seed, 6);
     if !chance.per_mille(333) {
         return None;
     }

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use base::{ReplicaId, ShardId};
+use base::{ReplicaId, Rng, ShardId};
 use node::LogNumber;
 use shard::WantedEntries;
 use wal::testing::MemDisk;
 use wal::{Body, Record, StoredEntry, Wal, WalError};
 
-use crate::chance::Chance;
 use crate::newer;
 use crate::planted::Planted;
 
@@ -35,7 +34,7 @@ pub struct NodeLog {
     planted: Option<Planted>,
     is_newer: bool,
     /// For planted bugs.
-    chance: Chance,
+    chance: Rng,
 }
 
 /// What the log did.
@@ -55,7 +54,7 @@ impl NodeLog {
         wal: Wal<MemDisk>,
         planted: Option<Planted>,
         is_newer: bool,
-        chance: Chance,
+        chance: Rng,
     ) -> NodeLog {
         let mut log = NodeLog {
             room: wal.room(),

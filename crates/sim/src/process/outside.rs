@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use base::Moment;
+use base::{Moment, Rng};
 use keyspace::Keyspace;
 use node::{LogNumber, Outside};
 use wal::WalError;
 
 use super::log::NodeLog;
-use crate::chance::Chance;
 use crate::clock::MachineClock;
 
 /// A turn of one shard of one process.
@@ -22,7 +21,7 @@ pub(super) struct SimOutside<'t> {
     pub(super) pause_in_read: Option<Duration>,
     pub(super) log: &'t mut NodeLog,
     pub(super) keyspace: &'t mut Keyspace,
-    pub(super) chance: &'t mut Chance,
+    pub(super) chance: &'t mut Rng,
     /// What was handed to the log.
     pub(super) records: Vec<u8>,
 }

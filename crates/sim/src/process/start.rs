@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Incarnation, Lineage, NodeId, ReplicaId, ShardId};
+use base::{Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId};
 use commands::log::BatchHeader;
 use node::startup::{Dirs, OpenError, recover};
 use node::{Control, ControlConfig, Restored, Turn};
@@ -16,7 +16,6 @@ use super::log::NodeLog;
 use super::peers::{Peers, address};
 use super::snapshots::Transfers;
 use super::{Process, Settings};
-use crate::chance::Chance;
 use crate::clock::MachineClock;
 use crate::invariants::Home;
 use crate::newer;
@@ -116,7 +115,7 @@ impl Process {
         if is_newer {
             newer::segments(disk, &dirs().log);
         }
-        let mut chance = Chance::new(scene.chance.draw());
+        let mut chance = Rng::new(scene.chance.draw());
         let now = clock.moment(scene.now());
         let known = Identity::load(&**disk, &folder())?;
         if known.is_none() && Wal::exists(&**disk, &dirs().log).map_err(OpenError::from)? {
@@ -265,7 +264,7 @@ impl Process {
             let (machine, bytes) = (self.home.machine, torn.lost_bytes);
             scene.note(|| format!("m{} cut a torn tail of {bytes} bytes", machine.0));
         }
-        let log_chance = Chance::new(self.chance.draw());
+        let log_chance = Rng::new(self.chance.draw());
         self.log = Some(NodeLog::new(
             recovered.wal,
             scene.planted,

@@ -5,6 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use base::Rng;
+
 use crate::{Disk, DiskFile};
 
 /// What a disk writes as a whole or not at all.
@@ -94,21 +96,21 @@ impl MemDisk {
     /// Cuts the power. Of what was not synced, each sector and each change of a name is kept or lost
     /// as the seed will have it; files that are open are useless from now on. Pending faults are gone.
     pub fn crash(&self, seed: u64) {
-        let mut random = SplitMix(seed);
+        let mut random = Rng::new(seed);
         let state = &mut *self.lock();
         state.boot += 1;
         state.faults.clear();
         // One in four crashes keeps everything or nothing.
-        let odds = match random.next() % 8 {
+        let odds = match random.draw() % 8 {
             0 => 0,
             1 => 100,
             other => other * 14,
         };
         for inode in &mut state.inodes {
-            inode.settle(|| random.next() % 100 < odds);
+            inode.settle(|| random.draw() % 100 < odds);
         }
         for change in std::mem::take(&mut state.pending_names) {
-            if random.next() % 100 < odds {
+            if random.draw() % 100 < odds {
                 for (path, inode) in change {
                     set_name(&mut state.durable_names, path, inode);
                 }
@@ -425,18 +427,5 @@ impl DiskFile for MemFile {
         state.grow(self.inode, length as usize)?;
         state.inodes[self.inode].now.resize(length as usize, 0);
         Ok(())
-    }
-}
-
-/// Sebastiano Vigna's generator: enough to choose what is lost.
-struct SplitMix(u64);
-
-impl SplitMix {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use base::{ClusterId, Incarnation, Lineage, Moment, NodeId, ReplicaId, ShardId, Timestamp};
+use base::{ClusterId, Incarnation, Lineage, Moment, NodeId, ReplicaId, Rng, ShardId, Timestamp};
 use meta::{ClusterMap, Founder, NodeStatus};
 use serde_json::Value;
 use shard::Ticket;
@@ -12,7 +12,6 @@ use shard::Ticket;
 use super::disk::Disk;
 use super::machine::Machine;
 use super::toy::{Toy, World};
-use crate::control::chance::Chance;
 use crate::control::{
     Action, AdminCommand, Control, ControlConfig, ControlInput, HostState, HostView, META,
     PeerInfo, ShardOrder,
@@ -31,7 +30,7 @@ pub(super) struct Network {
     pub(super) listens_first: Duration,
     inputs: VecDeque<(usize, ControlInput)>,
     is_performing: bool,
-    chance: Chance,
+    chance: Rng,
     next_node: u64,
     next_ticket: u64,
     next_second: Duration,
@@ -95,7 +94,7 @@ impl Network {
             listens_first: Duration::ZERO,
             inputs: VecDeque::new(),
             is_performing: false,
-            chance: Chance::new(7),
+            chance: Rng::new(7),
             next_node: 0,
             next_ticket: 0,
             next_second: Duration::ZERO,

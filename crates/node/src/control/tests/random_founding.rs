@@ -1,13 +1,14 @@
 //! Founding with anything going wrong, from many seeds: there are never two clusters, and in the end there
 //! is one.
 
+use base::Rng;
+
 use super::network::Network;
 use crate::control::ControlInput;
-use crate::control::chance::Chance;
 
 struct Run {
     network: Network,
-    chance: Chance,
+    chance: Rng,
     seed: u64,
 }
 
@@ -99,7 +100,7 @@ impl Run {
 fn run(seed: u64, may_wipe: bool) {
     let mut run = Run {
         network: Network::new(3, 3),
-        chance: Chance::new(seed),
+        chance: Rng::new(seed),
         seed,
     };
     let steps = 50 + run.below(600);

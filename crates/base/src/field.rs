@@ -1,4 +1,4 @@
-//! How values stand in bytes, here and in `node`: fields of fixed width, texts, and records that can grow.
+//! How values stand in bytes: fields of fixed width, texts, and records that can grow.
 //!
 //! A value of its own begins with its version: major u16, minor u16. What follows, and every value
 //! nested in it, is a record: its length u32, then its fields. A later minor version appends fields to
@@ -7,7 +7,7 @@
 //! Invariant: reading allocates no more than a small multiple of the bytes at hand, whatever the counts
 //! in them say.
 
-use base::{Incarnation, Lineage};
+use crate::{Incarnation, Lineage};
 
 /// Why bytes are not the value that they should be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,19 +49,39 @@ pub enum DecodeError {
         /// The kind found.
         found: u8,
     },
+    /// A text is longer than it may be, or shorter.
+    #[error("the {field} has {length} bytes, {least} to {most} are allowed")]
+    Length {
+        /// What the text is.
+        field: &'static str,
+        /// The bytes that it has or announces.
+        length: usize,
+        /// The fewest allowed.
+        least: usize,
+        /// The most allowed.
+        most: usize,
+    },
+    /// A text is not UTF-8 or has control characters, which would forge lines in logs and replies.
+    #[error("the {0} is not printable text")]
+    Unprintable(&'static str),
     /// A value that no version writes.
     #[error("the {0} has no valid value")]
     Value(&'static str),
 }
 
-/// Reads fields from the front of a record.
-pub struct Fields<'a>(&'a [u8]);
+/// Takes `N` bytes from the front, for decoders that have an error of their own.
+#[inline]
+pub fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (taken, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*taken)
+}
+
+/// Reads fields from the front of a record. Each method takes the field's name for its [`DecodeError`].
+pub struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Fields<'a> {
     /// The fields of a value at the front of `bytes` that [`put_value`] wrote, and how many bytes it has.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn of_value(
         bytes: &'a [u8],
         supported: u16,
@@ -82,9 +102,6 @@ impl<'a> Fields<'a> {
     }
 
     /// The fields of a record at the front of `bytes` that [`put_record`] wrote.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn of_record(bytes: &'a [u8], what: &'static str) -> Result<Fields<'a>, DecodeError> {
         Fields(bytes).record(what)
     }
@@ -94,56 +111,37 @@ impl<'a> Fields<'a> {
         self.0
     }
 
-    fn bytes(&mut self, count: usize, field: &'static str) -> Result<&'a [u8], DecodeError> {
-        let (bytes, rest) = self
-            .0
-            .split_at_checked(count)
-            .ok_or(DecodeError::Short(field))?;
-        self.0 = rest;
-        Ok(bytes)
+    /// `count` bytes.
+    pub fn bytes(&mut self, count: usize, field: &'static str) -> Result<&'a [u8], DecodeError> {
+        self.0.split_off(..count).ok_or(DecodeError::Short(field))
     }
 
-    fn array<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], DecodeError> {
-        let (bytes, rest) = self
-            .0
-            .split_first_chunk()
-            .ok_or(DecodeError::Short(field))?;
-        self.0 = rest;
-        Ok(*bytes)
+    /// `N` bytes.
+    pub fn array<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], DecodeError> {
+        take(&mut self.0).ok_or(DecodeError::Short(field))
     }
 
     /// One byte.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn u8(&mut self, field: &'static str) -> Result<u8, DecodeError> {
         self.array(field).map(u8::from_le_bytes)
     }
 
-    fn u16(&mut self, field: &'static str) -> Result<u16, DecodeError> {
+    /// Two bytes.
+    pub fn u16(&mut self, field: &'static str) -> Result<u16, DecodeError> {
         self.array(field).map(u16::from_le_bytes)
     }
 
     /// Four bytes.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn u32(&mut self, field: &'static str) -> Result<u32, DecodeError> {
         self.array(field).map(u32::from_le_bytes)
     }
 
     /// Eight bytes.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn u64(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         self.array(field).map(u64::from_le_bytes)
     }
 
     /// One byte that is 0 or 1.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn bool(&mut self, field: &'static str) -> Result<bool, DecodeError> {
         match self.u8(field)? {
             0 => Ok(false),
@@ -153,9 +151,6 @@ impl<'a> Fields<'a> {
     }
 
     /// A u64 that is never 0.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn id(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         match self.u64(field)? {
             0 => Err(DecodeError::Value(field)),
@@ -164,9 +159,6 @@ impl<'a> Fields<'a> {
     }
 
     /// What [`put_lineage`] wrote.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn lineage(&mut self) -> Result<Lineage, DecodeError> {
         Ok(Lineage {
             mark: self.u64("mark")?,
@@ -176,9 +168,6 @@ impl<'a> Fields<'a> {
     }
 
     /// What [`put_text`] wrote.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn text(&mut self, field: &'static str) -> Result<String, DecodeError> {
         let length = self.u32(field)? as usize;
         let bytes = self.bytes(length, field)?;
@@ -187,19 +176,35 @@ impl<'a> Fields<'a> {
             .map_err(|_| DecodeError::Value(field))
     }
 
+    /// What [`put_short_text`] wrote, if it has `least` to `most` bytes and no control characters.
+    pub fn printable(
+        &mut self,
+        least: usize,
+        most: usize,
+        field: &'static str,
+    ) -> Result<&'a str, DecodeError> {
+        let length = usize::from(self.u16(field)?);
+        if !(least..=most).contains(&length) {
+            return Err(DecodeError::Length {
+                field,
+                length,
+                least,
+                most,
+            });
+        }
+        match str::from_utf8(self.bytes(length, field)?) {
+            Ok(text) if !text.chars().any(char::is_control) => Ok(text),
+            _ => Err(DecodeError::Unprintable(field)),
+        }
+    }
+
     /// The fields of a record that [`put_record`] wrote. What is left of them unread is ignored.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn record(&mut self, field: &'static str) -> Result<Fields<'a>, DecodeError> {
         let length = self.u32(field)? as usize;
         self.bytes(length, field).map(Fields)
     }
 
     /// What [`put_list`] wrote. `read` gets one record's fields at a time.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     pub fn list(
         &mut self,
         field: &'static str,
@@ -243,6 +248,16 @@ pub fn put_list<T>(
 /// Appends the length of a text and the text.
 pub fn put_text(out: &mut Vec<u8>, text: &str) {
     put_u32(out, length(text.len()));
+    out.extend_from_slice(text.as_bytes());
+}
+
+/// Appends a length of two bytes, little-endian, and the text.
+///
+/// # Panics
+/// When the text has 65536 bytes or more.
+pub fn put_short_text(out: &mut Vec<u8>, text: &str) {
+    let length = u16::try_from(text.len()).expect("texts in messages are short");
+    out.extend_from_slice(&length.to_le_bytes());
     out.extend_from_slice(text.as_bytes());
 }
 
