@@ -185,7 +185,7 @@ def test_an_export_fails_when_its_replica_dies(make_cluster, node, tmp_path):
         next(filter(open_snapshots, cluster.nodes)).kill()
         (tmp_path / "cut.rdb").write_bytes(start + export.stdout.read())
         assert export.wait() == 1 and b"was interrupted" in export.stderr.read()
-    assert "ends too early" in piccolo("import", tmp_path / "cut.rdb", node, code=1)[1]
+    assert "unexpected end of file" in piccolo("import", tmp_path / "cut.rdb", node, code=1)[1]
 
 
 class FaultyRelay(socketserver.BaseRequestHandler):
@@ -204,7 +204,7 @@ class FaultyRelay(socketserver.BaseRequestHandler):
                 other[ready[0]].sendall(data)
 
 
-@pytest.mark.parametrize("reason", ["ends too early", "checksum"])
+@pytest.mark.parametrize("reason", ["unexpected end of file", "checksum"])
 def test_a_faulty_transfer_leaves_the_former_backup(node, tmp_path, reason):
     file = tmp_path / "backup.rdb"
     file.write_text("former")

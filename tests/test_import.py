@@ -118,7 +118,7 @@ def test_what_cannot_be_taken_is_listed(make_redis, node, tmp_path):
 def test_of_a_file_that_is_damaged_nothing_is_taken(node, tmp_path):
     whole = b"REDIS0011" + b"".join(b"\x00\x02k%d\x05value" % number for number in range(10)) + b"\xff"
     file = tmp_path / "some.rdb"
-    for damaged, reason in [(whole + b"\x01" * 8, "checksum"), (whole[:-20], "ends too early")]:
+    for damaged, reason in [(whole + b"\x01" * 8, "checksum"), (whole[:-20], "unexpected end of file")]:
         file.write_bytes(damaged)
         done = run("import", file, "--address", address(node), cwd=tmp_path)
         assert done.returncode == 1 and "nothing was imported" in done.stderr and reason in done.stderr, done.stderr
@@ -137,7 +137,7 @@ def test_a_redis_with_users_and_one_that_is_away(make_redis, node, tmp_path):
     redis.kill()
     done = run("import", f"redis://127.0.0.1:{redis.port}", *target, cwd=tmp_path)
     assert done.returncode == 1 and "nothing is listening there" in done.stderr
-    for source, reason in [("absent.rdb", "No such file"), (binary(), "no dump file"), ("http://a", "unsupported source scheme")]:
+    for source, reason in [("absent.rdb", "No such file"), (binary(), "not an RDB file"), ("http://a", "unsupported source scheme")]:
         done = run("import", source, *target, cwd=tmp_path)
         assert done.returncode == 1 and reason in done.stderr, done.stderr
 

@@ -46,7 +46,7 @@ def test_an_aof_with_later_commands_is_refused(make_redis, node, imports, tmp_pa
 
     client.set("key", "new")
     imports(base, 1, incremental.name)
-    imports(incremental, 1, "no dump file")
+    imports(incremental, 1, "not an RDB file")
     single = tmp_path / "appendonly.aof"
     single.write_bytes(base.read_bytes() + incremental.read_bytes())
     imports(single, 1, "commands after its RDB preamble")

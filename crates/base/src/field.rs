@@ -13,7 +13,7 @@ use crate::{Incarnation, Lineage};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes end before the value does.
-    #[error("the bytes end within the {0}")]
+    #[error("truncated {0}")]
     Short(&'static str),
     /// More bytes follow than the value has.
     #[error("{count} bytes follow the {what}")]
@@ -40,8 +40,7 @@ pub enum DecodeError {
     },
     /// One of several kinds is meant, and it is not one that this version knows.
     #[error(
-        "the {what} is of kind {found}, which this node does not know: either the bytes are damaged \
-         or a newer version of Piccolo wrote them"
+        "the {what} has unknown type {found}: it is damaged or a newer version of Piccolo wrote it"
     )]
     Kind {
         /// What has the kind.
@@ -50,7 +49,7 @@ pub enum DecodeError {
         found: u8,
     },
     /// A text is longer than it may be, or shorter.
-    #[error("the {field} has {length} bytes, {least} to {most} are allowed")]
+    #[error("the {field} has {length} bytes, expected {least} to {most}")]
     Length {
         /// What the text is.
         field: &'static str,
@@ -65,7 +64,7 @@ pub enum DecodeError {
     #[error("the {0} is not printable text")]
     Unprintable(&'static str),
     /// A value that no version writes.
-    #[error("the {0} has no valid value")]
+    #[error("invalid {0}")]
     Value(&'static str),
 }
 
@@ -162,7 +161,7 @@ impl<'a> Fields<'a> {
     pub fn lineage(&mut self) -> Result<Lineage, DecodeError> {
         Ok(Lineage {
             mark: self.u64("mark")?,
-            noted: self.u64("noted mark")?,
+            noted: self.u64("recorded lineage mark")?,
             noted_at: Incarnation(self.u64("incarnation of a mark")?),
         })
     }

@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, CHANGE)],
-            summary: "Sets or clears a bit of the string at a key, padding with zero bytes, and returns the one before.",
+            summary: "Sets or clears one bit of a string, padding with zero bytes, and returns the old bit.",
             syntax: "key bit-offset bit",
             ..BITMAP
         },
@@ -61,7 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::one(1, READ)],
             since: "2.6.0",
             summary: "Counts the bits that are set in the string at a key.",
-            complexity: "O(N), N being the length of the part that is looked at",
+            complexity: "O(N), N being the length of the range",
             syntax: "key [start end [BYTE | BIT]]",
             ..BITMAP
         },
@@ -75,8 +75,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[KeySpec::one(1, READ)],
             since: "2.8.7",
-            summary: "Returns where the first bit stands that is set, or the first that is not.",
-            complexity: "O(N), N being the length of the part that is looked at",
+            summary: "Returns the position of the first 1 or 0 bit in a string.",
+            complexity: "O(N), N being the length of the range",
             syntax: "key bit [start [end [BYTE | BIT]]]",
             ..BITMAP
         },
@@ -94,7 +94,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ],
             since: "2.6.0",
             summary: "Combines strings bit by bit and stores the result.",
-            complexity: "O(N), N being the length of all strings",
+            complexity: "O(N), N being the total length of the strings",
             syntax: "operation destkey key [key ...]",
             ..BITMAP
         },

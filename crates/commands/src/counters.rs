@@ -27,7 +27,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "incr",
             arity: 2,
-            summary: "Adds one to the whole number at a key.",
+            summary: "Adds one to the integer at a key.",
             syntax: "key",
             ..COUNTER
         },
@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "decr",
             arity: 2,
-            summary: "Takes one from the whole number at a key.",
+            summary: "Subtracts one from the integer at a key.",
             syntax: "key",
             ..COUNTER
         },
@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "incrby",
             arity: 3,
-            summary: "Adds to the whole number at a key.",
+            summary: "Adds an amount to the integer at a key.",
             syntax: "key increment",
             ..COUNTER
         },
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "decrby",
             arity: 3,
-            summary: "Takes from the whole number at a key.",
+            summary: "Subtracts an amount from the integer at a key.",
             syntax: "key decrement",
             ..COUNTER
         },
@@ -72,7 +72,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "incrbyfloat",
             arity: 3,
             since: "2.6.0",
-            summary: "Adds to the decimal number at a key.",
+            summary: "Adds an amount to the floating-point number at a key.",
             syntax: "key increment",
             ..COUNTER
         },

@@ -68,7 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::FAST),
             categories: Categories::KEYSPACE.with(Categories::DANGEROUS),
             since: "4.0.0",
-            summary: "Is refused: databases cannot be swapped.",
+            summary: "Not supported: databases cannot be swapped.",
             complexity: "O(1)",
             syntax: "index1 index2",
             ..SERVER
@@ -110,7 +110,7 @@ fn flushall(keyspace: &mut Keyspace, args: &[&[u8]], _context: WriteContext) -> 
 
 fn swapdb<'k>(_keyspace: &'k Keyspace, _args: &[&[u8]], _context: ReadContext) -> Outcome<'k> {
     Err(Reply::refusal(
-        "ERR SWAPDB is not supported: the number of its database is part of every key, so a swap \
-         would rewrite both databases. Let clients SELECT the other one, or use MOVE and COPY",
+        "ERR SWAPDB is not supported: it would rewrite every key of both databases. SELECT the other database, or \
+         use MOVE or COPY",
     ))
 }

@@ -22,7 +22,7 @@ const RESTORE: Spec = Spec {
     categories: Categories::KEYSPACE.with(Categories::DANGEROUS),
     group: "generic",
     since: "2.6.0",
-    summary: "Makes a key of a value that DUMP wrote, here or on a Redis.",
+    summary: "Creates a key from a DUMP payload of Piccolo or Redis.",
     complexity: "O(N), N being the size of the value; O(N*log(N)) for sorted sets",
     syntax: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
     ..Spec::EMPTY
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             categories: Categories::KEYSPACE,
             group: "generic",
             since: "2.6.0",
-            summary: "Gives the value at a key in a form that RESTORE takes, here or on a Redis from 7.0 on.",
+            summary: "Serializes a value for RESTORE on Piccolo or on Redis 7.0 and later.",
             complexity: "O(N), N being the size of the value",
             syntax: "key",
             tips: &["nondeterministic_output"],
@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::ASKING),
             group: "server",
             since: "3.0.0",
-            summary: "Is RESTORE as a node of a Redis Cluster says it that moves keys elsewhere.",
+            summary: "The variant of RESTORE that a Redis Cluster node sends when it migrates keys.",
             ..RESTORE
         },
         handler: writes!(restore),

@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "expire",
             since: "1.0.0",
-            summary: "Lets a key expire after that many seconds.",
+            summary: "Sets a key's TTL in seconds.",
             syntax: "key seconds [NX | XX | GT | LT]",
             ..SETTING
         },
@@ -48,7 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "pexpire",
             since: "2.6.0",
-            summary: "Lets a key expire after that many milliseconds.",
+            summary: "Sets a key's TTL in milliseconds.",
             syntax: "key milliseconds [NX | XX | GT | LT]",
             ..SETTING
         },
@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "expireat",
             since: "1.2.0",
-            summary: "Lets a key expire at a Unix time in seconds.",
+            summary: "Sets a key to expire at a Unix time in seconds.",
             syntax: "key unix-time-seconds [NX | XX | GT | LT]",
             ..SETTING
         },
@@ -70,7 +70,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "pexpireat",
             since: "2.6.0",
-            summary: "Lets a key expire at a Unix time in milliseconds.",
+            summary: "Sets a key to expire at a Unix time in milliseconds.",
             syntax: "key unix-time-milliseconds [NX | XX | GT | LT]",
             ..SETTING
         },
@@ -81,7 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "ttl",
             since: "1.0.0",
-            summary: "Tells in how many seconds a key expires.",
+            summary: "Returns a key's remaining TTL in seconds.",
             tips: &["nondeterministic_output"],
             ..TELLING
         },
@@ -92,7 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "pttl",
             since: "2.6.0",
-            summary: "Tells in how many milliseconds a key expires.",
+            summary: "Returns a key's remaining TTL in milliseconds.",
             tips: &["nondeterministic_output"],
             ..TELLING
         },
@@ -103,7 +103,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "expiretime",
             since: "7.0.0",
-            summary: "Tells at what Unix time in seconds a key expires.",
+            summary: "Returns the Unix time in seconds at which a key expires.",
             ..TELLING
         },
         handler: reads!(expiretime),
@@ -113,7 +113,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "pexpiretime",
             since: "7.0.0",
-            summary: "Tells at what Unix time in milliseconds a key expires.",
+            summary: "Returns the Unix time in milliseconds at which a key expires.",
             ..TELLING
         },
         handler: reads!(pexpiretime),
@@ -124,7 +124,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "persist",
             arity: 2,
             since: "2.2.0",
-            summary: "Lets a key expire no more.",
+            summary: "Clears a key's TTL, so that it never expires.",
             syntax: "key",
             ..SETTING
         },

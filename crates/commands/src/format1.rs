@@ -2,6 +2,7 @@
 //!
 //! - Scripts have fixed budgets, and pay for a command in advance, by an estimate from the sizes of its keys.
 //! - Scripts see scores with 17 significant digits, and coordinates with 17 decimals.
+//! - Scripts see the original wording of errors and HELP lines.
 //!
 //! The remaining differences are single branches on the format: LREM repacks the whole list, ranges by name follow the
 //! shape of the tree, ZSCAN always has 17 digits, and the uses of `is_format1` in the crate `script`.
@@ -37,6 +38,93 @@ pub(crate) fn coordinate(number: f64) -> String {
         "-0" => "0".to_owned(),
         digits => digits.to_owned(),
     }
+}
+
+/// Errors and HELP lines that a script can store: the current text, then the text of format 1.
+const TEXTS: &[(&str, &str)] = &[
+    (
+        "ERR SWAPDB is not supported: it would rewrite every key of both databases. SELECT the other database, or \
+         use MOVE or COPY",
+        "ERR SWAPDB is not supported: the number of its database is part of every key, so a swap would rewrite \
+         both databases. Let clients SELECT the other one, or use MOVE and COPY",
+    ),
+    (
+        "ERR key access statistics differ between replicas, so only a read-only script can use OBJECT IDLETIME or \
+         OBJECT FREQ",
+        "ERR each node has its own last use of a key, and a script that may write runs on all of them; ask for it \
+         in a read-only script",
+    ),
+    (
+        "ERR a script cannot access the whole keyspace in a cluster with several shards",
+        "ERR a script cannot look at all keys where there are several shards",
+    ),
+    (
+        "ERR Script attempted to access a non local key in a cluster node: it is in a different shard than the \
+         declared keys; give related keys the same {tag}, or bootstrap the cluster with cluster.shards = 1",
+        "ERR Script attempted to access a non local key in a cluster node: it is in another shard than the keys \
+         that the call names; give keys that belong together one {tag}, or found the cluster with cluster.shards \
+         = 1",
+    ),
+    (
+        "    Serializes all libraries for FUNCTION RESTORE.",
+        "    Gives all libraries in a form that FUNCTION RESTORE takes.",
+    ),
+    (
+        "    Has no effect: functions are limited by `script-max-steps`.",
+        "    Has nothing to end: no function runs for long.",
+    ),
+    (
+        "    Lists the libraries and their functions.",
+        "    Tells the libraries with their functions.",
+    ),
+    ("    Loads a library.", "    Keeps a library."),
+    (
+        "    Loads libraries from a FUNCTION DUMP payload of Piccolo or Redis.",
+        "    Keeps the libraries that FUNCTION DUMP gave, here or on a Redis.",
+    ),
+    (
+        "    Returns the number of libraries and functions.",
+        "    Tells how many libraries and functions there are.",
+    ),
+    (
+        "    Not supported: scripts run on every replica.",
+        "    Is refused: scripts run on every replica at once.",
+    ),
+    (
+        "    Checks which digests are in the script cache.",
+        "    Tells which scripts can be called by their digest.",
+    ),
+    ("    Empties the script cache.", "    Forgets all scripts."),
+    (
+        "    Has no effect: scripts are limited by `script-max-steps`.",
+        "    Has nothing to end: no script runs for long.",
+    ),
+    (
+        "    Caches a script and returns its digest.",
+        "    Keeps a script, to be called by its digest.",
+    ),
+    (
+        "    Creates a consumer group that starts reading after an ID.",
+        "    Makes a consumer group that reads on from an id.",
+    ),
+    (
+        "    Adds a consumer to a group.",
+        "    Makes a consumer of a group.",
+    ),
+    (
+        "    Removes a consumer and its pending entries from a group.",
+        "    Removes a consumer of a group, with what is pending at it.",
+    ),
+    (
+        "    Returns a stream's metadata, and with FULL its contents.",
+        "    Tells what a stream counts, and with FULL what is in it.",
+    ),
+];
+
+/// An error or a status as a script sees it.
+pub(crate) fn text(current: &str) -> &str {
+    let row = TEXTS.iter().find(|(new, _)| *new == current);
+    row.map_or(current, |(_, old)| old)
 }
 
 /// What it takes to look at an element, or to store one, in steps.

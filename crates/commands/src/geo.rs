@@ -20,7 +20,7 @@ const GEO: Spec = Spec {
     categories: Categories::GEO,
     group: "geo",
     since: "3.2.0",
-    complexity: "O(log N) for each member, N being the number of all members",
+    complexity: "O(log N) for each member, N being the size of the index",
     ..Spec::EMPTY
 };
 
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -5,
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            summary: "Adds members with their places to a sorted set, or moves them.",
+            summary: "Adds members to a geospatial index, or updates their coordinates.",
             syntax: "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
             ..GEO
         },
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "geodist",
             arity: -4,
-            summary: "Returns how far two members are apart.",
+            summary: "Measures the distance between two geospatial members.",
             syntax: "key member1 member2 [M | KM | FT | MI]",
             ..GEO
         },
@@ -56,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "geohash",
             arity: -2,
-            summary: "Returns where members are, as geohashes.",
+            summary: "Returns the positions of members as geohashes.",
             syntax: "key member [member ...]",
             ..GEO
         },

@@ -42,7 +42,7 @@ const SETTING: Spec = Spec {
     arity: -4,
     flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
     keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-    complexity: "O(N), N being the number of fields that are set",
+    complexity: "O(N), N being the number of fields set",
     syntax: "key field value [field value ...]",
     ..HASH
 };
@@ -111,7 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -3,
             keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             summary: "Returns fields of a hash.",
-            complexity: "O(N), N being the number of fields that are asked for",
+            complexity: "O(N), N being the number of fields requested",
             syntax: "key field [field ...]",
             ..TELLING
         },
@@ -161,7 +161,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "hstrlen",
             arity: 3,
             since: "3.2.0",
-            summary: "Tells the length of a field's value.",
+            summary: "Returns the length of a hash field's value.",
             syntax: "key field",
             ..TELLING
         },
@@ -172,7 +172,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "hexists",
             arity: 3,
-            summary: "Tells whether a hash has a field.",
+            summary: "Checks whether a hash has a field.",
             syntax: "key field",
             ..TELLING
         },
@@ -186,7 +186,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
             summary: "Removes fields of a hash.",
-            complexity: "O(N), N being the number of fields that are removed",
+            complexity: "O(N), N being the number of fields removed",
             syntax: "key field [field ...]",
             ..HASH
         },
@@ -196,7 +196,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(61),
         spec: Spec {
             name: "hincrby",
-            summary: "Adds to the whole number in a field.",
+            summary: "Adds an amount to the integer in a hash field.",
             ..COUNTING
         },
         handler: writes!(hincrby),
@@ -206,7 +206,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "hincrbyfloat",
             since: "2.6.0",
-            summary: "Adds to the decimal number in a field.",
+            summary: "Adds an amount to the floating-point number in a hash field.",
             ..COUNTING
         },
         handler: writes!(hincrbyfloat),
@@ -217,8 +217,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "hscan",
             arity: -3,
             since: "2.8.0",
-            summary: "Goes through the fields of a hash, a part at each call.",
-            complexity: "O(1) for each call, O(N) for all of them, N being the number of fields",
+            summary: "Scans the fields of a hash with a cursor.",
+            complexity: "O(1) per call, O(N) for a full scan, N being the number of fields",
             syntax: "key cursor [MATCH pattern] [COUNT count]",
             tips: &["nondeterministic_output"],
             ..WHOLE
@@ -232,7 +232,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -2,
             since: "6.2.0",
             summary: "Returns fields of a hash, picked at random.",
-            complexity: "O(N), N being the number of fields that are returned",
+            complexity: "O(N), N being the number of fields returned",
             syntax: "key [count [WITHVALUES]]",
             tips: &["nondeterministic_output"],
             ..WHOLE

@@ -31,7 +31,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -2,
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
-            summary: "Adds elements to a HyperLogLog, which it creates if need be.",
+            summary: "Adds elements to a HyperLogLog, creating it if needed.",
             complexity: "O(1) for each element",
             syntax: "key [element [element ...]]",
             ..HYPERLOGLOG
@@ -50,7 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 1,
                 KeyFlags::RW.with(KeyFlags::ACCESS),
             )],
-            summary: "Returns about how many different elements were added to one or several HyperLogLogs.",
+            summary: "Estimates the number of distinct elements in one or more HyperLogLogs.",
             complexity: "O(N), N being the number of keys",
             syntax: "key [key ...]",
             ..HYPERLOGLOG
@@ -70,7 +70,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 ),
                 KeySpec::range(2, -1, 1, KeyFlags::RO.with(KeyFlags::ACCESS)),
             ],
-            summary: "Adds to a HyperLogLog all that was added to others.",
+            summary: "Stores the union of several HyperLogLogs.",
             complexity: "O(N), N being the number of keys",
             syntax: "destkey sourcekey [sourcekey ...]",
             ..HYPERLOGLOG
@@ -84,7 +84,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 3,
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::ADMIN),
             keys: &[KeySpec::one(2, KeyFlags::RW.with(KeyFlags::ACCESS))],
-            summary: "Shows how a HyperLogLog stands in its string, or changes it to the dense form.",
+            summary: "Inspects the encoding of a HyperLogLog, or converts it to dense.",
             complexity: "O(1)",
             syntax: "subcommand key",
             ..HYPERLOGLOG
@@ -97,7 +97,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "pfselftest",
             arity: 1,
             flags: Flags::ADMIN,
-            summary: "Tests the forms of HyperLogLogs and what they count.",
+            summary: "Tests the HyperLogLog encodings and their accuracy.",
             complexity: "O(1)",
             ..HYPERLOGLOG
         },

@@ -79,7 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY.with(Flags::FAST),
             keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
             since: "3.2.1",
-            summary: "Notes an access to keys and counts how many exist.",
+            summary: "Marks keys as accessed and counts how many exist.",
             ..COUNTING
         },
         // What EXISTS counts it touches as well.
@@ -92,7 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 2,
             flags: Flags::READONLY.with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::RO)],
-            summary: "Tells what kind of value a key holds.",
+            summary: "Returns the type of a key's value.",
             syntax: "key",
             ..GENERIC
         },
@@ -111,7 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 ),
                 KeySpec::one(2, KeyFlags::OW.with(KeyFlags::UPDATE)),
             ],
-            summary: "Renames a key, over another one if need be.",
+            summary: "Renames a key, replacing any key with the new name.",
             syntax: "key newkey",
             ..GENERIC
         },

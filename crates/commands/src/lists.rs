@@ -27,7 +27,7 @@ const PUSHING: Spec = Spec {
     arity: -3,
     flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
     keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
-    complexity: "O(N), N being the number of elements that are put",
+    complexity: "O(N), N being the number of elements pushed",
     syntax: "key element [element ...]",
     ..LIST
 };
@@ -40,7 +40,7 @@ const POPPING: Spec = Spec {
         1,
         KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
     )],
-    complexity: "O(N), N being the number of elements that are taken",
+    complexity: "O(N), N being the number of elements popped",
     syntax: "key [count]",
     ..LIST
 };
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(90),
         spec: Spec {
             name: "lpush",
-            summary: "Puts elements at the head of a list.",
+            summary: "Pushes elements onto the head of a list.",
             ..PUSHING
         },
         handler: writes!(lpush),
@@ -74,7 +74,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(91),
         spec: Spec {
             name: "rpush",
-            summary: "Puts elements at the tail of a list.",
+            summary: "Pushes elements onto the tail of a list.",
             ..PUSHING
         },
         handler: writes!(rpush),
@@ -84,7 +84,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "lpushx",
             since: "2.2.0",
-            summary: "Puts elements at the head of a list if there is one.",
+            summary: "Pushes elements onto the head of an existing list.",
             ..PUSHING
         },
         handler: writes!(lpushx),
@@ -94,7 +94,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "rpushx",
             since: "2.2.0",
-            summary: "Puts elements at the tail of a list if there is one.",
+            summary: "Pushes elements onto the tail of an existing list.",
             ..PUSHING
         },
         handler: writes!(rpushx),
@@ -103,7 +103,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(94),
         spec: Spec {
             name: "lpop",
-            summary: "Takes elements from the head of a list.",
+            summary: "Pops elements from the head of a list.",
             ..POPPING
         },
         handler: writes!(lpop),
@@ -112,7 +112,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(95),
         spec: Spec {
             name: "rpop",
-            summary: "Takes elements from the tail of a list.",
+            summary: "Pops elements from the tail of a list.",
             ..POPPING
         },
         handler: writes!(rpop),
@@ -137,7 +137,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "lrange",
             arity: 4,
             summary: "Returns a range of a list.",
-            complexity: "O(S+N), S being the distance from the nearer end in runs of elements, N the length of the range",
+            complexity: "O(S+N), S being the number of list nodes from the nearer end and N the length of the range",
             syntax: "key start stop",
             ..GIVING
         },
@@ -149,7 +149,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "lindex",
             arity: 3,
             summary: "Returns the element of a list at an index.",
-            complexity: "O(N), N being the distance from the nearer end in runs of elements",
+            complexity: "O(N), N being the number of list nodes from the nearer end",
             syntax: "key index",
             ..GIVING
         },
@@ -163,7 +163,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
             summary: "Sets the element of a list at an index.",
-            complexity: "O(N), N being the distance from the nearer end in runs of elements",
+            complexity: "O(N), N being the number of list nodes from the nearer end",
             syntax: "key index element",
             ..LIST
         },
@@ -177,8 +177,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.2.0",
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
-            summary: "Puts an element before or behind another one of a list.",
-            complexity: "O(N), N being the number of elements before the other one",
+            summary: "Inserts an element into a list next to a pivot element.",
+            complexity: "O(N), N being the number of elements before the pivot",
             syntax: "key <BEFORE | AFTER> pivot element",
             ..LIST
         },
@@ -188,7 +188,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(101),
         spec: Spec {
             name: "lrem",
-            summary: "Removes elements of a list that are equal to one.",
+            summary: "Removes occurrences of a value from a list.",
             complexity: "O(N), N being the length of the list",
             syntax: "key count element",
             ..REMOVING
@@ -199,8 +199,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(102),
         spec: Spec {
             name: "ltrim",
-            summary: "Removes what is outside of a range of a list.",
-            complexity: "O(N), N being the number of elements that are removed",
+            summary: "Keeps only a range of a list.",
+            complexity: "O(N), N being the number of elements removed",
             syntax: "key start stop",
             ..REMOVING
         },
@@ -212,8 +212,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "lpos",
             arity: -3,
             since: "6.0.6",
-            summary: "Returns where in a list elements are that are equal to one.",
-            complexity: "O(N), N being the number of elements that are looked at",
+            summary: "Returns the positions of a value in a list.",
+            complexity: "O(N), N being the number of elements scanned",
             syntax: "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
             ..GIVING
         },

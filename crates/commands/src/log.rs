@@ -27,7 +27,7 @@ pub enum LogError {
     #[error("the entry ends inside a command")]
     Truncated,
     /// A number is longer than it need be or does not fit.
-    #[error("a number of the entry is malformed")]
+    #[error("the entry has a malformed number")]
     Malformed,
     /// Another version wrote the batch.
     #[error(

@@ -50,7 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 KeyFlags::OW.with(KeyFlags::UPDATE),
             )],
             since: "1.0.1",
-            summary: "Sets several keys to strings, all at one moment.",
+            summary: "Sets several keys to strings in one command.",
             complexity: "O(N), N being the number of keys",
             syntax: "key value [key value ...]",
             tips: &[

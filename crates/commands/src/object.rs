@@ -27,18 +27,18 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         arity: -2,
         group: "generic",
         since: "2.2.3",
-        summary: "Tells how values are kept.",
+        summary: "Inspects how values are stored.",
         complexity: "Depends on the subcommand",
         subcommands: &[
             Spec {
                 name: "object|encoding",
-                summary: "Tells the encoding of the value at a key.",
+                summary: "Returns the encoding of the value at a key.",
                 ..SUBCOMMAND
             },
             Spec {
                 name: "object|freq",
                 since: "4.0.0",
-                summary: "Tells how often a key was used lately.",
+                summary: "Returns a key's LFU counter.",
                 ..SUBCOMMAND
             },
             Spec {
@@ -54,12 +54,12 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             },
             Spec {
                 name: "object|idletime",
-                summary: "Tells how many seconds ago a key was last used.",
+                summary: "Returns the seconds since a key was last accessed.",
                 ..SUBCOMMAND
             },
             Spec {
                 name: "object|refcount",
-                summary: "Tells how many references there are to the value at a key.",
+                summary: "Returns the number of references to the value at a key.",
                 ..SUBCOMMAND
             },
         ],

@@ -19,8 +19,8 @@ const GETRANGE: Spec = Spec {
     flags: Flags::READONLY,
     keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
     since: "2.4.0",
-    summary: "Returns a part of the string at a key.",
-    complexity: "O(N), N being the length of the part",
+    summary: "Returns a byte range of the string at a key.",
+    complexity: "O(N), N being the length of the range",
     syntax: "key start end",
     ..STRING
 };
@@ -34,8 +34,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
             since: "2.0.0",
-            summary: "Appends to the string at a key, which it creates if need be.",
-            complexity: "O(1) amortized, for tails that are small",
+            summary: "Appends to the string at a key, creating it if needed.",
+            complexity: "O(1) amortized, if the appended value is small",
             syntax: "key value",
             ..STRING
         },
@@ -79,7 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
             since: "2.2.0",
-            summary: "Writes over a part of the string at a key, padding with zero bytes.",
+            summary: "Overwrites a byte range of a string, padding with zero bytes.",
             complexity: "O(N), N being the length of the value",
             syntax: "key offset value",
             ..STRING

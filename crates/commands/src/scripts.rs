@@ -60,7 +60,7 @@ const EVAL: Spec = Spec {
     categories: Categories::SCRIPTING,
     group: "scripting",
     since: "2.6.0",
-    summary: "Runs a script in Lua.",
+    summary: "Runs a Lua script.",
     complexity: "Depends on the script",
     syntax: "script numkeys [key [key ...]] [arg [arg ...]]",
     ..Spec::EMPTY
@@ -75,7 +75,7 @@ const EVAL_RO: Spec = Spec {
         .with(Flags::READONLY),
     keys: &[keys(KeyFlags::RO.with(KeyFlags::ACCESS))],
     since: "7.0.0",
-    summary: "Runs a script in Lua that changes nothing.",
+    summary: "Runs a read-only Lua script.",
     ..EVAL
 };
 
@@ -103,7 +103,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(231),
         spec: Spec {
             name: "evalsha",
-            summary: "Runs a script in Lua that was called or loaded before.",
+            summary: "Runs a cached Lua script by its SHA-1 digest.",
             syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]",
             ..EVAL
         },
@@ -122,7 +122,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(233),
         spec: Spec {
             name: "evalsha_ro",
-            summary: "Runs a script in Lua that was called or loaded before and changes nothing.",
+            summary: "Runs a cached read-only Lua script by its SHA-1 digest.",
             syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]",
             ..EVAL_RO
         },
@@ -136,7 +136,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "script",
             flags: Flags::NONE,
             categories: Categories::NONE,
-            summary: "Keeps scripts.",
+            summary: "Manages the script cache.",
             complexity: "Depends on the subcommand",
             split: Split::Everywhere(Gather::Common),
             subcommands: &[
@@ -144,14 +144,14 @@ pub(crate) const COMMANDS: &[Command] = &[
                     name: "script|debug",
                     arity: 3,
                     since: "3.2.0",
-                    summary: "Is refused: scripts run on every replica at once.",
+                    summary: "Not supported: scripts run on every replica.",
                     syntax: "<YES | SYNC | NO>",
                     ..SUBCOMMAND
                 },
                 Spec {
                     name: "script|exists",
                     arity: -3,
-                    summary: "Tells which scripts can be called by their digest.",
+                    summary: "Checks which digests are in the script cache.",
                     complexity: "O(N), N being the number of digests",
                     syntax: "sha1 [sha1 ...]",
                     tips: &[
@@ -162,7 +162,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 },
                 Spec {
                     name: "script|flush",
-                    summary: "Forgets all scripts.",
+                    summary: "Empties the script cache.",
                     complexity: "O(N), N being the number of scripts",
                     syntax: "[ASYNC | SYNC]",
                     tips: EVERYWHERE,
@@ -180,7 +180,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     name: "script|kill",
                     arity: 2,
                     flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
-                    summary: "Ends no script: scripts end at `script-max-steps`.",
+                    summary: "Has no effect: scripts are limited by `script-max-steps`.",
                     tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                     ..SUBCOMMAND
                 },
@@ -188,7 +188,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     name: "script|load",
                     arity: 3,
                     flags: Flags::NOSCRIPT.with(Flags::STALE),
-                    summary: "Keeps a script, to be called by its digest.",
+                    summary: "Caches a script and returns its digest.",
                     complexity: "O(N), N being the length of the script",
                     syntax: "script",
                     tips: EVERYWHERE,
@@ -202,11 +202,10 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 const NOSCRIPT: Reply<'static> = Reply::refusal("NOSCRIPT No matching script. Please use EVAL.");
-const NO_ROOM: Reply<'static> = Reply::refusal(
-    "ERR the scripts that are loaded take 64 MiB already; forget them with SCRIPT FLUSH",
-);
+const NO_ROOM: Reply<'static> =
+    Reply::refusal("ERR the script cache is full (64 MiB); empty it with SCRIPT FLUSH");
 const TOO_LONG: Reply<'static> =
-    Reply::refusal("ERR the script is longer than 1 MiB; hand data over as arguments");
+    Reply::refusal("ERR the script is longer than 1 MiB; pass data as arguments");
 const NOT_FOR_READS: Reply<'static> =
     Reply::refusal("ERR Can not execute a script with write flag using *_ro command.");
 
@@ -490,8 +489,8 @@ fn script(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'
         match args[2] {
             mode if is(mode, "NO") => Ok(Reply::Ok),
             mode if is(mode, "YES") || is(mode, "SYNC") => Err(Reply::refusal(
-                "ERR scripts cannot be debugged here, as they run on every replica at once: debug them on a \
-                 Redis of your own",
+                "ERR script debugging is not supported, because scripts run on every replica; debug the script on \
+                 a Redis server",
             )),
             _ => Err(Reply::refusal("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
         }

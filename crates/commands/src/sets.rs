@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::INSERT))],
             summary: "Adds members to a set.",
-            complexity: "O(N), N being the number of members that are added",
+            complexity: "O(N), N being the number of members added",
             syntax: "key member [member ...]",
             ..SET
         },
@@ -57,7 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
             summary: "Removes members of a set.",
-            complexity: "O(N), N being the number of members that are removed",
+            complexity: "O(N), N being the number of members removed",
             syntax: "key member [member ...]",
             ..SET
         },
@@ -68,7 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "sismember",
             arity: 3,
-            summary: "Tells whether a set has a member.",
+            summary: "Checks whether a set contains a member.",
             syntax: "key member",
             ..TELLING
         },
@@ -81,8 +81,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -3,
             keys: GIVING.keys,
             since: "6.2.0",
-            summary: "Tells which members a set has.",
-            complexity: "O(N), N being the number of members that are asked for",
+            summary: "Checks which of the given members a set contains.",
+            complexity: "O(N), N being the number of members requested",
             syntax: "key member [member ...]",
             ..TELLING
         },
@@ -123,7 +123,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
             )],
             summary: "Removes members of a set, picked at random, and returns them.",
-            complexity: "O(N), N being the number of members that are removed",
+            complexity: "O(N), N being the number of members removed",
             syntax: "key [count]",
             tips: &["nondeterministic_output"],
             ..SET
@@ -136,7 +136,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "srandmember",
             arity: -2,
             summary: "Returns members of a set, picked at random.",
-            complexity: "O(N), N being the number of members that are returned",
+            complexity: "O(N), N being the number of members returned",
             syntax: "key [count]",
             tips: &["nondeterministic_output"],
             ..GIVING
@@ -168,8 +168,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "sscan",
             arity: -3,
             since: "2.8.0",
-            summary: "Goes through the members of a set, a part at each call.",
-            complexity: "O(1) for each call, O(N) for all of them, N being the number of members",
+            summary: "Scans the members of a set with a cursor.",
+            complexity: "O(1) per call, O(N) for a full scan, N being the number of members",
             syntax: "key cursor [MATCH pattern] [COUNT count]",
             tips: &["nondeterministic_output"],
             ..GIVING

@@ -45,8 +45,7 @@ pub const IF_VERSION: &str = "";
 
 const SET: u8 = b'=';
 
-const FULL: Reply<'static> =
-    Reply::refusal("ERR the settings of the cluster would take more than 1 MiB");
+const FULL: Reply<'static> = Reply::refusal("ERR the cluster settings would exceed 1 MiB");
 
 /// A text as [`CONFIGURE`] takes it.
 pub fn text(text: &[u8]) -> Vec<u8> {

@@ -41,7 +41,7 @@ const SORT_RO: Spec = Spec {
     group: "generic",
     since: "7.0.0",
     summary: "Returns the elements of a list, set or sorted set, sorted.",
-    complexity: "O(N+M*log(M)), N being the number of elements and M that of the ones returned",
+    complexity: "O(N+M*log(M)), N being the number of elements and M the number returned",
     syntax: "key [BY key-pattern] [LIMIT offset count] [GET key-pattern [GET key-pattern ...]] [ASC | DESC] [ALPHA]",
     split: Split::ByPattern,
     ..Spec::EMPTY

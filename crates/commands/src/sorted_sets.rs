@@ -82,7 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
             since: "1.2.0",
             summary: "Removes members of a sorted set.",
-            complexity: "O(M log N), M being the number of members that are removed and N that of all",
+            complexity: "O(M log N), M being the number of members removed and N the size of the set",
             syntax: "key member [member ...]",
             ..SORTED_SET
         },
@@ -112,7 +112,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "6.2.0",
             summary: "Returns the scores of several members.",
-            complexity: "O(N), N being the number of members that are asked for",
+            complexity: "O(N), N being the number of members requested",
             syntax: "key member [member ...]",
             ..SORTED_SET
         },
@@ -156,7 +156,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY.with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.8.9",
-            summary: "Counts the members in a range of names, all having one score.",
+            summary: "Counts the members in a lexicographic range; all scores must be equal.",
             complexity: "O(log N), N being the number of members",
             syntax: "key min max",
             ..SORTED_SET
@@ -171,7 +171,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY.with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.0.0",
-            summary: "Returns the rank of a member, counted from the least score.",
+            summary: "Returns the rank of a member, counted from the lowest score.",
             complexity: "O(log N), N being the number of members",
             syntax: "key member [WITHSCORE]",
             ..SORTED_SET
@@ -201,8 +201,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "6.2.0",
-            summary: "Returns members that are picked at random.",
-            complexity: "O(M log N), M being the number of members that are picked and N that of all",
+            summary: "Returns members of a sorted set, picked at random.",
+            complexity: "O(M log N), M being the number of members returned and N the size of the set",
             syntax: "key [count [WITHSCORES]]",
             tips: &["nondeterministic_output"],
             ..SORTED_SET
@@ -217,8 +217,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.8.0",
-            summary: "Goes through the members with their scores, a part at each call.",
-            complexity: "O(1) for each call, O(N) for all of them, N being the number of members",
+            summary: "Scans the members and scores of a sorted set with a cursor.",
+            complexity: "O(1) per call, O(N) for a full scan, N being the number of members",
             syntax: "key cursor [MATCH pattern] [COUNT count]",
             tips: &["nondeterministic_output"],
             ..SORTED_SET

@@ -76,15 +76,14 @@ pub struct Part<'a> {
 
 /// The refusal of a call that cannot be split.
 const CROSSSLOT: Reply<'static> = Reply::refusal(
-    "CROSSSLOT Keys in request don't hash to the same slot, and their slots lie in different shards: \
-     nothing was done; give keys that belong together one {tag}, or found the cluster with \
-     cluster.shards = 1",
+    "CROSSSLOT Keys in request don't hash to the same slot, and their slots are in different shards: nothing was \
+     done; give related keys the same {tag}, or bootstrap the cluster with cluster.shards = 1",
 );
 
 /// The refusal of a call whose patterns may lead to other shards.
 const PATTERNS: Reply<'static> = Reply::refusal(
-    "CROSSSLOT BY and GET may lead to keys whose slots lie in other shards: nothing was done; give the sorted \
-     key, and these patterns before their *, one {tag}, or found the cluster with cluster.shards = 1",
+    "CROSSSLOT BY and GET patterns may refer to keys in other shards: nothing was done; put the same {tag} in the \
+     sorted key and before the * of each pattern, or bootstrap the cluster with cluster.shards = 1",
 );
 
 /// Where a call that [`Spec::check`] has accepted goes, among so many shards.

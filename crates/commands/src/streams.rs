@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -5,
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            summary: "Appends an entry to a stream, and trims it if told so.",
+            summary: "Appends an entry to a stream and optionally trims the stream.",
             complexity: "O(1), and O(N) where N entries are trimmed",
             syntax: "key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
             tips: &["nondeterministic_output"],
@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(162),
         spec: Spec {
             name: "xrange",
-            summary: "Returns the entries of a stream from one id to another.",
+            summary: "Returns the stream entries in an ID range.",
             syntax: "key start-id end-id [COUNT count]",
             ..RANGE
         },
@@ -69,7 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(163),
         spec: Spec {
             name: "xrevrange",
-            summary: "Returns the entries of a stream from one id back to another.",
+            summary: "Returns the stream entries in an ID range, newest first.",
             syntax: "key end-id start-id [COUNT count]",
             ..RANGE
         },
@@ -96,8 +96,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -4,
             flags: Flags::WRITE,
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
-            summary: "Deletes the first entries of a stream, up to a length or an id.",
-            complexity: "O(N), N being the number of entries that are deleted; little for each, as they go by whole nodes",
+            summary: "Trims a stream to a maximum length or a minimum ID.",
+            complexity: "O(N), N being the number of entries deleted; whole stream nodes are freed at once",
             syntax: "key <<MAXLEN | MINID> [= | ~] threshold [LIMIT count]>",
             tips: &["nondeterministic_output"],
             ..STREAM
@@ -111,7 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -3,
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
-            summary: "Sets the id after which a stream goes on, for programs that copy streams.",
+            summary: "Sets the last ID of a stream; used by tools that copy streams.",
             complexity: "O(1)",
             syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
             ..STREAM
@@ -125,7 +125,7 @@ const RANGE: Spec = Spec {
     arity: -4,
     flags: Flags::READONLY,
     keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
-    complexity: "O(N), N being the number of entries that are returned",
+    complexity: "O(N), N being the number of entries returned",
     ..STREAM
 };
 

@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -3,
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, READ_WRITE.with(KeyFlags::VARIABLE_FLAGS))],
-            summary: "Sets a key to a string, whatever it held.",
+            summary: "Sets a key to a string, replacing a value of any type.",
             syntax: "key value [NX | XX] [GET] [EX seconds | PX milliseconds | \
                      EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
             ..STRING
@@ -69,7 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE))],
             since: "2.0.0",
-            summary: "Sets a key to a string that expires after that many seconds.",
+            summary: "Sets a key to a string with a TTL in seconds.",
             syntax: "key seconds value",
             ..STRING
         },
@@ -83,7 +83,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE))],
             since: "2.6.0",
-            summary: "Sets a key to a string that expires after that many milliseconds.",
+            summary: "Sets a key to a string with a TTL in milliseconds.",
             syntax: "key milliseconds value",
             ..STRING
         },
@@ -97,7 +97,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::FAST),
             keys: &[KeySpec::one(1, READ_WRITE)],
             since: "6.2.0",
-            summary: "Returns the string at a key and sets when it expires.",
+            summary: "Returns the string at a key and updates its TTL.",
             syntax: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
                      PXAT unix-time-milliseconds | PERSIST]",
             ..STRING
@@ -128,7 +128,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 3,
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
             keys: &[KeySpec::one(1, READ_WRITE)],
-            summary: "Sets a key to a string and returns the one before.",
+            summary: "Sets a key to a string and returns the old value.",
             syntax: "key value",
             deprecated: Some(("6.2.0", "`SET` with the `!GET` argument")),
             ..STRING

@@ -30,13 +30,13 @@ use crate::{Reply, help};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// They end inside a reply.
-    #[error("the reply ends early")]
+    #[error("truncated reply")]
     Truncated,
     /// A number, a text or a format is not what [`encode`] writes.
-    #[error("a number or a text of the reply is malformed")]
+    #[error("the reply has a malformed number or string")]
     Malformed,
     /// This program knows no such kind.
-    #[error("the reply is of kind {0}, which this program does not know: is the other node newer?")]
+    #[error("unknown reply type {0}: does the other node run a newer version?")]
     Kind(u8),
     /// It nests deeper than [`MAX_DEPTH`].
     #[error("the reply nests deeper than {MAX_DEPTH} levels")]

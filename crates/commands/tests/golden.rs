@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use base::{Format, Timestamp};
+use base::{Format, ShardId, Timestamp};
 use golden::{Action, parse};
 
 use crate::in_process::InProcess;
@@ -56,4 +56,28 @@ fn scripts_give_what_they_expect() {
 fn format_1_keeps_its_step_counts_and_numbers() {
     let failures = run(include_str!("format1.txt"), Format::V1);
     assert!(failures.is_empty(), "{failures}");
+}
+
+#[test]
+fn a_script_catches_cross_shard_errors_in_the_wording_of_its_format() {
+    let caught = |format, call: &str| {
+        let mut session = InProcess::new(START);
+        session.keyspace.set_format(format);
+        session.keyspace.set_share(ShardId(0), 1024);
+        session
+            .call(&["EVAL", &format!("return redis.pcall({call})"), "0"])
+            .to_string()
+    };
+    assert_eq!(
+        caught(Format::V1, "'dbsize'"),
+        "(error) ERR a script cannot look at all keys where there are several shards"
+    );
+    assert_eq!(
+        caught(Format::V1, "'get', 'a'"),
+        "(error) ERR Script attempted to access a non local key in a cluster node: it is in another shard than \
+         the keys that the call names; give keys that belong together one {tag}, or found the cluster with \
+         cluster.shards = 1"
+    );
+    assert!(caught(Format::V2, "'dbsize'").contains("the whole keyspace"));
+    assert!(caught(Format::V2, "'get', 'a'").contains("bootstrap the cluster"));
 }

@@ -306,7 +306,7 @@ impl Elements {
             let len = decode_length(&mut piece)?;
             let run = take(&mut piece, len)?;
             if Packed::checked(run).is_none_or(|packed| packed.len() == 0) {
-                return Err("a part of a list is no run of elements");
+                return Err("malformed list node");
             }
             self.add_run(run);
         }

@@ -20,7 +20,7 @@ use crate::versions::Versions;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     /// The bytes do not start as a snapshot does.
-    #[error("this is not a snapshot of a keyspace")]
+    #[error("not a keyspace snapshot")]
     NotASnapshot,
     /// The snapshot was written by a version that this one cannot read.
     #[error("the snapshot is of format {found}, this program reads format {}: start a newer version of Piccolo on this node", VERSION.0)]
@@ -209,13 +209,13 @@ impl SnapshotLoader {
         let header = SliceHeader::decode(header);
         if header.kind == END {
             if self.first < FIRST.len() {
-                return Err(self.malformed("there are no versions or no settings"));
+                return Err(self.malformed("versions or settings are missing"));
             }
             if self.open.is_some() {
-                return Err(self.malformed("an entry lacks its last piece"));
+                return Err(self.malformed("an entry lacks its last fragment"));
             }
             if (header.db, header.slot, header.entries()) != (0, 0, self.entries) {
-                return Err(self.malformed("the end does not tell the number of entries"));
+                return Err(self.malformed("the trailer has the wrong entry count"));
             }
             self.ended = true;
             return Ok(Some(SliceHeader::BYTES + CRC_BYTES));
@@ -232,7 +232,7 @@ impl SnapshotLoader {
         let is_first = FIRST.contains(&header.kind);
         let due = FIRST.get(self.first);
         if is_known && due.is_some_and(|due| *due != header.kind) || due.is_none() && is_first {
-            return Err(self.malformed("versions and settings come first, and once"));
+            return Err(self.malformed("versions and settings are repeated or out of order"));
         }
         if is_first {
             self.load_first(header, body)?;
@@ -266,18 +266,18 @@ impl SnapshotLoader {
         body_offset: u64,
     ) -> Result<(), SnapshotError> {
         if self.open.is_some() {
-            return Err(self.malformed("an entry lacks its last piece"));
+            return Err(self.malformed("an entry lacks its last fragment"));
         }
         let db = Db::new(header.db).map_err(|_| self.malformed("no such database"))?;
         let slot = match header.kind {
             WALK if usize::from(header.slot) < Slot::COUNT => Some(Slot::new(header.slot)),
             KEPT if header.slot == 0 => None,
             WALK | KEPT => return Err(self.malformed("no such slot")),
-            _ => return Err(self.malformed("no such kind of slice")),
+            _ => return Err(self.malformed("unknown slice type")),
         };
         let count = header.count as usize;
         if count == 0 || body.len() / MIN_ENTRY_BYTES < count {
-            return Err(self.malformed("a slice has no room for its entries"));
+            return Err(self.malformed("a slice is too short for its entries"));
         }
         let mut least_hash = 0;
         if slot.is_some() {
@@ -304,7 +304,7 @@ impl SnapshotLoader {
             let place = hasher.place(stored.key);
             if let Some(slot) = slot {
                 if place.slot != slot {
-                    return Err(malformed("an entry stands in another slot than its key's"));
+                    return Err(malformed("an entry is in the wrong slot"));
                 }
                 if place.hash < least_hash {
                     return Err(malformed("entries are out of order"));
@@ -312,7 +312,7 @@ impl SnapshotLoader {
                 least_hash = place.hash;
             }
             let Err(spot) = database.find(hasher, place, stored.key) else {
-                return Err(malformed("a key stands twice"));
+                return Err(malformed("duplicate key"));
             };
             let head = head_of(&stored, accessed);
             let item = if head.kind == Kind::String {
@@ -335,7 +335,7 @@ impl SnapshotLoader {
     fn load_first(&mut self, header: SliceHeader, body: &[u8]) -> Result<(), SnapshotError> {
         let most = u32::from(header.kind == SETTINGS);
         if (header.db, header.slot) != (0, 0) || header.count > most {
-            return Err(self.malformed("versions or settings tell a place or a number"));
+            return Err(self.malformed("versions or settings have an unexpected position or count"));
         }
         let keyspace = self.keyspace.as_mut().expect("slices follow the header");
         let loaded = match header.kind {
@@ -355,7 +355,7 @@ impl SnapshotLoader {
     fn load_piece(&mut self, header: SliceHeader, body: &[u8]) -> Result<(), SnapshotError> {
         let db = Db::new(header.db).map_err(|_| self.malformed("no such database"))?;
         if header.slot != 0 || header.count > 1 {
-            return Err(self.malformed("a piece tells a slot or a number"));
+            return Err(self.malformed("a fragment has an unexpected slot or count"));
         }
         let mut rest = body;
         let keyspace = self.keyspace.as_ref().expect("slices follow the header");
@@ -365,13 +365,15 @@ impl SnapshotLoader {
             None => {
                 let stored = decode_head(&mut rest).map_err(|what| self.malformed(what))?;
                 let object = Object::with_parts(stored.kind, stored.encoding)
-                    .ok_or_else(|| self.malformed("a value of that form has no parts"))?;
+                    .ok_or_else(|| self.malformed("this encoding cannot be fragmented"))?;
                 let item = Item::boxed(&head_of(&stored, accessed), object);
                 (header.db, item)
             }
         };
         if open_db != header.db {
-            return Err(self.malformed("a piece is of another database than the one before"));
+            return Err(
+                self.malformed("a fragment belongs to a different database than the previous one")
+            );
         }
         let object = item.object_mut().expect("what has parts is an object");
         let read = object.read_piece(hasher, rest);
@@ -387,7 +389,7 @@ impl SnapshotLoader {
         let keyspace = self.keyspace.as_mut().expect("slices follow the header");
         let database = keyspace.database_mut(db);
         let Err(spot) = database.find(hasher, place, item.key()) else {
-            return Err(self.malformed("a key stands twice"));
+            return Err(self.malformed("duplicate key"));
         };
         database.insert(hasher, place, spot, item);
         self.entries += 1;

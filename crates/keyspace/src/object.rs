@@ -144,7 +144,7 @@ impl Object {
                     let key = take(&mut piece, key_len)?;
                     let value = take(&mut piece, value_len)?;
                     if !members.insert(hasher, key, value) {
-                        return Err("an element stands twice");
+                        return Err("duplicate element");
                     }
                 }
                 Ok(())
@@ -156,7 +156,7 @@ impl Object {
                     let score = f64::from_le_bytes(score.try_into().expect("the length is so"));
                     let member = take(&mut piece, member_len)?;
                     if score.is_nan() {
-                        return Err("a score is no number");
+                        return Err("a score is not a number");
                     }
                     if !ranking.push(hasher, score, member) {
                         return Err("members are not in the order of their scores");

@@ -107,14 +107,14 @@ impl Scripts {
     /// Takes what [`Text::encode`] wrote; what is wrong with it if it is not that.
     pub(crate) fn load(&mut self, mut body: &[u8]) -> Result<(), &'static str> {
         let [tag] = take(&mut body, 1)? else {
-            return Err("a text has no kind");
+            return Err("a script record has no type");
         };
         match *tag {
             TAG_CALLED | TAG_LOADED => {
                 let digest = take(&mut body, size_of::<Digest>())?;
                 let digest = digest.try_into().expect("it has that length");
                 if self.scripts.contains_key(&digest) {
-                    return Err("a script stands twice");
+                    return Err("duplicate script");
                 }
                 self.add(digest, body.into(), *tag == TAG_LOADED);
             }
@@ -123,10 +123,10 @@ impl Scripts {
                 let name = take(&mut body, length)?.to_vec();
                 self.bytes += body.len() + OVERHEAD;
                 if self.libraries.insert(name, body.into()).is_some() {
-                    return Err("a library stands twice");
+                    return Err("duplicate library");
                 }
             }
-            _ => return Err("a text is of no known kind"),
+            _ => return Err("unknown script record type"),
         }
         Ok(())
     }

@@ -212,7 +212,7 @@ impl<R: Read + Seek> Scan<R> {
         visit: &mut dyn FnMut(View<'_>, bool) -> io::Result<()>,
     ) -> io::Result<()> {
         let empty = Object::with_parts(head.kind, head.encoding);
-        let empty = self.valid(empty.ok_or("a value of that form has no parts"))?;
+        let empty = self.valid(empty.ok_or("this encoding cannot be fragmented"))?;
         let mut item = Item::boxed(&head_of(head, Access(0)), empty.clone());
         let (mut piece, mut body) = (first, Vec::new());
         loop {
@@ -232,7 +232,7 @@ impl<R: Read + Seek> Scan<R> {
                 header = self.slice(&mut body)?;
             }
             if header.kind != PIECE {
-                return self.valid(Err("an entry lacks its last piece"));
+                return self.valid(Err("an entry lacks its last fragment"));
             }
             piece = &body;
         }

@@ -228,7 +228,7 @@ pub(crate) fn decode_entry<'b>(
     let key = take(body, key_len)?;
     let value = take(body, value_len)?;
     if !encoding.allows(kind, value) {
-        return Err("a value does not fit its encoding");
+        return Err("a value does not match its encoding");
     }
     let head = StoredHead {
         kind,
@@ -261,7 +261,7 @@ fn decode_form(body: &mut &[u8]) -> Result<Form, &'static str> {
     let kind = Kind::of_number((form & !EXPIRES) >> 4);
     let encoding = Encoding::of_number(form & 0x0f);
     let (Some(kind), Some(encoding)) = (kind, encoding) else {
-        return Err("an entry is of no known kind");
+        return Err("unknown entry type");
     };
     let expires_at = if form & EXPIRES != 0 {
         let millis = u64::from_le_bytes(part(take(body, 8)?, 0));
@@ -276,7 +276,7 @@ fn decode_form(body: &mut &[u8]) -> Result<Form, &'static str> {
 /// Takes that many bytes from the front.
 pub(crate) fn take<'b>(body: &mut &'b [u8], len: usize) -> Result<&'b [u8], &'static str> {
     body.split_off(..len)
-        .ok_or("an entry goes beyond its slice")
+        .ok_or("an entry extends past its slice")
 }
 
 /// Takes a length from the front.

@@ -131,7 +131,7 @@ fn bucket(db: Db, hash: u64) -> usize {
 const _: () = assert!(BUCKETS == 1 << (64 - 52));
 
 fn take_u64(bytes: &mut &[u8]) -> Result<u64, &'static str> {
-    let number = base::field::take(bytes).ok_or("versions are cut off")?;
+    let number = base::field::take(bytes).ok_or("truncated versions")?;
     Ok(u64::from_le_bytes(number))
 }
 

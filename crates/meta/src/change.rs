@@ -85,18 +85,18 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Rejected {
     /// No such node.
-    #[error("node {0} does not belong to the cluster; `piccolo status` lists those that do")]
+    #[error("node {0} does not belong to the cluster; `piccolo status` lists the members")]
     UnknownNode(NodeId),
     /// The node belonged to the cluster once.
     #[error(
-        "node {0} was removed from the cluster and cannot come back; to use the machine again, start \
-         it with an empty data folder"
+        "node {0} was removed from the cluster and cannot rejoin; to reuse the machine, start it with an empty \
+         data directory"
     )]
     WasRemoved(NodeId),
     /// The node has started again since with another copy of its disk.
     #[error(
-        "node {node} came with incarnation {}, but it was already seen with incarnation {}: its data \
-         folder is an old copy; start it with an empty data folder",
+        "node {node} has incarnation {}, but it was already seen with incarnation {}: its data directory is an \
+         old copy; start it with an empty data directory",
         found.0, known.0
     )]
     OldIncarnation {
@@ -109,14 +109,14 @@ pub enum Rejected {
     },
     /// The node has started from a copy of its disk that was made before the map noted a later state of it.
     #[error(
-        "node {0} came with a data folder that does not know what the cluster has noted of it: it is an old copy; \
-         start it with an empty data folder"
+        "node {0} lacks state that the cluster recorded for it: its data directory is an old copy; start it with \
+         an empty data directory"
     )]
     OldCopy(NodeId),
     /// The node does not understand what the others write.
     #[error(
-        "node {node} reads formats up to {found}, but the cluster uses formats {used}, as all its nodes \
-         read them: start a newer version of Piccolo on it"
+        "node {node} supports formats up to {found}, but the cluster uses format {used}: start a newer version of \
+         Piccolo on it"
     )]
     OldFormats {
         /// The node.
@@ -127,9 +127,7 @@ pub enum Rejected {
         used: u32,
     },
     /// What a node says of itself cannot be shown.
-    #[error(
-        "node {node} came with a {field} that is too long or not printable; correct its configuration"
-    )]
+    #[error("the {field} of node {node} is too long or not printable; correct its configuration")]
     Unprintable {
         /// The node.
         node: NodeId,
@@ -137,24 +135,21 @@ pub enum Rejected {
         field: &'static str,
     },
     /// There are as many nodes as there may be.
-    #[error("the cluster has {NODES_MAX} nodes, the most it may have; remove one first")]
+    #[error("the cluster has the maximum of {NODES_MAX} nodes; remove one first")]
     TooManyNodes,
     /// As many nodes were removed as can be remembered.
     #[error(
-        "{REMOVED_MAX} nodes were removed from this cluster, the most it can remember; leave the node \
-         in the cluster, drained"
+        "the limit of {REMOVED_MAX} removed nodes is reached; leave the node in the cluster, drained"
     )]
     TooManyRemoved,
     /// Without this node there would be none that may have replicas.
     #[error(
-        "node {0} is the last one that may have replicas, so it cannot leave; let another node join \
-         first"
+        "node {0} is the last one that can hold replicas, so it cannot be removed; add another node first"
     )]
     LastNode(NodeId),
     /// The node still has replicas.
     #[error(
-        "node {node} still has replicas of {shards} shards; they must move first, as \
-         `piccolo node remove` does"
+        "node {node} still has replicas of {shards} shards; `piccolo node remove` moves them first"
     )]
     HasReplicas {
         /// The node.
@@ -171,7 +166,7 @@ pub enum Rejected {
         shards: u32,
     },
     /// The shard has no such replica.
-    #[error("shard {} has no replica {}; the change came too late and needs nothing", shard.0, replica.0)]
+    #[error("shard {} has no replica {}; the change is obsolete and no action is needed", shard.0, replica.0)]
     UnknownReplica {
         /// The shard.
         shard: ShardId,
@@ -190,7 +185,7 @@ pub enum Rejected {
     },
     /// The node may not get replicas.
     #[error(
-        "node {0} is draining or leaving and gets no replicas; undrain it or choose another node"
+        "node {0} is draining or leaving and accepts no replicas; undrain it or choose another node"
     )]
     NotMember(NodeId),
 }

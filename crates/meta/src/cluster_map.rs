@@ -169,12 +169,12 @@ impl ClusterMap {
     ) -> ClusterMap {
         assert!((1..=SHARDS_MAX).contains(&shards), "{shards} shards");
         assert!(replicas >= 1, "a shard without replicas");
-        assert!(!founders.is_empty(), "a cluster without founders");
+        assert!(!founders.is_empty(), "a cluster without initial members");
         let nodes: BTreeMap<NodeId, NodeEntry> = founders
             .iter()
             .map(|founder| (founder.node, NodeEntry::from(founder)))
             .collect();
-        assert_eq!(nodes.len(), founders.len(), "a founder is there twice");
+        assert_eq!(nodes.len(), founders.len(), "duplicate initial member");
         let sorted: Vec<NodeId> = nodes.keys().copied().collect();
         let voters = wanted_voters(replicas, sorted.len());
         let mut map = ClusterMap {

@@ -66,7 +66,7 @@ impl Membership {
             members
                 .windows(2)
                 .all(|pair| pair[0].replica < pair[1].replica),
-            "a replica is twice in a membership"
+            "duplicate replica in a membership"
         );
         Membership(members)
     }

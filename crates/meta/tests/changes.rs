@@ -57,12 +57,12 @@ fn formats_are_used_once_all_nodes_read_them_and_never_given_up() {
         &join(20, 1),
         &[
             "node",
-            "reads formats up to 1",
-            "uses formats 2",
+            "supports formats up to 1",
+            "uses format 2",
             "start a newer version",
         ],
     );
-    is_rejected(&mut map, &join(30, 1), &["uses formats 2"]);
+    is_rejected(&mut map, &join(30, 1), &["uses format 2"]);
     takes(&mut map, &join(30, 3));
     takes(&mut map, &set_state(10, NodeState::Leaving));
     let replica = map
@@ -184,7 +184,7 @@ fn an_old_copy_of_a_disk_does_not_join() {
         "incarnation 2",
         "incarnation 3",
         "old copy",
-        "empty data folder",
+        "empty data directory",
     ];
     is_rejected(&mut map, &Change::join(old), &words);
 }
@@ -206,7 +206,7 @@ fn a_copy_that_does_not_know_what_was_noted_does_not_join() {
     assert_eq!(map.nodes[&NodeId(20)].mark, 71);
     for incarnation in [4, 5] {
         let copy = Change::join(with(incarnation, 72, 70));
-        is_rejected(&mut map, &copy, &["old copy", "empty data folder"]);
+        is_rejected(&mut map, &copy, &["old copy", "empty data directory"]);
     }
 }
 

@@ -117,8 +117,8 @@ const META: ShardId = ShardId(0);
 pub enum RestoreError {
     /// The proposal that the node agreed to cannot be read.
     #[error(
-        "the proposal to found a cluster that this node agreed to cannot be read: {0}; this node stores \
-         nothing yet, so move its folder away and start it again"
+        "cannot read the stored bootstrap proposal: {0}; this node has no data yet, so move its data directory \
+         aside and restart it"
     )]
     Founding(#[from] meta::DecodeError),
 }
@@ -352,10 +352,7 @@ impl Control {
                     .get_mut(from)
                     .is_some_and(|peer| !std::mem::replace(&mut peer.is_garbled, true));
                 if is_first {
-                    let text = format!(
-                        "{} sends messages that cannot be read: {error}",
-                        self.title(from)
-                    );
+                    let text = format!("cannot decode messages from {}: {error}", self.title(from));
                     self.log(true, text, actions);
                 }
                 return;

@@ -93,13 +93,13 @@ pub struct Greeting {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GreetingError {
     /// It does not start with the magic bytes.
-    #[error("its greeting is not one of Piccolo")]
+    #[error("not a Piccolo handshake")]
     Magic,
     /// The major version is another one. Nothing after it was read.
-    #[error("it speaks protocol {0}, this node speaks {VERSION}")]
+    #[error("the peer uses protocol version {0}, this node uses {VERSION}")]
     Version(Version),
     /// A field is not what it must be.
-    #[error("its greeting is malformed: {0}")]
+    #[error("malformed handshake: {0}")]
     Field(#[from] DecodeError),
 }
 
@@ -219,7 +219,7 @@ impl Greeting {
             incarnation: Incarnation(fields.id("incarnation")?),
             lineage: Lineage {
                 mark: fields.u64("mark")?,
-                noted: fields.u64("noted mark")?,
+                noted: fields.u64("recorded lineage mark")?,
                 noted_at: Incarnation(fields.u64("incarnation of a mark")?),
             },
             hosts_hash: fields.u64("hash of the host list")?,
@@ -231,7 +231,7 @@ impl Greeting {
             version: fields
                 .printable(0, PICCOLO_VERSION_LIMIT, "version of Piccolo")?
                 .to_owned(),
-            to: Some(NodeId(fields.u64("node that is to answer")?)).filter(|to| to.0 != 0),
+            to: Some(NodeId(fields.u64("expected node id")?)).filter(|to| to.0 != 0),
             nonce: Some(fields.array("nonce")?).filter(|nonce| *nonce != Nonce::default()),
             summary: match protocol.has_summary() {
                 true => ClusterSummary::read(&mut fields)?,

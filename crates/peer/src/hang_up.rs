@@ -20,7 +20,7 @@ const COMPARE_CLUSTERS: &str = "either may hold data; compare them with `piccolo
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The other speaks another major version of the protocol.
-    #[error("protocol {theirs} was greeted with, only {VERSION} is spoken here")]
+    #[error("unsupported protocol version {theirs}, expected {VERSION}")]
     Version {
         /// What the other speaks.
         theirs: Version,
@@ -37,8 +37,8 @@ pub enum Refusal {
     },
     /// The other says it has a node id that is in use.
     #[error(
-        "node id {node_id} is in use by another process (incarnation {}): was a data folder \
-         copied? Each node needs a folder of its own; start the copy with an empty one",
+        "node id {node_id} is in use by another process (incarnation {}): was a data directory copied? Each node \
+         needs its own; start the copy with an empty data directory",
         incarnation.0
     )]
     NodeIdInUse {
@@ -49,8 +49,8 @@ pub enum Refusal {
     },
     /// The other starts from a state of its data folder that it has left behind already.
     #[error(
-        "node id {node_id} was seen with incarnation {}, this process has incarnation {}: was an old copy of \
-         its data folder brought back? What it promised since is not in there; start it with an empty one",
+        "node id {node_id} was seen with incarnation {}, this process has incarnation {}: was an old copy of its \
+         data directory restored? It lacks later votes and writes; start it with an empty data directory",
         seen.0, theirs.0
     )]
     OldIncarnation {
@@ -63,33 +63,31 @@ pub enum Refusal {
     },
     /// The other starts from a copy of its data folder that was made before the cluster noted a later state of it.
     #[error(
-        "node id {node_id} was seen with a later state of its data folder than this process has started from: was an \
-         old copy brought back? What it promised since is not in there; start it with an empty one"
+        "node id {node_id} was seen with newer data than this process started from: was an old copy of its data \
+         directory restored? It lacks later votes and writes; start it with an empty data directory"
     )]
     OldCopy {
         /// The id.
         node_id: NodeId,
     },
     /// As many peers are alive as this node can keep.
-    #[error("{limit} peers are connected already")]
+    #[error("limit of {limit} peers reached")]
     TooManyPeers {
         /// How many.
         limit: usize,
     },
     /// As many connections are open as this node accepts.
-    #[error("{limit} connections are open already")]
+    #[error("limit of {limit} connections reached")]
     TooManyConnections {
         /// How many.
         limit: usize,
     },
     /// One of the two has a secret.
-    #[error(
-        "one of the two nodes has a discovery.secret and the other has none: all nodes of a cluster need the same"
-    )]
+    #[error("only one of the two nodes has a discovery.secret: set the same secret on all nodes")]
     OneSecret,
     /// Both have a secret, but the proof of the other is wrong.
     #[error(
-        "the two nodes have different values of discovery.secret: all nodes of a cluster need the same"
+        "the two nodes have different values of discovery.secret: set the same secret on all nodes"
     )]
     OtherSecret,
 }
@@ -123,22 +121,22 @@ impl Refusal {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HangUp {
     /// The other end is this very process.
-    #[error("it is this node itself")]
+    #[error("connected to self")]
     Myself,
     /// This node dialled the peer at another of its addresses too, and keeps that connection.
-    #[error("node {0} is connected already, under another address")]
+    #[error("node {0} is already connected at another address")]
     Duplicate(NodeId),
     /// This node refused the other.
-    #[error("refused it: {0}")]
+    #[error("refused the peer: {0}")]
     Refused(Refusal),
     /// The other refused this node.
-    #[error("it refused this node: {0}")]
+    #[error("refused by the peer: {0}")]
     RefusedBy(String),
     /// No greeting came in time.
-    #[error("no greeting came within {0:?}")]
+    #[error("no handshake within {0:?}")]
     NoGreeting(Duration),
     /// Nothing at all came for too long.
-    #[error("silent for {0:?}")]
+    #[error("nothing received for {0:?}")]
     Silent(Duration),
     /// Bytes that are not a frame.
     #[error(transparent)]
@@ -150,19 +148,19 @@ pub enum HangUp {
     #[error("malformed: {0}")]
     Message(#[from] DecodeError),
     /// A message that does not belong where it came.
-    #[error("against the protocol: {0}")]
+    #[error("protocol violation: {0}")]
     Protocol(&'static str),
     /// The other said goodbye.
-    #[error("it said goodbye: {}", .0.text)]
+    #[error("the peer disconnected: {}", .0.text)]
     Goodbye(Goodbye),
     /// A later start of the peer has greeted.
-    #[error("the peer was started anew")]
+    #[error("the peer restarted")]
     Restarted,
     /// The peer has dialled anew, so it has given up the connection that it dialled before.
-    #[error("the peer has dialled anew")]
+    #[error("the peer reconnected")]
     Superseded,
     /// Another node answered than was dialled for.
-    #[error("node {found} answers there, not node {expected}")]
+    #[error("the address belongs to node {found}, expected node {expected}")]
     OtherNode {
         /// Who was dialled.
         expected: NodeId,
@@ -170,19 +168,19 @@ pub enum HangUp {
         found: NodeId,
     },
     /// Too many connections wait to be greeted; this was the oldest of them.
-    #[error("too many connections wait for a greeting")]
+    #[error("too many pending handshakes")]
     Crowded,
     /// The other does not read what it makes this node send.
-    #[error("it does not read the answers that it asks for")]
+    #[error("the peer is not reading its replies")]
     Unread,
     /// This node stops.
     #[error("this node is stopping")]
     Stopping,
     /// The other closed the connection between two frames.
-    #[error("closed by the other side")]
+    #[error("closed by the peer")]
     Closed,
     /// The other closed the connection within a frame.
-    #[error("closed by the other side within a frame")]
+    #[error("closed by the peer in the middle of a frame")]
     Truncated,
     /// The connection broke.
     #[error("{0}")]

@@ -133,7 +133,7 @@ impl Goodbye {
     /// # Errors
     /// [`DecodeError`].
     pub fn decode(payload: &[u8]) -> Result<Goodbye, DecodeError> {
-        let (code, text) = decode_words(payload, "code of a goodbye", "text of a goodbye")?;
+        let (code, text) = decode_words(payload, "disconnect code", "disconnect reason")?;
         Ok(Goodbye { code, text })
     }
 
@@ -213,17 +213,17 @@ pub fn encode_introductions(introductions: &[Introduction]) -> Vec<u8> {
 /// [`DecodeError`].
 pub fn decode_introductions(payload: &[u8]) -> Result<Vec<Introduction>, DecodeError> {
     let mut fields = Fields(payload);
-    let count = fields.u16("number of introductions")?;
+    let count = fields.u16("number of announced peers")?;
     if usize::from(count) > INTRODUCTIONS_LIMIT {
-        return Err(DecodeError::Value("number of introductions"));
+        return Err(DecodeError::Value("number of announced peers"));
     }
     (0..count)
         .map(|_| {
-            let node_id = NodeId(fields.id("introduced node id")?);
-            let text = fields.printable(1, HostAddr::TEXT_LIMIT, "introduced address")?;
+            let node_id = NodeId(fields.id("announced node id")?);
+            let text = fields.printable(1, HostAddr::TEXT_LIMIT, "announced address")?;
             let address = text
                 .parse()
-                .map_err(|_| DecodeError::Value("introduced address"))?;
+                .map_err(|_| DecodeError::Value("announced address"))?;
             Ok(Introduction { node_id, address })
         })
         .collect()
@@ -299,7 +299,7 @@ mod tests {
     fn introductions_are_bounded() {
         let mut bytes = encode_introductions(&[]);
         bytes[..2].copy_from_slice(&(INTRODUCTIONS_LIMIT as u16 + 1).to_le_bytes());
-        let error = DecodeError::Value("number of introductions");
+        let error = DecodeError::Value("number of announced peers");
         assert_eq!(decode_introductions(&bytes), Err(error));
     }
 }

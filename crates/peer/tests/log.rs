@@ -16,7 +16,7 @@ async fn a_stop_is_announced_and_a_crash_is_a_warning() {
     two.peers.shutdown().await;
     one.lost(two.id).await;
     let lost = "lost a peer node=0000000000000002 name=\"node-2\"";
-    let why = "why=\"it said goodbye: this node is stopping\"";
+    let why = "why=\"the peer disconnected: this node is stopping\"";
     log.line(&[" INFO ", lost, why]).await;
 
     let plan = Plan {

@@ -262,7 +262,7 @@ async fn a_copied_data_folder_is_refused() {
     };
     let copy = Node::of(copy).await;
     let refused = |peers: &peer::Peers| match &peers.hosts()[0].state {
-        HostState::Failed { why } => why.contains("was a data folder copied?"),
+        HostState::Failed { why } => why.contains("was a data directory copied?"),
         _ => false,
     };
     copy.until("refused", refused).await;
@@ -354,7 +354,7 @@ async fn what_the_map_says_is_dialled_known_and_forgotten() {
     let old = Node::start(2, &[&one.host()]).await;
     let refused = |peers: &peer::Peers| match &peers.hosts()[0].state {
         HostState::Failed { why } => {
-            why.contains("was an old copy of its data folder brought back?")
+            why.contains("was an old copy of its data directory restored?")
         }
         _ => false,
     };
@@ -415,7 +415,7 @@ async fn another_major_version_is_told_why_it_is_refused() {
     assert_eq!(refused.code, 1);
     assert_eq!(
         refused.text,
-        "protocol 2.0 was greeted with, only 1.1 is spoken here"
+        "unsupported protocol version 2.0, expected 1.1"
     );
     one.no_more_events();
 }
@@ -453,7 +453,7 @@ async fn garbage_costs_its_own_connection_alone() {
     one.greeted(NodeId(50)).await;
     assert_eq!(
         one.lost(NodeId(50)).await,
-        "against the protocol: a second greeting"
+        "protocol violation: duplicate handshake"
     );
     // A frame cut short.
     let mut stream = one.dial().await;
@@ -510,7 +510,7 @@ async fn a_shutdown_sends_what_is_queued_and_says_goodbye() {
     }
     assert_eq!(
         one.lost(two.id).await,
-        "it said goodbye: this node is stopping"
+        "the peer disconnected: this node is stopping"
     );
     assert!(two.alive().is_empty());
     let refused = tokio::net::TcpStream::connect(two.address).await;

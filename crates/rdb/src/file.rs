@@ -59,9 +59,7 @@ pub enum FileError {
         reason: Corrupt,
     },
     /// It has a part of a kind that is not known, so what follows that cannot be found.
-    #[error(
-        "after {offset} bytes: only a later version of Redis knows what a part of kind {kind} is"
-    )]
+    #[error("after {offset} bytes: unsupported RDB type {kind}")]
     Unknown {
         /// How much of it was read before.
         offset: u64,
@@ -129,7 +127,7 @@ impl<R: Read> File<R> {
         };
         file.pass(9)?;
         let version = file.found.strip_prefix(b"REDIS").and_then(number_of);
-        let version = version.ok_or_else(|| file.corrupt("it is no dump file of Redis"))?;
+        let version = version.ok_or_else(|| file.corrupt("not an RDB file"))?;
         file.has_checksum = version >= WITH_CHECKSUM;
         Ok(file)
     }
@@ -215,7 +213,7 @@ impl<R: Read> File<R> {
         if self.has_checksum {
             let told = u64::from_le_bytes(self.array()?);
             if told != 0 && told != checksum {
-                return Err(self.corrupt("the checksum does not fit: something in it is damaged"));
+                return Err(self.corrupt("checksum mismatch: the file is damaged"));
             }
         }
         Ok(())
@@ -251,7 +249,7 @@ impl<R: Read> File<R> {
             self.found.resize(start + piece, 0);
             let read = self.input.read_exact(&mut self.found[start..]);
             read.map_err(|source| match source.kind() {
-                ErrorKind::UnexpectedEof => self.corrupt("it ends too early"),
+                ErrorKind::UnexpectedEof => self.corrupt("unexpected end of file"),
                 _ => FileError::Read {
                     offset: self.offset,
                     source,
@@ -420,7 +418,7 @@ impl<R: Read> File<R> {
                 3 => self.pass(4)?,
                 4 => self.pass(8)?,
                 5 => self.string()?,
-                _ => return Err(self.corrupt("what a module has written is malformed")),
+                _ => return Err(self.corrupt("module data is malformed")),
             }
         }
     }

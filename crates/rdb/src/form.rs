@@ -14,7 +14,7 @@ macro_rules! forms {
             pub(crate) fn of_number(number: u8) -> Result<Form, Corrupt> {
                 match number {
                     $($number => Ok(Form::$form),)*
-                    _ => Err(Corrupt("a value is of no known form")),
+                    _ => Err(Corrupt("unknown value type")),
                 }
             }
         }

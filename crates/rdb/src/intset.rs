@@ -12,7 +12,7 @@ use crate::Corrupt;
 use crate::pack::Element;
 use crate::reader::Reader;
 
-const CORRUPT: Corrupt = Corrupt("a set of numbers is malformed");
+const CORRUPT: Corrupt = Corrupt("an intset is malformed");
 
 pub(crate) struct Intset<'p> {
     width: usize,

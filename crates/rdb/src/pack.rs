@@ -42,7 +42,7 @@ impl<'p> Element<'p> {
     pub(crate) fn number(self) -> Result<i64, Corrupt> {
         match self {
             Element::Number(number) => Ok(number),
-            Element::Bytes(_) => Err(Corrupt("a number is none")),
+            Element::Bytes(_) => Err(Corrupt("invalid number")),
         }
     }
 }
@@ -76,7 +76,7 @@ impl<'p> Pack<'p> {
             return Ok(None);
         };
         let second = self.next().transpose()?;
-        let second = second.ok_or(Corrupt("the last of the pairs is none"))?;
+        let second = second.ok_or(Corrupt("odd number of elements in a list of pairs"))?;
         Ok(Some((first, second)))
     }
 }

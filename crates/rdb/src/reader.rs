@@ -27,7 +27,7 @@ pub(crate) const NUMBER_16: u8 = 0xc1;
 pub(crate) const NUMBER_32: u8 = 0xc2;
 pub(crate) const COMPRESSED: u8 = 0xc3;
 
-const CUT_SHORT: Corrupt = Corrupt("a value ends too early");
+const CUT_SHORT: Corrupt = Corrupt("a value is truncated");
 
 /// What is left of a value.
 #[derive(Clone, Copy, Debug)]
@@ -129,7 +129,7 @@ impl<'b> Reader<'b> {
     pub(crate) fn finish(self) -> Result<(), Corrupt> {
         match self.rest {
             [] => Ok(()),
-            _ => Err(Corrupt("something follows a value")),
+            _ => Err(Corrupt("trailing bytes after a value")),
         }
     }
 }
@@ -139,7 +139,7 @@ pub(crate) fn parse_float(text: &[u8]) -> Result<f64, Corrupt> {
     let number = std::str::from_utf8(text)
         .ok()
         .and_then(|text| text.parse().ok());
-    number.ok_or(Corrupt("a score is no number"))
+    number.ok_or(Corrupt("a score is not a number"))
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ pub(crate) const DELETED: i64 = 1;
 pub(crate) const SAME_FIELDS: i64 = 2;
 
 const CORRUPT: Corrupt = Corrupt("a node of a stream is malformed");
-const NOT_PENDING: Corrupt = Corrupt("what is pending in a group and at its consumers differs");
+const NOT_PENDING: Corrupt = Corrupt("the pending entries of a group and of its consumers differ");
 
 /// The id of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -142,7 +142,7 @@ impl Stream<'_> {
         let count = self.rest.length()?;
         let last_id = self.id()?;
         if count != live || last.is_some_and(|last| last > last_id) {
-            return Err(Corrupt("the counters of a stream do not fit its entries"));
+            return Err(Corrupt("the counters of a stream do not match its entries"));
         }
         let (mut entries_added, mut max_deleted_id) = (count, Id::default());
         if self.form != Form::Stream {

@@ -198,7 +198,7 @@ impl SortedSet<'_> {
         let mut visit = |member: &[u8], score: f64| {
             found = true;
             if score.is_nan() {
-                return Err(Corrupt("a score is no number"));
+                return Err(Corrupt("a score is not a number"));
             }
             visit(member, score)
         };

@@ -59,10 +59,10 @@ fn printable(byte: u8) -> char {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ReplyError {
     /// A reply starts with a byte that is no type of RESP2 or RESP3.
-    #[error("a reply starts with byte 0x{0:02x}, which is no type of RESP2 or RESP3")]
+    #[error("a reply starts with byte 0x{0:02x}, which is not a RESP2 or RESP3 type")]
     UnknownType(u8),
     /// A length, count or number cannot be read.
-    #[error("a reply holds a length, count or number that cannot be read")]
+    #[error("a reply has an invalid length, count or number")]
     InvalidNumber,
     /// A line, or the content of a bulk string, does not end in CR LF.
     #[error("a line or a bulk string of a reply does not end in CR LF")]

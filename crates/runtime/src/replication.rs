@@ -99,7 +99,7 @@ impl Store {
                 }
                 Some(answer) => {
                     if let Err(error) = note_positions(node, answer, &mut tallies) {
-                        tracing::debug!(%node, %error, "a node did not report its positions");
+                        tracing::debug!(%node, %error, "a node did not report its log positions");
                     }
                 }
                 None => {}

@@ -176,7 +176,7 @@ impl Running {
 
 /// Adds the shards that a node has saved, and returns its error, which is empty for none.
 fn read_answer(answer: &[u8], saved: &mut BTreeSet<ShardId>) -> Result<String, DecodeError> {
-    let mut fields = Fields::of_record(answer, "answer to a save")?;
+    let mut fields = Fields::of_record(answer, "save reply")?;
     let error = fields.text("error")?;
     fields.list("shards", |fields| {
         saved.insert(ShardId(fields.u32("shard")?));

@@ -32,8 +32,8 @@ pub enum OpenError {
     Data(#[from] startup::OpenError),
     /// The map is of another cluster than the data.
     #[error(
-        "this node holds a replica of shard {}, but the cluster has {shards}: the data is of another \
-         cluster; restore the identity file that belongs to it, or move the node's folder away", shard.0
+        "this node holds a replica of shard {}, but the cluster's shard count is {shards}: the data belongs to \
+         another cluster; restore the matching identity file, or move the data directory aside", shard.0
     )]
     OtherCluster {
         /// Whose data is there.
@@ -42,7 +42,7 @@ pub enum OpenError {
         shards: u32,
     },
     /// A thread could not be started.
-    #[error("a thread could not be started: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
 }
 
@@ -274,14 +274,14 @@ fn tell_found(recovered: &Recovered<RealDisk>, started: Instant) {
             file = %torn.file.display(),
             offset = torn.offset,
             bytes = torn.lost_bytes,
-            "cut a torn tail off the log: what a crash left unfinished; with storage.fsync = always none of it was acknowledged"
+            "truncated a torn tail of the log left by a crash; with storage.fsync = always it held no acknowledged write"
         );
     }
     for (shard, replica) in &recovered.left_behind {
         warn!(
             shard = shard.0,
             replica = replica.0,
-            "removed a replica that a later one of the shard has replaced"
+            "removed a superseded replica"
         );
     }
     for id in &recovered.removed {
@@ -289,7 +289,7 @@ fn tell_found(recovered: &Recovered<RealDisk>, started: Instant) {
             shard = id.shard.0,
             replica = id.replica.0,
             index = id.index,
-            "removed a snapshot that is of no more use"
+            "removed an obsolete snapshot"
         );
     }
     info!(

@@ -51,16 +51,16 @@ const TYPES: [MessageType; 13] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum MessageError {
     /// It ends too early.
-    #[error("the Raft message is cut off")]
+    #[error("truncated Raft message")]
     Truncated,
     /// A field holds what it cannot.
-    #[error("the Raft message has an impossible {0}")]
+    #[error("the Raft message has an invalid {0}")]
     Field(&'static str),
     /// A version wrote it that this one does not understand.
     #[error("the Raft message has format {0}, this version reads format {FORMAT}")]
     Format(u8),
     /// It is for another replica: one that was here before, or one that is yet to come.
-    #[error("the Raft message is for replica {0}, which is not here")]
+    #[error("the Raft message is for replica {0}, which is not on this node")]
     NotHere(u64),
 }
 

@@ -26,22 +26,22 @@ pub struct SnapshotMeta {
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum SnapshotMetaError {
     /// The bytes end too early.
-    #[error("the head of the snapshot is cut off")]
+    #[error("truncated snapshot header")]
     Truncated,
     /// The bytes are something else.
-    #[error("this is not a snapshot of a shard")]
+    #[error("not a shard snapshot")]
     BadMagic,
     /// A part of it cannot be, or another Piccolo wrote it.
-    #[error("the head of the snapshot cannot be read: {0}")]
+    #[error("cannot read the snapshot header: {0}")]
     Unreadable(DecodeError),
     /// It tells of more bytes than any head has.
-    #[error("the head of the snapshot tells of {0} bytes: it is damaged")]
+    #[error("the snapshot header is damaged: invalid length of {0} bytes")]
     TooLong(usize),
 }
 
 const MAGIC: [u8; 4] = *b"PSHD";
 const VERSION: (u16, u16) = (3, 0);
-const WHAT: &str = "head of a snapshot";
+const WHAT: &str = "snapshot header";
 /// Where the length of the value stands, and how many bytes precede its fields.
 const LENGTH_AT: usize = 8;
 const FIXED_BYTES: usize = 12;
@@ -186,7 +186,7 @@ mod tests {
         let refused = SnapshotMeta::decode(&founding).unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "the head of the snapshot cannot be read: the head of a snapshot has version 9.0, this node reads version 3: \
+            "cannot read the snapshot header: the snapshot header has version 9.0, this node reads version 3: \
              start a newer version of Piccolo on this node"
         );
     }

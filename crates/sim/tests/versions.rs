@@ -124,6 +124,6 @@ fn what_all_nodes_read_is_used() {
     outcome
         .result
         .unwrap_or_else(|violation| panic!("{violation}\n{trace}"));
-    let told = "reads formats up to 1, but the cluster uses formats 2, as all its nodes read them: start a newer version";
+    let told = "supports formats up to 1, but the cluster uses format 2: start a newer version";
     assert!(trace.contains(told), "{trace}");
 }

@@ -12,7 +12,7 @@ pub enum WalError {
     /// The disk is full: nothing was appended, nothing is damaged. Refuse writes and try again
     /// when there is room.
     #[error(
-        "no room for a log file of {bytes} bytes at {}: {source}; free some space on that disk", path.display()
+        "no space for a log file of {bytes} bytes at {}: {source}; free some space on that disk", path.display()
     )]
     NoRoom {
         /// The file that could not be made.

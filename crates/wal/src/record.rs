@@ -79,7 +79,7 @@ pub enum Body<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The bytes end inside a record.
-    #[error("the bytes end inside a record")]
+    #[error("truncated record")]
     Truncated,
     /// A number is longer than 64 bits, or than its field.
     #[error("a number is out of range")]

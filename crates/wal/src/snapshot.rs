@@ -33,7 +33,7 @@ pub struct SnapshotId {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The disk is full; the unfinished file is gone. Try again later.
-    #[error("no room for the snapshot {}: {source}; free some space on that disk", path.display())]
+    #[error("no space for the snapshot {}: {source}; free some space on that disk", path.display())]
     NoRoom {
         /// The file.
         path: PathBuf,

@@ -17,7 +17,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, CHANGE.with(KeyFlags::VARIABLE_FLAGS))],
             since: "3.2.0",
-            summary: "Reads and changes whole numbers of any width in the string at a key.",
+            summary: "Reads and updates integer fields of up to 64 bits in a string.",
             complexity: "O(1) for each operation",
             syntax: "key [<GET encoding bit-offset | [OVERFLOW <WRAP | SAT | FAIL>] \
                      <SET encoding bit-offset number | INCRBY encoding bit-offset increment>> ...]",
@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY.with(Flags::FAST),
             keys: &[KeySpec::one(1, READ)],
             since: "6.0.0",
-            summary: "Reads whole numbers of any width in the string at a key.",
+            summary: "Reads integer fields of up to 64 bits in a string.",
             complexity: "O(1) for each operation",
             syntax: "key [GET encoding bit-offset [GET encoding bit-offset ...]]",
             ..BITMAP

@@ -17,7 +17,7 @@ pub(super) fn put(
 ) -> Result<(), Corrupt> {
     let once = |is_new: bool| match is_new {
         true => Ok(()),
-        false => Err(Corrupt("an element stands twice")),
+        false => Err(Corrupt("duplicate element")),
     };
     match Value::read(value)? {
         Value::String(string) => {
@@ -100,7 +100,7 @@ impl StreamBuilder<'_, '_> {
                     EntriesRead::Untold => self.stream.read().counters().entries_up_to(last_id),
                 };
                 if !self.stream.make_group(name, last_id, entries_read) {
-                    return Err(Corrupt("a group stands twice"));
+                    return Err(Corrupt("duplicate consumer group"));
                 }
                 self.group = name.to_vec();
             }
@@ -116,7 +116,7 @@ impl StreamBuilder<'_, '_> {
                     is_new
                 });
                 if !is_new {
-                    return Err(Corrupt("a consumer stands twice"));
+                    return Err(Corrupt("duplicate consumer"));
                 }
             }
             StreamPart::Pending {

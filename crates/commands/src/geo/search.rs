@@ -29,7 +29,7 @@ const fn after(word: &'static str, from: i16) -> KeySpec {
 
 const SEARCH: Spec = Spec {
     since: "6.2.0",
-    complexity: "O(N+log(M)), N being the number of members in the cells around the area and M that of all members",
+    complexity: "O(N+log(M)), N being the number of members in the cells covering the area and M the size of the index",
     ..GEO
 };
 
@@ -82,7 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(211),
         spec: Spec {
             name: "georadius",
-            summary: "Returns or stores the members in a circle around a place.",
+            summary: "Returns or stores the members within a radius of a point.",
             syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
                      [COUNT count [ANY]] [ASC | DESC] [STORE key] [STOREDIST key]",
             ..RADIUS
@@ -96,7 +96,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[KeySpec::one(1, READ)],
             since: "3.2.10",
-            summary: "Returns the members in a circle around a place.",
+            summary: "Returns the members within a radius of a point.",
             syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
                      [COUNT count [ANY]] [ASC | DESC]",
             deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")),
@@ -114,7 +114,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 after("STORE", 5),
                 after("STOREDIST", 5),
             ],
-            summary: "Returns or stores the members in a circle around one of them.",
+            summary: "Returns or stores the members within a radius of a given member.",
             syntax: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
                      [COUNT count [ANY]] [ASC | DESC] [STORE key] [STOREDIST key]",
             deprecated: Some((
@@ -133,7 +133,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[KeySpec::one(1, READ)],
             since: "3.2.10",
-            summary: "Returns the members in a circle around one of them.",
+            summary: "Returns the members within a radius of a given member.",
             syntax: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
                      [COUNT count [ANY]] [ASC | DESC]",
             deprecated: Some((

@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(250),
         spec: Spec {
             name: "blpop",
-            summary: "Takes the first element of the first of several lists that is there, or waits for one.",
+            summary: "Pops the head of the first non-empty list, blocking while all are empty.",
             ..POPPING
         },
         handler: writes!(blpop),
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(251),
         spec: Spec {
             name: "brpop",
-            summary: "Takes the last element of the first of several lists that is there, or waits for one.",
+            summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
             ..POPPING
         },
         handler: writes!(brpop),
@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "blmove",
             arity: 6,
             since: "6.2.0",
-            summary: "Takes an element from a list and puts it into another one, or waits for one.",
+            summary: "Moves an element from one list to another, blocking while the source is empty.",
             syntax: "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
             ..MOVING
         },
@@ -75,7 +75,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "brpoplpush",
             arity: 4,
             since: "2.2.0",
-            summary: "Takes the last element from a list and puts it at the head of another one, or waits for one.",
+            summary: "Moves the tail of one list to the head of another, blocking while the source is empty.",
             syntax: "source destination timeout",
             deprecated: Some(("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")),
             ..MOVING
@@ -98,8 +98,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                     step: 1,
                 },
             }],
-            summary: "Takes elements from the first of several lists that is there, or waits for one.",
-            complexity: "O(N+M), N being the number of keys, M that of elements that are taken",
+            summary: "Pops elements from the first non-empty list, blocking while all are empty.",
+            complexity: "O(N+M), N being the number of keys and M the number of elements popped",
             syntax: "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
             ..LIST
         },

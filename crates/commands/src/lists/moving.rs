@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "lmove",
             arity: 5,
             since: "6.2.0",
-            summary: "Takes an element from a list and puts it into another one.",
+            summary: "Moves an element from one list to another.",
             syntax: "source destination <LEFT | RIGHT> <LEFT | RIGHT>",
             ..MOVING
         },
@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "rpoplpush",
             arity: 3,
             since: "1.2.0",
-            summary: "Takes the last element from a list and puts it at the head of another one.",
+            summary: "Moves the tail of one list to the head of another.",
             syntax: "source destination",
             deprecated: Some(("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")),
             ..MOVING
@@ -64,8 +64,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                     step: 1,
                 },
             }],
-            summary: "Takes elements from the first of several lists that is there.",
-            complexity: "O(N+M), N being the number of keys, M that of elements that are taken",
+            summary: "Pops elements from the first non-empty list.",
+            complexity: "O(N+M), N being the number of keys and M the number of elements popped",
             syntax: "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
             ..LIST
         },

@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "function",
             flags: Flags::NONE,
             categories: crate::spec::Categories::NONE,
-            summary: "Keeps libraries of functions.",
+            summary: "Manages function libraries.",
             complexity: "Depends on the subcommand",
             split: Split::Everywhere(Gather::AnyOne),
             subcommands: &[
@@ -66,7 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 Spec {
                     name: "function|dump",
                     arity: 2,
-                    summary: "Gives all libraries in a form that FUNCTION RESTORE takes.",
+                    summary: "Serializes all libraries for FUNCTION RESTORE.",
                     complexity: "O(N), N being the number of libraries",
                     ..LIBRARIES
                 },
@@ -88,13 +88,13 @@ pub(crate) const COMMANDS: &[Command] = &[
                     name: "function|kill",
                     arity: 2,
                     flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
-                    summary: "Has nothing to end: no function runs for long.",
+                    summary: "Has no effect: functions are limited by `script-max-steps`.",
                     tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                     ..LIBRARIES
                 },
                 Spec {
                     name: "function|list",
-                    summary: "Tells the libraries with their functions.",
+                    summary: "Lists the libraries and their functions.",
                     complexity: "O(N), N being the number of functions",
                     syntax: "[LIBRARYNAME library-name-pattern] [WITHCODE]",
                     tips: &["nondeterministic_output_order"],
@@ -104,7 +104,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     name: "function|load",
                     arity: -3,
                     flags: Flags::NOSCRIPT.with(Flags::WRITE).with(Flags::DENYOOM),
-                    summary: "Keeps a library.",
+                    summary: "Loads a library.",
                     syntax: "[REPLACE] function-code",
                     ..CHANGE
                 },
@@ -112,7 +112,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     name: "function|restore",
                     arity: -3,
                     flags: Flags::NOSCRIPT.with(Flags::WRITE).with(Flags::DENYOOM),
-                    summary: "Keeps the libraries that FUNCTION DUMP gave, here or on a Redis.",
+                    summary: "Loads libraries from a FUNCTION DUMP payload of Piccolo or Redis.",
                     complexity: "O(N), N being the number of functions",
                     syntax: "serialized-value [FLUSH | APPEND | REPLACE]",
                     ..CHANGE
@@ -121,7 +121,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     name: "function|stats",
                     arity: 2,
                     flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
-                    summary: "Tells how many libraries and functions there are.",
+                    summary: "Returns the number of libraries and functions.",
                     tips: &[
                         "nondeterministic_output",
                         "request_policy:all_shards",
@@ -146,7 +146,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "fcall_ro",
             since: "7.0.0",
-            summary: "Calls a function that changes nothing.",
+            summary: "Calls a read-only function.",
             complexity: "Depends on the function",
             syntax: "function numkeys [key [key ...]] [arg [arg ...]]",
             ..EVAL_RO
@@ -172,8 +172,7 @@ thread_local! {
 }
 
 const NO_ROOM: Reply<'static> = Reply::refusal(
-    "ERR the libraries and the scripts that are loaded take 64 MiB already; delete some, or forget scripts with \
-     SCRIPT FLUSH",
+    "ERR libraries and cached scripts have reached the limit of 64 MiB; free space with FUNCTION DELETE or SCRIPT FLUSH",
 );
 
 /// The functions of a library.

@@ -40,6 +40,9 @@ pub(super) fn to_value(
     match reply {
         Reply::Ok => text(heap, "ok", b"OK"),
         Reply::Queued => text(heap, "ok", b"QUEUED"),
+        Reply::Simple(status) if format == Format::V1 => {
+            text(heap, "ok", format1::text(status).as_bytes())
+        }
         Reply::Simple(status) => text(heap, "ok", status.as_bytes()),
         Reply::Status(status) => text(heap, "ok", status.as_bytes()),
         Reply::Error(refusal) => text(heap, "err", refusal.as_bytes()),

@@ -1,6 +1,6 @@
 //! A script that is running: what becomes of its commands.
 
-use base::Db;
+use base::{Db, Format};
 use keyspace::{Discarded, Keyspace, Kind};
 use script::{Error, Heap, Host, Value};
 
@@ -14,7 +14,9 @@ use crate::sort;
 use crate::spec::{Flags, Spec};
 use crate::split::{self, Split};
 use crate::table::apply_if_full;
-use crate::{Applied, Command, Handler, ReadContext, Reply, WriteContext, by_name, eviction};
+use crate::{
+    Applied, Command, Handler, ReadContext, Reply, WriteContext, by_name, eviction, format1,
+};
 
 /// The data that a script may use.
 pub(super) enum Access<'k> {
@@ -144,8 +146,7 @@ const WRONG_NUMBER: &str = "ERR Wrong number of args calling Redis command from 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 /// What a script would make of it, each replica would make of another answer.
-const OF_EACH_NODE: &str = "ERR each node has its own last use of a key, and a script that may write runs on all of them; ask for it \
-                            in a read-only script";
+const OF_EACH_NODE: &str = "ERR key access statistics differ between replicas, so only a read-only script can use OBJECT IDLETIME or OBJECT FREQ";
 const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 
 /// What a command takes beside the data that it looks at, in steps of a script.
@@ -268,7 +269,8 @@ impl<'k> Running<'k> {
         }
         if matches!(spec.split, Split::Everywhere(_) | Split::ByCursor) {
             return Err(
-                "ERR a script cannot look at all keys where there are several shards".into(),
+                "ERR a script cannot access the whole keyspace in a cluster with several shards"
+                    .into(),
             );
         }
         // Where a pattern leads is certain only with a tag before its `*`.
@@ -278,9 +280,9 @@ impl<'k> Running<'k> {
             && !sort::patterns(args).all(|(_, pattern)| stays(pattern));
         match !leads_away && spec.key_positions(args).all(|key| keyspace.is_for(args[key])) {
             true => Ok(()),
-            false => Err("ERR Script attempted to access a non local key in a cluster node: it is in another \
-                 shard than the keys that the call names; give keys that belong together one {tag}, or \
-                 found the cluster with cluster.shards = 1"
+            false => Err("ERR Script attempted to access a non local key in a cluster node: it is in a different shard than \
+                the declared keys; give related keys the same {tag}, or bootstrap the cluster with cluster.shards = \
+                1"
                 .into()),
         }
     }
@@ -377,9 +379,15 @@ impl Host for Running<'_> {
         if args.iter().any(|arg| arg.len() > STRING_BYTES_MAX) {
             return Err("ERR string exceeds maximum allowed size (proto-max-bulk-len)".into());
         }
-        match by_name(args[0]) {
+        let outcome = match by_name(args[0]) {
             Some(command) => self.run(command, args, steps),
             None => self.run_own(args, steps),
+        };
+        match outcome {
+            Err(text) if self.keyspace().format() == Format::V1 => {
+                Err(format1::text(&text).to_owned())
+            }
+            outcome => outcome,
         }
     }
 

@@ -38,15 +38,14 @@ const STORING: Spec = Spec {
 const READ: KeyFlags = KeyFlags::RO.with(KeyFlags::ACCESS);
 
 const ALL_MEMBERS: &str = "O(N log N), N being the number of members of all sets";
-const EACH_SET: &str =
-    "O(N*M), N being the number of members of the smallest set and M that of the sets";
+const EACH_SET: &str = "O(N*M), N being the size of the smallest set and M the number of sets";
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(79),
         spec: Spec {
             name: "sinter",
-            summary: "Returns the members that all sets have.",
+            summary: "Returns the intersection of the given sets.",
             complexity: EACH_SET,
             ..GIVING
         },
@@ -67,7 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 },
             }],
             since: "7.0.0",
-            summary: "Counts the members that all sets have.",
+            summary: "Returns the size of the intersection of the given sets.",
             complexity: EACH_SET,
             syntax: "numkeys key [key ...] [LIMIT limit]",
             tips: &[],
@@ -83,7 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE)),
                 STORING.keys[1],
             ],
-            summary: "Stores the members that all sets have.",
+            summary: "Stores the intersection of the given sets.",
             complexity: EACH_SET,
             ..STORING
         },
@@ -93,7 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(82),
         spec: Spec {
             name: "sunion",
-            summary: "Returns the members that any of the sets has.",
+            summary: "Returns the union of the given sets.",
             complexity: ALL_MEMBERS,
             ..GIVING
         },
@@ -103,7 +102,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(83),
         spec: Spec {
             name: "sunionstore",
-            summary: "Stores the members that any of the sets has.",
+            summary: "Stores the union of the given sets.",
             complexity: ALL_MEMBERS,
             ..STORING
         },
@@ -113,7 +112,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(84),
         spec: Spec {
             name: "sdiff",
-            summary: "Returns the members of the first set that no other set has.",
+            summary: "Returns the members of the first set that are in none of the others.",
             complexity: ALL_MEMBERS,
             ..GIVING
         },
@@ -123,7 +122,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(85),
         spec: Spec {
             name: "sdiffstore",
-            summary: "Stores the members of the first set that no other set has.",
+            summary: "Stores the members of the first set that are in none of the others.",
             complexity: ALL_MEMBERS,
             ..STORING
         },

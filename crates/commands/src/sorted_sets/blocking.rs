@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(255),
         spec: Spec {
             name: "bzpopmin",
-            summary: "Pops the member with the least score from the first of several sorted sets that is there, or waits for one.",
+            summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while all are empty.",
             ..POPPING
         },
         handler: writes!(bzpopmin),
@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(256),
         spec: Spec {
             name: "bzpopmax",
-            summary: "Pops the member with the highest score from the first of several sorted sets that is there, or waits for one.",
+            summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while all are empty.",
             ..POPPING
         },
         handler: writes!(bzpopmax),
@@ -55,8 +55,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "7.0.0",
             flags: Flags::WRITE.with(Flags::BLOCKING),
             keys: &[numbered(2, TAKEN)],
-            summary: "Pops members from the first of several sorted sets that is there, or waits for one.",
-            complexity: "O(K) + O(M log N), K being the number of keys, M that of the members that are popped and N that of all",
+            summary: "Pops members from the first non-empty sorted set, blocking while all are empty.",
+            complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
             syntax: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
             ..SORTED_SET
         },

@@ -15,7 +15,8 @@ use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
 const UNION: &str = "O(N log N), N being the number of members of all sets";
-const INTER: &str = "O(N*K + M log M), N being the number of members of the smallest of K sets and M that of the result";
+const INTER: &str =
+    "O(N*K + M log M), N being the size of the smallest of K sets and M the size of the result";
 const DIFFERENCE: &str = "O(N log N), N being the number of members of all sets";
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -27,7 +28,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[numbered(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "6.2.0",
-            summary: "Returns the members that any of the sets has, with their scores combined.",
+            summary: "Returns the union of sorted sets, combining their scores.",
             complexity: UNION,
             syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
             ..SORTED_SET
@@ -45,7 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 numbered(2, KeyFlags::RO.with(KeyFlags::ACCESS)),
             ],
             since: "2.0.0",
-            summary: "Stores the members that any of the sets has, with their scores combined.",
+            summary: "Stores the union of sorted sets, combining their scores.",
             complexity: UNION,
             syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
             ..SORTED_SET
@@ -60,7 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[numbered(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "6.2.0",
-            summary: "Returns the members that all sets have, with their scores combined.",
+            summary: "Returns the intersection of sorted sets, combining their scores.",
             complexity: INTER,
             syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
             ..SORTED_SET
@@ -78,7 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 numbered(2, KeyFlags::RO.with(KeyFlags::ACCESS)),
             ],
             since: "2.0.0",
-            summary: "Stores the members that all sets have, with their scores combined.",
+            summary: "Stores the intersection of sorted sets, combining their scores.",
             complexity: INTER,
             syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
             ..SORTED_SET
@@ -93,7 +94,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[numbered(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "7.0.0",
-            summary: "Counts the members that all sets have.",
+            summary: "Returns the size of the intersection of the given sets.",
             complexity: INTER,
             syntax: "numkeys key [key ...] [LIMIT limit]",
             ..SORTED_SET
@@ -108,7 +109,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[numbered(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "6.2.0",
-            summary: "Returns the members of the first set that no other set has.",
+            summary: "Returns the members of the first set that are in none of the others.",
             complexity: DIFFERENCE,
             syntax: "numkeys key [key ...] [WITHSCORES]",
             ..SORTED_SET
@@ -126,7 +127,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 numbered(2, KeyFlags::RO.with(KeyFlags::ACCESS)),
             ],
             since: "6.2.0",
-            summary: "Stores the members of the first set that no other set has.",
+            summary: "Stores the members of the first set that are in none of the others.",
             complexity: DIFFERENCE,
             syntax: "destination numkeys key [key ...]",
             ..SORTED_SET

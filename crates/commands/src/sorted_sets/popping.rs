@@ -21,8 +21,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                 KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
             )],
             since: "5.0.0",
-            summary: "Removes and returns members with the least scores.",
-            complexity: "O(M log N), M being the number of members that are popped and N that of all",
+            summary: "Removes and returns members with the lowest scores.",
+            complexity: "O(M log N), M being the number of members popped and N the size of the set",
             syntax: "key [count]",
             ..SORTED_SET
         },
@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             )],
             since: "5.0.0",
             summary: "Removes and returns members with the highest scores.",
-            complexity: "O(M log N), M being the number of members that are popped and N that of all",
+            complexity: "O(M log N), M being the number of members popped and N the size of the set",
             syntax: "key [count]",
             ..SORTED_SET
         },
@@ -57,8 +57,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                 KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
             )],
             since: "7.0.0",
-            summary: "Pops members from the first sorted set that has some.",
-            complexity: "O(K) + O(M log N), K being the number of keys, M that of the members that are popped and N that of all",
+            summary: "Pops members from the first non-empty sorted set.",
+            complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
             syntax: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
             ..SORTED_SET
         },

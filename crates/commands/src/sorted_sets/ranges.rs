@@ -12,7 +12,8 @@ use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
 
-const RANGE: &str = "O(log N + M), N being the number of members and M that of those in the range";
+const RANGE: &str =
+    "O(log N + M), N being the size of the set and M the number of members in the range";
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
@@ -23,7 +24,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "1.2.0",
-            summary: "Returns a range of members by rank, by score or by name.",
+            summary: "Returns a range of members by rank, score or lexicographic order.",
             complexity: RANGE,
             syntax: "key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
             ..SORTED_SET
@@ -41,7 +42,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 KeySpec::one(2, KeyFlags::RO.with(KeyFlags::ACCESS)),
             ],
             since: "6.2.0",
-            summary: "Stores a range of members by rank, by score or by name.",
+            summary: "Stores a range of members by rank, score or lexicographic order.",
             complexity: RANGE,
             syntax: "destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
             ..SORTED_SET
@@ -88,7 +89,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.8.9",
-            summary: "Returns the members in a range of names, all having one score.",
+            summary: "Returns the members in a lexicographic range; all scores must be equal.",
             complexity: RANGE,
             syntax: "key min max [LIMIT offset count]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
@@ -104,7 +105,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY,
             keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.8.9",
-            summary: "Returns the members in a range of names, the last first.",
+            summary: "Returns the members in a lexicographic range, in descending order.",
             complexity: RANGE,
             syntax: "key max min [LIMIT offset count]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
@@ -166,7 +167,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE,
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
             since: "2.8.9",
-            summary: "Removes the members in a range of names, all having one score.",
+            summary: "Removes the members in a lexicographic range; all scores must be equal.",
             complexity: RANGE,
             syntax: "key min max",
             ..SORTED_SET

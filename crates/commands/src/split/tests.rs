@@ -171,7 +171,7 @@ fn patterns_stay_in_the_shard_of_the_sorted_key() {
             panic!("{call}")
         };
         assert!(
-            text.starts_with("CROSSSLOT BY and GET may lead to keys"),
+            text.starts_with("CROSSSLOT BY and GET patterns may refer to keys"),
             "{call}: {text}"
         );
     }

@@ -19,7 +19,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "xgroup",
             arity: -2,
-            summary: "Makes, changes and removes consumer groups.",
+            summary: "Manages consumer groups.",
             complexity: "Depends on the subcommand",
             categories: crate::Categories::NONE,
             subcommands: &[
@@ -28,7 +28,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     arity: -5,
                     flags: Flags::WRITE.with(Flags::DENYOOM),
                     keys: &[key(KeyFlags::RW.with(KeyFlags::INSERT))],
-                    summary: "Makes a consumer group that reads on from an id.",
+                    summary: "Creates a consumer group that starts reading after an ID.",
                     complexity: "O(1)",
                     syntax: "key groupname <id | $> [MKSTREAM] [ENTRIESREAD entries-read]",
                     ..STREAM
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     since: "6.2.0",
                     flags: Flags::WRITE.with(Flags::DENYOOM),
                     keys: &[key(KeyFlags::RW.with(KeyFlags::INSERT))],
-                    summary: "Makes a consumer of a group.",
+                    summary: "Adds a consumer to a group.",
                     complexity: "O(1)",
                     syntax: "key groupname consumername",
                     ..STREAM
@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     arity: 5,
                     flags: Flags::WRITE,
                     keys: &[key(KeyFlags::RW.with(KeyFlags::DELETE))],
-                    summary: "Removes a consumer of a group, with what is pending at it.",
+                    summary: "Removes a consumer and its pending entries from a group.",
                     complexity: "O(1)",
                     syntax: "key groupname consumername",
                     ..STREAM
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     flags: Flags::WRITE,
                     keys: &[key(KeyFlags::RW.with(KeyFlags::DELETE))],
                     summary: "Removes a consumer group.",
-                    complexity: "O(N), N being the number of entries that are pending in the group",
+                    complexity: "O(N), N being the number of entries pending in the group",
                     syntax: "key groupname",
                     ..STREAM
                 },
@@ -95,7 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
             summary: "Acknowledges entries that were delivered to a consumer of a group.",
-            complexity: "O(log N) for each id, N being the number of entries that are pending",
+            complexity: "O(log N) for each id, N being the number of entries pending",
             syntax: "key group id [id ...]",
             ..STREAM
         },

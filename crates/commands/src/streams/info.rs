@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     spec: Spec {
         name: "xinfo",
         arity: -2,
-        summary: "Tells about streams, their consumer groups and the consumers of these.",
+        summary: "Inspects streams, consumer groups and consumers.",
         complexity: "Depends on the subcommand",
         categories: Categories::NONE,
         subcommands: &[
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             Spec {
                 name: "xinfo|stream",
                 arity: -3,
-                summary: "Tells what a stream counts, and with FULL what is in it.",
+                summary: "Returns a stream's metadata, and with FULL its contents.",
                 syntax: "key [FULL [COUNT count]]",
                 ..SUBCOMMAND
             },

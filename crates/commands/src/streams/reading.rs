@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY.with(Flags::BLOCKING),
             keys: &[keys(1)],
             summary: "Returns the entries of several streams that come after the given ids.",
-            complexity: "O(N) for each stream, N being the number of entries that are returned",
+            complexity: "O(N) for each stream, N being the number of entries returned",
             syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
             ..STREAM
         },
@@ -50,8 +50,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -7,
             flags: Flags::WRITE.with(Flags::BLOCKING),
             keys: &[keys(4)],
-            summary: "Delivers new entries of several streams to a consumer of a group, or tells what is pending at it.",
-            complexity: "O(N) for each stream, N being the number of entries that are returned",
+            summary: "Reads new or pending stream entries as a consumer of a group.",
+            complexity: "O(N) for each stream, N being the number of entries returned",
             syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
             ..STREAM
         },

@@ -359,7 +359,7 @@ impl Item {
     fn write_expiry(&mut self, expires_at: Timestamp) {
         assert!(
             self.header_mut().flags & EXPIRING != 0,
-            "the entry has room for an expiry"
+            "the entry has space for an expiry"
         );
         // SAFETY: with the flag, 8 bytes for the expiry follow the header.
         let expiry = unsafe { self.at().add(HEADER).cast::<u64>() };

@@ -186,7 +186,7 @@ impl Log {
     /// As [`Object::read_piece`](crate::object::Object::read_piece).
     pub(crate) fn read_piece(&mut self, mut piece: &[u8]) -> Result<(), &'static str> {
         if piece.is_empty() {
-            return Err("a piece of a stream is empty");
+            return Err("empty stream fragment");
         }
         while !piece.is_empty() {
             match take(&mut piece, 1)?[0] {
@@ -213,16 +213,16 @@ impl Log {
                     let consumer = decode_length(&mut piece)?;
                     self.change_last_group(|group| {
                         if group.last_pending().is_some_and(|last| last.id >= id) {
-                            return Err("what is pending is not in the order of ids");
+                            return Err("pending entries are out of order");
                         }
                         let consumer = group.consumer_at(consumer);
-                        let name = consumer.ok_or("something is pending at no consumer")?;
+                        let name = consumer.ok_or("a pending entry has no consumer")?;
                         let name = name.name().to_vec();
                         group.assign(id, &name, delivered_at, deliveries);
                         Ok(())
                     })?;
                 }
-                _ => return Err("a stream has a record of no known kind"),
+                _ => return Err("unknown stream record type"),
             }
         }
         Ok(())
@@ -238,7 +238,7 @@ impl Log {
 
     fn read_head(&mut self, piece: &mut &[u8]) -> Result<(), &'static str> {
         if self.nodes.len() > 0 || self.groups.is_some() || self.last_id != StreamId::MIN {
-            return Err("the head of a stream stands twice");
+            return Err("duplicate stream header");
         }
         self.last_id = take_id(piece)?;
         self.max_deleted_id = take_id(piece)?;

@@ -266,37 +266,46 @@ fn a_snapshot_that_cannot_be_is_refused_though_its_checksums_match() {
     assert!(forged(&bytes, |_| {}) == bytes);
     type Change = fn(&mut Vec<Vec<u8>>);
     let changes: [(&str, Change); 14] = [
-        ("versions and settings come first, and once", |parts| {
-            drop(parts.remove(1));
-        }),
-        ("versions and settings come first, and once", |parts| {
-            parts.insert(3, parts[2].clone());
-        }),
-        ("versions and settings come first, and once", |parts| {
-            drop(parts.remove(2));
-        }),
+        (
+            "versions and settings are repeated or out of order",
+            |parts| {
+                drop(parts.remove(1));
+            },
+        ),
+        (
+            "versions and settings are repeated or out of order",
+            |parts| {
+                parts.insert(3, parts[2].clone());
+            },
+        ),
+        (
+            "versions and settings are repeated or out of order",
+            |parts| {
+                drop(parts.remove(2));
+            },
+        ),
         ("slices are out of order", |parts| parts.swap(3, 4)),
-        ("the end does not tell the number of entries", |parts| {
+        ("the trailer has the wrong entry count", |parts| {
             drop(parts.remove(3));
         }),
         ("no such database", |parts| parts[3][1] = 16),
         ("no such slot", |parts| parts[3][3] = 0x40),
-        ("no such kind of slice", |parts| parts[3][0] = 9),
-        ("a slice has no room for its entries", |parts| {
+        ("unknown slice type", |parts| parts[3][0] = 9),
+        ("a slice is too short for its entries", |parts| {
             parts[3][7] = 0xff;
         }),
-        ("a slice has no room for its entries", |parts| {
+        ("a slice is too short for its entries", |parts| {
             parts[3][4..8].fill(0);
         }),
-        ("an entry is of no known kind", |parts| parts[3][16] = 0x62),
-        ("an entry goes beyond its slice", |parts| {
+        ("unknown entry type", |parts| parts[3][16] = 0x62),
+        ("an entry extends past its slice", |parts| {
             parts[3][16..25].copy_from_slice(&[2, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0x7f]);
         }),
         ("a slice is longer than its entries", |parts| {
             let count = parts.iter().position(|part| part[0] == 1 && part[4] > 1);
             parts[count.expect("a slice has two entries")][4] -= 1;
         }),
-        ("an entry stands in another slot than its key's", |parts| {
+        ("an entry is in the wrong slot", |parts| {
             let last = parts.len() - 2;
             parts[last][2] ^= 1;
         }),
@@ -368,7 +377,7 @@ fn a_key_that_stands_twice_is_refused() {
         matches!(
             error,
             Some(SnapshotError::Malformed {
-                what: "a key stands twice",
+                what: "duplicate key",
                 ..
             })
         ),

@@ -195,7 +195,7 @@ impl Message {
             7 => Message::NotJoined {
                 node: NodeId(fields.id("node id")?),
                 incarnation: Incarnation(fields.u64("incarnation")?),
-                forever: fields.bool("whether for ever")?,
+                forever: fields.bool("permanent flag")?,
                 why: read_text(&mut fields, TEXT_MAX_BYTES, "reason")?,
             },
             8 => Message::Status(NodeStatus::decode_front(fields.rest())?.0),
@@ -211,7 +211,7 @@ impl Message {
             },
             12 => Message::Answer {
                 id: fields.u64("id of a command")?,
-                answer: match fields.bool("whether it was done")? {
+                answer: match fields.bool("completion flag")? {
                     true => Ok(fields.text("answer")?),
                     false => Err(fields.text("answer")?),
                 },
@@ -317,7 +317,7 @@ fn put_order(out: &mut Vec<u8>, order: &ShardOrder) {
 }
 
 fn read_order(fields: &mut Fields<'_>) -> Result<ShardOrder, DecodeError> {
-    let kind = fields.u8("kind of order")?;
+    let kind = fields.u8("instruction type")?;
     if kind == 5 {
         return Ok(ShardOrder::Check(CheckRequest {
             after: fields.u64("log index")?,

@@ -20,7 +20,7 @@ pub(super) struct Proposal {
 }
 
 const VERSION: (u16, u16) = (1, 0);
-const WHAT: &str = "proposal to found a cluster";
+const WHAT: &str = "bootstrap proposal";
 
 impl Proposal {
     pub(super) fn cluster(&self) -> ClusterId {

@@ -55,13 +55,13 @@ pub enum Content<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum MessageError {
     /// It ends too early.
-    #[error("a message about a snapshot is cut off")]
+    #[error("truncated snapshot transfer message")]
     Truncated,
     /// A later version wrote it.
-    #[error("a message about a snapshot has content of the unknown kind {0}")]
+    #[error("unknown snapshot transfer message type {0}")]
     Content(u8),
     /// The bytes are not those that were sent.
-    #[error("a piece of a snapshot is damaged: its checksum is wrong")]
+    #[error("snapshot chunk checksum mismatch")]
     Checksum,
 }
 

@@ -241,11 +241,7 @@ fn nothing_comes_of_a_connection_that_was_given_up() {
     let old = node.greet(Accepted, 2);
     node.told();
     let new = node.greet(Accepted, 2);
-    let expected = [
-        "hang up 0: the peer has dialled anew",
-        "lost 2",
-        "greeted 2",
-    ];
+    let expected = ["hang up 0: the peer reconnected", "lost 2", "greeted 2"];
     assert_eq!(node.told(), expected);
     let mut session = Session::new(node.hub.greeting(Accepted), Config::DEFAULT_HEARTBEAT, NOW);
     let payload = Input::Payload(Vec::new());
@@ -274,7 +270,7 @@ fn a_restart_is_a_loss_and_a_greeting_once_both_sides_mean_it() {
         ..local(2)
     };
     let new = node.connect(Accepted, &again, false);
-    let hang_ups = ids.map(|id| format!("hang up {}: the peer was started anew", id.0));
+    let hang_ups = ids.map(|id| format!("hang up {}: the peer restarted", id.0));
     let expected = [hang_ups[0].as_str(), &hang_ups[1], "lost 2"];
     assert_eq!(node.told(), expected);
     for id in ids {
@@ -294,7 +290,7 @@ fn a_process_that_the_map_knows_to_be_old_is_hung_up_on() {
     assert!(node.told().is_empty());
     node.hub
         .know(NodeId(2), Incarnation(6), 0, &mut node.effects);
-    let hang_ups = ids.map(|id| format!("hang up {}: the peer was started anew", id.0));
+    let hang_ups = ids.map(|id| format!("hang up {}: the peer restarted", id.0));
     assert_eq!(node.told(), hang_ups);
     assert!(node.ended(ids[0], &HangUp::Restarted).is_empty());
     assert_eq!(node.ended(ids[1], &HangUp::Restarted), ["lost 2", "dial 2"]);
@@ -327,10 +323,7 @@ fn a_crowd_without_greetings_loses_its_oldest() {
     node.hub.open(Dialled, &mut node.effects);
     assert!(node.told().is_empty());
     node.hub.open(Accepted, &mut node.effects);
-    assert_eq!(
-        node.told(),
-        ["hang up 0: too many connections wait for a greeting"]
-    );
+    assert_eq!(node.told(), ["hang up 0: too many pending handshakes"]);
 }
 
 #[test]

@@ -109,7 +109,7 @@ fn a_side_that_turns_away_after_the_greetings_confirms_nothing() {
     let why = told(&mut one, &HangUp::Duplicate(NodeId(2)), &mut two).unwrap_err();
     assert_eq!(
         why.to_string(),
-        "it said goodbye: node 0000000000000002 is connected already, under another address"
+        "the peer disconnected: node 0000000000000002 is already connected at another address"
     );
     assert!(!two.is_greeted());
 }
@@ -183,8 +183,8 @@ fn another_major_version_is_refused_with_words_on_both_sides() {
     let (mut one, mut two) = (dialled(1), accepted(2));
     let why = feed(&mut two, &frame(Kind::GREETING, &other.encode()), at(0)).unwrap_err();
     assert_eq!(why, HangUp::Refused(Refusal::Version { theirs }));
-    let text = "protocol 2.1 was greeted with, only 1.1 is spoken here";
-    assert_eq!(why.to_string(), format!("refused it: {text}"));
+    let text = "unsupported protocol version 2.1, expected 1.1";
+    assert_eq!(why.to_string(), format!("refused the peer: {text}"));
     assert_eq!(
         told(&mut two, &why, &mut one),
         Err(HangUp::RefusedBy(text.into()))
@@ -271,7 +271,7 @@ fn a_copied_data_folder_is_refused_and_told() {
     let told = told(&mut original, &why, &mut copy)
         .unwrap_err()
         .to_string();
-    assert!(told.contains("was a data folder copied?"), "{told}");
+    assert!(told.contains("was a data directory copied?"), "{told}");
 }
 
 #[test]
@@ -506,7 +506,10 @@ fn two_that_learn_different_clusters_part() {
 fn goodbyes_and_closed_connections_are_told_apart() {
     let (mut one, mut two) = greeted();
     let why = told(&mut one, &HangUp::Stopping, &mut two).unwrap_err();
-    assert_eq!(why.to_string(), "it said goodbye: this node is stopping");
+    assert_eq!(
+        why.to_string(),
+        "the peer disconnected: this node is stopping"
+    );
     assert!(matches!(why, HangUp::Goodbye(goodbye) if goodbye.is_stop()));
     let (_, mut two) = greeted();
     assert_eq!(two.closed(), HangUp::Closed);

@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         arity: -2,
         group: "server",
         since: "6.0.0",
-        summary: "Tells about users and changes what they may do.",
+        summary: "Manages users and their permissions.",
         complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         ..Spec::EMPTY
@@ -55,7 +55,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "acl|cat",
             arity: -2,
-            summary: "Tells the categories of commands, or the commands of one.",
+            summary: "Lists the command categories, or the commands in one.",
             syntax: "[category]",
             ..OPEN
         },
@@ -65,7 +65,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "acl|deluser",
             arity: -3,
-            summary: "Removes users, and hangs up on whoever is one of them.",
+            summary: "Removes users and disconnects their clients.",
             syntax: "username [username ...]",
             ..SUBCOMMAND
         },
@@ -76,7 +76,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "acl|dryrun",
             arity: -4,
             since: "7.0.0",
-            summary: "Tells whether a user may make a call, which is not made.",
+            summary: "Checks whether a user may run a command, without running it.",
             syntax: "username command [arg [arg ...]]",
             ..SUBCOMMAND
         },
@@ -86,7 +86,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "acl|genpass",
             arity: -2,
-            summary: "Makes up a password.",
+            summary: "Generates a random password.",
             syntax: "[bits]",
             ..OPEN
         },
@@ -96,7 +96,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "acl|getuser",
             arity: 3,
-            summary: "Tells what a user may do.",
+            summary: "Returns a user's permissions.",
             syntax: "username",
             ..SUBCOMMAND
         },
@@ -113,7 +113,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "acl|list",
-            summary: "Tells the rules that make each user.",
+            summary: "Lists all users with their rules.",
             ..SUBCOMMAND
         },
         run: |session, _, _| {
@@ -128,7 +128,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "acl|load",
-            summary: "Is refused: users are in no file.",
+            summary: "Not supported: users are stored in the cluster, not in a file.",
             ..SUBCOMMAND
         },
         run: |_, _, _| NO_FILE,
@@ -137,7 +137,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "acl|log",
             arity: -2,
-            summary: "Tells what users were denied on this node, or forgets it.",
+            summary: "Returns or clears this node's log of denied requests.",
             syntax: "[count | RESET]",
             ..SUBCOMMAND
         },
@@ -146,7 +146,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "acl|save",
-            summary: "Is refused: users are in no file.",
+            summary: "Not supported: users are stored in the cluster, not in a file.",
             ..SUBCOMMAND
         },
         run: |_, _, _| NO_FILE,
@@ -155,7 +155,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "acl|setuser",
             arity: -3,
-            summary: "Changes what a user may do, who is made if there is none, on all nodes.",
+            summary: "Creates a user or changes its permissions, on all nodes.",
             syntax: "username [rule [rule ...]]",
             ..SUBCOMMAND
         },
@@ -164,7 +164,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "acl|users",
-            summary: "Tells the names of all users.",
+            summary: "Lists the names of all users.",
             ..SUBCOMMAND
         },
         run: |session, _, _| {
@@ -175,7 +175,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "acl|whoami",
-            summary: "Tells the user of this connection.",
+            summary: "Returns the user of this connection.",
             ..OPEN
         },
         run: |session, _, _| bulk(session.user().name()),
@@ -183,7 +183,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
 ];
 
 const NO_FILE: Reply<'static> = refusal(
-    "ERR there is no file of users: the cluster keeps them, and ACL SETUSER changes them on all nodes",
+    "ERR there is no ACL file: users are stored in the cluster, and ACL SETUSER changes them on all nodes",
 );
 
 fn categories(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
@@ -237,8 +237,7 @@ pub(crate) struct UserChange {
 
 /// Others may change users at the same time; after so many of them it is given up.
 const CHANGE_TRIES: u32 = 100;
-const CHANGED_MEANWHILE: Reply<'static> =
-    refusal("ERR other clients change users all the time; try again");
+const CHANGED_MEANWHILE: Reply<'static> = refusal("ERR too many concurrent ACL changes; try again");
 
 impl UserChange {
     /// What it makes of the settings, and of which version of them.
@@ -373,7 +372,7 @@ fn generate_password(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'
     let mut bytes = vec![0; digits];
     if let Err(error) = getrandom::fill(&mut bytes) {
         return Reply::error(format_args!(
-            "ERR the system gives no random numbers: {error}"
+            "ERR cannot get random bytes from the operating system: {error}"
         ));
     }
     let digits = bytes

@@ -31,7 +31,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "hello",
             arity: -1,
             since: "6.0.0",
-            summary: "Chooses the protocol version, and may authenticate and name the client.",
+            summary: "Selects the protocol version, and optionally authenticates and names the connection.",
             complexity: "O(1)",
             syntax: "[protover [AUTH username password] [SETNAME clientname]]",
             ..HANDSHAKE
@@ -43,7 +43,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "auth",
             arity: -2,
             since: "1.0.0",
-            summary: "Shows the password.",
+            summary: "Authenticates the connection.",
             complexity: "O(N), N being the length of the password",
             syntax: "[username] password",
             ..HANDSHAKE

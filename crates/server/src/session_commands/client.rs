@@ -19,7 +19,7 @@ use crate::session::{Asked, Session, Silence};
 
 const NAME_REFUSED: Reply<'static> =
     refusal("ERR Client names cannot contain spaces, newlines or special characters.");
-const NAME_TOO_LONG: Reply<'static> = refusal("ERR Client names have at most 1024 bytes.");
+const NAME_TOO_LONG: Reply<'static> = refusal("ERR Client names are limited to 1024 bytes.");
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
@@ -38,7 +38,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         arity: -2,
         group: "connection",
         since: "2.4.0",
-        summary: "Tells about clients and what they say about themselves.",
+        summary: "Inspects and manages client connections.",
         complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         ..Spec::EMPTY
@@ -52,7 +52,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "client|caching",
             arity: 3,
             since: "6.0.0",
-            summary: "Says whether what the next command reads is cached by this client.",
+            summary: "Turns tracking on or off for the keys that the next command reads.",
             syntax: "YES | NO",
             ..SUBCOMMAND
         },
@@ -62,7 +62,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "client|getname",
             since: "2.6.9",
-            summary: "Tells the name of this connection.",
+            summary: "Returns this connection's name.",
             ..SUBCOMMAND
         },
         run: get_name,
@@ -71,7 +71,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "client|getredir",
             since: "6.0.0",
-            summary: "Tells which client hears of changes in the place of this one.",
+            summary: "Returns the ID of the client that receives this connection's invalidations.",
             ..SUBCOMMAND
         },
         run: tracking::get_redirect,
@@ -89,7 +89,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "client|id",
             since: "5.0.0",
-            summary: "Tells the number of this connection.",
+            summary: "Returns this connection's ID.",
             ..SUBCOMMAND
         },
         run: id,
@@ -98,7 +98,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "client|info",
             since: "6.2.0",
-            summary: "Tells about this connection.",
+            summary: "Describes this connection.",
             tips: &["nondeterministic_output"],
             ..SUBCOMMAND
         },
@@ -110,7 +110,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -3,
             flags: ADMINISTRATION,
             since: "2.4.0",
-            summary: "Ends connections: that from an address, or all that pass each filter.",
+            summary: "Closes the connection from an address, or all that match the filters.",
             complexity: "O(N), N being the number of connections",
             syntax: "address | [ID client-id] [ADDR address] [LADDR address] [TYPE type] [USER user] \
                      [MAXAGE seconds] [SKIPME yes/no]",
@@ -124,7 +124,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -2,
             flags: ADMINISTRATION,
             since: "2.4.0",
-            summary: "Tells about all connections, or those of a type or with these numbers.",
+            summary: "Lists connections, optionally by type or ID.",
             complexity: "O(N), N being the number of connections",
             syntax: "[TYPE type | ID client-id [client-id ...]]",
             tips: &["nondeterministic_output"],
@@ -138,7 +138,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: 3,
             flags: ADMINISTRATION,
             since: "7.0.0",
-            summary: "Notes that this connection is to be spared. None is ever evicted.",
+            summary: "Sets the no-evict flag. Connections are never evicted, with or without it.",
             syntax: "ON | OFF",
             ..SUBCOMMAND
         },
@@ -161,7 +161,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -3,
             flags: ADMINISTRATION,
             since: "3.0.0",
-            summary: "Has the clients of this node wait, or those that write, for at most so long.",
+            summary: "Pauses all commands, or only writes, on this node until a timeout.",
             syntax: "timeout [WRITE | ALL]",
             ..SUBCOMMAND
         },
@@ -172,7 +172,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "client|reply",
             arity: 3,
             since: "3.2.0",
-            summary: "Turns replies on or off, or leaves out the next one.",
+            summary: "Turns replies on or off, or skips the next one.",
             syntax: "ON | OFF | SKIP",
             ..SUBCOMMAND
         },
@@ -183,7 +183,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "client|setinfo",
             arity: 4,
             since: "7.2.0",
-            summary: "Notes the library that the client uses, or its version.",
+            summary: "Records the name or version of the client library.",
             syntax: "LIB-NAME name | LIB-VER version",
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             ..SUBCOMMAND
@@ -206,8 +206,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "client|tracking",
             arity: -3,
             since: "6.0.0",
-            summary: "Has this client told when keys change that it has read, or that begin with a prefix.",
-            complexity: "O(1), and some for each prefix",
+            summary: "Turns invalidation messages for client-side caching on or off.",
+            complexity: "O(1), plus an overlap check for each prefix",
             syntax: "<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] \
                      [OPTOUT] [NOLOOP]",
             ..SUBCOMMAND
@@ -218,7 +218,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "client|trackinginfo",
             since: "6.2.0",
-            summary: "Tells how this client is told of changes.",
+            summary: "Returns this connection's tracking settings.",
             ..SUBCOMMAND
         },
         run: tracking::info,
@@ -229,7 +229,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -3,
             flags: ADMINISTRATION,
             since: "5.0.0",
-            summary: "Ends the waiting of a client of any node for a key.",
+            summary: "Unblocks a client that is blocked on a key, on any node.",
             complexity: "O(log N), N being the number of connections",
             syntax: "client-id [TIMEOUT | ERROR]",
             ..SUBCOMMAND
@@ -241,8 +241,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "client|unpause",
             flags: ADMINISTRATION,
             since: "6.2.0",
-            summary: "Has the clients go on that wait since CLIENT PAUSE.",
-            complexity: "O(N), N being the number of clients that wait",
+            summary: "Ends a CLIENT PAUSE.",
+            complexity: "O(N), N being the number of paused clients",
             ..SUBCOMMAND
         },
         run: |session, _, _| {
@@ -306,7 +306,7 @@ fn set_info(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
     };
     if value.len() > WORD_BYTES {
         return Reply::error(format_args!(
-            "ERR {} has at most {WORD_BYTES} bytes.",
+            "ERR {} is limited to {WORD_BYTES} bytes.",
             shown(attribute)
         ));
     }

@@ -12,7 +12,7 @@ const SUBCOMMAND: Spec = Spec {
     flags: Flags::STALE.with(Flags::LOADING),
     group: "cluster",
     since: "3.0.0",
-    summary: "Is refused: any node serves any key, so clients need no map of the cluster.",
+    summary: "Not supported: any node serves any key, so clients need no slot map.",
     complexity: "O(1)",
     ..Spec::EMPTY
 };
@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: -2,
             group: "cluster",
             since: "3.0.0",
-            summary: "Is refused, as by a Redis that stands alone; PICCOLO STATUS tells about the cluster.",
+            summary: "Not supported, as on a standalone Redis; use PICCOLO STATUS.",
             complexity: "O(1)",
             subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
             ..Spec::EMPTY

@@ -26,7 +26,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         name: "command",
         arity: -1,
         since: "2.8.13",
-        summary: "Tells how each command is called.",
+        summary: "Returns the arity, flags and key positions of every command.",
         tips: ANY_ORDER,
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         ..SUBCOMMAND
@@ -53,7 +53,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "command|docs",
             arity: -2,
-            summary: "Tells what commands do.",
+            summary: "Returns the documentation of commands.",
             syntax: "[command-name [command-name ...]]",
             tips: ANY_ORDER,
             ..SUBCOMMAND
@@ -65,8 +65,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "command|getkeys",
             arity: -4,
             since: "2.8.13",
-            summary: "Tells the keys of a call.",
-            complexity: "O(N), N being the number of arguments of the call",
+            summary: "Returns the keys in a command line.",
+            complexity: "O(N), N being the number of arguments",
             syntax: "command [arg [arg ...]]",
             ..SUBCOMMAND
         },
@@ -76,8 +76,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "command|getkeysandflags",
             arity: -4,
-            summary: "Tells the keys of a call, and what it does with each.",
-            complexity: "O(N), N being the number of arguments of the call",
+            summary: "Returns the keys in a command line with their access flags.",
+            complexity: "O(N), N being the number of arguments",
             syntax: "command [arg [arg ...]]",
             ..SUBCOMMAND
         },
@@ -97,7 +97,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "command|info",
             arity: -2,
             since: "2.8.13",
-            summary: "Tells how commands are called.",
+            summary: "Returns the arity, flags and key positions of the given commands.",
             syntax: "[command-name [command-name ...]]",
             tips: ANY_ORDER,
             ..SUBCOMMAND
@@ -108,7 +108,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "command|list",
             arity: -2,
-            summary: "Tells the names of commands.",
+            summary: "Lists command names.",
             syntax: "[FILTERBY MODULE module-name | FILTERBY ACLCAT category | \
                      FILTERBY PATTERN pattern]",
             tips: ANY_ORDER,

@@ -35,7 +35,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         arity: -2,
         group: "server",
         since: "2.0.0",
-        summary: "Tells and changes settings.",
+        summary: "Reads and changes settings.",
         complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         ..Spec::EMPTY
@@ -48,7 +48,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "config|get",
             arity: -3,
-            summary: "Tells the settings whose names match any of the patterns.",
+            summary: "Returns the settings whose names match any of the patterns.",
             complexity: "O(N), N being the number of settings",
             syntax: "parameter [parameter ...]",
             ..SUBCOMMAND
@@ -88,7 +88,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "config|set",
             arity: -4,
-            summary: "Changes settings for the whole cluster, all of them or none.",
+            summary: "Changes settings atomically for the whole cluster.",
             complexity: "O(N), N being the number of settings given",
             syntax: "parameter value [parameter value ...]",
             ..SUBCOMMAND
@@ -235,7 +235,7 @@ impl Configure {
             for change in all {
                 let changed = change_cluster(&core, &shared, change.cluster, change.user);
                 if let Reply::Error(why) = changed.await {
-                    tracing::warn!(%why, "what a transaction changes of the settings was not changed");
+                    tracing::warn!(%why, "CONFIG SET in a transaction failed");
                 }
             }
         });
@@ -288,7 +288,7 @@ fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     }
     let names = pairs.iter().map(|[name, _]| shown(name));
     let names: Vec<_> = names.collect();
-    tracing::info!(settings = names.join(" "), "a client changes settings");
+    tracing::info!(settings = names.join(" "), "a client is changing settings");
     session.asked = Some(Asked::Configure(change));
     Reply::Ok
 }
@@ -327,7 +327,7 @@ impl Configure {
             }
             _ if !parameter.differs(shared, value) => Ok(()),
             Set::AtStart(key) => Err(format!(
-                "it takes effect at the start of a node, and its place is {key} in the configuration"
+                "it can only be set at startup; set {key} in the configuration"
             )),
             Set::Never(why) => Err(why.to_owned()),
         }

@@ -30,7 +30,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "ping",
             arity: -1,
             flags: Flags::FAST,
-            summary: "Answers PONG, or what it was given.",
+            summary: "Returns PONG, or the given message.",
             syntax: "[message]",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             ..CONNECTION
@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "echo",
             arity: 2,
             flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
-            summary: "Answers what it was given.",
+            summary: "Returns its argument.",
             syntax: "message",
             ..CONNECTION
         },
@@ -53,7 +53,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "select",
             arity: 2,
             flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
-            summary: "Chooses the database for what follows on this connection.",
+            summary: "Selects the database for this connection.",
             syntax: "index",
             ..CONNECTION
         },
@@ -64,7 +64,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "quit",
             arity: -1,
             flags: UNGUARDED,
-            summary: "Ends the connection.",
+            summary: "Closes this connection.",
             ..CONNECTION
         },
         run: quit,
@@ -75,7 +75,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: 1,
             flags: UNGUARDED,
             since: "6.2.0",
-            summary: "Brings the connection back to the state of a new one.",
+            summary: "Resets this connection to its initial state.",
             ..CONNECTION
         },
         run: reset,

@@ -20,7 +20,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
             .with(Flags::STALE),
         group: "server",
         since: "1.0.0",
-        summary: "Has this connection wait, or get a reply of a certain type.",
+        summary: "Makes this connection sleep, or returns a sample reply of a given type.",
         complexity: "O(1)",
         syntax: "SLEEP seconds | PROTOCOL type",
         ..Spec::EMPTY
@@ -57,7 +57,7 @@ fn debug(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
             }
         }
         [subcommand, ..] => Reply::error(format_args!(
-            "ERR DEBUG {} is not supported: it looks into the process of a Redis, or changes how it works",
+            "ERR DEBUG {} is not supported: it depends on Redis internals",
             shown(subcommand).to_uppercase()
         )),
         [] => unreachable!("its arity is at least 2"),

@@ -25,7 +25,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         categories: Categories::DANGEROUS,
         group: "server",
         since: "1.0.0",
-        summary: "Tells the figures of this node.",
+        summary: "Returns this node's status and metrics.",
         complexity: "O(1)",
         syntax: "[section [section ...]]",
         tips: &[

@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         arity: -2,
         group: "server",
         since: "2.8.13",
-        summary: "Tells when something took long, and how long commands take.",
+        summary: "Reports latency spikes and command latencies.",
         complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         ..Spec::EMPTY
@@ -41,7 +41,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "latency|doctor",
-            summary: "Tells in words what took long.",
+            summary: "Summarizes latency spikes in plain text.",
             ..SUBCOMMAND
         },
         run: doctor,
@@ -50,7 +50,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "latency|graph",
             arity: 3,
-            summary: "Draws how long an event took lately.",
+            summary: "Draws the recent latency samples of an event.",
             syntax: "event",
             ..SUBCOMMAND
         },
@@ -69,8 +69,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "latency|histogram",
             arity: -2,
             since: "7.0.0",
-            summary: "Tells how many calls of commands took at most 1, 2, 4... microseconds.",
-            complexity: "O(N), N being the number of commands told",
+            summary: "Returns a latency histogram for each command, with power-of-two buckets in microseconds.",
+            complexity: "O(N), N being the number of commands reported",
             syntax: "[command [command ...]]",
             ..SUBCOMMAND
         },
@@ -80,7 +80,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "latency|history",
             arity: 3,
-            summary: "Tells the samples of an event.",
+            summary: "Returns the latency samples of an event.",
             syntax: "event",
             ..SUBCOMMAND
         },
@@ -95,7 +95,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "latency|latest",
-            summary: "Tells the last and the longest sample of each event.",
+            summary: "Returns the latest and the highest sample of each event.",
             ..SUBCOMMAND
         },
         run: |session, _, _| {
@@ -112,7 +112,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "latency|reset",
             arity: -2,
-            summary: "Forgets the samples of events, or of all.",
+            summary: "Clears the samples of the given events, or of all events.",
             syntax: "[event [event ...]]",
             tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
             ..SUBCOMMAND
@@ -205,13 +205,12 @@ fn doctor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     let threshold = shared.settings.number(Number::LatencyMonitorThreshold);
     if threshold == 0 {
         text.push_str(
-            "Nothing is watched: CONFIG SET latency-monitor-threshold <milliseconds> has this node note \
-             whatever takes as long.\n",
+            "Latency monitoring is off. Enable it with CONFIG SET latency-monitor-threshold <milliseconds>.\n",
         );
     }
     let events = shared.latency.events();
     if events.is_empty() && threshold > 0 {
-        text.push_str(&format!("Nothing has taken {threshold} ms or longer.\n"));
+        text.push_str(&format!("No event took {threshold} ms or longer.\n"));
     }
     for (name, event) in &events {
         let samples = event.samples().count() as u64;
@@ -221,9 +220,9 @@ fn doctor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> 
             sum / samples.max(1),
             event.longest,
             match *name {
-                "command" => "SLOWLOG GET tells which commands took long.",
-                _ => "These commands take little by themselves: they waited for the disk, for other nodes or for a \
-                      processor. PICCOLO STATUS tells about the nodes.",
+                "command" => "SLOWLOG GET lists the slow commands.",
+                _ => "These commands are normally fast: they waited for the disk, other nodes or a CPU. Check the \
+                    nodes with PICCOLO STATUS.",
             }
         ));
     }

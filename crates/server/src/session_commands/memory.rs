@@ -21,7 +21,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         arity: -2,
         group: "server",
         since: "4.0.0",
-        summary: "Tells what the data takes.",
+        summary: "Reports memory usage.",
         complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         ..Spec::EMPTY
@@ -33,7 +33,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "memory|doctor",
-            summary: "Tells in words how the memory of this node stands.",
+            summary: "Summarizes this node's memory usage in plain text.",
             tips: &[
                 "nondeterministic_output",
                 "request_policy:all_shards",
@@ -54,7 +54,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "memory|malloc-stats",
-            summary: "Tells what the allocator knows, which is nothing: it keeps no figures in this build.",
+            summary: "Reports that allocator statistics are not available in this build.",
             ..SUBCOMMAND
         },
         run: |_, _, _| word("Stats not supported for the current allocator"),
@@ -74,7 +74,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "memory|stats",
-            summary: "Tells figures of the memory of this node.",
+            summary: "Returns this node's memory metrics.",
             tips: &[
                 "nondeterministic_output",
                 "request_policy:all_shards",
@@ -90,7 +90,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -3,
             flags: Flags::READONLY,
             keys: &[KeySpec::one(2, KeyFlags::RO)],
-            summary: "Tells how many bytes a key and its value take.",
+            summary: "Returns the bytes used by a key and its value.",
             syntax: "key [SAMPLES count]",
             ..SUBCOMMAND
         },
@@ -147,17 +147,17 @@ fn doctor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     let mut text = String::new();
     if peak > used + used / 2 && peak - used > MUCH_BYTES {
         text.push_str(&format!(
-            "The data took {peak} bytes once and takes {used} now; the difference may still belong to the process.\n"
+            "The data peaked at {peak} bytes and uses {used} now; the process may still hold the difference.\n"
         ));
     }
     if resident > 2 * used && resident - used > MUCH_BYTES {
         text.push_str(&format!(
-            "The process holds {resident} bytes for {used} bytes of data. The rest is the log on its way to disk and to \
-             other nodes, buffers of clients, and what the allocator has not given back.\n"
+            "The process holds {resident} bytes for {used} bytes of data. The rest is log entries in flight to \
+             disk and other nodes, client buffers, and memory that the allocator has not released.\n"
         ));
     }
     if text.is_empty() {
-        text.push_str("The memory of this node is as it should be.\n");
+        text.push_str("No memory problems detected on this node.\n");
     }
     Reply::Verbatim {
         format: *b"txt",

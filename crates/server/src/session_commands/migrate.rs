@@ -27,7 +27,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         categories: Categories::KEYSPACE.with(Categories::DANGEROUS),
         group: "generic",
         since: "2.6.0",
-        summary: "Is refused: a node connects to no server that a client names.",
+        summary: "Not supported: nodes do not connect to servers chosen by clients.",
         complexity: "O(1)",
         syntax: "host port key | \"\" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key [key ...]]",
         tips: &["nondeterministic_output"],
@@ -35,8 +35,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     },
     run: |_, _, _| {
         refusal(
-            "ERR MIGRATE is refused, for a node connects to no server that a client names: nothing was \
-             moved; DUMP the keys here and RESTORE them there",
+            "ERR MIGRATE is not supported: nodes do not connect to servers chosen by clients; nothing was moved; \
+             use DUMP here and RESTORE on the target",
         )
     },
 }];

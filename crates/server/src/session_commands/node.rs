@@ -22,7 +22,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
                 .with(Flags::NO_MULTI),
             group: "server",
             since: "1.0.0",
-            summary: "Shows every call that clients of this node make from now on.",
+            summary: "Streams every command that this node's clients send.",
             complexity: "O(1) for each call",
             ..Spec::EMPTY
         },
@@ -35,7 +35,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             flags: Flags::READONLY.with(Flags::FAST),
             group: "server",
             since: "5.0.0",
-            summary: "Draws a piccolo, and tells the version.",
+            summary: "Draws a piccolo and prints the version.",
             complexity: "O(1)",
             syntax: "[VERSION version] [width]",
             ..Spec::EMPTY
@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
             group: "server",
             since: "2.6.0",
-            summary: "Tells the time of this node: seconds, and microseconds of the present one.",
+            summary: "Returns this node's Unix time as seconds and microseconds.",
             complexity: "O(1)",
             tips: &["nondeterministic_output"],
             ..Spec::EMPTY

@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
                 .with(Flags::FAST),
             categories: Categories::ADMIN.with(Categories::DANGEROUS),
             since: "2.8.12",
-            summary: "Tells that clients may write here, and that no Redis follows this node.",
+            summary: "Reports the role master with no replicas: every node accepts writes.",
             ..ADMINISTRATION
         },
         run: |_, _, _| {
@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "replicaof",
             arity: 3,
             since: "5.0.0",
-            summary: "Is refused but for NO ONE: nodes replicate among themselves.",
+            summary: "Accepts only NO ONE: nodes replicate through Raft.",
             syntax: "host port",
             ..ADMINISTRATION
         },
@@ -67,15 +67,15 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "failover",
             arity: -1,
             since: "6.2.0",
-            summary: "Is refused: another node takes over by itself.",
+            summary: "Not supported: failover is automatic.",
             syntax: "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
             ..ADMINISTRATION
         },
         run: |_, args, _| match args {
             [_, option] if is(option, "abort") => refusal("ERR No failover in progress."),
             _ => refusal(
-                "ERR FAILOVER is not supported: when a node fails, others take over what it leads. PICCOLO \
-                 NODE DRAIN has a node give up what it leads, PICCOLO SHARD LEAD moves the lead of one shard",
+                "ERR FAILOVER is not supported: failover is automatic. PICCOLO NODE DRAIN transfers all \
+                 leaderships of a node, and PICCOLO SHARD LEAD transfers that of one shard",
             ),
         },
     },
@@ -85,7 +85,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: -2,
             group: "server",
             since: "4.0.0",
-            summary: "Tells about modules, of which there are none.",
+            summary: "Reports that no modules are loaded; modules are not supported.",
             complexity: "Depends on the subcommand",
             subcommands: &specs::<{ MODULE.len() }>(MODULE),
             ..Spec::EMPTY
@@ -109,7 +109,7 @@ const MODULE: &[SessionCommand] = &[
             arity: 2,
             flags: Flags::ADMIN.with(Flags::NOSCRIPT),
             since: "4.0.0",
-            summary: "Tells the modules: none.",
+            summary: "Returns an empty list.",
             tips: &["nondeterministic_output_order"],
             ..ADMINISTRATION
         },
@@ -121,15 +121,11 @@ const MODULE: &[SessionCommand] = &[
             arity: -3,
             flags: Flags::ADMIN.with(Flags::NOSCRIPT),
             since: "4.0.0",
-            summary: "Is refused: a node runs no foreign code.",
+            summary: "Not supported: nodes do not load modules.",
             syntax: "path [arg [arg ...]]",
             ..ADMINISTRATION
         },
-        run: |_, _, _| {
-            refusal(
-                "ERR Piccolo has no modules: they run in the process of one Redis, and know nothing of other nodes",
-            )
-        },
+        run: |_, _, _| refusal("ERR Piccolo does not support Redis modules"),
     },
 ];
 
@@ -138,8 +134,8 @@ fn replica_of(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
         return Reply::Ok;
     }
     refusal(
-        "ERR REPLICAOF is not supported: a node replicates with the other nodes of its cluster. To take over \
-         the data of a Redis, use `piccolo import`",
+        "ERR REPLICAOF is not supported: a node replicates only within its cluster. To copy data from Redis, use \
+         `piccolo import`",
     )
 }
 

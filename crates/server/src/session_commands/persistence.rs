@@ -140,7 +140,7 @@ fn shutdown(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
     }
     tracing::info!(
         client = session.client().id(),
-        "a client has this node stop"
+        "shutdown requested by a client"
     );
     session.asked = Some(Asked::Shutdown(Shutdown {
         save: save > 0,
@@ -163,7 +163,7 @@ impl Shutdown {
         match kill_process(getpid(), Signal::TERM) {
             Ok(()) => Reply::Ok,
             Err(error) => Reply::error(format_args!(
-                "ERR the node could not be told to stop: {error}"
+                "ERR cannot signal the node to shut down: {error}"
             )),
         }
     }

@@ -31,14 +31,14 @@ const SUBCOMMAND: Spec = Spec {
     ..PUBSUB
 };
 
-const PER_NAME: &str = "O(N), N being the number of channels or patterns that are named";
+const PER_NAME: &str = "O(N), N being the number of channels or patterns given";
 
 pub(super) const COMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "subscribe",
             arity: -2,
-            summary: "Listens to channels.",
+            summary: "Subscribes to channels.",
             complexity: PER_NAME,
             syntax: "channel [channel ...]",
             ..PUBSUB
@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "unsubscribe",
             arity: -1,
-            summary: "Stops listening to channels, or to all of them.",
+            summary: "Unsubscribes from the given channels, or from all.",
             complexity: PER_NAME,
             syntax: "[channel [channel ...]]",
             ..PUBSUB
@@ -60,7 +60,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "psubscribe",
             arity: -2,
-            summary: "Listens to all channels whose names match a pattern.",
+            summary: "Subscribes to channel patterns.",
             complexity: PER_NAME,
             syntax: "pattern [pattern ...]",
             ..PUBSUB
@@ -71,7 +71,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "punsubscribe",
             arity: -1,
-            summary: "Stops listening to what matches patterns, or to all of them.",
+            summary: "Unsubscribes from the given patterns, or from all.",
             complexity: PER_NAME,
             syntax: "[pattern [pattern ...]]",
             ..PUBSUB
@@ -84,7 +84,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: -2,
             keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)],
             since: "7.0.0",
-            summary: "Listens to shard channels.",
+            summary: "Subscribes to shard channels.",
             complexity: PER_NAME,
             syntax: "shardchannel [shardchannel ...]",
             ..PUBSUB
@@ -97,7 +97,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: -1,
             keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)],
             since: "7.0.0",
-            summary: "Stops listening to shard channels, or to all of them.",
+            summary: "Unsubscribes from the given shard channels, or from all.",
             complexity: PER_NAME,
             syntax: "[shardchannel [shardchannel ...]]",
             ..PUBSUB
@@ -109,8 +109,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "publish",
             arity: 3,
             flags: PUBLISHING,
-            summary: "Sends a message to all who listen to a channel, on any node.",
-            complexity: "O(N+M), N being the number of those who listen and M that of all patterns",
+            summary: "Sends a message to a channel's subscribers on all nodes.",
+            complexity: "O(N+M), N being the number of subscribers and M the number of subscribed patterns",
             syntax: "channel message",
             ..PUBSUB
         },
@@ -123,8 +123,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             flags: PUBLISHING,
             keys: &[KeySpec::one(1, KeyFlags::NOT_KEY)],
             since: "7.0.0",
-            summary: "Sends a message to all who listen to a shard channel, on any node.",
-            complexity: "O(N), N being the number of those who listen",
+            summary: "Sends a message to a shard channel's subscribers on all nodes.",
+            complexity: "O(N), N being the number of subscribers",
             syntax: "shardchannel message",
             ..PUBSUB
         },
@@ -136,7 +136,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: -2,
             flags: Flags::NONE,
             since: "2.8.0",
-            summary: "Tells who listens to what, on all nodes.",
+            summary: "Inspects subscriptions on all nodes.",
             complexity: "Depends on the subcommand",
             subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
             ..PUBSUB
@@ -150,8 +150,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "pubsub|channels",
             arity: -2,
-            summary: "Lists the channels that somebody listens to.",
-            complexity: "O(N), N being the number of those channels",
+            summary: "Lists the channels that have subscribers.",
+            complexity: "O(N), N being the number of active channels",
             syntax: "[pattern]",
             ..SUBCOMMAND
         },
@@ -170,8 +170,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "pubsub|numpat",
             arity: 2,
-            summary: "Counts the patterns that somebody listens to.",
-            complexity: "O(N), N being the number of those patterns",
+            summary: "Counts the patterns that have subscribers.",
+            complexity: "O(N), N being the number of active patterns",
             ..SUBCOMMAND
         },
         run: |session, _, _| ask(session, Query::CountPatterns),
@@ -180,7 +180,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "pubsub|numsub",
             arity: -2,
-            summary: "Counts those who listen to channels.",
+            summary: "Counts the subscribers of channels.",
             complexity: PER_NAME,
             syntax: "[channel [channel ...]]",
             ..SUBCOMMAND
@@ -192,8 +192,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "pubsub|shardchannels",
             arity: -2,
             since: "7.0.0",
-            summary: "Lists the shard channels that somebody listens to.",
-            complexity: "O(N), N being the number of those channels",
+            summary: "Lists the shard channels that have subscribers.",
+            complexity: "O(N), N being the number of active channels",
             syntax: "[pattern]",
             ..SUBCOMMAND
         },
@@ -204,7 +204,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "pubsub|shardnumsub",
             arity: -2,
             since: "7.0.0",
-            summary: "Counts those who listen to shard channels.",
+            summary: "Counts the subscribers of shard channels.",
             complexity: PER_NAME,
             syntax: "[shardchannel [shardchannel ...]]",
             ..SUBCOMMAND

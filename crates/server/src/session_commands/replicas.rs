@@ -41,7 +41,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "readwrite",
-            summary: "Has reads of this connection see the latest writes again.",
+            summary: "Makes this connection's reads linearizable again after READONLY.",
             ..MODE
         },
         run: |session, _, _| {
@@ -57,7 +57,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             categories: Categories::CONNECTION,
             group: "generic",
             since: "3.0.0",
-            summary: "Waits until that many followers have this connection's writes, and returns how many do.",
+            summary: "Waits until the given number of followers have this connection's writes, and returns how many do.",
             complexity: "O(1)",
             syntax: "numreplicas timeout",
             tips: &["request_policy:all_shards", "response_policy:agg_min"],
@@ -73,7 +73,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             categories: Categories::CONNECTION,
             group: "generic",
             since: "7.2.0",
-            summary: "Syncs this connection's writes and waits until they are on the disks of the leader and of that many followers.",
+            summary: "Waits until this connection's writes are synced to disk on the leader and the given number of followers.",
             complexity: "O(1)",
             syntax: "numlocal numreplicas timeout",
             tips: &["request_policy:all_shards", "response_policy:agg_min"],

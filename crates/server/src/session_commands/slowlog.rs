@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         arity: -2,
         group: "server",
         since: "2.2.12",
-        summary: "Tells about the calls that took longest.",
+        summary: "Inspects the slow log.",
         complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         ..Spec::EMPTY
@@ -36,8 +36,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "slowlog|get",
             arity: -2,
-            summary: "Tells the newest slow calls of this node.",
-            complexity: "O(N), N being the number of calls told",
+            summary: "Returns this node's most recent slow log entries.",
+            complexity: "O(N), N being the number of entries returned",
             syntax: "[count]",
             tips: &["request_policy:all_nodes", "nondeterministic_output"],
             ..SUBCOMMAND
@@ -55,7 +55,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "slowlog|len",
-            summary: "Counts the slow calls that are kept.",
+            summary: "Counts the slow log entries.",
             tips: &[
                 "request_policy:all_nodes",
                 "response_policy:agg_sum",
@@ -68,8 +68,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "slowlog|reset",
-            summary: "Forgets the slow calls.",
-            complexity: "O(N), N being the number of calls that are kept",
+            summary: "Clears the slow log.",
+            complexity: "O(N), N being the number of entries",
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             ..SUBCOMMAND
         },

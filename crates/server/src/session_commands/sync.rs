@@ -37,7 +37,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: -3,
             flags: REPLICATION.flags.with(Flags::NO_MULTI),
             since: "2.8.0",
-            summary: "Is refused: a Redis cannot be a replica of a node.",
+            summary: "Not supported: Redis cannot replicate from a node.",
             syntax: "replicationid offset",
             ..REPLICATION
         },
@@ -56,8 +56,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
 ];
 
 const NO_REPLICAS: Reply<'static> = refusal(
-    "ERR a Redis cannot follow this node: nodes replicate among themselves. For an RDB file use `piccolo export`, or \
-     `redis-cli --rdb` 6.2 or later as a user that may run REPLCONF and SYNC",
+    "ERR Redis replication is not supported: nodes replicate through Raft. For an RDB file use `piccolo export`, \
+     or `redis-cli --rdb` 6.2 or later as a user that may run REPLCONF and SYNC",
 );
 
 /// What a connection has set with REPLCONF.

@@ -27,7 +27,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "multi",
             since: "1.2.0",
-            summary: "Begins a transaction: what follows is queued until EXEC.",
+            summary: "Begins a transaction: commands are queued until EXEC.",
             ..TRANSACTION
         },
         // The session takes it itself.
@@ -41,8 +41,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
                 .with(Flags::STALE)
                 .with(Flags::SKIP_SLOWLOG),
             since: "1.2.0",
-            summary: "Runs what was queued, all or nothing.",
-            complexity: "Depends on what was queued",
+            summary: "Runs the queued commands atomically.",
+            complexity: "Depends on the queued commands",
             ..TRANSACTION
         },
         run: |_, _, _| refusal("ERR EXEC without MULTI"),
@@ -51,7 +51,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "discard",
             since: "2.0.0",
-            summary: "Ends a transaction without running what was queued.",
+            summary: "Aborts a transaction and drops its queued commands.",
             complexity: "O(N), N being the number of queued commands",
             ..TRANSACTION
         },
@@ -69,7 +69,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "watch",
             arity: -2,
             keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
-            summary: "Has the next EXEC run nothing if one of the keys changes before it.",
+            summary: "Makes the next EXEC abort if any of the keys changes first.",
             complexity: "O(1) for each key",
             syntax: "key [key ...]",
             ..TRANSACTION
@@ -79,7 +79,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "unwatch",
-            summary: "Watches no key any more.",
+            summary: "Stops watching all keys.",
             ..TRANSACTION
         },
         run: |session, _, _| {

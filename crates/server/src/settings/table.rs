@@ -74,15 +74,15 @@ const POLICIES: Form = Form::Word(&[
 ]);
 const SIGNALS: Form = Form::Words(&["default", "save", "nosave", "now", "force"]);
 
-const LOG: &str = "each write is in a log of Piccolo's own, which needs no such care";
-const TABLES: &str = "tables grow and shrink in small steps that need no tuning";
-const LARGE: &str = "whatever is large is freed on a thread of its own";
-const ALLOCATOR: &str = "the allocator, mimalloc, does this by itself";
-const REPLICAS: &str = "replicas are kept by Raft, see the section `cluster` of the configuration";
-const SLOTS: &str = "clients see a cluster as one Redis that stands alone";
-const PROCESS: &str = "it is for whoever runs the process to say";
-const COUNTERS: &str = "the counters of uses go by these defaults";
-const EXPIRY: &str = "expired keys are found by their time, without a search";
+const LOG: &str = "Piccolo uses its own write-ahead log, to which this does not apply";
+const TABLES: &str = "hash tables resize incrementally and need no tuning";
+const LARGE: &str = "large values are always freed on a background thread";
+const ALLOCATOR: &str = "the allocator, mimalloc, does this automatically";
+const REPLICAS: &str = "replication uses Raft; see the `cluster` section of the configuration";
+const SLOTS: &str = "clients see the cluster as one standalone Redis";
+const PROCESS: &str = "left to the service manager or operator";
+const COUNTERS: &str = "LFU counters always use these defaults";
+const EXPIRY: &str = "expired keys are indexed by time, not sampled";
 
 /// All of them, by name.
 pub(crate) const SETTINGS: &[Setting] = &[
@@ -91,9 +91,9 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "resetchannels",
         Form::Word(&["allchannels", "resetchannels"]),
     )
-        .says("Whether new users of the access list may use all channels, or none."),
+        .says("Whether new ACL users may use all channels or none."),
     setting("acllog-max-len", "128", COUNT)
-        .says("How many refusals `ACL LOG` keeps on each node."),
+        .says("Maximum number of `ACL LOG` entries on each node."),
     setting("active-defrag-cycle-max", "25", Form::Number(1, 99)).idle(ALLOCATOR),
     setting("active-defrag-cycle-min", "1", Form::Number(1, 99)).idle(ALLOCATOR),
     setting(
@@ -146,23 +146,23 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("crash-memcheck-enabled", "yes", Form::YesNo).idle(PROCESS),
     setting("dynamic-hz", "yes", Form::YesNo).idle(EXPIRY),
     setting("hash-max-listpack-entries", "512", COUNT).formerly("hash-max-ziplist-entries")
-        .says("Up to so many fields a hash is packed."),
+        .says("Maximum number of fields in a packed hash."),
     setting("hash-max-listpack-value", "64", SIZE).formerly("hash-max-ziplist-value")
-        .says("Up to so many bytes of a field or a value a hash is packed."),
+        .says("Maximum size in bytes of a field or value in a packed hash."),
     setting("hll-sparse-max-bytes", "3000", SIZE)
-        .says("Up to so many bytes a HyperLogLog stands in its sparse form."),
+        .says("Maximum size in bytes of a sparse HyperLogLog."),
     setting("hz", "10", SMALL).idle(EXPIRY),
     setting("jemalloc-bg-thread", "yes", Form::YesNo).idle(ALLOCATOR),
     setting("latency-monitor-threshold", "0", COUNT)
-        .says("From so many milliseconds on `LATENCY` notes what took long; 0 for nothing."),
+        .says("`LATENCY` records events that take at least this many milliseconds; 0 disables it."),
     setting("latency-tracking", "yes", Form::YesNo)
-        .says("Whether `LATENCY HISTOGRAM` and `INFO latencystats` tell how long commands take."),
+        .says("Whether `LATENCY HISTOGRAM` and `INFO latencystats` report command latencies."),
     setting(
         "latency-tracking-info-percentiles",
         "50 99 99.9",
         Form::Percentiles,
     )
-        .says("Which percentiles `INFO latencystats` tells."),
+        .says("The percentiles that `INFO latencystats` reports."),
     setting("lazyfree-lazy-eviction", "no", Form::YesNo).idle(LARGE),
     setting("lazyfree-lazy-expire", "no", Form::YesNo).idle(LARGE),
     setting("lazyfree-lazy-server-del", "no", Form::YesNo).idle(LARGE),
@@ -173,19 +173,19 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("list-compress-depth", "0", SMALL).idle("lists are not compressed"),
     setting("list-max-listpack-size", "-2", Form::Number(-INT - 1, INT))
         .formerly("list-max-ziplist-size")
-        .says("The size of the parts of a list: elements if positive; -1 to -5 stand for 4 to 64 KiB."),
+        .says("Maximum size of a list node: elements if positive; -1 to -5 mean 4 to 64 KiB."),
     setting("loglevel", "notice", Form::Word(&["debug", "verbose", "notice", "warning"])).idle(PROCESS),
     setting("masteruser", "", Form::Text).idle(REPLICAS),
     setting("maxmemory", "0", SIZE)
-        .says("The bytes that the data may take on each node, as `used_memory` in `INFO` reports them. With 0, the [memory guard](memory.md) applies."),
+        .says("Limit in bytes on each node's data, as reported by `used_memory` in `INFO`. With 0, the [memory guard](memory.md) applies."),
     setting("maxmemory-clients", "0", Form::MemoryOrPercent)
-        .idle("each connection has limits of its own, see `redis.output_buffer_limit` and its kin"),
+        .idle("limits apply per connection, such as `redis.output_buffer_limit`"),
     setting("maxmemory-eviction-tenacity", "10", PERCENT)
-        .idle("keys that are evicted go with the entries of the log, a bounded number with each"),
+        .idle("each log entry evicts a bounded number of keys"),
     setting("maxmemory-policy", "noeviction", POLICIES)
-        .says("Which keys go when the data takes more than `maxmemory`. If none may, commands that could add something are refused with `OOM`."),
+        .says("Which keys are evicted when the data exceeds `maxmemory`. If none can be, commands that could add data fail with `OOM`."),
     setting("maxmemory-samples", "5", Form::Number(1, 64))
-        .says("Among so many keys the one that goes is chosen."),
+        .says("Number of keys sampled for each eviction."),
     setting("min-replicas-max-lag", "10", SMALL)
         .formerly("min-slaves-max-lag")
         .idle(REPLICAS),
@@ -194,7 +194,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         .idle(REPLICAS),
     setting("no-appendfsync-on-rewrite", "no", Form::YesNo).idle(LOG),
     setting("notify-keyspace-events", "", Form::Events)
-        .says("Which keyspace events are published, in the letters of Redis; `m`, of reads that find nothing, is accepted, and none are."),
+        .says("Which keyspace events are published, as Redis's class letters; `m` (key misses) is accepted but publishes nothing."),
     setting("oom-score-adj", "no", Form::Word(&["no", "yes", "relative", "absolute"])).idle(PROCESS),
     setting("oom-score-adj-values", "0 200 800", Form::Text).idle(PROCESS),
     setting(
@@ -239,46 +239,46 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("replica-read-only", "yes", Form::YesNo).formerly("slave-read-only").idle(REPLICAS),
     setting("replica-serve-stale-data", "yes", Form::YesNo).formerly("slave-serve-stale-data").idle(REPLICAS),
     setting("requirepass", "", Form::Password)
-        .says("What clients must show with `AUTH`. Only its digest is kept, so `CONFIG GET` tells whether there is one, never which. Goes over `redis.password`."),
+        .says("The password for `AUTH`. Only its hash is stored, so `CONFIG GET` shows only whether one is set. Overrides `redis.password`."),
     setting(
         "sanitize-dump-payload",
         "no",
         Form::Word(&["no", "yes", "clients"]),
     )
-    .idle("what `RESTORE` is given is always checked"),
+    .idle("`RESTORE` payloads are always validated"),
     setting("save", "", Form::Pairs)
-        .idle("a snapshot is made when the log has grown, see `storage.snapshot_every`"),
+        .idle("snapshots are triggered by log growth, see `storage.snapshot_every`"),
     setting("script-max-memory", "1073741824", Form::Memory(4 << 20, 32 << 30))
         .says("The memory that the Lua values of one script or function call may take, from 4 MiB to 32 GiB."),
     setting("script-max-steps", "3000000000", Form::Number(1000, LONG))
         .says("The work that one script or function call may do, at least 1,000 steps. The default is roughly what Redis does in 10 s."),
     setting("set-max-intset-entries", "512", COUNT)
-        .says("Up to so many members a set of whole numbers is packed as such."),
+        .says("Maximum number of members in a set encoded as an intset."),
     setting("set-max-listpack-entries", "128", COUNT)
-        .says("Up to so many members a set is packed; with 0, sets are kept as in Redis 7.0."),
+        .says("Maximum number of members in a packed set; with 0, sets are encoded as in Redis 7.0."),
     setting("set-max-listpack-value", "64", SIZE)
-        .says("Up to so many bytes of a member a set is packed."),
+        .says("Maximum size in bytes of a member of a packed set."),
     setting("shutdown-on-sigint", "default", SIGNALS).idle(LOG),
     setting("shutdown-on-sigterm", "default", SIGNALS).idle(LOG),
     setting("shutdown-timeout", "10", SMALL).idle(REPLICAS),
     setting("slowlog-log-slower-than", "10000", Form::Number(-1, LONG))
-        .says("From so many microseconds on a command is in the slow log; -1 for none."),
+        .says("The slow log records commands that take at least this many microseconds; -1 disables it."),
     setting("slowlog-max-len", "128", COUNT)
-        .says("How many commands the slow log of each node keeps."),
+        .says("Maximum number of slow log entries on each node."),
     setting("stop-writes-on-bgsave-error", "yes", Form::YesNo).idle(LOG),
     setting("stream-node-max-bytes", "4096", SIZE)
-        .says("The size of the nodes of a stream, by which `XTRIM ~` goes."),
+        .says("Maximum size in bytes of a stream node; `XTRIM ~` removes whole nodes."),
     setting("stream-node-max-entries", "100", COUNT)
-        .says("The entries of a node of a stream at most, by which `XTRIM ~` goes."),
-    setting("tcp-keepalive", "300", SMALL).idle("clients that are silent are always probed after 300 s"),
+        .says("Maximum number of entries in a stream node; `XTRIM ~` removes whole nodes."),
+    setting("tcp-keepalive", "300", SMALL).idle("TCP keepalive probes always start after 300 s"),
     setting("timeout", "0", SMALL)
-        .says("After so many seconds without a command a connection is closed; 0 for never. Who listens or waits for a key is left alone."),
+        .says("Closes a connection that is idle for this many seconds; 0 disables it. Subscribers and blocked clients are exempt."),
     setting("tracking-table-max-keys", "1000000", COUNT)
-        .idle("what is remembered of the keys of clients has a limit of its own"),
+        .idle("the tracking table has a fixed limit"),
     setting("zset-max-listpack-entries", "128", COUNT).formerly("zset-max-ziplist-entries")
-        .says("Up to so many members a sorted set is packed."),
+        .says("Maximum number of members in a packed sorted set."),
     setting("zset-max-listpack-value", "64", SIZE).formerly("zset-max-ziplist-value")
-        .says("Up to so many bytes of a member a sorted set is packed."),
+        .says("Maximum size in bytes of a member of a packed sorted set."),
 ];
 
 /// The setting of that name, present or former, in any case.

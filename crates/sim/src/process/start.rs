@@ -66,7 +66,7 @@ impl StartError {
             }
             source = error.source();
         }
-        self.to_string().contains("no room")
+        self.to_string().contains("no space for")
     }
 }
 

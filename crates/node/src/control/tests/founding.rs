@@ -129,7 +129,7 @@ fn lists_that_differ_are_told_on_both_sides_and_nobody_founds() {
         0,
         ["differs", "nobody", there].map(|word| {
             if word == "nobody" {
-                "no cluster is founded"
+                "cannot bootstrap"
             } else {
                 word
             }

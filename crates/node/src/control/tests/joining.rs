@@ -64,7 +64,7 @@ fn a_node_that_was_removed_while_it_was_away_stops_and_says_so() {
     network.run(3);
     let why = network.machines[3].stopped.as_ref().expect("it stops");
     assert!(why.contains("was removed"), "{why}");
-    assert!(why.contains("empty data folder"), "{why}");
+    assert!(why.contains("empty data directory"), "{why}");
 }
 
 #[test]

@@ -87,7 +87,7 @@ impl Run {
             // One after the other, as people do it.
             let told = (0..3).find(|&at| {
                 let forming = &self.network.machines[at].forming;
-                forming.contains("move its folder away")
+                forming.contains("move its data directory aside")
             });
             if let Some(at) = told {
                 self.network.wipe(at);

@@ -70,8 +70,8 @@ pub(super) fn tracking(
     let store = server.core.store();
     if store.replica_statuses().len() < store.shards() {
         return refusal(
-            "ERR CLIENT TRACKING is not supported by this node: it has no replica of some shards, and would not hear of \
-             all changes; ask a node that has all, see PICCOLO STATUS",
+            "ERR CLIENT TRACKING is not supported by this node: it lacks a replica of some shards and would miss \
+             their changes; use a node with replicas of all shards, see PICCOLO STATUS",
         );
     }
     if let (Some(new), Some(old)) = (

@@ -48,7 +48,7 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter {
         name: "activedefrag",
         get: |_| "no".into(),
-        set: Set::Never("the allocator, mimalloc, moves nothing that is in use"),
+        set: Set::Never("the allocator, mimalloc, does not support active defragmentation"),
     },
     Parameter {
         name: "appendfsync",
@@ -62,7 +62,7 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter {
         name: "appendonly",
         get: |_| "yes".into(),
-        set: Set::Never("a node always keeps its log"),
+        set: Set::Never("the write-ahead log cannot be disabled"),
     },
     Parameter {
         name: "bind",
@@ -86,7 +86,7 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter {
         name: "cluster-enabled",
         get: |_| "no".into(),
-        set: Set::Never("clients see a cluster as one Redis that stands alone"),
+        set: Set::Never("clients see the cluster as one standalone Redis"),
     },
     Parameter {
         name: "daemonize",
@@ -101,12 +101,12 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter {
         name: "io-threads",
         get: |shared| shared.store().cores().to_string(),
-        set: Set::Never("the option --threads decides it when the node starts"),
+        set: Set::Never("it is set at startup with --threads"),
     },
     Parameter {
         name: "logfile",
         get: |_| String::new(),
-        set: Set::Never("the log goes to the standard error of the process"),
+        set: Set::Never("the log is written to standard error"),
     },
     Parameter {
         name: "masterauth",
@@ -139,7 +139,9 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
                 "no".into()
             }
         },
-        set: Set::Never("it follows from redis.bind_host and redis.password in the configuration"),
+        set: Set::Never(
+            "it is determined by redis.bind_host and redis.password in the configuration",
+        ),
     },
     Parameter {
         name: "proto-max-bulk-len",
@@ -149,7 +151,7 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter {
         name: "rdbchecksum",
         get: |_| "yes".into(),
-        set: Set::Never("whatever a node writes has checksums"),
+        set: Set::Never("checksums are always enabled"),
     },
     Parameter {
         name: "replicaof",
@@ -169,11 +171,11 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter {
         name: "unixsocket",
         get: |_| String::new(),
-        set: Set::Never("a node listens on TCP alone"),
+        set: Set::Never("Unix sockets are not supported"),
     },
 ];
 
-const FOLLOWS: &str = "replicas are kept by Raft, see the section `cluster` of the configuration";
+const FOLLOWS: &str = "replication uses Raft; see the `cluster` section of the configuration";
 
 fn max_clients(shared: &Shared, value: &[u8]) -> Result<usize, String> {
     let text = std::str::from_utf8(value).unwrap_or_default();
@@ -184,7 +186,7 @@ fn max_clients(shared: &Shared, value: &[u8]) -> Result<usize, String> {
         .ok_or("argument must be between 1 and 4294967295 inclusive")?;
     match allow_clients(most, shared.store().cores()) {
         allowed if allowed < most => Err(format!(
-            "the limit of open files allows for {allowed} clients; raise it (ulimit -n) before the start"
+            "the open file limit allows {allowed} clients; raise it (ulimit -n) and restart the node"
         )),
         _ => Ok(most as usize),
     }

@@ -86,8 +86,7 @@ fn settings_are_refused_as_redis_refuses_them() {
             "CONFIG SET port 7000",
             &failed(
                 "port",
-                "it takes effect at the start of a node, and its place is redis.bind_port in the \
-                 configuration",
+                "it can only be set at startup; set redis.bind_port in the configuration",
             ),
         ),
         (

@@ -102,7 +102,7 @@ fn what_takes_long_is_an_event() {
     let mut talk = node.node.connect();
     assert!(
         node.say(&mut talk, "LATENCY DOCTOR")
-            .contains("Nothing is watched")
+            .contains("Latency monitoring is off")
     );
     node.say(
         &mut talk,
@@ -219,5 +219,5 @@ fn memory_is_told_of_keys_and_of_the_node() {
         "MEMORY USAGE",
         "-ERR wrong number of arguments for 'memory|usage' command\r\n",
     )]);
-    assert!(say("MEMORY DOCTOR").contains("as it should be"));
+    assert!(say("MEMORY DOCTOR").contains("No memory problems"));
 }

@@ -38,7 +38,7 @@ fn what_it_cannot_do_is_refused_with_the_reason() {
         ("REPLICAOF localhost 6379", "piccolo import"),
         ("SLAVEOF localhost 6379", "piccolo import"),
         ("FAILOVER", "PICCOLO"),
-        ("MODULE LOAD x", "no modules"),
+        ("MODULE LOAD x", "does not support Redis modules"),
         ("DEBUG JMAP", "DEBUG JMAP is not supported"),
         ("DEBUG SEGFAULT", "DEBUG SEGFAULT is not supported"),
         ("DEBUG PROTOCOL foo", "Wrong protocol type name"),

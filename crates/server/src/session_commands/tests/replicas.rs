@@ -45,7 +45,7 @@ fn no_client_has_a_node_connect_elsewhere() {
     let mut talk = node.node.connect();
     let said = node.say(&mut talk, "SET a 1\nMIGRATE 127.0.0.1 1 a 0 1000\nGET a");
     assert!(
-        said.starts_with("+OK\r\n-ERR MIGRATE is refused,"),
+        said.starts_with("+OK\r\n-ERR MIGRATE is not supported:"),
         "{said}"
     );
     assert!(said.ends_with("\r\n$1\r\n1\r\n"), "{said}");
