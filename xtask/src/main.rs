@@ -27,43 +27,43 @@ use crate::workspace::Workspace;
 const USAGE: &str = "\
 cargo xtask COMMAND
 
-  verify   what CI runs, and changes nothing: lint, then test
+  verify   lint, then test, as in CI; changes no files
   lint     formatting, clippy, tidy, docs, fuzz targets, ruff, eslint
-  test     every test, each scenario briefly; brings what they need: Python packages in a virtual
-           environment and a redis-server as oracle, both under target/, nothing installed
+  test     every test, each scenario briefly; fetches their tools: Python packages in a virtual
+           environment and a redis-server as oracle, both under target/
              --full           at full size, on the release build, with an upgrade from format 1
-  tidy     the house rules: the arrows of ARCHITECTURE.md, file lengths, words, links
-  fix      rewrites: formatting, and what clippy can mend by itself
-  sim      whole clusters in one thread each, from a seed, with faults; tells the first seed that fails, and
-           the shortest run that fails in the same way
-             --seeds N        how many [default: 1000]
-             --seed S         the first of them [default: 1]
-             --minutes M      no new one is begun after so long
-             --trace          tells all that happens in the first
-             --save FILE      writes the shortest failing plan there
+  tidy     project rules: crate dependencies in ARCHITECTURE.md, file lengths, vocabulary, links
+  fix      applies formatting and clippy's automatic fixes
+  sim      deterministic cluster simulation with faults; prints the first failing seed and the shortest
+           run that reproduces the failure
+             --seeds N        number of seeds [default: 1000]
+             --seed S         first seed [default: 1]
+             --minutes M      starts no new seed after M minutes
+             --trace          prints the trace of the first seed
+             --save FILE      writes the shortest failing plan to FILE
              --plan FILE      runs a stored plan and prints its trace
-             --planted BUG    with a bug of crates/sim/src/planted.rs in it: a failure is expected
-  chaos    faults on real clusters under load, each kind for a long time; as root, else without partitions
-             --minutes N      how long each kind of fault [default: 10]
-             --only WORDS     the kinds whose names have that in them, as pytest -k takes it
+             --planted BUG    injects a bug from crates/sim/src/planted.rs; a failure is expected
+  chaos    injects faults into real clusters under load; network partitions need root
+             --minutes N      duration of each scenario [default: 10]
+             --only WORDS     selects scenarios by name, as pytest -k does
   conformance
-           the test suites of Redis and of redis-py against Piccolo: what of all that a real Redis 7 passes it passes,
-           and why not the rest; they are downloaded to target/, and want tclsh
-             --only WORD      the files whose names have that in them
-             --binary PATH    a build that is there, instead of a new release build
+           runs the test suites of Redis and redis-py; reports the pass rate relative to Redis 7 and the
+           reason for each failure; downloads the suites to target/ and needs tclsh
+             --only WORD      selects the files whose names contain WORD
+             --binary PATH    uses this binary instead of building a release
   check-history FILE...
-           whether what clients of a cluster were told can have come from one copy of the data; the form of
-           the file stands in crates/sim/src/history_file.rs
-  bench    Piccolo against Redis and etcd, as tables for docs/benchmarks.md; on a quiet machine, 20 minutes
+           checks client histories for linearizability; the file format is described in
+           crates/sim/src/history_file.rs
+  bench    Piccolo against Redis and etcd, as tables for docs/benchmarks.md; takes 20 minutes on an idle machine
              --only WHAT      speed, memory, restart, cluster, failover, snapshots, types or growth
-             --rounds N       rounds of each comparison, of which the median counts [default: 5]
-             --seconds S      how long a round of speed is [default: 3]
-             --keys N         how many keys [default: 1000000; memory, restart, snapshots: 5000000;
+             --rounds N       rounds per comparison; the median is reported [default: 5]
+             --seconds S      duration of a throughput round [default: 3]
+             --keys N         number of keys [default: 1000000; memory, restart, snapshots: 5000000;
                               cluster: 20000]
-             --binary PATH    a release build that is there, instead of building one
+             --binary PATH    uses this binary instead of building a release
 
-A check or a test that could not run is reported as SKIPPED, by name. The last line counts:
-N passed, N failed, N skipped. Exit codes: 0 nothing failed, 1 something did, 2 usage.";
+A check or a test that could not run is reported as SKIPPED, by name. The last line is:
+N passed, N failed, N skipped. Exit codes: 0 success, 1 failure, 2 usage error.";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

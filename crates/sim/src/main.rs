@@ -21,15 +21,15 @@ const USAGE: &str = "\
 sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 
-  --seeds N     how many seeds are run [default: 1000]
-  --seed S      the first of them [default: 1]
-  --minutes M   no new one is begun after so long
-  --threads T   how many run at once [default: as many as there are cores]
-  --planted B   with that bug planted; a failure is expected then
-  --trace       tells all that happened in the first seed
-  --save FILE   writes the shortest failing plan there
+  --seeds N     number of seeds [default: 1000]
+  --seed S      first seed [default: 1]
+  --minutes M   starts no new seed after M minutes
+  --threads T   number of parallel runs [default: one per CPU]
+  --planted B   injects bug B; a failure is expected
+  --trace       prints the trace of the first seed
+  --save FILE   writes the shortest failing plan to FILE
   --plan FILE   runs a stored plan and prints its trace
-  --keep-going  does not stop at the first failure, and does not look for the shortest one";
+  --keep-going  continues after a failure, without shrinking it";
 
 /// How many runs the search for the shortest trace may take.
 const SHRINK_RUNS: usize = 2_000;
