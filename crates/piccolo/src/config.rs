@@ -1,16 +1,22 @@
 //! The configuration of a node.
 //!
-//! It is TOML, read straight into [`Config`] and refused as a whole if any part of it is unknown, of
-//! the wrong type or in contradiction with another; nothing is quietly corrected. What a key means
-//! stands in `docs/configuration.md`, what it is when absent in the `Default` of its table here.
+//! Values come from a TOML file, the environment and `--set`, in rising precedence. An unknown key,
+//! an invalid value or a contradiction rejects the whole configuration. `docs/configuration.md`
+//! describes the keys; their defaults are the `Default` implementations here.
 //!
-//! - [`load`] finds the file, applies the `--set` options to it and checks the result.
-//! - [`values`] are the kinds of values, [`keys`] the names, [`source`] the places that an error
-//!   points at, [`contradictions`] what no single value can tell.
+//! 1. [`document`], [`environment`] and [`entry`] turn each source into checked entries that know
+//!    their place. [`keys`] lists the names, [`spelling`] the alternative ways to write a value.
+//! 2. [`source`] merges the entries into a [`Config`], whose types are in [`values`].
+//! 3. [`contradictions`] checks ranges and relations between keys.
 
 mod contradictions;
+mod document;
+mod entry;
+mod environment;
+mod files;
 mod keys;
 mod source;
+mod spelling;
 mod values;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -61,8 +67,7 @@ pub(crate) struct Discovery {
     #[serde(deserialize_with = "values::port")]
     pub(crate) bind_port: u16,
     /// `None` stands for [`Config::advertise`]'s default.
-    #[serde(deserialize_with = "values::address")]
-    pub(crate) advertise: Option<HostAddr>,
+    pub(crate) advertise: Option<Endpoint>,
     /// What a node must know to be one of the cluster; `None`: nothing.
     pub(crate) secret: Option<Secret>,
     /// [`load`] reads it into `secret`.
@@ -160,6 +165,7 @@ pub(crate) enum Fsync {
     /// Once a second: a power cut takes what was acknowledged since.
     Everysec,
     /// When the system sees fit.
+    #[serde(alias = "no")]
     Never,
 }
 
@@ -375,7 +381,7 @@ impl Config {
     pub(crate) fn advertise(&self, peer: SocketAddr) -> HostAddr {
         let bound = HostAddr::from(peer);
         match &self.discovery.advertise {
-            Some(address) => address.clone(),
+            Some(endpoint) => endpoint.or_port(peer.port()).parse().unwrap_or(bound),
             None if peer.ip().is_unspecified() => format!("{}:{}", host_name(), peer.port())
                 .parse()
                 .unwrap_or(bound),
@@ -386,8 +392,8 @@ impl Config {
     /// The address at which clients reach the listener bound to `redis`: `redis.advertise`, else the
     /// bound address, with the host of `peer` in place of a wildcard.
     pub(crate) fn advertise_redis(&self, redis: SocketAddr, peer: &HostAddr) -> String {
-        if let Some(Endpoint { host, port }) = &self.redis.advertise {
-            format!("{host}:{}", port.unwrap_or(redis.port()))
+        if let Some(endpoint) = &self.redis.advertise {
+            endpoint.or_port(redis.port())
         } else if redis.ip().is_unspecified() {
             format!("{}:{}", peer.host(), redis.port())
         } else {
@@ -461,7 +467,7 @@ mod tests {
             everywhere.ends_with(":19920") && !everywhere.starts_with("0.0"),
             "{everywhere}"
         );
-        config.discovery.advertise = Some("node-1:7000".parse().unwrap());
+        config.discovery.advertise = Some("node-1:7000".to_owned().try_into().unwrap());
         assert_eq!(advertised(&config, "0.0.0.0:19920"), "node-1:7000");
     }
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use peer::HostAddr;
 
-use super::{ByteSize, Config, Host};
+use super::{ByteSize, Config, Host, TlsMode};
 
 /// One thing that is wrong.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Contradiction {
     /// The keys that are at odds, the one to point at first.
-    pub(super) keys: &'static [&'static str],
+    pub(super) keys: Vec<&'static str>,
     /// What is wrong with them and what is expected.
     pub(super) message: String,
 }
@@ -35,6 +35,8 @@ pub(super) fn find(config: &Config) -> Vec<Contradiction> {
     node(config, &mut found);
     discovery(config, &mut found);
     redis(config, &mut found);
+    addresses(config, &mut found);
+    tls(config, &mut found);
     storage(config, &mut found);
     cluster(config, &mut found);
     transfer(config, &mut found);
@@ -44,23 +46,17 @@ pub(super) fn find(config: &Config) -> Vec<Contradiction> {
 struct Found(Vec<Contradiction>);
 
 impl Found {
-    fn add(&mut self, keys: &'static [&'static str], message: impl Into<String>) {
+    fn add(&mut self, keys: &[&'static str], message: impl Into<String>) {
         self.0.push(Contradiction {
-            keys,
+            keys: keys.to_vec(),
             message: message.into(),
         });
     }
 }
 
 fn node(config: &Config, found: &mut Found) {
-    if let Some(name) = &config.node.name {
-        let allowed = |c: char| !c.is_control() && !c.is_whitespace() && !",=".contains(c);
-        if !(1..=64).contains(&name.len()) || !name.chars().all(allowed) {
-            found.add(
-                &["node.name"],
-                format!("{name:?}, expected 1 to 64 bytes without spaces, commas and `=`"),
-            );
-        }
+    if let Some(text) = &config.node.name {
+        name(found, "node.name", text);
     }
     if config.node.data_dir.as_os_str().is_empty() {
         found.add(
@@ -98,16 +94,6 @@ fn discovery(config: &Config, found: &mut Found) {
             );
         }
     }
-    if let Some(address) = &discovery.advertise
-        && is_unspecified(address)
-    {
-        found.add(
-            &["discovery.advertise"],
-            format!(
-                "{address} is a wildcard address, expected an address that other nodes can reach"
-            ),
-        );
-    }
     if let Some(secret) = &discovery.secret
         && secret.reveal().len() < LEAST_SECRET
     {
@@ -133,22 +119,100 @@ fn discovery(config: &Config, found: &mut Found) {
             ),
         );
     }
-    if discovery.bind_port == config.redis.bind_port
-        && discovery.bind_port != 0
-        && discovery.bind_host == config.redis.bind_host
-    {
+}
+
+fn addresses(config: &Config, found: &mut Found) {
+    let Config {
+        discovery,
+        redis,
+        http,
+        ..
+    } = config;
+    for (key, endpoint) in [
+        ("discovery.advertise", &discovery.advertise),
+        ("redis.advertise", &redis.advertise),
+    ] {
+        if let Some(endpoint) = endpoint
+            && matches!(endpoint.host, Host::Ip(ip) if ip.is_unspecified())
+        {
+            found.add(
+                &[key],
+                format!(
+                    "{} is a wildcard, expected an address that others can connect to",
+                    endpoint.host
+                ),
+            );
+        }
+    }
+    // HTTP is on by default, so without strict ports it yields its port to a configured listener.
+    let http_port = (http.enabled && config.node.strict_ports).then_some(http.bind_port);
+    let listeners = [
+        (
+            "discovery.bind_port",
+            &discovery.bind_host,
+            Some(discovery.bind_port),
+        ),
+        (
+            "redis.bind_port",
+            &redis.bind_host,
+            redis.plaintext.then_some(redis.bind_port),
+        ),
+        ("redis.tls_port", &redis.bind_host, redis.tls_port),
+        ("redis.sentinel_port", &redis.bind_host, redis.sentinel_port),
+        ("http.bind_port", &http.bind_host, http_port),
+    ];
+    for (index, &(key, host, port)) in listeners.iter().enumerate() {
+        let same = listeners[..index]
+            .iter()
+            .find(|other| (other.1, other.2) == (host, port));
+        if let (Some((other, ..)), Some(port @ 1..)) = (same, port) {
+            found.add(
+                &[key, other],
+                format!("both {key} and {other} are {port}, expected two different ports"),
+            );
+        }
+    }
+}
+
+fn tls(config: &Config, found: &mut Found) {
+    let Config { tls, redis, .. } = config;
+    if !redis.plaintext && redis.tls_port.is_none() {
         found.add(
-            &["redis.bind_port", "discovery.bind_port"],
-            format!(
-                "both redis.bind_port and discovery.bind_port are {}, expected two different ports",
-                discovery.bind_port
-            ),
+            &["redis.plaintext"],
+            "false leaves no port for clients; set redis.tls_port",
         );
+    }
+    let files = [
+        ("tls.cert_file", &tls.cert_file),
+        ("tls.key_file", &tls.key_file),
+        ("tls.ca_file", &tls.ca_file),
+    ];
+    let (identity, authority) = files.split_at(2);
+    for (key, is_on, needed) in [
+        (
+            "discovery.tls",
+            config.discovery.tls != TlsMode::Off,
+            &files[..],
+        ),
+        ("redis.tls_port", redis.tls_port.is_some(), identity),
+        ("http.tls", config.http.enabled && config.http.tls, identity),
+        (
+            "tls.client_auth",
+            tls.client_auth != TlsMode::Off,
+            authority,
+        ),
+    ] {
+        let missing = needed.iter().filter(|(_, path)| path.is_none());
+        let missing: Vec<&str> = missing.map(|(key, _)| *key).collect();
+        if is_on && !missing.is_empty() {
+            found.add(&[key], format!("needs {}", missing.join(" and ")));
+        }
     }
 }
 
 fn redis(config: &Config, found: &mut Found) {
     let redis = &config.redis;
+    name(found, "redis.sentinel_name", &redis.sentinel_name);
     within(
         found,
         &["redis.max_clients"],
@@ -310,7 +374,18 @@ fn transfer(config: &Config, found: &mut Found) {
     );
 }
 
-fn within(found: &mut Found, keys: &'static [&'static str], value: u64, least: u64, greatest: u64) {
+/// Names appear in the comma-separated fields of `INFO`.
+fn name(found: &mut Found, key: &'static str, name: &str) {
+    let allowed = |c: char| !c.is_control() && !c.is_whitespace() && !",=".contains(c);
+    if !(1..=64).contains(&name.len()) || !name.chars().all(allowed) {
+        found.add(
+            &[key],
+            format!("{name:?}, expected 1 to 64 bytes without spaces, commas and `=`"),
+        );
+    }
+}
+
+fn within(found: &mut Found, keys: &[&'static str], value: u64, least: u64, greatest: u64) {
     if !(least..=greatest).contains(&value) {
         found.add(
             keys,
@@ -321,7 +396,7 @@ fn within(found: &mut Found, keys: &'static [&'static str], value: u64, least: u
 
 fn size_within(
     found: &mut Found,
-    keys: &'static [&'static str],
+    keys: &[&'static str],
     value: ByteSize,
     least: u64,
     greatest: u64,
@@ -378,6 +453,14 @@ mod tests {
             ("discovery.hosts = ['192.0.2.1:1']", "discovery.bind_host"),
             ("discovery.secret = '123456789012345'", "discovery.secret"),
             ("redis.bind_port = 19919", "redis.bind_port"),
+            ("redis.sentinel_port = 6379", "redis.sentinel_port"),
+            ("redis.sentinel_name = 'a b'", "redis.sentinel_name"),
+            ("redis.advertise = '0.0.0.0'", "redis.advertise"),
+            ("redis.plaintext = false", "redis.plaintext"),
+            ("redis.tls_port = 6380", "redis.tls_port"),
+            ("http.tls = true", "http.tls"),
+            ("discovery.tls = 'optional'", "discovery.tls"),
+            ("tls.client_auth = 'required'", "tls.client_auth"),
             ("redis.max_clients = 0", "redis.max_clients"),
             (
                 "redis.query_buffer_limit = '1KiB'",
@@ -413,6 +496,7 @@ mod tests {
     fn the_ends_of_each_range_are_within_it() {
         for text in [
             "cluster.shards = 1024",
+            "redis.bind_port = 8379",
             "cluster.replicas = 7",
             "cluster.election_ms = 300",
             "cluster.heartbeat_ms = 166",

@@ -1,102 +1,175 @@
-//! The keys of a configuration by name, for messages and for the reference in
-//! `docs/configuration.md`, and the search for the one that was meant.
+//! The names of the configuration keys, and suggestions for a name that is not one of them.
 
-/// Every key there is, in the order of the reference.
-pub(crate) const KEYS: &[&str] = &[
-    "node.name",
-    "node.data_dir",
-    "node.strict_ports",
-    "discovery.hosts",
-    "discovery.bind_host",
-    "discovery.bind_port",
-    "discovery.advertise",
-    "discovery.secret",
-    "discovery.secret_file",
-    "discovery.tls",
-    "redis.bind_host",
-    "redis.bind_port",
-    "redis.tls_port",
-    "redis.plaintext",
-    "redis.unix_socket",
-    "redis.advertise",
-    "redis.sentinel_name",
-    "redis.sentinel_port",
-    "redis.max_clients",
-    "redis.password",
-    "redis.password_file",
-    "redis.query_buffer_limit",
-    "redis.output_buffer_limit",
-    "redis.pubsub_buffer_limit",
-    "http.enabled",
-    "http.bind_host",
-    "http.bind_port",
-    "http.tls",
-    "http.allowed_hosts",
-    "http.allowed_origins",
-    "http.metrics_auth",
-    "tls.cert_file",
-    "tls.key_file",
-    "tls.ca_file",
-    "tls.client_auth",
-    "storage.fsync",
-    "storage.segment_size",
-    "storage.snapshot_every",
-    "cluster.shards",
-    "cluster.replicas",
-    "cluster.heartbeat_ms",
-    "cluster.election_ms",
-    "cluster.patience_ms",
-    "cluster.down_after_ms",
-    "cluster.verify_interval_ms",
-    "cluster.reads",
-    "cluster.request_limit",
-    "transfer.window",
-    "transfer.rate_limit",
-    "transfer.catch_up_log",
-    "log.level",
-    "log.format",
+use super::spelling::Kind;
+
+/// Every key, in the order of the fields of `Config`.
+pub(super) const KEYS: &[(&str, Kind)] = &[
+    ("node.name", Kind::Text),
+    ("node.data_dir", Kind::Path),
+    ("node.strict_ports", Kind::Bool),
+    ("discovery.hosts", Kind::Peers),
+    ("discovery.bind_host", Kind::BindHost),
+    ("discovery.bind_port", Kind::Integer),
+    ("discovery.advertise", Kind::Text),
+    ("discovery.secret", Kind::Secret),
+    ("discovery.secret_file", Kind::Path),
+    ("discovery.tls", Kind::TlsMode),
+    ("redis.bind_host", Kind::BindHost),
+    ("redis.bind_port", Kind::Integer),
+    ("redis.tls_port", Kind::Integer),
+    ("redis.plaintext", Kind::Bool),
+    ("redis.unix_socket", Kind::Path),
+    ("redis.advertise", Kind::Text),
+    ("redis.sentinel_name", Kind::Text),
+    ("redis.sentinel_port", Kind::Integer),
+    ("redis.max_clients", Kind::Integer),
+    ("redis.password", Kind::Secret),
+    ("redis.password_file", Kind::Path),
+    ("redis.query_buffer_limit", Kind::Text),
+    ("redis.output_buffer_limit", Kind::Text),
+    ("redis.pubsub_buffer_limit", Kind::Text),
+    ("http.enabled", Kind::Bool),
+    ("http.bind_host", Kind::BindHost),
+    ("http.bind_port", Kind::Integer),
+    ("http.tls", Kind::Bool),
+    ("http.allowed_hosts", Kind::List),
+    ("http.allowed_origins", Kind::List),
+    ("http.metrics_auth", Kind::Bool),
+    ("tls.cert_file", Kind::Path),
+    ("tls.key_file", Kind::Path),
+    ("tls.ca_file", Kind::Path),
+    ("tls.client_auth", Kind::TlsMode),
+    ("storage.fsync", Kind::Word),
+    ("storage.segment_size", Kind::Text),
+    ("storage.snapshot_every", Kind::Text),
+    ("cluster.shards", Kind::Integer),
+    ("cluster.replicas", Kind::Integer),
+    ("cluster.heartbeat_ms", Kind::Integer),
+    ("cluster.election_ms", Kind::Integer),
+    ("cluster.patience_ms", Kind::Integer),
+    ("cluster.down_after_ms", Kind::Integer),
+    ("cluster.verify_interval_ms", Kind::Integer),
+    ("cluster.reads", Kind::Word),
+    ("cluster.request_limit", Kind::Text),
+    ("transfer.window", Kind::Text),
+    ("transfer.rate_limit", Kind::Text),
+    ("transfer.catch_up_log", Kind::Text),
+    ("log.level", Kind::Word),
+    ("log.format", Kind::Word),
 ];
 
-/// True if the value of that key must not be shown.
-pub(crate) fn is_secret(key: &str) -> bool {
-    matches!(key, "discovery.secret" | "redis.password")
+/// Directives of redis.conf and other common names, with the keys that replace them.
+const SYNONYMS: &[(&str, &str)] = &[
+    ("port", "redis.bind_port"),
+    ("bind", "redis.bind_host"),
+    ("host", "redis.bind_host"),
+    ("requirepass", "redis.password"),
+    ("protected_mode", "redis.password"),
+    ("dir", "node.data_dir"),
+    ("dbfilename", "node.data_dir"),
+    ("appendonly", "storage.fsync"),
+    ("appendfsync", "storage.fsync"),
+    ("save", "storage.snapshot_every"),
+    ("maxclients", "redis.max_clients"),
+    ("unixsocket", "redis.unix_socket"),
+    ("loglevel", "log.level"),
+    ("replicaof", "discovery.hosts"),
+    ("slaveof", "discovery.hosts"),
+    ("peers", "discovery.hosts"),
+    ("seeds", "discovery.hosts"),
+    ("masterauth", "discovery.secret"),
+    ("tls_ca_cert_file", "tls.ca_file"),
+    ("tls_auth_clients", "tls.client_auth"),
+    ("tls_replication", "discovery.tls"),
+    ("client_query_buffer_limit", "redis.query_buffer_limit"),
+    ("client_output_buffer_limit", "redis.output_buffer_limit"),
+];
+
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    KEYS.iter().map(|(name, _)| *name)
 }
 
-/// The key that is most like `wanted`, which may lack its table.
-pub(crate) fn nearest(wanted: &str) -> &'static str {
-    let likeness = |key: &&&str| -> usize {
-        let whole = strsim::damerau_levenshtein(wanted, key);
-        // Four points of five: what stands alone is a weaker sign than what agrees in full.
-        let name = key.split_once('.').map_or(**key, |(_, name)| name);
-        (whole * 4).min(strsim::damerau_levenshtein(wanted, name) * 4 + 1)
-    };
+pub(super) fn kind(key: &str) -> Option<Kind> {
     KEYS.iter()
-        .min_by_key(likeness)
-        .expect("the table of keys is not empty")
+        .find(|(name, _)| *name == key)
+        .map(|(_, kind)| *kind)
 }
 
-/// What to say of a key that does not exist.
-pub(crate) fn unknown(key: &str) -> String {
-    let table = key.split_once('.').map_or(key, |(table, _)| table);
-    let siblings: Vec<&str> = KEYS
-        .iter()
-        .filter_map(|known| known.strip_prefix(table)?.strip_prefix('.'))
-        .collect();
-    let mut text = format!("unknown key `{key}`, did you mean `{}`?", nearest(key));
-    if siblings.is_empty() {
-        let mut tables: Vec<&str> = KEYS
-            .iter()
-            .filter_map(|key| key.split('.').next())
-            .collect();
-        tables.dedup();
-        text.push_str(&format!(
-            " expected one of the tables {}",
-            tables.join(", ")
-        ));
-    } else {
-        text.push_str(&format!(" expected one of {}", siblings.join(", ")));
+pub(super) fn tables() -> Vec<&'static str> {
+    let mut tables: Vec<&str> = names().map(|key| split(key).0).collect();
+    tables.dedup();
+    tables
+}
+
+/// The table, which may be empty, and the name in it.
+pub(super) fn split(key: &str) -> (&str, &str) {
+    key.split_once('.').unwrap_or(("", key))
+}
+
+/// The key that does what a redis.conf directive does.
+pub(super) fn synonym(directive: &str) -> Option<String> {
+    let directive = directive.to_ascii_lowercase().replace('-', "_");
+    let found = SYNONYMS.iter().find(|(name, _)| *name == directive);
+    found.map(|(_, key)| (*key).to_owned())
+}
+
+/// The key that was probably meant; `None` rather than a far-fetched one.
+pub(super) fn suggestion(wanted: &str) -> Option<String> {
+    let wanted = wanted.to_ascii_lowercase().replace('-', "_");
+    let (table, name) = split(&wanted);
+    let siblings = || names().filter(|key| split(key).0 == table);
+    let has_word = |key: &&str| split(key).1.split('_').any(|word| word == name);
+    let in_table =
+        nearest(name, siblings(), |key| split(key).1).or_else(|| siblings().find(has_word));
+    let elsewhere = || {
+        let misplaced = nearest(name, names(), |key| split(key).1);
+        nearest(&wanted, names(), |key| key)
+            .or(misplaced)
+            .map(str::to_owned)
+    };
+    in_table
+        .map(str::to_owned)
+        .or_else(|| synonym(name))
+        .or_else(elsewhere)
+}
+
+/// The candidate whose `part` differs least from `wanted`, if a typo can explain the difference.
+pub(super) fn nearest(
+    wanted: &str,
+    candidates: impl Iterator<Item = &'static str>,
+    part: fn(&str) -> &str,
+) -> Option<&'static str> {
+    let edits_max = (wanted.len() / 3).min(2);
+    candidates
+        .filter(|candidate| part(candidate).len().abs_diff(wanted.len()) <= edits_max)
+        .map(|candidate| {
+            (
+                strsim::damerau_levenshtein(wanted, part(candidate)),
+                candidate,
+            )
+        })
+        .filter(|(edits, _)| *edits <= edits_max)
+        .min_by_key(|(edits, _)| *edits)
+        .map(|(_, candidate)| candidate)
+}
+
+/// The error message for a key or table that does not exist.
+pub(super) fn unknown(key: &str) -> String {
+    let siblings = names()
+        .map(split)
+        .filter(|(table, _)| *table == split(key).0);
+    let siblings: Vec<&str> = siblings.map(|(_, name)| name).collect();
+    let expected = match siblings.is_empty() {
+        true => format!("the tables {}", tables().join(", ")),
+        false => siblings.join(", "),
+    };
+    let shown = key.escape_debug();
+    match suggestion(key) {
+        Some(meant) => {
+            format!("unknown key `{shown}`, did you mean `{meant}`? expected one of {expected}")
+        }
+        None => format!("unknown key `{shown}`, expected one of {expected}"),
     }
-    text
 }
 
 #[cfg(test)]
@@ -104,26 +177,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_key_is_the_one_that_was_meant() {
-        assert_eq!(nearest("discovery.bind_prot"), "discovery.bind_port");
-        assert_eq!(nearest("redis.bindport"), "redis.bind_port");
-        assert_eq!(nearest("hosts"), "discovery.hosts");
-        assert_eq!(nearest("fsync"), "storage.fsync");
-        assert_eq!(nearest("discovery.host"), "discovery.hosts");
-        assert_eq!(nearest("cluster.election"), "cluster.election_ms");
+    fn the_suggestion_is_the_key_that_was_meant() {
+        for (written, meant) in [
+            ("discovery.bind_prot", "discovery.bind_port"),
+            ("redis.bindport", "redis.bind_port"),
+            ("hosts", "discovery.hosts"),
+            ("fsync", "storage.fsync"),
+            ("discovery.host", "discovery.hosts"),
+            ("cluster.election", "cluster.election_ms"),
+            ("http.port", "http.bind_port"),
+            ("redis.requirepass", "redis.password"),
+            ("storage.data-dir", "node.data_dir"),
+            ("tls-cert-file", "tls.cert_file"),
+        ] {
+            assert_eq!(suggestion(written).as_deref(), Some(meant), "{written}");
+        }
+        assert_eq!(suggestion("redis.daemonize"), None);
+        assert!(SYNONYMS.iter().all(|(_, key)| kind(key).is_some()));
     }
 
     #[test]
-    fn an_unknown_key_is_told_with_what_is_there() {
-        let text = unknown("log.levle");
-        assert!(
-            text.contains("`log.levle`") && text.contains("`log.level`"),
-            "{text}"
+    fn an_unknown_key_is_reported_with_the_known_ones() {
+        assert_eq!(
+            unknown("log.levle"),
+            "unknown key `log.levle`, did you mean `log.level`? expected one of level, format"
         );
-        assert!(text.contains("level, format"), "{text}");
-        assert!(
-            unknown("loging")
-                .contains("node, discovery, redis, http, tls, storage, cluster, transfer, log")
-        );
+        assert!(unknown("loging").contains("node, discovery, redis, http, tls, storage"));
     }
 }

@@ -49,29 +49,36 @@ impl fmt::Display for ByteSize {
     }
 }
 
+/// Units are those of Redis and of Kubernetes, in any case: `mb`, `Mi` and `MiB` are 2^20 bytes, and
+/// `m` is 10^6. A fraction is rounded down to bytes.
 impl FromStr for ByteSize {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<ByteSize, &'static str> {
-        let digits = text
-            .find(|c: char| !c.is_ascii_digit())
-            .unwrap_or(text.len());
-        let (number, unit) = text.split_at(digits);
-        let number: u64 = number
-            .parse()
-            .map_err(|_| "does not start with an integer")?;
-        let unit = unit.trim_start();
-        let factor = match unit {
-            "" => 1,
-            _ => ByteSize::UNITS
-                .into_iter()
-                .find_map(|(name, bytes)| (name == unit).then_some(bytes))
-                .ok_or("unknown unit")?,
+        let text = text.trim().to_ascii_lowercase();
+        let number = text.trim_end_matches(char::is_alphabetic);
+        let factor: u128 = match &text.as_bytes()[number.len()..] {
+            b"" | b"b" => 1,
+            [prefix, suffix @ ..] => {
+                let power = b"kmgt".iter().zip(1..).find(|(known, _)| *known == prefix);
+                match (power, suffix) {
+                    (Some((_, power)), b"") => 1000_u128.pow(power),
+                    (Some((_, power)), b"b" | b"i" | b"ib") => 1024_u128.pow(power),
+                    _ => return Err("unknown unit"),
+                }
+            }
         };
-        number
-            .checked_mul(factor)
+        let number = number.trim_end();
+        let (whole, fraction) = number
+            .split_once('.')
+            .filter(|_| factor > 1)
+            .unwrap_or((number, ""));
+        let digits = format!("{whole}{fraction}").parse::<u64>().ok();
+        let scale = 10_u128.checked_pow(fraction.len() as u32);
+        let (digits, scale) = digits.zip(scale).ok_or("invalid number")?;
+        u64::try_from(u128::from(digits) * factor / scale)
             .map(ByteSize)
-            .ok_or("larger than 2^64 bytes")
+            .map_err(|_| "larger than 2^64 bytes")
     }
 }
 
@@ -203,6 +210,9 @@ impl FromStr for Host {
                 .map(|address| Host::Ip(IpAddr::V6(address)))
                 .map_err(|_| "no IPv6 address in the brackets");
         }
+        if text.parse::<HostAddr>().is_ok() {
+            return Err("the port belongs in bind_port");
+        }
         match format!("{text}:1").parse::<HostAddr>() {
             Ok(address) => Ok(Host::Name(address.host())),
             Err(_) => Err("neither an address nor a host name"),
@@ -236,6 +246,13 @@ impl<'de> Deserialize<'de> for Host {
 pub(crate) struct Endpoint {
     pub(crate) host: Host,
     pub(crate) port: Option<u16>,
+}
+
+impl Endpoint {
+    /// As `host:port`, with `port` if it has none.
+    pub(crate) fn or_port(&self, port: u16) -> String {
+        format!("{}:{}", self.host, self.port.unwrap_or(port))
+    }
 }
 
 impl TryFrom<String> for Endpoint {
@@ -277,13 +294,6 @@ impl<'de> Deserialize<'de> for Dialled {
 
         deserializer.deserialize_str(DialledVisitor)
     }
-}
-
-/// Reads an address that others dial; for `#[serde(deserialize_with)]`.
-pub(crate) fn address<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<HostAddr>, D::Error> {
-    Dialled::deserialize(deserializer).map(|Dialled(address)| Some(address))
 }
 
 /// Reads a list of addresses that are dialled; for `#[serde(deserialize_with)]`.
@@ -390,14 +400,28 @@ mod tests {
     }
 
     #[test]
+    fn sizes_have_the_units_of_redis_and_kubernetes() {
+        for (text, bytes) in [
+            ("64mb", 64 << 20),
+            ("1GB", 1 << 30),
+            ("64Mi", 64 << 20),
+            ("64M", 64_000_000),
+            (" 1.5 gib ", 3 << 29),
+        ] {
+            assert_eq!(text.parse(), Ok(ByteSize(bytes)), "{text}");
+        }
+    }
+
+    #[test]
     fn sizes_that_say_nothing_are_refused() {
         for text in [
             "",
             "MiB",
-            "64MB",
-            "64mib",
+            "64 megs",
+            "1,5GiB",
+            "1.5",
+            "1.2.3mb",
             "-1B",
-            "1.5GiB",
             "18446744073709551616",
             "16777216TiB",
         ] {

@@ -1,14 +1,24 @@
 use super::*;
-use crate::config::{Fsync, Host, LogLevel};
+use crate::config::{Fsync, Host, LogLevel, keys};
 
 fn read(text: &str, options: &[&str]) -> Result<Config, String> {
+    read_with(text, &[], options).map(|loaded| loaded.config)
+}
+
+/// `variables` are `NAME=VALUE`.
+fn read_with(text: &str, variables: &[&str], options: &[&str]) -> Result<Loaded, String> {
+    let variables = variables
+        .iter()
+        .filter_map(|variable| variable.split_once('='));
+    let variables = variables
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("c.toml");
     std::fs::write(&path, text).unwrap();
     let options: Vec<String> = options.iter().map(|&option| option.to_owned()).collect();
     let strip = format!("{}/", folder.path().display());
-    load(Some(&path), &options)
-        .map(|loaded| loaded.config)
+    load_with(Some(&path), &variables, &options)
         .map_err(|error| error.to_string().replace(&strip, ""))
 }
 
@@ -29,29 +39,19 @@ fn an_empty_file_is_the_defaults() {
 #[test]
 fn every_key_that_the_structs_know_is_in_the_table_and_no_other() {
     let mut known = Vec::new();
-    for table in [
-        "node",
-        "discovery",
-        "redis",
-        "http",
-        "tls",
-        "storage",
-        "cluster",
-        "transfer",
-        "log",
-    ] {
+    for table in keys::tables() {
         let error = toml::from_str::<Config>(&format!("{table}.zzz = 1")).unwrap_err();
         let names = error.message().split_once("expected").unwrap().1;
         let names = names.split('`').skip(1).step_by(2);
         known.extend(names.map(|name| format!("{table}.{name}")));
     }
-    assert_eq!(known, KEYS);
+    assert_eq!(known, keys::names().collect::<Vec<_>>());
 }
 
 #[test]
 fn the_reference_names_every_key() {
     let reference = include_str!("../../../../../docs/configuration.md");
-    for key in KEYS {
+    for key in keys::names() {
         assert!(
             reference.contains(&format!("| `{key}` |")),
             "{key} is not in the reference"
@@ -82,12 +82,12 @@ fn a_wrong_value_is_told_with_its_place_and_what_is_expected() {
             "c.toml:2:13: redis.bind_port: invalid type: string \"x\", expected a port",
         ),
         (
-            "discovery.hosts = [\"a:1\",\n  \"b\"]",
-            "c.toml:2:3: discovery.hosts: \"b\" has no port: expected",
+            "discovery.hosts = [\"a:1\",\n  \"b:x\"]",
+            "c.toml:2:3: discovery.hosts: \"x\" in \"b:x\" is not a",
         ),
         (
-            "storage.segment_size = '64MB'",
-            "c.toml:1:24: storage.segment_size: invalid value: \"64MB\" (unknown unit), expected a size",
+            "storage.segment_size = '64XB'",
+            "c.toml:1:24: storage.segment_size: invalid value: \"64XB\" (unknown unit), expected a size",
         ),
         (
             "[storage]\n\n  fsync = 'sometimes'",
@@ -95,9 +95,12 @@ fn a_wrong_value_is_told_with_its_place_and_what_is_expected() {
         ),
         (
             "redis = 1",
-            "c.toml:1:9: redis: invalid type: integer `1`, expected a table",
+            "c.toml:1:9: redis: invalid type: integer, expected a table",
         ),
-        ("[[redis]]", "c.toml:1:1: redis: an array, expected a table"),
+        (
+            "[[redis]]",
+            "c.toml:1:1: redis: invalid type: array, expected a table",
+        ),
         ("log.level = 3", "c.toml:1:13: log.level: "),
         (
             "[cluster]\nshards = -1",
@@ -221,8 +224,8 @@ fn a_wrong_option_is_told_as_it_was_given() {
             "--set discovery.hosts=[1: discovery.hosts: ",
         ),
         (
-            "discovery.hosts=a:1",
-            "--set discovery.hosts=a:1: discovery.hosts: invalid type: string",
+            "discovery.hosts=1",
+            "--set discovery.hosts=1: discovery.hosts: invalid type: integer",
         ),
         ("redis.bind_port=1\nx = 2", "--set redis.bind_port=1"),
     ] {
@@ -263,7 +266,10 @@ fn a_file_that_cannot_be_read_is_told_by_its_path() {
     let error = load(Some(folder.path()), &[]).unwrap_err();
     assert!(matches!(error, ConfigError::Unreadable { .. }), "{error}");
     let error = load(Some(Path::new("/dev/zero")), &[]).unwrap_err();
-    assert!(matches!(error, ConfigError::TooLarge { .. }), "{error}");
+    assert!(
+        error.to_string().contains("larger than 1048576 bytes"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -273,4 +279,136 @@ fn a_file_that_is_not_utf8_is_told_with_its_place() {
     std::fs::write(&path, b"# \xc3\xa9\nx = '\xff'").unwrap();
     let error = load(Some(&path), &[]).unwrap_err().to_string();
     assert!(error.contains("c.toml:2:6: invalid UTF-8"), "{error}");
+}
+
+#[test]
+fn alternative_spellings_equal_the_canonical_ones() {
+    for (written, canonical) in [
+        (
+            "storage.segment_size = '32mb'",
+            "storage.segment_size = 33554432",
+        ),
+        ("storage.fsync = 'Always'", ""),
+        ("storage.fsync = 'no'", "storage.fsync = 'never'"),
+        ("log.format = 'JSON'", "log.format = 'json'"),
+        ("redis.bind_port = '7000'", "redis.bind_port = 7000"),
+        (
+            "redis.bind_host = ''\ndiscovery.bind_host = ''\nhttp.bind_host = ''",
+            "",
+        ),
+        ("node.strict_ports = 'Yes'", "node.strict_ports = true"),
+        ("discovery.tls = false", ""),
+        (
+            "discovery.hosts = 'a, b:7,::1,'",
+            "discovery.hosts = ['a:19919', 'b:7', '[::1]:19919']",
+        ),
+        (
+            "discovery = {hosts = ['a'], bind_port = 9}",
+            "discovery = {hosts = ['a:9'], bind_port = 9}",
+        ),
+        ("\u{feff}[log]\r\nlevel = 'warn'\r\n", "log.level = 'warn'"),
+    ] {
+        assert_eq!(
+            read(written, &[]),
+            Ok(toml::from_str(canonical).unwrap()),
+            "{written}"
+        );
+    }
+}
+
+#[test]
+fn the_environment_ranks_between_the_file_and_options() {
+    let text = "redis = {bind_port = 1, max_clients = 1, sentinel_port = 9}";
+    let variables = [
+        "PICCOLO_REDIS_BIND_PORT=2",
+        "PICCOLO_REDIS_MAX_CLIENTS=2",
+        "PICCOLO_REDIS_SENTINEL_PORT=",
+        "PICCOLO_REDIS_PASSWORD=['0x1f'] ",
+        "PICCOLO_HTTP_ALLOWED_HOSTS=a,b",
+    ];
+    let Config { redis, http, .. } = read_with(text, &variables, &["redis.bind_port=3"])
+        .unwrap()
+        .config;
+    assert_eq!(
+        (redis.bind_port, redis.max_clients, redis.sentinel_port),
+        (3, 2, Some(9))
+    );
+    assert_eq!(redis.password.unwrap().reveal(), "['0x1f'] ");
+    assert_eq!(http.allowed_hosts, ["a", "b"]);
+    for variable in [
+        "PICCOLO_CLUSTER_SHARDS=0",
+        "PICCOLO_HTTP_TLS=maybe",
+        "PICCOLO_REDIS_PASSWORD=",
+    ] {
+        let error = read_with("", &[variable], &[]).unwrap_err();
+        assert_eq!(error.split(':').next(), variable.split('=').next());
+    }
+}
+
+#[test]
+fn every_key_can_be_set_by_a_variable() {
+    for key in keys::names() {
+        let is_accepted = |value: &&str| {
+            let variables = [(crate::config::entry::variable(key).into(), value.into())].into();
+            matches!(&environment::entries(&variables, &mut Vec::new())[..], [Ok(entry)] if entry.key == key)
+        };
+        assert!(
+            ["1", "never", "quorum", "warn", "json"]
+                .iter()
+                .any(is_accepted),
+            "{key}"
+        );
+    }
+}
+
+#[test]
+fn variables_injected_by_kubernetes_are_ignored() {
+    for service in ["", "_REDIS", "_HTTP", "_REDIS_TLS", "_REDIS_SENTINEL"] {
+        for link in [
+            "PORT=tcp://192.0.2.1:1",
+            "PORT_1_TCP=tcp://192.0.2.1:1",
+            "PORT_1_TCP_PORT=1",
+            "SERVICE_HOST=192.0.2.1",
+            "SERVICE_PORT=1",
+            "SERVICE_PORT_HTTP=1",
+        ] {
+            let loaded = read_with("", &[&format!("PICCOLO{service}_{link}")], &[]).unwrap();
+            assert_eq!(loaded.config, Config::default());
+            assert!(loaded.warnings.is_empty(), "{:?}", loaded.warnings);
+        }
+    }
+}
+
+#[test]
+fn errors_name_the_real_cause() {
+    for (text, cause) in [
+        (
+            "# Redis\ndaemonize no\nport 6379\nrequirepass 31337",
+            "redis.conf",
+        ),
+        (
+            "[redis]\nrequirepass 31337",
+            "`requirepass` is redis.password",
+        ),
+        ("redis:\n  password: 31337", "YAML"),
+        ("{\"redis\": {}}", "JSON"),
+        (
+            "redis.password = \u{201c}31337\u{201d}",
+            "typographic quote",
+        ),
+        ("redis.bind_port\u{a0}= 1", "U+00A0"),
+        ("a\0=\0", "UTF-16"),
+        ("redis.bind_port = '${PORT}'", "set PICCOLO_REDIS_BIND_PORT"),
+        (
+            "redis.bind_host = '0.0.0.0:6379'",
+            "the port belongs in bind_port",
+        ),
+        (
+            "redis = {password = '31337', password_file = 'p'}",
+            "only one of them",
+        ),
+    ] {
+        let error = read(text, &[]).unwrap_err();
+        assert!(error.contains(cause) && !error.contains("31337"), "{error}");
+    }
 }

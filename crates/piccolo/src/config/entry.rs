@@ -1,0 +1,164 @@
+//! One key with its value and the place where it was set.
+
+use std::fmt;
+use std::net::Ipv6Addr;
+use std::path::PathBuf;
+
+use serde::Deserialize;
+use toml::{Table, Value};
+
+use super::spelling::Kind;
+use super::{Config, PEER_PORT, keys};
+
+const NOT_EXPANDED: &str = "variables are not expanded";
+
+/// What a message points at.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    /// Both count from 1; columns are characters.
+    File {
+        path: PathBuf,
+        line: usize,
+        column: usize,
+    },
+    /// The name of an environment variable.
+    Variable(String),
+    /// The option as it was given, without the value of a secret.
+    Option(String),
+    /// None of the keys concerned was set.
+    Default,
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Place::File { path, line, column } => write!(f, "{}:{line}:{column}", path.display()),
+            Place::Variable(text) | Place::Option(text) => f.write_str(text),
+            Place::Default => f.write_str("the defaults"),
+        }
+    }
+}
+
+impl Place {
+    pub(super) fn finding(&self, message: impl Into<String>) -> Finding {
+        Finding {
+            place: self.clone(),
+            message: message.into(),
+        }
+    }
+}
+
+/// An error or a warning.
+#[derive(Debug, thiserror::Error)]
+#[error("{place}: {message}")]
+pub(crate) struct Finding {
+    place: Place,
+    message: String,
+}
+
+/// A known key with a value of the right type.
+pub(super) struct Entry {
+    pub(super) key: String,
+    pub(super) kind: Kind,
+    /// As it was written.
+    pub(super) value: Value,
+    pub(super) place: Place,
+}
+
+impl Entry {
+    pub(super) fn new(key: &str, value: Value, place: Place) -> Result<Entry, Finding> {
+        let kind = keys::kind(key).ok_or_else(|| place.finding(keys::unknown(key)))?;
+        let entry = Entry {
+            key: key.to_owned(),
+            kind,
+            value,
+            place,
+        };
+        let mut alone = Table::new();
+        entry.put_into(&mut alone, PEER_PORT);
+        let Err(error) = Config::deserialize(alone) else {
+            return Ok(entry);
+        };
+        Err(match entry.has_variable() {
+            true => entry.finding(format!("{NOT_EXPANDED}; set {} instead", variable(key))),
+            false => entry.finding(one_line(&error)),
+        })
+    }
+
+    /// Parses the `KEY=VALUE` of `--set`. The value is TOML; if it is not, or has the wrong type, it
+    /// is a string.
+    pub(super) fn from_option(option: &str) -> Result<Entry, Finding> {
+        let Some((key, raw)) = option.split_once('=') else {
+            let key = option.split([' ', ':']).next().unwrap_or_default();
+            return Err(Place::Option(format!("--set {key}")).finding("no `=`, expected KEY=VALUE"));
+        };
+        // The key of a secret may be misspelt.
+        let is_secret = ["pas", "sec", "auth"]
+            .iter()
+            .any(|part| key.to_ascii_lowercase().contains(part));
+        let is_secret = is_secret && matches!(keys::kind(key), None | Some(Kind::Secret));
+        let place = Place::Option(format!(
+            "--set {key}={}",
+            if is_secret { "<redacted>" } else { raw }
+        ));
+        let (key, raw) = (key.trim(), raw.trim());
+        let entry = |value| Entry::new(key, value, place.clone());
+        let is_bare = !raw.starts_with(['"', '\'', '[', '{']) || is_ipv6(raw);
+        match raw.parse() {
+            Ok(value) if is_bare => {
+                entry(value).or_else(|error| entry(raw.into()).map_err(|_| error))
+            }
+            Ok(value) => entry(value),
+            Err(_) if is_bare => entry(raw.into()),
+            Err(error) => Err(place.finding(format!("{key}: {}", one_line(&error)))),
+        }
+    }
+
+    pub(super) fn finding(&self, message: impl fmt::Display) -> Finding {
+        self.place.finding(format!("{}: {message}", self.key))
+    }
+
+    /// A warning if the value looks as if its author expected a shell to expand it.
+    pub(super) fn unexpanded(&self) -> Option<Finding> {
+        self.has_variable().then(|| self.finding(format!("{NOT_EXPANDED}, so the value is used literally; to take it from the environment, set {}", variable(&self.key))))
+    }
+
+    fn has_variable(&self) -> bool {
+        let is_path_variable = self.kind == Kind::Path
+            && self
+                .value
+                .as_str()
+                .is_some_and(|path| path.starts_with('$'));
+        is_path_variable
+            || self
+                .value
+                .to_string()
+                .split_once("${")
+                .is_some_and(|(_, rest)| rest.contains('}'))
+    }
+
+    pub(super) fn put_into(&self, document: &mut Table, peer_port: u16) {
+        let (table, name) = keys::split(&self.key);
+        let table = document.entry(table).or_insert(Table::new().into());
+        let table = table.as_table_mut().expect("only tables are inserted");
+        table.insert(name.to_owned(), self.kind.normalize(&self.value, peer_port));
+    }
+}
+
+/// The environment variable for a key.
+pub(super) fn variable(key: &str) -> String {
+    format!(
+        "PICCOLO_{}",
+        key.to_ascii_uppercase().replace(['.', '-'], "_")
+    )
+}
+
+pub(super) fn one_line(error: &toml::de::Error) -> String {
+    error.message().trim_end().replace('\n', ", ")
+}
+
+/// Whether the opening bracket belongs to an IPv6 address rather than to an array.
+fn is_ipv6(raw: &str) -> bool {
+    let inner = raw.strip_prefix('[').and_then(|rest| rest.split_once(']'));
+    inner.is_some_and(|(ip, _)| ip.parse::<Ipv6Addr>().is_ok())
+}
