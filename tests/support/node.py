@@ -28,7 +28,7 @@ def binary():
 def environment(**more):
     """The environment without what would change a log or a test."""
     kept = {name: value for name, value in os.environ.items() if name not in ("RUST_LOG", "NO_COLOR")}
-    return {**kept, **more}
+    return {**kept, "PICCOLO_HTTP_BIND_PORT": "0", **more}
 
 
 given_ports = set()

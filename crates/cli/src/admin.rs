@@ -6,6 +6,7 @@
 //!
 //! - `wish`: repeating a wish. `status`: what a status says. `table`: how it is shown. `interrupt`: Ctrl-C.
 
+mod health;
 pub(crate) mod interrupt;
 mod status;
 mod table;
@@ -19,6 +20,7 @@ use clap::{Args, Subcommand};
 use resp::Value;
 
 use crate::control::{self, Control, Target};
+pub use health::health;
 pub use verify::verify;
 
 /// How a command ended that did not fail.

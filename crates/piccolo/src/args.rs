@@ -35,6 +35,8 @@ pub(crate) enum Command {
     Start(StartArguments),
     /// Show the cluster, its nodes and its shards
     Status(StatusArgs),
+    /// Exit with 0 if the node has caught up and can serve, and with 3 if not
+    Health(NodeToAsk),
     /// Check that all replicas of each shard hold the same data
     Verify(NodeToAsk),
     /// Remove, drain or undrain a node

@@ -6,8 +6,10 @@ use peer::{PeerState, Peers};
 use runtime::{AdminCommand, ClusterState, Helm};
 use server::{AdminRequest, ClusterFacts, Links, PeerFacts};
 
+use crate::signals::Stop;
+
 /// Those of a node. `linked` is set once the node has loaded its data.
-pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>) -> Links {
+pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, stop: Stop) -> Links {
     let [for_peers, for_view, for_admin] = [linked; 3].map(Arc::clone);
     let peer_facts = move || {
         for_peers
@@ -29,6 +31,7 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>) -> Links {
                 cluster_id: None,
                 state: "forming",
                 voters: 0,
+                readiness: Err("the node is starting"),
             };
         };
         let view = helm.view();
@@ -42,6 +45,13 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>) -> Links {
                 ClusterState::NoQuorum => "no_quorum",
             },
             voters: view.voters,
+            readiness: match view.state {
+                _ if stop.borrow().is_some() => Err("the node is stopping"),
+                ClusterState::Forming => Err("the node has not joined a cluster yet"),
+                ClusterState::NoQuorum => Err("the node cannot reach a quorum of every shard"),
+                _ if !view.is_caught_up => Err("the node is catching up"),
+                ClusterState::Ok | ClusterState::Degraded => Ok(()),
+            },
         }
     };
     Links {

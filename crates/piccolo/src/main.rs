@@ -6,6 +6,7 @@ mod args;
 mod bind;
 mod config;
 mod folder;
+mod http;
 mod links;
 mod loading;
 mod logging;
@@ -34,6 +35,7 @@ fn main() -> ExitCode {
         None => start(&arguments.start),
         Some(Command::Start(start_arguments)) => start(&start_arguments),
         Some(Command::Status(arguments)) => ask(admin::status(&arguments)),
+        Some(Command::Health(node)) => ask(admin::health(&node)),
         Some(Command::Verify(node)) => ask(admin::verify(&node)),
         Some(Command::Node(arguments)) => ask(admin::node(&arguments)),
         Some(Command::Shard(arguments)) => ask(admin::shard(&arguments)),

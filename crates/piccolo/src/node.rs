@@ -37,6 +37,7 @@ use wal::{DataDir, Identity};
 use crate::bind::{self, Listener};
 use crate::config::{Config, Fsync, Reads};
 use crate::folder::{self, Folder};
+use crate::http;
 use crate::links;
 use crate::loading::Admission;
 use crate::signals::Stop;
@@ -109,6 +110,7 @@ pub(crate) fn run(
         &mut config.redis.bind_port,
         config.node.strict_ports,
     )?;
+    let (http_listener, http_address) = http::bind(&mut config)?.unzip();
     let (failed, failure) = watch::channel(None);
     let store = Store::new(store_config(&config, identity.node, threads));
     let advertised = config.advertise(peer_address);
@@ -125,14 +127,18 @@ pub(crate) fn run(
         run_id: identity.run.to_string(),
         peer_address: advertised.to_string(),
         redis_address,
+        http_address,
         config_file,
         started,
     };
     let linked = Arc::default();
-    let links = links::to(&linked);
+    let links = links::to(&linked, stop.clone());
     let server = new_server(&config, facts, &store, redis_address, links);
     let (end_cores, end) = watch::channel(false);
     let (admission, opened) = Admission::new(server.clone(), Arc::clone(&store));
+    if let Some(listener) = http_listener {
+        http::start(listener, &config, &server, threads.get())?;
+    }
     let (first_core, cores) = start_cores(&store, &server, redis_listener, &opened, &end)?;
 
     let runtime = new_runtime()?;

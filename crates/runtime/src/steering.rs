@@ -61,6 +61,8 @@ pub struct ClusterView {
     pub state: ClusterState,
     /// Whether the node has caught up since its start: see [`Action::Ready`].
     pub is_ready: bool,
+    /// See [`Control::is_caught_up`].
+    pub is_caught_up: bool,
     /// Why the node has no cluster.
     pub forming: Option<String>,
     /// How many voters the shard has that has the fewest.
@@ -174,6 +176,7 @@ impl Steering {
             id: identity.cluster,
             state: ClusterState::Forming,
             is_ready: false,
+            is_caught_up: false,
             forming: None,
             voters: 0,
         });
@@ -213,6 +216,10 @@ impl Steering {
         self.look_at_hosts(&peers, &mut actions);
         self.tick(&peers, &mut actions);
         loop {
+            let is_caught_up = self.control.is_caught_up();
+            self.view.send_if_modified(|view| {
+                std::mem::replace(&mut view.is_caught_up, is_caught_up) != is_caught_up
+            });
             if let Err(error) = self.carry_out(&peers, &mut actions).await {
                 return error;
             }

@@ -82,6 +82,8 @@ pub struct NodeFacts {
     pub peer_address: String,
     /// Where clients connect.
     pub redis_address: SocketAddr,
+    /// The HTTP listener, unless it is disabled.
+    pub http_address: Option<SocketAddr>,
     /// The configuration file, if there is one.
     pub config_file: String,
     /// When the node started.
@@ -112,6 +114,8 @@ pub struct ClusterFacts {
     pub state: &'static str,
     /// The voters of the shard that has the fewest.
     pub voters: usize,
+    /// Whether this node should get traffic, or why not.
+    pub readiness: Result<(), &'static str>,
 }
 
 /// The ways from sessions to what the node's owner knows and does.
@@ -253,6 +257,14 @@ impl Server {
         self.shared.clients.emptied().await;
     }
 
+    /// Whether this node has caught up and can serve.
+    ///
+    /// # Errors
+    /// Why not, without names or addresses.
+    pub fn readiness(&self) -> Result<(), &'static str> {
+        self.shared.readiness()
+    }
+
     /// The number of connected clients.
     pub fn connected(&self) -> usize {
         self.shared.clients.len()
@@ -288,6 +300,13 @@ impl Shared {
 
     pub(crate) fn cluster(&self) -> ClusterFacts {
         (self.links.cluster)()
+    }
+
+    pub(crate) fn readiness(&self) -> Result<(), &'static str> {
+        if self.loading.is_on() {
+            return Err("the node is loading its data");
+        }
+        self.cluster().readiness
     }
 
     pub(crate) fn needs_password(&self) -> bool {

@@ -2,6 +2,8 @@
 //!
 //! A node is ready once every shard has a leader and none waits for a replica on this node
 //! ([`meta::shards_awaiting`]). It stays ready until it stops. Clients are served before that, by forwarding.
+//!
+//! Probes also need [`Control::is_caught_up`]: a restarted voter is ready at once, though its log may be far behind.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +11,7 @@ use base::ShardId;
 use meta::{PlanConfig, Role, shards_awaiting};
 
 use super::Control;
-use super::action::Action;
+use super::action::{Action, ClusterState};
 
 #[derive(Debug, Default)]
 pub(super) struct Readiness {
@@ -17,10 +19,43 @@ pub(super) struct Readiness {
     has_logged: bool,
     /// The shards in which this node had no vote, each with a log index that includes its promotion, once known.
     promotions: BTreeMap<ShardId, Option<u64>>,
+    is_caught_up: bool,
+    /// The first commit index that each shard's leader reported since this node started or last lacked a quorum.
+    targets: BTreeMap<ShardId, u64>,
 }
 
 impl Control {
+    /// Whether this node is ready, and its voters have applied what they missed while it was down or cut off.
+    pub fn is_caught_up(&self) -> bool {
+        self.readiness.is_ready && self.readiness.is_caught_up
+    }
+
+    fn check_catch_up(&mut self) {
+        if self.state == Some(ClusterState::NoQuorum) {
+            self.readiness.is_caught_up = false;
+            self.readiness.targets.clear();
+            return;
+        }
+        let Some(map) = self.map.as_ref().filter(|_| !self.readiness.is_caught_up) else {
+            return;
+        };
+        let (node, mut is_caught_up) = (self.node(), true);
+        for shard in map.shard_ids() {
+            let placed = map.placed_on(shard, node);
+            let Some((replica, _)) = placed.filter(|(_, placed)| placed.role == Role::Voter) else {
+                continue;
+            };
+            let applied = self.replica_on(node, shard, replica).map(|own| own.applied);
+            let commit = self.leading(shard).map(|(_, leading)| leading.commit);
+            let target =
+                commit.map(|commit| *self.readiness.targets.entry(shard).or_insert(commit));
+            is_caught_up &= target.is_some() && applied >= target;
+        }
+        self.readiness.is_caught_up = is_caught_up;
+    }
+
     pub(super) fn check_readiness(&mut self, actions: &mut Vec<Action>) {
+        self.check_catch_up();
         if self.readiness.is_ready {
             return;
         }

@@ -38,6 +38,23 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
 const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
+            name: "piccolo|health",
+            flags: Flags::NOSCRIPT
+                .with(Flags::STALE)
+                .with(Flags::FAST)
+                .with(Flags::NO_AUTH),
+            categories: Categories::CONNECTION,
+            summary: "Returns OK if this node has caught up and can serve.",
+            complexity: "O(1)",
+            ..SUBCOMMAND
+        },
+        run: |session, _, _| match session.shared.readiness() {
+            Ok(()) => Reply::Ok,
+            Err(reason) => Reply::error(format_args!("NOTREADY {reason}")),
+        },
+    },
+    SessionCommand {
+        spec: Spec {
             name: "piccolo|help",
             group: "server",
             ..HELP

@@ -80,6 +80,7 @@ impl Node {
             run_id: RUN_ID.into(),
             peer_address: "127.0.0.1:19919".into(),
             redis_address: address(6379),
+            http_address: Some(address(8379)),
             config_file: String::new(),
             started: Timestamp::ZERO,
         };
@@ -106,6 +107,7 @@ impl Node {
                 cluster_id: (state.shards() > 0).then_some(ClusterId(0xdef)),
                 state: if state.shards() > 0 { "ok" } else { "forming" },
                 voters: 3,
+                readiness: Ok(()),
             }),
             admin: Box::new(|request| {
                 Box::pin(async move { Err(format!("ERR asked: {request:?}")) })

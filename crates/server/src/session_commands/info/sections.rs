@@ -335,6 +335,8 @@ pub(super) fn piccolo(shared: &Shared, fields: &mut Fields) {
     fields.put("node_name", &facts.node_name);
     fields.put("peer_address", &facts.peer_address);
     fields.put("redis_address", facts.redis_address);
+    let http_address = facts.http_address.map(|address| address.to_string());
+    fields.put("http_address", http_address.unwrap_or_default());
     let cluster = shared.cluster();
     // Empty while the node belongs to none.
     let id = cluster.cluster_id.map(|id| id.to_string());

@@ -92,6 +92,7 @@ fn fields_are_lines_under_the_names_of_redis() {
 fn piccolo_tells_of_the_node_and_its_peers() {
     let expected = "# Piccolo\r\npiccolo_version:1.2.3\r\nnode_id:00000000abc00000\r\nnode_name:a\r\n\
                     peer_address:127.0.0.1:19919\r\nredis_address:127.0.0.1:6379\r\n\
+                    http_address:127.0.0.1:8379\r\n\
                     cluster_id:\r\ncluster_state:forming\r\nnodes_known:3\r\nnodes_alive:2\r\nshards:0\r\n\
                     shards_led:0\r\nfsync:everysec\r\n\
                     peer0:name=b,address=127.0.0.1:19920,state=connected,rtt_us=120\r\n\

@@ -1,0 +1,60 @@
+//! Accepts HTTP/1.1 connections, and limits their number, their headers and their idle time.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_io_timeout::TimeoutWriter;
+use tracing::debug;
+
+use crate::App;
+
+/// The request line and the headers together.
+const HEAD_BYTES: usize = 64 << 10;
+/// How long a client may take to send the next request's head, or to accept more of a response.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The delay after a failed accept, such as for too many open files.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+pub(crate) async fn run(listener: TcpListener, routes: Router, app: Arc<App>) {
+    let slots = Arc::new(Semaphore::new(app.config.max_connections));
+    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
+        let (stream, address) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                debug!(%error, "cannot accept an HTTP connection");
+                tokio::time::sleep(ACCEPT_RETRY).await;
+                continue;
+            }
+        };
+        let routes = routes.clone();
+        tokio::spawn(async move {
+            if let Err(error) = serve(stream, routes).await {
+                debug!(%address, %error, "HTTP connection failed");
+            }
+            drop(slot);
+        });
+    }
+}
+
+async fn serve(stream: TcpStream, routes: Router) -> Result<(), Box<dyn Error + Send + Sync>> {
+    stream.set_nodelay(true)?;
+    let mut stream = TimeoutWriter::new(stream);
+    stream.set_timeout(Some(IDLE_TIMEOUT));
+    http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(HEAD_BYTES)
+        .serve_connection(
+            TokioIo::new(Box::pin(stream)),
+            TowerToHyperService::new(routes),
+        )
+        .await?;
+    Ok(())
+}
