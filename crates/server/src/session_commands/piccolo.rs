@@ -27,7 +27,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         arity: -2,
         group: "server",
         since: "7.2.0",
-        summary: "Tells how the cluster stands, and changes it.",
+        summary: "Inspects and manages the cluster.",
         complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         ..Spec::EMPTY
@@ -65,7 +65,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "piccolo|node",
             arity: 4,
-            summary: "Moves everything off a node and removes it, or moves its leaders off, or ends that.",
+            summary: "Removes, drains or undrains a node.",
             syntax: "REMOVE node | DRAIN node | UNDRAIN node",
             ..SUBCOMMAND
         },
@@ -75,7 +75,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "piccolo|shard",
             arity: -5,
-            summary: "Moves a replica of a shard from node to node, or has a node lead it.",
+            summary: "Moves a shard's replica to another node, or transfers its leadership.",
             syntax: "MOVE shard from-node to-node | LEAD shard node",
             ..SUBCOMMAND
         },
@@ -84,7 +84,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "piccolo|status",
-            summary: "Tells how nodes and shards stand, in JSON.",
+            summary: "Returns the status of nodes and shards as JSON.",
             ..SUBCOMMAND
         },
         run: |session, _, _| ask(session, AdminRequest::Status),
@@ -154,7 +154,7 @@ fn name(arg: &[u8]) -> Result<String, Reply<'static>> {
         .ok()
         .filter(|name| !name.is_empty() && name.len() <= MOST_BYTES)
         .map(str::to_owned)
-        .ok_or(refusal("ERR a node is told by its name or its id"))
+        .ok_or(refusal("ERR invalid node: expected a name or an id"))
 }
 
 /// The number of a shard.
@@ -162,5 +162,7 @@ fn number(arg: &[u8]) -> Result<u32, Reply<'static>> {
     std::str::from_utf8(arg)
         .ok()
         .and_then(|number| number.parse().ok())
-        .ok_or(refusal("ERR a shard is told by its number, from 0 on"))
+        .ok_or(refusal(
+            "ERR invalid shard: expected a non-negative integer",
+        ))
 }

@@ -10,13 +10,13 @@ fn malformed_wishes_are_refused_here() {
         ("PICCOLO SHARD LEAD 1 a b", "-ERR syntax error\r\n"),
         (
             "PICCOLO SHARD LEAD -1 a",
-            "-ERR a shard is told by its number, from 0 on\r\n",
+            "-ERR invalid shard: expected a non-negative integer\r\n",
         ),
         (
             "PICCOLO NODE DRAIN \"\"",
-            "-ERR a node is told by its name or its id\r\n",
+            "-ERR invalid node: expected a name or an id\r\n",
         ),
-        (&long, "-ERR a node is told by its name or its id\r\n"),
+        (&long, "-ERR invalid node: expected a name or an id\r\n"),
         (
             "PICCOLO NODE DRAIN",
             "-ERR wrong number of arguments for 'piccolo|node' command\r\n",
