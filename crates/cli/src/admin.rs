@@ -19,6 +19,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use resp::Value;
 
+use crate::connection_args::ConnectionArgs;
 use crate::control::{self, Control, Target};
 pub use health::health;
 pub use verify::verify;
@@ -35,12 +36,8 @@ pub enum Ended {
 /// Which node is asked.
 #[derive(Args, Clone, Debug)]
 pub struct NodeToAsk {
-    /// Client address of any node in the cluster
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
-    pub address: String,
-    /// The password (AUTH) [default: the environment variable PICCOLO_PASSWORD, if it is set]
-    #[arg(long, value_name = "PASSWORD")]
-    pub password: Option<String>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
     /// Print JSON instead of text
     #[arg(long)]
     pub json: bool,
@@ -49,13 +46,9 @@ pub struct NodeToAsk {
 impl NodeToAsk {
     /// Where it is, with the password that it wants.
     pub(crate) fn target(&self) -> Result<Target> {
-        let of_environment = || {
-            std::env::var("PICCOLO_PASSWORD")
-                .ok()
-                .filter(|word| !word.is_empty())
-        };
-        let password = self.password.clone().or_else(of_environment);
-        Target::new(&self.address, password.as_deref())
+        let password = std::env::var("PICCOLO_PASSWORD").ok();
+        self.connection
+            .target(password.as_deref().filter(|word| !word.is_empty()))
     }
 }
 

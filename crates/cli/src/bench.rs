@@ -59,15 +59,11 @@ pub fn run(args: &BenchArgs) -> Result<()> {
 /// Those of [`run`], and those of `out`.
 pub fn run_to(args: &BenchArgs, out: &mut dyn Write) -> Result<()> {
     args.check()?;
-    let mut servers = vec![Server::reach(Target::new(
-        &args.address,
-        args.password.as_deref(),
-    )?)?];
+    let mut servers = vec![Server::reach(args.connection.target(None)?)?];
     if let Some(address) = &args.vs {
-        servers.push(Server::reach(Target::new(
-            address,
-            args.password.as_deref(),
-        )?)?);
+        servers.push(Server::reach(Target::new(vec![
+            args.connection.endpoint(address)?,
+        ]))?);
     }
     if args.op == Op::Fill {
         return fill::run(args, &servers, out);

@@ -2,70 +2,76 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use resp::Value;
 use resp::client::request;
 
+use crate::stream::Stream;
+use crate::url::Url;
+
 /// How long connecting and each answer to a question may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest answer that is taken.
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
 
-/// Where a server is.
-#[derive(Clone, Debug)]
+/// One server and the way to log in to it.
+#[derive(Clone)]
+pub(crate) struct Endpoint {
+    pub(crate) url: Url,
+    pub(crate) tls: Option<tls::Client>,
+}
+
+/// A server, or several nodes of a cluster of which any will do.
+#[derive(Clone)]
 pub(crate) struct Target {
-    address: String,
-    resolved: Vec<SocketAddr>,
-    user: Option<String>,
-    password: Option<String>,
+    endpoints: Vec<Endpoint>,
+    /// The endpoint that answered last; it is tried first.
+    current: Arc<AtomicUsize>,
     /// Reads get what the node has by itself, though it may be old.
     is_alone: bool,
 }
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.address)
+        f.write_str(&self.current().url.address)
+    }
+}
+
+impl fmt::Debug for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 
 impl Target {
-    pub(crate) fn new(address: &str, password: Option<&str>) -> Result<Target> {
-        let resolved: Vec<_> = address
-            .to_socket_addrs()
-            .with_context(|| format!("invalid server address `{address}`: expected HOST:PORT"))?
-            .collect();
-        if resolved.is_empty() {
-            bail!("`{address}` resolves to no address");
-        }
-        Ok(Target {
-            address: address.to_owned(),
-            resolved,
-            user: None,
-            password: password.map(str::to_owned),
-            is_alone: false,
-        })
-    }
-
-    /// Another server, for the same user.
-    pub(crate) fn at(&self, address: &str) -> Result<Target> {
-        let other = Target::new(address, None)?;
-        Ok(Target {
-            address: other.address,
-            resolved: other.resolved,
-            ..self.clone()
-        })
-    }
-
-    /// The same for another user than the default one.
-    pub(crate) fn with_user(self, user: String) -> Target {
+    pub(crate) fn new(endpoints: Vec<Endpoint>) -> Target {
+        assert!(!endpoints.is_empty(), "a target has an address");
         Target {
-            user: Some(user),
-            ..self
+            endpoints,
+            current: Arc::default(),
+            is_alone: false,
         }
+    }
+
+    fn current(&self) -> &Endpoint {
+        &self.endpoints[self.current.load(Ordering::Relaxed)]
+    }
+
+    /// Another server, with the same credentials and TLS options.
+    pub(crate) fn at(&self, address: &str) -> Result<Target> {
+        let url = Url::parse(address).map_err(|_| anyhow!("invalid server address `{address}`"))?;
+        let mut endpoint = self.current().clone();
+        endpoint.url.address = url.address;
+        Ok(Target {
+            is_alone: self.is_alone,
+            ..Target::new(vec![endpoint])
+        })
     }
 
     /// The same node, apart from its cluster: nobody else is asked about what is read there.
@@ -82,19 +88,40 @@ impl Target {
     }
 
     /// A connection on which commands are accepted.
-    pub(crate) fn connect(&self) -> Result<TcpStream> {
+    pub(crate) fn connect(&self) -> Result<Stream> {
         Ok(Control::connect(self)?.stream)
+    }
+}
+
+impl Endpoint {
+    fn open(&self) -> Result<Control> {
+        let address = self.url.address.clone();
+        let socket = self.dial()?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
+        let stream = match &self.tls {
+            None => Stream::plaintext(socket),
+            Some(client) => Stream::encrypted(socket, client.session(self.url.host())?)
+                .map_err(|error| handshake_failure(&error))
+                .with_context(|| format!("TLS handshake with {address} failed"))?,
+        };
+        Ok(Control { stream, address })
     }
 
     fn dial(&self) -> Result<TcpStream> {
+        let name = &self.url.address;
+        let resolved = name
+            .to_socket_addrs()
+            .with_context(|| format!("cannot resolve `{name}`"))?;
         let mut outcome = None;
-        for address in &self.resolved {
-            match TcpStream::connect_timeout(address, TIMEOUT) {
+        for address in resolved {
+            match TcpStream::connect_timeout(&address, TIMEOUT) {
                 Ok(stream) => return Ok(stream),
                 Err(error) => outcome = outcome.or(Some(error)),
             }
         }
-        let error = outcome.expect("a target has an address");
+        let error = outcome.with_context(|| format!("`{name}` resolves to no address"))?;
         let advice = match error.kind() {
             ErrorKind::ConnectionRefused => {
                 "nothing is listening there. Start a server (`piccolo`), or choose another one with --address"
@@ -102,30 +129,83 @@ impl Target {
             ErrorKind::TimedOut => "no response. Check the address and firewalls",
             _ => "check the address",
         };
-        Err(anyhow!(error).context(format!("cannot connect to {self}: {advice}")))
+        Err(anyhow!(error).context(format!("cannot connect to {name}: {advice}")))
+    }
+}
+
+fn handshake_failure(error: &io::Error) -> anyhow::Error {
+    match error.kind() {
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => anyhow!(
+            "no reply within {} s; is this the TLS port?",
+            TIMEOUT.as_secs()
+        ),
+        _ if tls::is_not_tls(error) => {
+            anyhow!("the server does not answer with TLS; is this the TLS port?")
+        }
+        _ => with_tls_advice(error),
+    }
+}
+
+fn with_tls_advice(error: &io::Error) -> anyhow::Error {
+    match tls::explain(error) {
+        Some(reason) => anyhow!("{reason} (see --cacert, --sni, --cert and --key)"),
+        None => anyhow!("{error}"),
     }
 }
 
 /// A connection for questions.
-#[derive(Debug)]
 pub(crate) struct Control {
-    stream: TcpStream,
+    stream: Stream,
     address: String,
 }
 
 impl Control {
-    /// Connects, and shows the password if there is one.
+    /// Connects to the first endpoint that answers, and logs in.
     pub(crate) fn connect(target: &Target) -> Result<Control> {
-        let stream = target.dial()?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
-        let mut control = Control {
-            stream,
-            address: target.address.clone(),
-        };
-        if let Some(password) = &target.password {
-            let words = [Some("AUTH"), target.user.as_deref(), Some(password)];
+        let (first, count) = (
+            target.current.load(Ordering::Relaxed),
+            target.endpoints.len(),
+        );
+        let mut failures = Vec::new();
+        for index in (first..count).chain(0..first) {
+            let connected = Control::log_in(target, &target.endpoints[index]);
+            if count == 1 {
+                return connected;
+            }
+            match connected.and_then(Control::probe) {
+                Ok(control) => {
+                    target.current.store(index, Ordering::Relaxed);
+                    return Ok(control);
+                }
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+        bail!(
+            "none of the {count} addresses can be used:\n  {}",
+            failures.join("\n  ")
+        )
+    }
+
+    /// Fails for a node that accepts connections but hangs or is loading.
+    fn probe(mut self) -> Result<Control> {
+        match self.exchange(&[b"PING"])? {
+            Value::Error(text) if !text.starts_with("NOPERM") && !text.starts_with("NOAUTH") => {
+                bail!("{}: {text}", self.address)
+            }
+            _ => Ok(self),
+        }
+    }
+
+    fn log_in(target: &Target, endpoint: &Endpoint) -> Result<Control> {
+        let mut control = endpoint.open()?;
+        let Url { user, password, .. } = &endpoint.url;
+        if user.is_some() || password.is_some() {
+            // A `nopass` user accepts any password.
+            let words = [
+                Some("AUTH"),
+                user.as_deref(),
+                Some(password.as_deref().unwrap_or("")),
+            ];
             let words: Vec<_> = words.into_iter().flatten().map(str::as_bytes).collect();
             control.call(&words)?;
         }
@@ -137,7 +217,7 @@ impl Control {
 
     /// True if the server is on this machine.
     pub(crate) fn is_local(&self) -> Result<bool> {
-        Ok(self.stream.peer_addr()?.ip().is_loopback())
+        Ok(self.stream.socket().peer_addr()?.ip().is_loopback())
     }
 
     /// Sends a command and waits for its reply.
@@ -167,7 +247,9 @@ impl Control {
     fn send_and_receive(&mut self, args: &[&[u8]]) -> Result<Value> {
         let mut bytes = Vec::new();
         request(&mut bytes, args);
-        self.stream.write_all(&bytes)?;
+        // As an `io::Error`, a broken pipe would be taken for one of standard output, which is no failure.
+        let sent = self.stream.write_all(&bytes);
+        sent.map_err(|error| anyhow!("the connection broke: {error}"))?;
         let mut answer = Vec::new();
         let mut piece = [0; 16 * 1024];
         loop {
@@ -192,7 +274,7 @@ impl Control {
                 {
                     bail!("no reply within {} s", TIMEOUT.as_secs())
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(with_tls_advice(&error)),
             }
         }
     }
@@ -227,7 +309,7 @@ pub(crate) fn refused(address: &str, command: &str, text: &str) -> anyhow::Error
 fn advice(error: &str) -> Option<&'static str> {
     Some(match error.split(' ').next()? {
         "NOAUTH" => "give the password with --password",
-        "WRONGPASS" => "check --password",
+        "WRONGPASS" => "check --password and --user",
         "CLUSTERDOWN" => "the cluster is down: see `piccolo status` and the node's log",
         "LOADING" => "the server is still loading its data: try again later",
         "MOVED" | "ASK" => "this command does not follow Redis Cluster redirects",
@@ -265,11 +347,5 @@ mod tests {
         );
         assert_eq!(advice("ERR unknown command"), None);
         assert_eq!(advice(""), None);
-    }
-
-    #[test]
-    fn an_address_has_a_port() {
-        let error = Target::new("127.0.0.1", None).unwrap_err();
-        assert!(format!("{error:#}").contains("HOST:PORT"), "{error:#}");
     }
 }

@@ -24,6 +24,7 @@ use anyhow::Result;
 use clap::Args;
 
 use crate::admin::{Ended, NodeToAsk, interrupt};
+use crate::connection_args::SourceTlsArgs;
 use crate::progress::Progress;
 use crate::tally::Tally;
 use source::Source;
@@ -44,7 +45,8 @@ const AFTERWARDS: &str =
 /// interrupted import.
 #[derive(Args, Clone, Debug)]
 pub struct ImportArgs {
-    /// An RDB file, a running Redis server or any node of a Redis Cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]
+    /// An RDB file, a running Redis server or any node of a Redis Cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or
+    /// rediss:// for TLS
     #[arg(value_name = "FILE|URL")]
     source: String,
     /// Overwrite existing keys
@@ -62,6 +64,8 @@ pub struct ImportArgs {
     settings: bool,
     #[command(flatten)]
     node: NodeToAsk,
+    #[command(flatten)]
+    source_tls: SourceTlsArgs,
 }
 
 /// What the threads tell the one that counts.
@@ -89,7 +93,7 @@ pub fn import(args: &ImportArgs) -> Result<Ended> {
 /// Those of [`import`], and those of `out`.
 pub fn import_to(args: &ImportArgs, out: &mut dyn Write) -> Result<Ended> {
     let target = args.node.target()?;
-    let source = Source::open(&args.source, args.rescue)?;
+    let source = Source::open(&args.source, &args.source_tls, args.rescue)?;
     let fields = match &source {
         Source::File { fields, .. } => fields,
         Source::Server { .. } => &config::Fields::default(),

@@ -7,9 +7,12 @@
 
 pub mod admin;
 pub mod bench;
+mod connection_args;
 mod control;
 pub mod export;
 pub mod import;
 mod link;
 mod progress;
+mod stream;
 mod tally;
+mod url;

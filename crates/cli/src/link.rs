@@ -1,7 +1,6 @@
 //! A connection that is made again when it breaks.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,6 +10,7 @@ use resp::Value;
 use resp::client::request;
 
 use crate::control::{Target, refused};
+use crate::stream::Stream;
 
 /// How long a server may be away, or take nothing, before the import ends.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -84,7 +84,7 @@ pub(crate) struct Link<'s> {
 }
 
 struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     /// The database that is selected.
     db: u64,
     /// What was received from `at` on is yet to be read.
@@ -199,8 +199,8 @@ impl Failure {
 impl Connection {
     fn new(target: &Target) -> Result<Connection> {
         let stream = target.connect()?;
-        stream.set_read_timeout(Some(REPLY))?;
-        stream.set_write_timeout(Some(REPLY))?;
+        stream.socket().set_read_timeout(Some(REPLY))?;
+        stream.socket().set_write_timeout(Some(REPLY))?;
         Ok(Connection {
             stream,
             db: 0,

@@ -13,7 +13,7 @@ use crate::session::Session;
 use crate::trust::{Authorities, Verifier};
 
 /// What the command line asks for.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClientOptions<'a> {
     /// Replaces the system's CAs.
     pub ca_file: Option<&'a Path>,

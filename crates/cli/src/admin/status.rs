@@ -16,6 +16,7 @@ pub(super) struct Status {
     pub(super) shards: Vec<Shard>,
     /// The description of each conflict with another cluster, and the advice.
     pub(super) conflicts: Vec<(String, String)>,
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -114,6 +115,7 @@ impl Status {
                 replicas: cluster["replicas"].as_u64(),
             },
             shards: list(&value["shards"]).map(shard).collect(),
+            warnings: list(&value["warnings"]).filter_map(word).collect(),
             conflicts: list(&value["conflicts"])
                 .filter_map(|it| word(&it["message"]).zip(word(&it["advice"])))
                 .collect(),

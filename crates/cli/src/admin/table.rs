@@ -19,6 +19,9 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     for (message, advice) in &status.conflicts {
         writeln!(out, "  CONFLICT: {message}\n  {advice}")?;
     }
+    for warning in &status.warnings {
+        writeln!(out, "  WARNING: {warning}")?;
+    }
     if let Some(copies) = missing_copies(status) {
         writeln!(out, "  {copies}")?;
     }

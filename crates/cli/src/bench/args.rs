@@ -3,6 +3,8 @@
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 
+use crate::connection_args::ConnectionArgs;
+
 /// Benchmark Piccolo, Redis or any other RESP server.
 ///
 /// Each client sends a batch of PIPELINE requests, waits for all replies, and sends the next. Keys are
@@ -10,17 +12,12 @@ use clap::{Args, ValueEnum};
 /// afterwards. With --vs, rounds alternate between two servers; ratios are first to second.
 #[derive(Args, Clone, Debug)]
 pub struct BenchArgs {
-    /// Server address
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
-    pub address: String,
+    #[command(flatten)]
+    pub(crate) connection: ConnectionArgs,
 
-    /// A second server to compare with: each round runs on both, in alternating order
-    #[arg(long, value_name = "HOST:PORT")]
+    /// A second server to compare with, using the same connection options: each round runs on both, in alternating order
+    #[arg(long, value_name = "HOST:PORT|URL")]
     pub vs: Option<String>,
-
-    /// The password, for both servers (AUTH)
-    #[arg(long, value_name = "PASSWORD")]
-    pub password: Option<String>,
 
     /// Number of connections
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=20_000))]
@@ -153,7 +150,11 @@ mod tests {
     fn defaults_are_those_of_the_help() {
         let args = parse("bench").unwrap();
         assert_eq!(
-            (args.address.as_str(), args.clients, args.pipeline),
+            (
+                args.connection.address[0].as_str(),
+                args.clients,
+                args.pipeline
+            ),
             ("127.0.0.1:6379", 50, 1)
         );
         assert_eq!(

@@ -5,16 +5,18 @@
 //! to learn so.
 
 use std::io::{ErrorKind, Read, Write};
+use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use mio::net::TcpStream;
+use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 
 use super::batch::Batch;
 use super::progress::Progress;
 use super::replies::{Counter, Tally};
 use crate::control::Target;
+use crate::stream::Stream;
 
 /// The piece in which replies are read.
 const READ_BYTES: usize = 64 * 1024;
@@ -46,7 +48,7 @@ struct Turn {
 
 /// One connection.
 struct Client {
-    stream: TcpStream,
+    stream: Stream,
     /// When its batch was written.
     sent_at: Instant,
     /// How many replies are to come.
@@ -80,10 +82,9 @@ impl Load {
             let stream = target
                 .connect()
                 .with_context(|| format!("client {} of {clients}", index + 1))?;
-            stream.set_nonblocking(true)?;
-            let mut stream = TcpStream::from_std(stream);
+            stream.socket().set_nonblocking(true)?;
             load.poll.registry().register(
-                &mut stream,
+                &mut SourceFd(&stream.socket().as_raw_fd()),
                 Token(index),
                 Interest::READABLE | Interest::WRITABLE,
             )?;
@@ -208,7 +209,7 @@ impl Client {
                 turn.busy -= 1;
                 return self.send_batch(turn, now);
             }
-            if read < room {
+            if read < room && !self.stream.is_encrypted() {
                 // The rest is not here yet, and will be announced.
                 return Ok(());
             }
@@ -217,7 +218,7 @@ impl Client {
 }
 
 /// Writes as much as the socket takes.
-fn write(stream: &mut TcpStream, bytes: &[u8]) -> Result<usize> {
+fn write(stream: &mut Stream, bytes: &[u8]) -> Result<usize> {
     let mut written = 0;
     while written < bytes.len() {
         match stream.write(&bytes[written..]) {

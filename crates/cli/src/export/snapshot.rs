@@ -1,7 +1,6 @@
 //! Fetches the RDB file with SYNC, as `redis-cli --rdb` does, and verifies it while it is written.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use super::{BUFFER_BYTES, Exported};
 use crate::control::{Target, refused};
 use crate::link::{Patience, may_pass};
 use crate::progress::Progress;
+use crate::stream::Stream;
 
 /// The node is silent while it counts the elements of a large collection.
 const READ_TIMEOUT: Duration = Duration::from_secs(600);
@@ -20,7 +20,7 @@ const LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// A connection on which the file is about to arrive.
 pub(super) struct Download {
-    input: BufReader<TcpStream>,
+    input: BufReader<Stream>,
     marker: String,
 }
 
@@ -35,7 +35,7 @@ impl Download {
         let mut patience = Patience::new(&stop);
         loop {
             let stream = target.connect()?;
-            stream.set_read_timeout(Some(READ_TIMEOUT))?;
+            stream.socket().set_read_timeout(Some(READ_TIMEOUT))?;
             let mut input = BufReader::with_capacity(BUFFER_BYTES, stream);
             let mut line = call(
                 &mut input,
@@ -88,7 +88,7 @@ impl Download {
 }
 
 /// Sends a command, and returns the first line of its reply that is not a keepalive.
-fn call(input: &mut BufReader<TcpStream>, args: &[&[u8]]) -> Result<String> {
+fn call(input: &mut BufReader<Stream>, args: &[&[u8]]) -> Result<String> {
     let mut bytes = Vec::new();
     request(&mut bytes, args);
     input.get_mut().write_all(&bytes)?;

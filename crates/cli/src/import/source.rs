@@ -14,9 +14,11 @@ use resp::Value;
 
 use super::config::Fields;
 use super::{News, aof, redis_cluster};
-use crate::control::{Control, Target, fields};
+use crate::connection_args::SourceTlsArgs;
+use crate::control::{Control, Endpoint, Target, fields};
 use crate::link::Link;
 use crate::tally::Tally;
+use crate::url::Url;
 
 /// A piece of work has at most so many keys, and values of about so many bytes.
 const PIECE_KEYS: usize = 500;
@@ -24,7 +26,6 @@ const PIECE_BYTES: usize = 1 << 20;
 const FILE_BUFFER_BYTES: usize = 1 << 20;
 /// To read more takes so long that one wonders.
 const LARGE_BYTES: u64 = 1 << 30;
-const DEFAULT_PORT: u16 = 6379;
 const PICCOLO_DATABASES: u64 = 16;
 
 /// A piece of what is to be done.
@@ -128,82 +129,23 @@ impl fmt::Display for Source {
     }
 }
 
-/// The parts of `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`.
-#[derive(Debug, PartialEq, Eq)]
-struct Url {
-    user: Option<String>,
-    password: Option<String>,
-    address: String,
-    db: Option<u64>,
-}
-
-impl Url {
-    fn parse(text: &str) -> Result<Url> {
-        const FORM: &str = "expected redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]";
-        let (host, path) = text.split_once('/').unwrap_or((text, ""));
-        let (login, host) = host.rsplit_once('@').unwrap_or(("", host));
-        let (user, password) = login.split_once(':').unwrap_or((login, ""));
-        let word = |text: &str| -> Result<Option<String>> {
-            let word = unescaped(text).context("a % is not followed by two hexadecimal digits")?;
-            Ok(Some(word).filter(|word| !word.is_empty()))
-        };
-        let db = match path {
-            "" => None,
-            number => Some(
-                number
-                    .parse()
-                    .context("the database is not a number")
-                    .context(FORM)?,
-            ),
-        };
-        if host.is_empty() {
-            bail!(FORM);
-        }
-        // An IPv6 address has colons within its brackets.
-        let has_port = host
-            .rsplit_once(':')
-            .is_some_and(|(_, port)| !port.contains(']'));
-        let address = if has_port {
-            host.to_owned()
-        } else {
-            format!("{host}:{DEFAULT_PORT}")
-        };
-        Ok(Url {
-            user: word(user)?,
-            password: word(password)?,
-            address,
-            db,
-        })
-    }
-}
-
-/// A text with `%41` for `A`, as URLs have it.
-fn unescaped(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
-}
-
 impl Source {
     /// Looks what a path or a URL leads to. `rescues` says that a server is to be read though its cluster is lost.
     ///
     /// # Errors
     /// There is nothing that can be imported.
-    pub(crate) fn open(text: &str, rescues: bool) -> Result<Source> {
-        if let Some(rest) = text.strip_prefix("redis://") {
-            let url = Url::parse(rest).with_context(|| "invalid source URL")?;
-            return Source::of_server(url, rescues);
+    pub(crate) fn open(text: &str, tls: &SourceTlsArgs, rescues: bool) -> Result<Source> {
+        if text.starts_with("redis://") || text.starts_with("rediss://") {
+            let url = Url::parse(text).map_err(anyhow::Error::msg);
+            return Source::of_server(tls.endpoint(url.context("invalid source URL")?)?, rescues);
         }
         if rescues {
             bail!("--rescue needs a running node as its source: give redis://HOST:PORT");
         }
         if let Some((scheme, _)) = text.split_once("://") {
-            bail!("unsupported source scheme {scheme}://: give an RDB file or redis://HOST:PORT");
+            bail!(
+                "unsupported source scheme {scheme}://: give an RDB file, redis://HOST:PORT or rediss://HOST:PORT"
+            );
         }
         let path = Path::new(text);
         let cannot = || format!("cannot read {}", path.display());
@@ -252,18 +194,16 @@ impl Source {
         })
     }
 
-    fn of_server(url: Url, rescues: bool) -> Result<Source> {
-        let mut target = Target::new(&url.address, url.password.as_deref())?;
+    fn of_server(endpoint: Endpoint, rescues: bool) -> Result<Source> {
+        let db = endpoint.url.db;
+        let mut target = Target::new(vec![endpoint]);
         if rescues {
             target = target.alone();
-        }
-        if let Some(user) = url.user {
-            target = target.with_user(user);
         }
         let mut control = Control::connect(&target).with_context(|| {
             format!(
                 "cannot read from the source {target}; put its credentials in the URL, \
-                 redis://USER:PASSWORD@HOST:PORT, with %40 for @ and %2F for /"
+                 redis://USER:PASSWORD@HOST:PORT, with %40 for @ and %2F for /; its TLS options start with --source-"
             )
         })?;
         let mut servers = Vec::new();
@@ -272,7 +212,7 @@ impl Source {
                 let cannot = format!(
                     "cannot read {master}, a master of the source cluster, so nothing was imported"
                 );
-                servers.push(Server::open(master, url.db).context(cannot)?);
+                servers.push(Server::open(master, db).context(cannot)?);
             }
             redis_cluster::check_slots(
                 servers
@@ -284,12 +224,12 @@ impl Source {
                 servers.len()
             );
         } else {
-            servers.push(Server::open(target.clone(), url.db)?);
+            servers.push(Server::open(target.clone(), db)?);
         }
         Ok(Source::Server {
             target,
             servers,
-            db: url.db,
+            db,
             once: false,
         })
     }
@@ -615,29 +555,6 @@ fn run_id(link: &mut Link<'_>) -> Result<Option<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn urls_are_taken_apart() {
-        let url = |user: &str, password: &str, address: &str, db| Url {
-            user: Some(user.to_owned()).filter(|user| !user.is_empty()),
-            password: Some(password.to_owned()).filter(|password| !password.is_empty()),
-            address: address.to_owned(),
-            db,
-        };
-        for (text, expected) in [
-            ("host", url("", "", "host:6379", None)),
-            ("host:1/", url("", "", "host:1", None)),
-            ("[::1]/3", url("", "", "[::1]:6379", Some(3))),
-            ("[::1]:7", url("", "", "[::1]:7", None)),
-            (":a%3ab@host:1/2", url("", "a:b", "host:1", Some(2))),
-            ("me:p@ss@host", url("me", "p@ss", "host:6379", None)),
-        ] {
-            assert_eq!(Url::parse(text).unwrap(), expected, "{text}");
-        }
-        for text in ["", "a@", "host/x", ":%zz@host", ":%4@host"] {
-            assert!(Url::parse(text).is_err(), "{text}");
-        }
-    }
 
     #[test]
     fn libraries_have_their_name_in_the_first_line() {
