@@ -6,7 +6,7 @@
 //! output is Markdown, a row as soon as it is measured; what goes on is told on standard error. A target that is
 //! missed is a result, not a failure.
 //!
-//! - [`speed`], [`memory`], [`restart`], [`cluster`], [`failover`], [`snapshots`], [`types`], [`growth`]: the comparisons.
+//! - [`speed`], [`memory`], [`restart`], [`cluster`], [`failover`], [`snapshots`], [`types`], [`growth`], [`tls`]: the comparisons.
 //! - [`load`]: the load generator. [`crate::servers`]: starting and ending servers. [`bare`]: one that does nothing, to tell
 //!   what is within reach.
 //! - [`machine`]: what the figures depend on. [`table`]: medians and cells.
@@ -22,6 +22,7 @@ mod restart;
 mod snapshots;
 mod speed;
 mod table;
+mod tls;
 mod types;
 
 use std::fs;
@@ -58,6 +59,7 @@ enum Subject {
     Snapshots,
     Types,
     Growth,
+    Tls,
 }
 
 impl Options {
@@ -92,9 +94,10 @@ impl Options {
                         "snapshots" => Subject::Snapshots,
                         "types" => Subject::Types,
                         "growth" => Subject::Growth,
+                        "tls" => Subject::Tls,
                         other => {
                             return Err(format!(
-                                "--only is speed, memory, restart, cluster, failover, snapshots, types or growth, not `{other}`"
+                                "--only is speed, memory, restart, cluster, failover, snapshots, types, growth or tls, not `{other}`"
                             ));
                         }
                     });
@@ -165,7 +168,7 @@ impl Bench<'_> {
 pub(crate) fn run(options: &Options) -> Result<()> {
     let workspace = Workspace::load()?;
     let redis = match options.only {
-        Some(Subject::Cluster | Subject::Failover | Subject::Snapshots) => None,
+        Some(Subject::Cluster | Subject::Failover | Subject::Snapshots | Subject::Tls) => None,
         _ => Some(Tools::redis_server(&workspace).context("redis-server is not to be had")?),
     };
     let piccolo = match &options.binary {
@@ -197,6 +200,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         (Subject::Snapshots, snapshots::run),
         (Subject::Types, types::run),
         (Subject::Growth, growth::run),
+        (Subject::Tls, tls::run),
     ] {
         if options.wants(subject) {
             measure(&bench)?;

@@ -55,7 +55,7 @@ cargo xtask COMMAND
            checks client histories for linearizability; the file format is described in
            crates/sim/src/history_file.rs
   bench    Piccolo against Redis and etcd, as tables for docs/benchmarks.md; takes 20 minutes on an idle machine
-             --only WHAT      speed, memory, restart, cluster, failover, snapshots, types or growth
+             --only WHAT      speed, memory, restart, cluster, failover, snapshots, types, growth or tls
              --rounds N       rounds per comparison; the median is reported [default: 5]
              --seconds S      duration of a throughput round [default: 3]
              --keys N         number of keys [default: 1000000; memory, restart, snapshots: 5000000;

@@ -105,6 +105,13 @@ impl Recipe {
         })
     }
 
+    /// The same with more arguments, separated by spaces.
+    pub(crate) fn with_arguments(mut self, arguments: &str) -> Recipe {
+        self.arguments
+            .extend(arguments.split(' ').map(str::to_owned));
+        self
+    }
+
     /// The same with its files elsewhere.
     pub(crate) fn with_folder(&self, folder: PathBuf) -> Recipe {
         let mut recipe = self.clone();

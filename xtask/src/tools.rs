@@ -4,11 +4,11 @@
 //! All of it is kept under `target/test-tools` and nothing is installed into the machine. A tool is
 //! made under another name first, so that one whose making broke off is never taken for whole.
 
+mod conda;
 pub(crate) mod format1;
 mod node;
 pub(crate) mod python;
 mod redis;
-mod redis8;
 pub(crate) mod suites;
 
 use std::path::PathBuf;
@@ -40,7 +40,7 @@ impl Tools {
                 Vec::new()
             }
         };
-        match redis8::bring(&folder) {
+        match conda::bring(&folder, "redis-server", "8.8") {
             Ok(server) => others.push(("PICCOLO_ORACLE_8", server)),
             Err(error) => println!("redis-server 8.8: not available: {error:#}"),
         }
@@ -72,6 +72,12 @@ impl Tools {
             .find(|(variable, _)| *variable == "PICCOLO_ORACLE")
             .context("there is no redis-server")?;
         Ok(server)
+    }
+
+    /// Valkey 9.1, for benchmarks.
+    pub(crate) fn valkey_server(workspace: &Workspace) -> Result<PathBuf> {
+        conda::bring(&workspace.target.join("test-tools"), "valkey-server", "9.1")
+            .context("valkey-server 9.1 is not available")
     }
 
     /// What tests find the programs of Redis by: `PICCOLO_ORACLE` and `PICCOLO_ORACLE_8` (redis-server),
