@@ -8,6 +8,7 @@ import signal
 import pytest
 
 from support import disk, network
+from support.certificates import Authority
 from support.cluster import Cluster
 from support.node import Node
 from support.redis_server import RedisServer
@@ -56,6 +57,12 @@ def make_node(tmp_path):
 def node(make_node):
     """A node that serves."""
     return make_node().start()
+
+
+@pytest.fixture
+def ca(tmp_path):
+    """A certificate authority of the test's own."""
+    return Authority(tmp_path / "ca")
 
 
 @pytest.fixture

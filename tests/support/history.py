@@ -70,7 +70,11 @@ def answer_of(reply):
 class Load:
     """Some clients at work on a cluster, from `start` to `finish`."""
 
-    def __init__(self, addresses, clients=8, keys=6, ops=None, pause=0.002, seed=None, password=None, name="k"):
+    def __init__(
+        self, addresses, clients=8, keys=6, ops=None, pause=0.002, seed=None, password=None, name="k", tls=None
+    ):
+        self.tls = tls
+        """An `ssl.SSLContext`, if the addresses are TLS ports."""
         self.addresses = addresses
         """Gives the addresses of the nodes to choose from, each time that one is chosen."""
         self.seed = random.randrange(1 << 32) if seed is None else seed
@@ -202,7 +206,11 @@ class Client(threading.Thread):
         """A connection to some node, or none when that one cannot be reached now."""
         addresses = list(self.load.addresses())
         try:
-            connection = Connection(self.chance.choice(addresses), CONNECT_SECONDS)
+            address = self.chance.choice(addresses)
+            connection = Connection(address, CONNECT_SECONDS)
+            if self.load.tls is not None:
+                connection.socket.settimeout(ANSWER_SECONDS)
+                connection.socket = self.load.tls.wrap_socket(connection.socket, server_hostname=address[0])
         except OSError:
             self.load.stopping.wait(0.005)
             return None

@@ -108,6 +108,7 @@ impl Connection<'_> {
         let mut alarm = pin!(sleep_until(self.shared.instant(self.session.deadline())));
         let bell = Arc::clone(&self.ends.bell);
         let mut budget = READ_BUDGET;
+        let mut is_unflushed = false;
         loop {
             if let Err(why) = self.turn(on_greeted) {
                 return why;
@@ -125,14 +126,14 @@ impl Connection<'_> {
                         budget = budget.saturating_sub(count);
                         Ok(())
                     }
-                    Err(error) => Err(HangUp::Broken(error.kind())),
+                    Err(error) => Err(error.into()),
                 },
-                wrote = write_some(&mut self.outbox, writer), if !self.outbox.is_empty() => match wrote {
+                wrote = write_and_flush(&mut self.outbox, writer, &mut is_unflushed), if is_unflushed || !self.outbox.is_empty() => match wrote {
                     Ok(count) => {
                         debug!(connection = self.origin.id.0, bytes = count, "wrote");
                         Ok(())
                     }
-                    Err(error) => Err(HangUp::Broken(error.kind())),
+                    Err(error) => Err(error.into()),
                 },
                 () = bell.notified() => Ok(()),
                 () = &mut alarm => self.session.tick(self.shared.moment()),
@@ -242,6 +243,22 @@ impl Connection<'_> {
             ),
         }
     }
+}
+
+/// As [`write_some`], then flushes what TLS has buffered. If the future is dropped in between, `is_unflushed` stays set.
+async fn write_and_flush(
+    outbox: &mut Outbox,
+    writer: &mut (impl AsyncWrite + Unpin),
+    is_unflushed: &mut bool,
+) -> io::Result<usize> {
+    let mut wrote = 0;
+    if !*is_unflushed {
+        wrote = write_some(outbox, writer).await?;
+        *is_unflushed = true;
+    }
+    writer.flush().await?;
+    *is_unflushed = false;
+    Ok(wrote)
 }
 
 /// Writes some of what waits, all of it if it fits, and says how much. Dropping the future loses nothing.

@@ -19,6 +19,7 @@ use crate::greeting::Side;
 use crate::listener;
 use crate::own_address::is_own;
 use crate::shared::{Shared, stopped};
+use crate::transport::{Tls, Transport};
 
 /// How long a connection to one address may take to be made.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,11 +46,18 @@ enum DialError {
     Reset(SocketAddr),
     #[error("{0}: {1}")]
     Other(SocketAddr, io::Error),
+    #[error("{0}: TLS: {1}")]
+    Tls(SocketAddr, String),
+    #[error("{0}: closed during the TLS handshake; is discovery.tls off on that node?")]
+    NoTls(SocketAddr),
 }
 
 impl DialError {
     fn new(address: SocketAddr, error: io::Error) -> DialError {
         use io::ErrorKind as K;
+        if let Some(reason) = tls::explain(&error) {
+            return DialError::Tls(address, reason);
+        }
         match error.kind() {
             K::ConnectionRefused => DialError::Refused(address),
             K::HostUnreachable | K::NetworkUnreachable | K::NetworkDown => {
@@ -63,17 +71,13 @@ impl DialError {
 }
 
 enum Connected {
-    To(TcpStream, SocketAddr),
+    To(Transport, SocketAddr),
     /// The host has no address but this node's own.
     Myself,
 }
 
 /// Resolves anew and tries all addresses. The error is that of the last.
-async fn connect(
-    host: &HostAddr,
-    bound: SocketAddr,
-    is_quiet: bool,
-) -> Result<Connected, DialError> {
+async fn connect(host: &HostAddr, shared: &Shared, is_quiet: bool) -> Result<Connected, DialError> {
     let level = if is_quiet { Level::DEBUG } else { Level::INFO };
     log_at!(level, %host, "connecting");
     let addresses = match timeout(RESOLVE_TIMEOUT, lookup_host((host.host(), host.port()))).await {
@@ -81,14 +85,18 @@ async fn connect(
         Ok(Err(error)) => return Err(DialError::NotResolved(error)),
         Ok(Ok(addresses)) => addresses.collect::<Vec<_>>(),
     };
-    if !addresses.is_empty() && addresses.iter().all(|&address| is_own(bound, address)) {
+    if !addresses.is_empty()
+        && addresses
+            .iter()
+            .all(|&address| is_own(shared.bound, address))
+    {
         return Ok(Connected::Myself);
     }
     let mut last = DialError::NoAddress;
     for address in addresses {
-        match connect_to(address).await {
-            Ok(stream) => {
-                log_at!(level, %host, remote = %address, "connected");
+        match open(address, shared.tls.as_ref()).await {
+            Ok((stream, tls)) => {
+                log_at!(level, %host, remote = %address, tls, "connected");
                 return Ok(Connected::To(stream, address));
             }
             Err(error) => {
@@ -98,6 +106,19 @@ async fn connect(
         }
     }
     Err(last)
+}
+
+/// Also returns whether the connection is encrypted.
+async fn open(address: SocketAddr, tls: Option<&Tls>) -> Result<(Transport, bool), DialError> {
+    if let Some(tls) = tls {
+        match Transport::connect(tls, connect_to(address).await?).await {
+            Ok(transport) => return Ok((transport, true)),
+            Err(error) if !tls::is_not_tls(&error) => return Err(DialError::new(address, error)),
+            Err(_) if tls.is_required => return Err(DialError::NoTls(address)),
+            Err(_) => debug!(%address, "the peer has no TLS; dialling again in plaintext"),
+        }
+    }
+    Ok((Transport::plaintext(connect_to(address).await?), false))
 }
 
 async fn connect_to(address: SocketAddr) -> Result<TcpStream, DialError> {
@@ -139,7 +160,7 @@ pub(crate) async fn dial(shared: Arc<Shared>, mut plan: Dialling) {
             }
             Next::Connect(host) => {
                 tokio::select! {
-                    connected = connect(&host, shared.bound, plan.is_failing()) => {
+                    connected = connect(&host, &shared, plan.is_failing()) => {
                         follow(&shared, &mut plan, host, connected).await;
                     }
                     () = stopped(&mut stop) => return,
@@ -156,19 +177,24 @@ async fn follow(
     host: HostAddr,
     connected: Result<Connected, DialError>,
 ) {
-    let (mut stream, remote) = match connected {
+    let (Transport { reader, writer }, remote) = match connected {
         Ok(Connected::To(stream, remote)) => (stream, remote),
         Ok(Connected::Myself) => {
             let now = shared.moment();
             return shared.with_hub(|hub, _| plan.is_myself(hub, host, now));
         }
         Err(error) => {
-            let alarming = matches!(error, DialError::NotResolved(_) | DialError::ResolvedLate);
+            let alarming = matches!(
+                error,
+                DialError::NotResolved(_)
+                    | DialError::ResolvedLate
+                    | DialError::Tls(..)
+                    | DialError::NoTls(_)
+            );
             let (why, now) = (error.to_string(), shared.moment());
             return shared.with_hub(|hub, _| plan.failed(hub, host, &why, alarming, now));
         }
     };
-    let (reader, writer) = stream.split();
     let expected = plan.expected();
     let mut on_greeted = |node_id| {
         let now = shared.moment();

@@ -90,6 +90,11 @@ pub enum Refusal {
         "the two nodes have different values of discovery.secret: set the same secret on all nodes"
     )]
     OtherSecret,
+    /// The other dialled in plaintext.
+    #[error(
+        "one of the two nodes has discovery.tls = \"required\" and the other has no TLS: enable discovery.tls there too"
+    )]
+    TlsRequired,
 }
 
 impl Refusal {
@@ -105,6 +110,7 @@ impl Refusal {
             Refusal::OneSecret => 7,
             Refusal::OtherSecret => 8,
             Refusal::OldCopy { .. } => 9,
+            Refusal::TlsRequired => 10,
         }
     }
 
@@ -185,6 +191,9 @@ pub enum HangUp {
     /// The connection broke.
     #[error("{0}")]
     Broken(io::ErrorKind),
+    /// A certificate was rejected, or TLS failed otherwise.
+    #[error("TLS: {0}")]
+    Tls(String),
 }
 
 impl HangUp {

@@ -1,12 +1,12 @@
 //! Node-to-node connections: nodes find each other, greet, stay in touch and reconnect.
 //!
 //! What it owns: the listener for peers, a connection to every host of `discovery.hosts` and to every node
-//! that it is given or hears of, and the table of who is alive. What it leaves out: what a payload means,
-//! clusters beyond their id, and encryption. It never imports Raft, commands or the keyspace.
+//! that it is given or hears of, and the table of who is alive. What it leaves out: what a payload means
+//! and clusters beyond their id. It never imports Raft, commands or the keyspace.
 //!
 //! One connection's life:
 //! 1. The `dialer` follows a plan ([`dialling`]): it resolves a name, connects, and hands the stream to
-//!    `connection`; or the `listener` accepts a stream and does the same.
+//!    `connection`; or the `listener` accepts a stream and does the same. `transport` adds TLS in between.
 //! 2. `connection` feeds a [`session::Session`] with bytes and ticks and writes what it says. The side
 //!    that dialled greets first ([`greeting::Greeting`], in a [`frame`]).
 //! 3. The session judges the greeting for itself: version, oneself, stranger. The [`hub`] judges it
@@ -21,7 +21,7 @@
 //!
 //! Decisions ([`session`], [`hub`], [`directory`], [`dialling`], [`outbox`], [`backoff`], what is logged how
 //! often) are functions of what they are handed, the time included; a simulation drives them as it likes. Only
-//! `shared` reads clocks, and only `listener`, `dialer` and `connection` touch sockets.
+//! `shared` reads clocks, and only `listener`, `dialer`, `transport` and `connection` touch sockets.
 //!
 //! Limits: [`frame::PAYLOAD_LIMIT`], [`frame::UNGREETED_PAYLOAD_LIMIT`], [`SEND_LIMIT`], [`SEND_QUEUE_LIMIT`],
 //! [`CONNECTIONS_LIMIT`], [`hub::UNGREETED_LIMIT`], [`session::GREETING_TIMEOUT`], [`directory::PEERS_LIMIT`],
@@ -61,6 +61,7 @@ pub mod secret;
 pub mod session;
 mod shared;
 mod status;
+mod transport;
 
 pub use driver::{Peers, StartError, start};
 pub use foreign::{ClusterSummary, ForeignNode};
@@ -73,3 +74,4 @@ pub use status::{
     Config, Event, HostState, HostStatus, LocalNode, PeerState, PeerStatus, SEND_LIMIT,
     SEND_QUEUE_LIMIT, SendError,
 };
+pub use transport::Tls;

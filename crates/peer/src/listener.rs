@@ -11,12 +11,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 use tracing::{Level, debug, info, warn};
 
-use crate::connection;
+use crate::connection::{self, Ended};
 use crate::frame::{self, Kind};
 use crate::greeting::Side;
 use crate::hang_up::{HangUp, Refusal};
 use crate::outage::{Outage, Strangers};
 use crate::shared::{Shared, stopped};
+use crate::transport::Transport;
 
 /// How many accepted connections may be open; at most a tenth of the limit of open files, so that the log keeps its share.
 pub const CONNECTIONS_LIMIT: usize = 1024;
@@ -115,7 +116,7 @@ pub(crate) fn tune(stream: &TcpStream) -> std::io::Result<()> {
 
 async fn serve(
     shared: Arc<Shared>,
-    mut stream: TcpStream,
+    stream: TcpStream,
     remote: SocketAddr,
     strangers: Arc<Mutex<Strangers>>,
     _permit: OwnedSemaphorePermit,
@@ -128,19 +129,23 @@ async fn serve(
         debug!(%remote, error = error.to_string(), "connection closed before it was served");
         return;
     }
-    let (reader, writer) = stream.split();
     let mut on_greeted = |_| locked(&strangers).greeted(ip);
     let side = Side::Accepted;
-    let ended = connection::run(
-        &shared,
-        reader,
-        writer,
-        side,
-        Some(remote),
-        None,
-        &mut on_greeted,
-    )
-    .await;
+    let ended = match Transport::accept(&shared, stream).await {
+        Ok(Transport { reader, writer }) => {
+            connection::run(
+                &shared,
+                reader,
+                writer,
+                side,
+                Some(remote),
+                None,
+                &mut on_greeted,
+            )
+            .await
+        }
+        Err(why) => Ended { why, greeted: None },
+    };
     let why = ended.why.to_string();
     match (ended.why, ended.greeted) {
         (HangUp::Myself | HangUp::Stopping, _) => debug!(%remote, why, "disconnected"),

@@ -27,10 +27,12 @@ use crate::message::Introduction;
 use crate::outbox;
 use crate::secret::Secret;
 use crate::status::{Config, Event, LocalNode, SEND_LIMIT, SendError};
+use crate::transport::Tls;
 
 pub(crate) struct Shared {
     pub(crate) heartbeat: Duration,
     pub(crate) secret: Option<Secret>,
+    pub(crate) tls: Option<Tls>,
     /// Where this node listens.
     pub(crate) bound: SocketAddr,
     pub(crate) stop: watch::Sender<bool>,
@@ -88,6 +90,7 @@ impl Shared {
         Shared {
             heartbeat: config.heartbeat,
             secret: config.secret,
+            tls: config.tls,
             bound,
             stop: watch::Sender::new(false),
             changed: watch::Sender::new(0),

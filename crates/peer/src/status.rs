@@ -8,6 +8,7 @@ use base::{ClusterId, Incarnation, Lineage, NodeId};
 
 use crate::HostAddr;
 use crate::secret::Secret;
+use crate::transport::Tls;
 
 /// What this node tells of itself in its greetings.
 #[derive(Clone, Debug)]
@@ -40,6 +41,8 @@ pub struct Config {
     pub heartbeat: Duration,
     /// What the nodes of the cluster know and nobody else; without one, whoever reaches the listener is a peer.
     pub secret: Option<Secret>,
+    /// `None`: plaintext only.
+    pub tls: Option<Tls>,
 }
 
 impl Config {

@@ -6,10 +6,11 @@ use peer::{PeerState, Peers};
 use runtime::{AdminCommand, ClusterState, Helm};
 use server::{AdminRequest, ClusterFacts, Links, PeerFacts};
 
+use crate::security::Warnings;
 use crate::signals::Stop;
 
 /// Those of a node. `linked` is set once the node has loaded its data.
-pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, stop: Stop) -> Links {
+pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, warnings: Warnings, stop: Stop) -> Links {
     let [for_peers, for_view, for_admin] = [linked; 3].map(Arc::clone);
     let peer_facts = move || {
         for_peers
@@ -59,7 +60,14 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, stop: Stop) -> Links {
         cluster: Box::new(cluster),
         admin: Box::new(move |request| {
             let (_, helm) = for_admin.get().expect("PICCOLO is refused while loading");
-            Box::pin(helm.ask(admin_command(request)))
+            let warnings = (request == AdminRequest::Status).then(|| warnings.clone());
+            let answer = helm.ask(admin_command(request));
+            Box::pin(async move {
+                match warnings {
+                    Some(warnings) => Ok(warnings.add_to(&answer.await?)),
+                    None => answer.await,
+                }
+            })
         }),
     }
 }

@@ -11,6 +11,7 @@ mod links;
 mod loading;
 mod logging;
 mod node;
+mod security;
 mod signals;
 
 use std::fmt::Display;
@@ -60,6 +61,10 @@ fn start(arguments: &StartArguments) -> ExitCode {
         Ok(loaded) => loaded,
         Err(error) => return refuse(error),
     };
+    let certificates = match security::certificates(&loaded.config) {
+        Ok(certificates) => certificates,
+        Err(error) => return refuse(error),
+    };
     if arguments.check {
         match &loaded.path {
             Some(path) => println!("{}: the configuration is valid", path.display()),
@@ -84,7 +89,15 @@ fn start(arguments: &StartArguments) -> ExitCode {
     );
     let ended = signals::listen()
         .map_err(anyhow::Error::from)
-        .and_then(|stop| node::run(loaded.config, arguments.threads, config_file, stop));
+        .and_then(|stop| {
+            node::run(
+                loaded.config,
+                certificates.as_ref(),
+                arguments.threads,
+                config_file,
+                stop,
+            )
+        });
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

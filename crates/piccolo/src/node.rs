@@ -40,6 +40,7 @@ use crate::folder::{self, Folder};
 use crate::http;
 use crate::links;
 use crate::loading::Admission;
+use crate::security::{self, Warnings};
 use crate::signals::Stop;
 
 /// So long clients of a node without a cluster wait at the port, in case it founds one, before they are
@@ -56,6 +57,7 @@ const GOODBYE: Duration = Duration::from_secs(2);
 /// Whatever keeps the node from starting or from going on, told in full.
 pub(crate) fn run(
     mut config: Config,
+    certificates: Option<&tls::Certificates>,
     threads: Option<NonZeroUsize>,
     config_file: String,
     stop: Stop,
@@ -73,6 +75,9 @@ pub(crate) fn run(
             config.redis.max_clients
         );
         config.redis.max_clients = allowed;
+    }
+    if let Some(certificates) = certificates {
+        certificates.watch().context("cannot watch the TLS files")?;
     }
     let wanted_port = config.discovery.bind_port;
     let (peer_listener, peer_address, folder, identity) = loop {
@@ -132,7 +137,8 @@ pub(crate) fn run(
         started,
     };
     let linked = Arc::default();
-    let links = links::to(&linked, stop.clone());
+    let warnings = Warnings::new(&config, peer_address, certificates.cloned());
+    let links = links::to(&linked, warnings, stop.clone());
     let server = new_server(&config, facts, &store, redis_address, links);
     let (end_cores, end) = watch::channel(false);
     let (admission, opened) = Admission::new(server.clone(), Arc::clone(&store));
@@ -154,6 +160,7 @@ pub(crate) fn run(
         let _entered = runtime.enter();
         start_peers(
             &config,
+            certificates,
             &identity,
             node_name,
             peer_listener,
@@ -378,6 +385,7 @@ fn listens_first(config: &Config, peer: SocketAddr) -> Duration {
 
 fn start_peers(
     config: &Config,
+    certificates: Option<&tls::Certificates>,
     identity: &Identity,
     name: String,
     listener: TcpListener,
@@ -385,16 +393,11 @@ fn start_peers(
     store: &Arc<Store>,
 ) -> anyhow::Result<Peers> {
     let secret = config.discovery.secret.as_ref();
-    if !address.ip().is_loopback() && secret.is_none() {
-        warn!(
-            %address,
-            "discovery.secret is not set: anyone who can reach this port can join the cluster and read its data"
-        );
-    }
     let settings = peer::Config {
         hosts: config.discovery.hosts.clone(),
         heartbeat: config.cluster.heartbeat,
         secret: secret.map(|secret| peer::Secret::new(secret.reveal())),
+        tls: security::peer_tls(config, certificates),
     };
     let local = peer::LocalNode {
         node_id: identity.node,

@@ -31,6 +31,7 @@ fn shared() -> Arc<Shared> {
         hosts: Vec::new(),
         heartbeat: HEARTBEAT,
         secret: None,
+        tls: None,
     };
     let bound = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
     Arc::new(Shared::new(config, local(1), bound, |_| {}))
@@ -52,6 +53,8 @@ fn greeting(node: u64) -> Vec<u8> {
 fn accept(shared: &Arc<Shared>, room: usize) -> (Far, tokio::task::JoinHandle<Ended>) {
     let (near, far) = tokio::io::duplex(room);
     let (reader, writer) = tokio::io::split(near);
+    // Like TLS on a full socket, it holds bytes back until it is flushed.
+    let writer = tokio::io::BufWriter::with_capacity(256, writer);
     let shared = Arc::clone(shared);
     let task = tokio::spawn(async move {
         run(

@@ -175,6 +175,7 @@ impl Process {
             hosts: settings.hosts.clone(),
             heartbeat: settings.heartbeat,
             secret: None,
+            tls: None,
         };
         let local = peer::LocalNode {
             node_id: identity.node,

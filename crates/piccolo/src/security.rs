@@ -1,0 +1,92 @@
+//! The TLS settings of a node, and the warnings about its security.
+
+use std::net::SocketAddr;
+
+use tls::{Certificates, ClientAuth};
+use tracing::warn;
+
+use crate::config::{Config, TlsMode};
+
+/// Reads and validates the certificates, if any are configured.
+///
+/// # Errors
+/// The error names the file and its problem.
+pub(crate) fn certificates(config: &Config) -> Result<Option<Certificates>, tls::Error> {
+    let files = config.tls.clone();
+    let Some((cert_file, key_file)) = files.cert_file.zip(files.key_file) else {
+        return Ok(None);
+    };
+    let certificates = Certificates::load(tls::Config {
+        cert_file,
+        key_file,
+        ca_file: files.ca_file,
+        client_auth: match files.client_auth {
+            TlsMode::Off => ClientAuth::Off,
+            TlsMode::Optional => ClientAuth::Optional,
+            TlsMode::Required => ClientAuth::Required,
+        },
+        for_peers: config.discovery.tls != TlsMode::Off,
+    })?;
+    Ok(Some(certificates))
+}
+
+/// The certificates for a listener that is configured to use TLS. It never falls back to plaintext.
+pub(crate) fn needed(certificates: Option<&Certificates>) -> Certificates {
+    certificates
+        .expect("the configuration is rejected if TLS lacks its files")
+        .clone()
+}
+
+pub(crate) fn peer_tls(config: &Config, certificates: Option<&Certificates>) -> Option<peer::Tls> {
+    (config.discovery.tls != TlsMode::Off).then(|| peer::Tls {
+        certificates: needed(certificates),
+        is_required: config.discovery.tls == TlsMode::Required,
+    })
+}
+
+/// The `warnings` of `PICCOLO STATUS`. They are about the node that answers.
+#[derive(Clone)]
+pub(crate) struct Warnings {
+    open_peer_port: Option<String>,
+    certificates: Option<Certificates>,
+}
+
+impl Warnings {
+    /// Also logs those that follow from the configuration.
+    pub(crate) fn new(
+        config: &Config,
+        peer: SocketAddr,
+        certificates: Option<Certificates>,
+    ) -> Warnings {
+        let is_guarded =
+            config.discovery.secret.is_some() || config.discovery.tls == TlsMode::Required;
+        let open_peer_port = (!peer.ip().is_loopback() && !is_guarded).then(|| {
+            format!(
+                "anyone who can reach the peer port {peer} can join the cluster and read its data: set discovery.secret, or \
+                 discovery.tls = \"required\""
+            )
+        });
+        if let Some(warning) = &open_peer_port {
+            warn!(address = %peer, "{warning}");
+        }
+        Warnings {
+            open_peer_port,
+            certificates,
+        }
+    }
+
+    /// Adds them to a status in JSON.
+    pub(crate) fn add_to(&self, status: &str) -> String {
+        let mut warnings = Vec::from_iter(self.open_peer_port.as_deref());
+        if self
+            .certificates
+            .as_ref()
+            .is_some_and(Certificates::has_reload_failed)
+        {
+            warnings.push("this node rejected its new TLS files and still uses the previous ones; see its log");
+        }
+        let mut status: serde_json::Value = serde_json::from_str(status).expect("a status is JSON");
+        status["warnings"] = warnings.into();
+        status.to_string()
+    }
+}
