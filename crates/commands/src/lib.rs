@@ -27,6 +27,7 @@ mod bitmaps;
 pub mod blocking;
 mod chance;
 mod clock;
+pub mod cost;
 mod counters;
 mod database;
 mod dump;
@@ -73,6 +74,7 @@ pub use clock::hangs_on_clock;
 pub use dump::file::{ExportedConfig, RdbFile};
 pub use long::{SHORT_BYTES, effort};
 pub use reply::Reply;
+pub use scripts::attempt::{SuspendedScript, attempt_script};
 pub use scripts::guarded::guard_of;
 pub use spec::{
     Argument, ArgumentKind, Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec,

@@ -4,6 +4,7 @@
 //! the crate `script` sees to that. The texts are part of the state, so that a script which one node has seen can be called
 //! by its digest on all others.
 
+pub(crate) mod attempt;
 mod flags;
 pub(crate) mod functions;
 pub(crate) mod guarded;
@@ -15,7 +16,7 @@ use std::cell::RefCell;
 
 use base::Format;
 use keyspace::{Digest, Discarded, Keyspace};
-use script::{Failure, Interpreter, Limits, Run, Value, hex, sha1};
+use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
 
 use self::flags::ScriptFlags;
 use self::running::{Access, Caller, Running};
@@ -290,6 +291,7 @@ fn call(
         Err(refusal) => return refused(refusal),
     };
     match is_new {
+        _ if attempt::is_second() => {}
         true => keyspace.keep_called_script(digest, &text),
         false => keyspace.use_script(&digest),
     }
@@ -346,16 +348,20 @@ fn run_script(run: Run<'_>, running: &mut Running<'_>) -> Reply<'static> {
 }
 
 /// Runs a script or a function within its budgets, and frees its memory. Errors call it `name`.
-fn interpret<'k>(
-    running: &mut Running<'k>,
+fn interpret(
+    running: &mut Running<'_>,
     name: impl FnOnce() -> String,
-    start: impl FnOnce(&mut Interpreter, Limits, &mut Running<'k>) -> Result<Value, Failure>,
+    start: impl FnOnce(&mut Interpreter, Limits, &mut dyn Host) -> Result<Value, Failure>,
 ) -> Reply<'static> {
-    let limits = limits(running.keyspace());
-    let is_clamped = limits.format >= Format::V2
-        && limits.memory_bytes < running.keyspace().limits().script_max_memory;
     INTERPRETER.with_borrow_mut(|interpreter| {
-        let reply = match start(interpreter, limits, running) {
+        let Some((result, limits)) = attempt::run(interpreter, running, start) else {
+            interpreter.rest();
+            // The second attempt gives the reply.
+            return Reply::Null;
+        };
+        let is_clamped = limits.format >= Format::V2
+            && limits.memory_bytes < running.keyspace().limits().script_max_memory;
+        let reply = match result {
             Ok(value) => reply::of_value(interpreter.heap(), value, running.resp3),
 Err(Failure::Memory) if is_clamped => Reply::error(format_args!(
                 "OOM the script was ended: it needs more than the {} MiB that the nodes have free. Its writes so far \

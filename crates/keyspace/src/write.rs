@@ -332,7 +332,10 @@ impl Keyspace {
             let version = item.occupied().version();
             self.versions.note_removal(db, hash, version);
             self.notices.expired(db, item.key());
+            // A sweep adds no data, so all large values that it removes can wait to be freed elsewhere.
+            let waiting_bytes = std::mem::take(&mut self.discarded_bytes);
             self.keep_or_drop(db, item);
+            self.discarded_bytes += waiting_bytes;
             removed += 1;
         }
         removed

@@ -14,13 +14,14 @@
 //!
 //! A command that waits for a key is one that is tried until it finds something: see `waits`.
 //!
+//! Slow reads and writes leave the turn as a job ([`Outputs::job`]). Ticks, messages and appends go on meanwhile. Requests
+//! that need the keyspace wait without a timeout, and the nodes that forwarded some are notified at each tick.
+//!
 //! Invariants:
 //! - Each request of a session gets one response.
 //! - A request that writes is handed to a log again only where it is certain that what was done before has no effect.
 //!   That is never guessed.
 
-mod answers;
-mod effects;
 mod guests;
 mod hand_over;
 mod inputs;
@@ -42,10 +43,11 @@ use std::time::Duration;
 use base::{Format, NodeId, ReplicaId, ShardId};
 use keyspace::Settings;
 use meta::{ReplicaProgress, ReplicaStatus};
-use shard::{Effects, Mark, Origin, Request, Shard};
+use shard::{Effects, Job, JobDone, Mark, Origin, Refusal, Request, Response, Shard};
 use wal::WalError;
 
-use guests::Guests;
+use crate::transfer::Wanted;
+use guests::{Guests, is_guest};
 use hand_over::HandOver;
 pub use inputs::{FromPeer, Inputs, Leave, Order};
 use outside::TurnClock;
@@ -74,6 +76,8 @@ pub struct TurnConfig {
     pub format: Format,
     /// Reads that may look at more of the data are run elsewhere.
     pub short_read_bytes: usize,
+    /// Committed commands are applied in the turn up to this [cost](commands::cost), and elsewhere beyond it.
+    pub apply_allowance: usize,
     /// Requests of sessions that wait for the leader, or for its answer, may take so many bytes, all shards of the node
     /// together, and those that other nodes forwarded here as many again; above that requests are refused.
     pub forward_limit_bytes: usize,
@@ -96,8 +100,9 @@ pub struct Turn {
     memory: memory::Memory,
     /// What matters to data of the newest settings that this node knows.
     settings: Option<Arc<Settings>>,
-    /// Long reads are under way. Nothing is applied meanwhile; all else goes on, the heartbeats above all.
-    reads_long: bool,
+    worker: Worker,
+    /// A tick came while the keyspace was away, so expiry, eviction and checks are still to be done.
+    upkeep_is_due: bool,
     /// What other shards leave of the bytes that requests may take.
     limit_bytes: usize,
     routes: Routes,
@@ -117,6 +122,25 @@ struct Unpersisted {
     mark: Option<Mark>,
     forgotten: Vec<ReplicaId>,
 }
+
+/// The cycle of a job. The two states after it keep a series of jobs from starving other users of the keyspace.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Worker {
+    /// Committed entries are applied in this state only.
+    Idle,
+    /// A job is outstanding.
+    Busy,
+    /// The job is done. A snapshot that waited for it goes first, then the entries committed meanwhile.
+    Done,
+    /// Those are applied. The rest of the turn serves reads, blocked clients and upkeep.
+    CaughtUp,
+}
+
+/// A follower takes no entries while committed ones of this size wait to be applied.
+const UNAPPLIED_BYTES: usize = 256 << 20;
+
+/// Replicating entries of this size may take longer than a forwarding node waits in silence.
+const SLOW_REPLICATION_BYTES: usize = 4 << 20;
 
 /// Whether the log takes the shard's records.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -150,7 +174,8 @@ impl Turn {
             sweeping: false,
             memory: memory::Memory::new(Arc::new(crate::NodeMemory::new(1))),
             settings: None,
-            reads_long: false,
+            worker: Worker::Idle,
+            upkeep_is_due: false,
             guests: Guests::default(),
             waits: Waits::default(),
             hand_over: HandOver::default(),
@@ -196,6 +221,11 @@ impl Turn {
     /// Whether the replica of this node leads.
     pub fn leads(&self) -> bool {
         self.shard.as_ref().is_some_and(Shard::is_leader)
+    }
+
+    /// Whether a job is applying an entry, so that the keyspace must not be used.
+    pub fn is_applying(&self) -> bool {
+        self.shard.as_ref().is_some_and(Shard::is_applying)
     }
 
     /// The node that leads, as far as is known here.
@@ -244,6 +274,9 @@ impl Turn {
         out: &mut Outputs,
     ) -> bool {
         out.next_turn = None;
+        if let Some(done) = inputs.job.take() {
+            self.finish_job(done, outside);
+        }
         if self.log_state == LogState::Failed {
             return false;
         }
@@ -264,7 +297,9 @@ impl Turn {
         }
         if !inputs.from_peers.is_empty() {
             let now = clock.now(outside).monotonic;
-            let takes = self.log_state == LogState::Takes && !outside.is_congested();
+            let unapplied = self.shard.as_ref().map_or(0, Shard::unapplied_bytes);
+            let keeps_up = unapplied <= self.memory.buffer_bytes(UNAPPLIED_BYTES);
+            let takes = keeps_up && self.log_state == LogState::Takes && !outside.is_congested();
             let mut size = 0;
             for news in inputs.from_peers.drain(..) {
                 if let (FromPeer::Raft { bytes, .. }, Some(shard)) = (&news, &mut self.shard) {
@@ -275,20 +310,25 @@ impl Turn {
                 self.hear(news, now, &mut inputs.requests, &inputs.leaves, out);
             }
         }
-        if let Some(done) = inputs.long_reads.take() {
-            self.reads_long = false;
-            // While they run no replica goes.
-            if let Some(shard) = &mut self.shard {
-                shard.long_reads_done(done, &mut self.effects);
+        if self.worker == Worker::Done && !outside.is_keyspace_wanted() {
+            self.worker = Worker::Idle;
+            if !self.settle(false, &mut clock, outside, out) {
+                return false;
+            }
+            if self.worker == Worker::Idle {
+                self.worker = Worker::CaughtUp;
             }
         }
-        let reads_long = self.reads_long;
-        let may_obey = |order: &mut Order| !reads_long || !order.replaces_state();
+        let is_free = matches!(self.worker, Worker::Idle | Worker::CaughtUp);
+        let may_obey = |order: &mut Order| is_free || !order.replaces_state();
         for order in inputs.orders.extract_if(.., may_obey) {
             self.obey(order, &mut clock, outside, out);
         }
         self.note_leader();
-        if tick {
+        self.upkeep_is_due |= tick;
+        if self.upkeep_is_due && !self.is_applying() {
+            // A long apply has hidden the tick from `settle`.
+            self.sweeping |= !tick;
             self.adopt_settings(&mut clock, outside);
             if let Some(shard) = &mut self.shard
                 && self.log_state == LogState::Takes
@@ -312,17 +352,20 @@ impl Turn {
             self.held = None;
             self.memory.waits_since = None;
         }
-        if !self.settle(tick, &mut clock, outside) {
+        if !self.settle(tick, &mut clock, outside, out) {
             return false;
         }
-        if self.shard.as_ref().is_some_and(Shard::has_reads) {
+        if self.shard.as_ref().is_some_and(Shard::has_reads) && !self.is_applying() {
             self.read(outside, out);
-            if !self.settle(false, &mut clock, outside) {
+            if !self.settle(false, &mut clock, outside, out) {
                 return false;
             }
         }
         self.note_leader();
-        self.account_memory(tick, outside);
+        if !self.is_applying() {
+            let is_due = std::mem::take(&mut self.upkeep_is_due);
+            self.account_memory(is_due, outside);
+        }
         self.hand_out(&mut clock, outside, out);
         if !self.waits.is_empty() || !inputs.leaves.is_empty() || !self.effects.touched.is_empty() {
             let Inputs {
@@ -340,7 +383,20 @@ impl Turn {
                 .send(now, followed, || outside.draw(), &mut out.outbox);
         }
         out.next_turn = self.shard.as_ref().and_then(Shard::holds_back_until);
+        if self.worker == Worker::CaughtUp {
+            self.worker = Worker::Idle;
+            return true;
+        }
         self.has_more(&inputs.requests, &mut clock, outside, out)
+    }
+
+    fn finish_job(&mut self, done: JobDone, outside: &mut impl Outside) {
+        self.worker = Worker::Done;
+        let shard = self.shard.as_mut().expect("a replica outlives its job");
+        outside.write_keyspace(|keyspace| shard.finish_job(done, keyspace, &mut self.effects));
+        self.routes.learn(shard.applied_term(), &mut self.effects);
+        // The next job may begin before the end of the turn.
+        self.account_memory(self.upkeep_is_due, outside);
     }
 
     /// Whether another turn would do something that this one has not.
@@ -387,7 +443,8 @@ impl Turn {
             shard.tick(now, &mut self.effects);
             self.hand_over.tick(shard, &self.config, now);
         }
-        if self.reads_long {
+        let in_flight = self.shard.as_ref().map_or(0, Shard::in_flight_bytes);
+        if self.worker != Worker::Idle || in_flight > SLOW_REPLICATION_BYTES {
             for node in self.guests.nodes() {
                 out.outbox.put_working(node, self.config.shard);
             }
@@ -473,7 +530,13 @@ impl Turn {
 
     /// Has the replica do all that it can, and the log take what there is for it. Tells whether things
     /// may go on.
-    fn settle(&mut self, tick: bool, clock: &mut TurnClock, outside: &mut impl Outside) -> bool {
+    fn settle(
+        &mut self,
+        tick: bool,
+        clock: &mut TurnClock,
+        outside: &mut impl Outside,
+        out: &mut Outputs,
+    ) -> bool {
         let effects = &mut self.effects;
         let mut sweeps = 0;
         let mut retries = tick;
@@ -493,7 +556,7 @@ impl Turn {
                     }
                 }
                 shard.advance(effects);
-                has_committed = shard.has_committed() && !self.reads_long;
+                has_committed = shard.has_committed() && self.worker == Worker::Idle;
             }
             if !effects.records.is_empty() && (self.log_state == LogState::Takes || retries) {
                 match outside.append(&mut effects.records) {
@@ -529,12 +592,16 @@ impl Turn {
             }
             if let Some(shard) = &mut self.shard
                 && shard.has_committed()
-                && !self.reads_long
+                && self.worker == Worker::Idle
             {
                 let routes = &mut self.routes;
-                outside.write_keyspace(|keyspace| {
-                    shard.apply(keyspace, |id| routes.commands_of(id), effects);
+                let allowance = self.config.apply_allowance;
+                out.job = outside.apply(|keyspace| {
+                    shard.apply(keyspace, allowance, |id| routes.commands_of(id), effects)
                 });
+                if out.job.is_some() {
+                    self.worker = Worker::Busy;
+                }
                 routes.learn(shard.applied_term(), effects);
             }
         }
@@ -549,15 +616,15 @@ impl Turn {
         let random = outside.draw();
         let short_bytes = self.config.short_read_bytes;
         // What was committed while others ran was applied before the next ones run.
-        let may_begin = !self.reads_long;
+        let may_begin = matches!(self.worker, Worker::Idle | Worker::CaughtUp);
         shard.note_log(self.log_state == LogState::Takes && outside.has_room(0));
         outside.read_keyspace(|keyspace| {
             shard.answer_reads(now, keyspace, random, short_bytes, effects);
-            if may_begin {
-                out.long_reads = shard.take_long_reads(keyspace, random, short_bytes);
+            if may_begin && let Some(reads) = shard.take_long_reads(keyspace, random, short_bytes) {
+                out.job = Some(Job::Read(reads));
+                self.worker = Worker::Busy;
             }
         });
-        self.reads_long |= out.long_reads.is_some();
         shard.confirm_reads(outside.now().monotonic, effects);
         let unsettled = shard.take_unsettled();
         if !unsettled.is_empty() || shard.wants_stamp() {
@@ -567,5 +634,94 @@ impl Turn {
             // They need no origin: what only reads is asked again.
             shard.propose(now, random, unsettled, |_| None, effects);
         }
+    }
+
+    /// Empties the effects.
+    fn hand_out(&mut self, clock: &mut TurnClock, outside: &mut impl Outside, out: &mut Outputs) {
+        let shard = self.config.shard;
+        for (to, message) in self.effects.messages.drain(..) {
+            out.outbox.put_raft(to, shard, &message);
+        }
+        if !self.effects.responses.is_empty() {
+            let mut responses = std::mem::take(&mut self.effects.responses);
+            for response in responses.drain(..) {
+                if self.waits.has(response.ticket) {
+                    self.tried(response, clock.now(outside).monotonic, out);
+                } else if is_guest(response.ticket) {
+                    self.answer_guest(&response, out);
+                } else {
+                    self.answer(response, clock, outside, out);
+                }
+            }
+            self.effects.responses = responses;
+        }
+        out.discarded.append(&mut self.effects.discarded);
+        let replaced = self.effects.replaced.take();
+        out.replaced.extend(replaced.map(|replaced| *replaced));
+        out.changes.append(&mut self.effects.changes);
+        self.hand_out_notices(out);
+        out.wants_snapshot = false;
+        out.fetch = None;
+        out.purged = self.effects.purged.take().or(out.purged);
+        if let Some(shard) = &mut self.shard {
+            out.entries = shard.wanted_entries();
+            out.wants_snapshot = shard.wants_snapshot();
+            out.fetch = shard
+                .incoming()
+                .map(|incoming| Wanted::new(shard, incoming));
+            if std::mem::take(&mut self.effects.map_changed) {
+                out.map = shard.map().cloned();
+            }
+        }
+    }
+
+    fn hand_out_notices(&mut self, out: &mut Outputs) {
+        if self.effects.notices.is_empty() {
+            return;
+        }
+        out.notices.append(&mut self.effects.notices);
+        out.noticed_by.clear();
+        if let Some(shard) = self.shard.as_ref().filter(|shard| shard.is_leader()) {
+            let members = shard.membership().members().iter();
+            out.noticed_by.extend(members.map(|member| member.node));
+        }
+    }
+
+    /// The replica is done with a request of a session here.
+    fn answer(
+        &mut self,
+        mut response: Response,
+        clock: &mut TurnClock,
+        outside: &mut impl Outside,
+        out: &mut Outputs,
+    ) {
+        let is_certain = matches!(response.outcome, Err(Refusal::NotLeader { .. }));
+        if is_certain && !response.commands.is_empty() {
+            let request = Request {
+                ticket: response.ticket,
+                commands: response.commands,
+            };
+            let now = clock.now(outside).monotonic;
+            self.routes.take_back(request, now);
+            return;
+        }
+        self.routes.answered_here(response.ticket);
+        response.commands.clear();
+        out.responses.push(response);
+    }
+
+    /// The replica is done with a request of another node.
+    fn answer_guest(&mut self, response: &Response, out: &mut Outputs) {
+        let Some(Origin { node, id }) = self.guests.leave(response.ticket) else {
+            return;
+        };
+        let leader = self.leader();
+        let outcome = match &response.outcome {
+            // What is known now may be more than what was known then.
+            Err(Refusal::NotLeader { .. }) => &Err(Refusal::NotLeader { leader }),
+            outcome => outcome,
+        };
+        let shard = self.config.shard;
+        out.outbox.put_forwarded(node, shard, id, outcome);
     }
 }

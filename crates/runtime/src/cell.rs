@@ -1,23 +1,24 @@
 //! One shard as the threads of a node share it.
 
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, TryLockError};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use base::{Clock, Db, Moment, NodeId, Rng, ShardId};
-use keyspace::{Classes, Keyspace};
+use keyspace::Keyspace;
 use meta::ReplicaStatus;
 use node::transfer::Wanted;
 use node::{
     FromPeer, Inputs, Lease, Leave, LogNumber, Order, Outputs, Outside, Position, ReplayCost, Turn,
 };
-use shard::{LongReadsDone, Request, Shard};
+use shard::{Job, JobDone, Request, Shard};
 use tokio::sync::{Notify, oneshot};
 use wal::WalError;
 
 use crate::clock::SystemClock;
 use crate::log::LogWriter;
-use crate::long_reads::Gate;
+use crate::shared_keyspace::SharedKeyspace;
+use crate::worker::Worker;
 
 /// A shard: its keyspace, which any core reads, what has come in for it, and its [`Turn`], which one
 /// thread at a time takes.
@@ -28,7 +29,7 @@ use crate::long_reads::Gate;
 /// take a turn once it has let go.
 pub(crate) struct Cell {
     shard: ShardId,
-    keyspace: RwLock<Keyspace>,
+    pub(crate) keyspace: SharedKeyspace,
     pub(crate) lease: Lease,
     /// Whether the shard has a leader that serves, here or elsewhere.
     serves: AtomicBool,
@@ -56,16 +57,15 @@ pub(crate) struct Cell {
     /// [`Turn::awaited_of_log`]; the greatest number for none.
     awaited_of_log: AtomicU64,
     turn: Mutex<Holder>,
-    /// Closed while long reads are under way.
-    pub(crate) gate: Gate,
+    pub(crate) worker: Worker,
+    /// The number of threads that wait for the end of a job.
+    wanted: AtomicUsize,
     /// [`Turn::memory_guard_bytes`]; 0 for none.
     pub(crate) memory_guard: AtomicUsize,
     /// The time spent applying entries since the last snapshot began.
     replay_nanos: AtomicU64,
     /// What requests take that wait.
     waiting: Share,
-    /// Which notices the keyspace is to gather.
-    notices: AtomicU16,
 }
 
 /// The bytes that a shard takes up of something, beside those of all shards of the node.
@@ -107,12 +107,17 @@ struct Inbox {
     inputs: Inputs,
     /// What that takes that came from peers.
     peer_bytes: usize,
+    /// The result of a job, and the keyspace that it had.
+    job: Option<(JobDone, Arc<Keyspace>)>,
     /// Callers of [`Cell::position`].
     probes: Vec<oneshot::Sender<Position>>,
 }
 
 /// What peers sent and no turn has taken yet takes no more than so much: more than a leader has on its way to a replica.
 const PEER_BYTES: usize = 80 << 20;
+
+/// How often a snapshot checks whether a job has ended.
+const JOB_POLL: Duration = Duration::from_millis(1);
 
 /// What only the holder of the turn touches.
 struct Holder {
@@ -164,7 +169,7 @@ impl Cell {
     pub(crate) fn new(turn: Turn, keyspace: Keyspace, random: Rng, waiting: Share) -> Cell {
         Cell {
             shard: turn.config().shard,
-            keyspace: RwLock::new(keyspace),
+            keyspace: SharedKeyspace::new(keyspace),
             lease: Lease::default(),
             serves: AtomicBool::new(false),
             began_to_serve: Notify::new(),
@@ -190,18 +195,12 @@ impl Cell {
                 inputs: Inputs::default(),
                 told: Told::default(),
             }),
-            gate: Gate::default(),
+            worker: Worker::default(),
+            wanted: AtomicUsize::new(0),
             memory_guard: AtomicUsize::new(0),
             replay_nanos: AtomicU64::new(0),
             waiting,
-            notices: AtomicU16::default(),
         }
-    }
-
-    /// From now on whoever changes the keyspace has it gather notices of these classes. A change that is seen by a read which
-    /// begins after this is one of them, or the read has seen it.
-    pub(crate) fn want_notices(&self, classes: Classes) {
-        self.notices.store(classes.bits(), Ordering::Release);
     }
 
     /// Which shard it is.
@@ -233,25 +232,46 @@ impl Cell {
         }
     }
 
-    /// The keyspace, whether it is up to date or not.
-    pub(crate) fn keyspace_as_is(&self) -> RwLockReadGuard<'_, Keyspace> {
-        self.keyspace.read().expect("no holder of this lock panics")
+    /// Runs short `work` with exclusive access to the keyspace. Waits for a running job, so cores must not call it.
+    pub(crate) fn with_keyspace<R>(
+        &self,
+        log: &LogWriter,
+        work: impl FnOnce(&mut Keyspace) -> R,
+    ) -> R {
+        let (result, has_waited) = self.after_job(|| (), |(), keyspace| work(keyspace));
+        if has_waited {
+            log.wake_shards();
+        }
+        result
     }
 
-    /// Runs `work` on the keyspace and nothing else at the same time; must be short. Waits until no long reads
-    /// are under way.
-    pub(crate) fn with_keyspace<R>(&self, work: impl FnOnce(&mut Keyspace) -> R) -> R {
-        let _passed = self.gate.pass();
-        self.change_keyspace(work)
-    }
-
-    fn change_keyspace<R>(&self, work: impl FnOnce(&mut Keyspace) -> R) -> R {
-        let mut keyspace = self
-            .keyspace
-            .write()
-            .expect("no holder of this lock panics");
-        keyspace.want_notices(Classes::of_bits(self.notices.load(Ordering::Acquire)));
-        work(&mut keyspace)
+    /// Runs `work` under the guard that `lock` returns, once no job has the keyspace. Also returns whether it had to wait:
+    /// the shard then needs a turn to go on.
+    fn after_job<G, R>(
+        &self,
+        lock: impl Fn() -> G,
+        work: impl FnOnce(&G, &mut Keyspace) -> R,
+    ) -> (R, bool) {
+        let mut work = Some(work);
+        let mut attempt = || {
+            let guard = lock();
+            let work = |keyspace: &mut Keyspace| Some(work.take()?(&guard, keyspace));
+            self.keyspace.write(work, |_| false)?
+        };
+        if let Some(result) = attempt() {
+            return (result, false);
+        }
+        self.wanted.fetch_add(1, Ordering::SeqCst);
+        loop {
+            // The guard may be the turn, which must stay free for the heartbeats.
+            if self.keyspace.write(|_| (), |()| false).is_some()
+                && let Some(result) = attempt()
+            {
+                self.wanted.fetch_sub(1, Ordering::SeqCst);
+                return (result, true);
+            }
+            std::thread::sleep(JOB_POLL);
+        }
     }
 
     /// Runs `work` between two turns, when the keyspace is exactly that after the last entry that the
@@ -261,15 +281,10 @@ impl Cell {
         &self,
         work: impl FnOnce(Option<&Shard>, &mut Keyspace) -> R,
     ) -> R {
-        let _wish = self.gate.wish();
-        loop {
-            // Long reads may be under way; nobody waits for those while he holds the turn.
-            drop(self.gate.pass());
-            let holder = self.turn.lock().expect("no holder of this lock panics");
-            if let Some(_passed) = self.gate.try_pass() {
-                return self.change_keyspace(|keyspace| work(holder.turn.shard(), keyspace));
-            }
-        }
+        let work = |holder: &MutexGuard<'_, Holder>, keyspace: &mut Keyspace| {
+            work(holder.turn.shard(), keyspace)
+        };
+        self.after_job(|| lock(&self.turn), work).0
     }
 
     /// What a snapshot of the replica would save and cost.
@@ -277,7 +292,7 @@ impl Cell {
         ReplayCost {
             shard: self.shard,
             replay: Duration::from_nanos(self.replay_nanos.load(Ordering::Relaxed)),
-            memory_bytes: self.keyspace_as_is().memory_used() as u64,
+            memory_bytes: self.keyspace.metrics().memory_used as u64,
         }
     }
 
@@ -292,9 +307,17 @@ impl Cell {
         self.replay_nanos.store(0, Ordering::Relaxed);
     }
 
-    /// What long reads gave is for the next turn.
-    pub(crate) fn end_long_reads(&self, done: LongReadsDone) {
-        self.inbox().inputs.long_reads = Some(done);
+    /// Runs `work`, which applies entries, and adds its time to the replay cost.
+    pub(crate) fn count_replay_cost<R>(&self, work: impl FnOnce() -> R) -> R {
+        let started = Instant::now();
+        let result = work();
+        self.add_replay_cost(started.elapsed());
+        result
+    }
+
+    /// The next turn takes the result of the job, and the keyspace.
+    pub(crate) fn end_job(&self, done: JobDone, keyspace: Arc<Keyspace>) {
+        self.inbox().job = Some((done, keyspace));
         self.note_work();
     }
 
@@ -462,11 +485,15 @@ impl Cell {
         take(&mut came.leaves, &mut inputs.leaves);
         take(&mut came.from_peers, &mut inputs.from_peers);
         take(&mut came.orders, &mut inputs.orders);
-        if came.long_reads.is_some() {
-            inputs.long_reads = came.long_reads.take();
-        }
         inbox.peer_bytes = 0;
-        std::mem::take(&mut inbox.probes)
+        let (job, probes) = (inbox.job.take(), std::mem::take(&mut inbox.probes));
+        // A reader of the keyspace may want the inbox.
+        drop(inbox);
+        if let Some((done, keyspace)) = job {
+            self.keyspace.restore(keyspace);
+            inputs.job = Some(done);
+        }
+        probes
     }
 
     /// Tells other threads how the shard stands now.
@@ -504,7 +531,7 @@ impl Cell {
             let status = turn.status();
             let learners = status.as_ref().map_or(0, ReplicaStatus::caught_up_learners);
             self.caught_up_learners.store(learners, Ordering::Relaxed);
-            if let Ok(keyspace) = self.keyspace.try_read() {
+            if let Some(keyspace) = self.keyspace.read() {
                 let keys = Db::all().map(|db| keyspace.len(db)).sum();
                 self.keys.store(keys, Ordering::Relaxed);
             }
@@ -529,6 +556,8 @@ fn take<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+const NO_JOB: &str = "a turn leaves the keyspace to its job";
 
 /// What a turn reaches.
 struct Surroundings<'t> {
@@ -579,15 +608,22 @@ impl Outside for Surroundings<'_> {
     }
 
     fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut Keyspace) -> R) -> R {
-        self.cell.change_keyspace(|keyspace| {
-            let started = Instant::now();
-            let outcome = work(keyspace);
-            self.cell.add_replay_cost(started.elapsed());
-            outcome
-        })
+        self.cell.keyspace.write(work, |_| false).expect(NO_JOB)
+    }
+
+    fn apply(&mut self, work: impl FnOnce(&mut Keyspace) -> Option<Job>) -> Option<Job> {
+        let work = |keyspace: &mut Keyspace| self.cell.count_replay_cost(|| work(keyspace));
+        self.cell
+            .keyspace
+            .write(work, Option::is_some)
+            .expect(NO_JOB)
+    }
+
+    fn is_keyspace_wanted(&self) -> bool {
+        self.cell.wanted.load(Ordering::SeqCst) > 0
     }
 
     fn read_keyspace<R>(&mut self, work: impl FnOnce(&Keyspace) -> R) -> R {
-        work(&self.cell.keyspace_as_is())
+        work(&self.cell.keyspace.read().expect(NO_JOB))
     }
 }

@@ -60,7 +60,7 @@ impl Store {
     /// Tells the shards which notices are wanted.
     pub(crate) fn order_notices(&self) {
         let classes = Classes::of_bits(self.notices.wanted.load(Ordering::Relaxed));
-        self.for_each_cell(|cell| cell.want_notices(classes));
+        self.for_each_cell(|cell| cell.keyspace.want_notices(classes));
     }
 
     /// Hands out what a turn had to tell.

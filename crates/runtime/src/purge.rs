@@ -2,7 +2,7 @@
 //!
 //! mimalloc releases a page only when the thread that allocated it calls into the allocator. Large values and flushed
 //! databases are freed on another thread, so an idle node would keep their memory. A purge visits the threads that
-//! allocate data: the cores, and the thread that loads received snapshots.
+//! allocate data: the cores, the workers, and the thread that loads received snapshots.
 
 use std::time::Duration;
 
@@ -110,6 +110,9 @@ impl Store {
     fn send_purge(&self, purge: Purge) {
         for core in 0..self.cores() {
             self.mailbox(core).post(Message::Purge(purge.clone()));
+        }
+        for cell in self.running().iter().flat_map(|running| &running.cells) {
+            cell.worker.purge(purge.clone());
         }
         if let Some(threads) = self.traffic.snapshots() {
             threads.transfers.purge(purge);

@@ -371,7 +371,7 @@ impl Worker {
                 break Failure::Stopped;
             }
             let began = Instant::now();
-            let step = cell.with_keyspace(|keyspace| {
+            let step = cell.with_keyspace(&self.running.log, |keyspace| {
                 let extra = began.elapsed().as_micros() / WAIT_PER_STEP.as_micros();
                 let mut steps = (0..=extra.min(EXTRA_STEPS)).map(|_| making.step(keyspace));
                 steps.find(|step| *step != Step::More).unwrap_or(Step::More)
@@ -389,7 +389,8 @@ impl Worker {
             // leaves them half of the time at least.
             std::thread::sleep(began.elapsed().min(PAUSE_MOST));
         };
-        let abandoned = cell.with_keyspace(|keyspace| making.abandon(Some(keyspace)));
+        let abandoned =
+            cell.with_keyspace(&self.running.log, |keyspace| making.abandon(Some(keyspace)));
         if let Err(error) = abandoned {
             warn!(%error, "cannot remove an unfinished snapshot");
         }

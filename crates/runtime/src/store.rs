@@ -1,11 +1,10 @@
 //! What all threads of a node share: its shards, once it has some, and the way to them.
 
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use base::{NodeId, ShardId};
-use keyspace::Keyspace;
+use base::{Clock, Db, NodeId, ShardId};
 use meta::{ClusterMap, ReplicaStatus};
 use node::transfer::Settings;
 use node::{Order, Outputs, ReadView, TurnConfig};
@@ -16,13 +15,14 @@ use crate::capture::Captures;
 use crate::cell::{Cell, ShardStatus, Taken};
 use crate::clock::SystemClock;
 use crate::log::{LogWriter, Woken};
-use crate::long_reads;
 use crate::mailbox::{Mailbox, Message};
 use crate::notices::Notices;
 use crate::saves::Saves;
 use crate::settings::Known;
+use crate::shared_keyspace::{KeyspaceGuard, KeyspaceMetrics};
 use crate::snapshots::SnapshotThreads;
 use crate::traffic::Traffic;
+use crate::worker;
 
 /// What a store is told when it is made.
 #[derive(Clone, Debug)]
@@ -92,7 +92,7 @@ pub(crate) struct Running {
 
 /// A shard's keyspace as it is right now, for reads. Writes wait while it is held, so it must be
 /// short and never across an `.await`.
-pub type ReadGuard<'s> = ReadView<'s, RwLockReadGuard<'s, Keyspace>, SystemClock>;
+pub type ReadGuard<'s> = ReadView<'s, KeyspaceGuard<'s>, SystemClock>;
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -196,25 +196,42 @@ impl Store {
 
     /// The keyspace of a shard for reading, if its reads are linearizable now. What they give may be shown
     /// if [`ReadView::still_valid`] says so after them. `None` where this node does not lead the shard
-    /// or may not read without asking: [`Core::submit`](crate::Core::submit) takes reads too.
+    /// or may not read without asking, and during a long apply: [`Core::submit`](crate::Core::submit) takes reads too.
     pub fn read(&self, shard: usize) -> Option<ReadGuard<'_>> {
         let cell = &self.running()?.cells[shard];
-        cell.lease.read(cell.keyspace_as_is(), self.clock)
+        cell.lease.read(cell.keyspace.read()?, self.clock)
     }
 
     /// The keyspace of a shard as the replica here has it, for clients that take what may be old. `None`
-    /// without a replica that has something.
+    /// without a replica that has something, and during a long apply.
     pub fn read_stale(&self, shard: usize) -> Option<ReadGuard<'_>> {
         let cell = self.running()?.cells.get(shard)?;
         let status = cell.status();
         let has_data = status.applied > 0 && !status.quarantined;
-        has_data.then(|| cell.lease.read_stale(cell.keyspace_as_is(), self.clock))
+        self.read_for_status(shard).filter(|_| has_data)
     }
 
-    /// The keyspace of a shard, whether it is up to date or not: for figures, not for clients' reads.
+    /// The keyspace of a shard, whether it is up to date or not: for estimates, not for clients' reads. `None` during a
+    /// long apply.
     pub fn read_for_status(&self, shard: usize) -> Option<ReadGuard<'_>> {
         let cell = self.running()?.cells.get(shard)?;
-        Some(cell.lease.read_stale(cell.keyspace_as_is(), self.clock))
+        Some(cell.lease.read_stale(cell.keyspace.read()?, self.clock))
+    }
+
+    /// The metrics of each shard's keyspace. During a long apply they are those at its start.
+    pub fn keyspace_metrics(&self) -> impl Iterator<Item = KeyspaceMetrics> {
+        let cells = self
+            .running()
+            .into_iter()
+            .flat_map(|running| &running.cells);
+        cells.map(|cell| cell.keyspace.metrics())
+    }
+
+    /// The estimated average TTL of the expiring keys of a shard. During a long apply it is the last estimate.
+    pub fn average_ttl_millis(&self, shard: usize, db: Db) -> u64 {
+        self.cell(shard)
+            .keyspace
+            .average_ttl_millis(db, self.clock.now())
     }
 
     /// Half a heartbeat has passed. Called by a timer.
@@ -336,8 +353,8 @@ impl Store {
             .expect("turns are taken with shards that exist");
         let cell = &running.cells[shard];
         cell.turn(&self.clock, &running.log, out, |out, told| {
-            if let Some(reads) = out.long_reads.take() {
-                long_reads::begin(running, cell, reads);
+            if let Some(job) = out.job.take() {
+                worker::start(running, shard, job);
             }
             self.hand_out_notices(cell.shard(), out);
             self.traffic.carry_out(cell, &running.log, out, told);
@@ -357,6 +374,7 @@ impl Store {
             hash_seed: map.hash_seed,
             format: self.format().max(map.format()),
             short_read_bytes: commands::SHORT_BYTES,
+            apply_allowance: commands::SHORT_BYTES,
             forward_limit_bytes: config.forward_limit_bytes,
             catch_up_bytes: (config.catch_up_bytes / map.shards as usize).max(1 << 20),
         }

@@ -130,6 +130,11 @@ impl Interpreter {
         &self.machine.heap
     }
 
+    /// The steps that the last script left unused.
+    pub fn steps_left(&self) -> u64 {
+        self.machine.fuel
+    }
+
     /// Whether a text is a script.
     ///
     /// # Errors

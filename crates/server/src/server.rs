@@ -13,7 +13,7 @@ use base::{Clock, ClusterId, NodeId, Timestamp};
 use commands::Reply;
 use keyspace::Keyspace;
 use resp::Limits;
-use runtime::{Core, ReadGuard, Store, SystemClock};
+use runtime::{Core, Store, SystemClock};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::net::TcpStream;
 
@@ -408,27 +408,22 @@ impl Shared {
 
     fn all_totals(&self) -> Totals {
         let mut totals = Totals::of(self.stats.iter().map(|stats| &**stats));
-        for keyspace in self.keyspaces() {
-            let lookups = keyspace.lookups();
+        for keyspace in self.store().keyspace_metrics() {
+            let lookups = keyspace.lookups;
             totals.hits += lookups.hits;
             totals.misses += lookups.misses;
-            totals.expired += keyspace.expired_keys();
-            totals.evicted += keyspace.evicted_keys();
+            totals.expired += keyspace.expired_keys;
+            totals.evicted += keyspace.evicted_keys;
         }
         totals
-    }
-
-    /// The keyspaces of all shards, one after another; writes to one wait while it is looked at.
-    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = ReadGuard<'_>> {
-        let store = self.store();
-        (0..store.shards()).filter_map(|shard| store.read_for_status(shard))
     }
 
     /// The memory that the data takes, and the most that it was seen to take.
     pub(crate) fn memory_used(&self) -> (u64, u64) {
         let used = self
-            .keyspaces()
-            .map(|keyspace| keyspace.memory_used() as u64)
+            .store()
+            .keyspace_metrics()
+            .map(|keyspace| keyspace.memory_used as u64)
             .sum();
         let peak = self.memory_peak.fetch_max(used, Ordering::Relaxed);
         (used, peak.max(used))

@@ -1,12 +1,23 @@
-//! What a committed batch does to the keyspace.
+//! Applies committed entries to the keyspace.
+//!
+//! A turn applies commands until their estimated [`cost`] exceeds its allowance. The [`Batch`] then stops, between two
+//! commands or inside a script, and a worker finishes it ([`LongApply`](crate::LongApply)). The resulting state and
+//! replies do not depend on where it stopped.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use base::{Db, Format, Timestamp};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, apply_unheard};
-use commands::{Applied, Command, Handler, ReadContext, Reply, WriteContext, apply, eviction};
-use keyspace::{Budget, Keyspace, Lookups, NoTouch, Place, Sought};
+use commands::{
+    Applied, Command, Handler, ReadContext, Reply, SuspendedScript, WriteContext, apply,
+    attempt_script, cost, eviction,
+};
+use keyspace::{
+    ALL_CHANGED, Budget, Class, Classes, Keyspace, Lookups, NoTouch, Notice, Place, Sought,
+};
+use raft::eraftpb::Entry;
 
 use crate::effects::Effects;
 use crate::request::{Access, Commands, Request, Response};
@@ -18,67 +29,145 @@ const SWEEP_LIMIT: usize = 256;
 /// Budgets count flushed data as gone. Once an entry has added this much after a flush, it frees that data itself.
 const REFILL_BYTES: usize = 16 << 20;
 
-/// Runs one batch. `requests` are those that it was made of, or none on a replica that did not
-/// propose it; the keyspace ends up the same either way.
-pub(crate) fn apply_batch(
-    index: u64,
-    bytes: &[u8],
-    requests: Vec<Request>,
-    keyspace: &mut Keyspace,
-    effects: &mut Effects,
-) {
-    let mut batch = Batch::begin(index, bytes, keyspace);
-    for request in requests {
-        let Request {
-            ticket,
-            mut commands,
-        } = request;
-        let replies = batch.answer(&commands, keyspace, effects);
-        commands.clear();
-        effects.responses.push(Response {
-            ticket,
-            outcome: Ok(replies),
-            commands,
-        });
-    }
-    batch.finish(keyspace, effects);
+/// The allowance with which a batch never stops.
+pub(crate) const UNLIMITED: usize = usize::MAX;
+
+/// The entries of a replica that are committed and not applied yet.
+#[derive(Default)]
+pub(crate) struct ApplyQueue {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+    /// A worker is finishing the entry before them.
+    pub(crate) is_suspended: bool,
+    /// The events that blocked clients wait for.
+    pub(crate) heeded: Classes,
+    /// The last entry that the log had at startup, until it is applied.
+    recovered: u64,
 }
 
-/// Runs a batch that another replica proposed. `forwarded` are requests of sessions here that are in it, in its order:
-/// how many commands stand before each, and its id. Their replies come in [`Effects::learnt`].
-pub(crate) fn apply_learning<'c>(
-    index: u64,
-    bytes: &[u8],
-    forwarded: impl Iterator<Item = (u32, u64, &'c Commands)>,
-    keyspace: &mut Keyspace,
-    effects: &mut Effects,
-) {
-    let mut batch = Batch::begin(index, bytes, keyspace);
-    for (before, id, commands) in forwarded {
-        while batch.position < u64::from(before) {
-            batch.apply_next(keyspace, apply_unheard, effects);
+impl ApplyQueue {
+    pub(crate) fn new(recovered: u64) -> ApplyQueue {
+        ApplyQueue {
+            recovered,
+            ..ApplyQueue::default()
         }
-        let replies = batch.answer(commands, keyspace, effects);
-        effects.learnt.push((id, replies));
     }
-    batch.finish(keyspace, effects);
+
+    pub(crate) fn extend(&mut self, entries: Vec<Entry>) {
+        self.bytes += entries.iter().map(Self::size_bytes).sum::<usize>();
+        self.entries.extend(entries);
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<Entry> {
+        let entry = self.entries.pop_front()?;
+        self.bytes -= Self::size_bytes(&entry);
+        Some(entry)
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.entries.clear();
+        self.bytes = 0;
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn size_bytes(entry: &Entry) -> usize {
+        size_of::<Entry>() + entry.data.len()
+    }
+
+    /// Drops the notifications of recovered entries, which may have been sent before the restart. Once all of those are
+    /// applied, invalidates the keys that clients have cached from stale reads.
+    pub(crate) fn drop_repeated_notices(
+        &mut self,
+        applied: u64,
+        last_index: u64,
+        keyspace: &Keyspace,
+        effects: &mut Effects,
+    ) {
+        if self.recovered == 0 {
+            return;
+        }
+        // A new leader may have replaced the last ones.
+        self.recovered = self.recovered.min(last_index);
+        effects.notices.retain(|(index, _)| *index > self.recovered);
+        if applied >= self.recovered {
+            tell_all_changed(std::mem::take(&mut self.recovered), keyspace, effects);
+        }
+    }
 }
 
-/// The commands of an entry that are still to run.
-struct Batch<'e> {
+/// Tells those who have copies of keys, if there are any, that all may be others now.
+pub(crate) fn tell_all_changed(index: u64, keyspace: &Keyspace, effects: &mut Effects) {
+    if keyspace.wanted_notices().contains(Class::Flushed) {
+        tell_all(index, ALL_CHANGED, effects);
+    }
+}
+
+/// Tells those who have copies of keys of something that concerns all of them.
+pub(crate) fn tell_all(index: u64, event: &'static str, effects: &mut Effects) {
+    let notice = Notice {
+        class: Class::Flushed,
+        event,
+        db: Db::default(),
+        key: Vec::new(),
+        text: Vec::new(),
+    };
+    effects.notices.push((index, vec![notice]));
+}
+
+/// Applies a whole entry of commands, for whose replies no client waits.
+pub(crate) fn replay(index: u64, bytes: &[u8], keyspace: &mut Keyspace, effects: &mut Effects) {
+    let (mut batch, mut allowance) = (Batch::begin(index, bytes, Vec::new(), keyspace), UNLIMITED);
+    batch
+        .run(bytes, std::iter::empty(), &mut allowance, keyspace, effects)
+        .expect("the allowance is unlimited");
+}
+
+/// The progress of one entry of commands.
+pub(crate) struct Batch {
     header: BatchHeader,
     index: u64,
-    /// How many have run.
+    /// The number of commands that have run.
     position: u64,
+    /// The encoded length of the others.
+    left_bytes: usize,
+    /// The unanswered requests that the entry was made of; none on a replica that did not propose it.
+    requests: VecDeque<Request>,
+    /// The number of forwarded requests that are answered.
+    learnt: usize,
+    /// The request in which the batch stopped.
+    answer: Option<Answer>,
+    /// The next command, if that is a script that has run in part.
+    script: Option<SuspendedScript>,
+    /// The data size after a flush in this entry, while its memory is not yet freed.
+    flushed_to: Option<usize>,
+}
+
+/// The replies to a request so far.
+#[derive(Default)]
+struct Answer {
+    /// The number of its commands that have run, and the encoded length of the reads among them.
+    done: usize,
+    read_bytes: usize,
+    replies: Vec<Reply<'static>>,
+    reply_bytes: usize,
+}
+
+/// Decodes the commands of an entry several at a time, so that their keys are prefetched together.
+struct Decoder<'e> {
+    index: u64,
     /// Those that are not decoded yet.
     bytes: &'e [u8],
-    /// The next ones, decoded together so that the memory of their keys is asked for together.
     decoded: Vec<Decoded<'e>>,
     next: usize,
     /// The arguments of all that are decoded.
     args: Vec<&'e [u8]>,
-    /// The data size after a flush in this entry, while its memory is not yet freed.
-    flushed_to: Option<usize>,
 }
 
 struct Decoded<'e> {
@@ -88,75 +177,130 @@ struct Decoded<'e> {
     /// What it will most likely look for, and where that belongs.
     key: (Db, &'e [u8]),
     place: Option<Place>,
+    /// The encoded length of the commands after it.
+    left_bytes: usize,
 }
 
 /// So many commands are decoded together.
 const DECODE_AT_ONCE: usize = Keyspace::PREFETCHED;
 
-impl<'e> Batch<'e> {
+impl Batch {
     /// The keyspace is at the time of the entry from then on.
-    fn begin(index: u64, mut bytes: &'e [u8], keyspace: &mut Keyspace) -> Batch<'e> {
+    pub(crate) fn begin(
+        index: u64,
+        mut bytes: &[u8],
+        requests: Vec<Request>,
+        keyspace: &mut Keyspace,
+    ) -> Batch {
         let header = BatchHeader::decode(&mut bytes)
             .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
         keyspace.set_stamp(header.stamp);
         keyspace.set_format(header.format);
         keyspace.set_budget(header.budget);
-        let (decoded, args) = (Vec::with_capacity(DECODE_AT_ONCE), Vec::new());
         Batch {
             header,
             index,
             position: 0,
-            bytes,
-            decoded,
-            next: 0,
-            args,
+            left_bytes: bytes.len(),
+            requests: requests.into(),
+            learnt: 0,
+            answer: None,
+            script: None,
             flushed_to: None,
         }
+    }
+
+    /// Runs the remaining commands, with which `payload` ends; `None` if `allowance` runs out first.
+    ///
+    /// `forwarded` lists the requests that this node forwarded into the entry, in order: the number of commands before
+    /// each, its id and its commands. Their replies go to [`Effects::learnt`].
+    pub(crate) fn run<'c>(
+        &mut self,
+        payload: &[u8],
+        forwarded: impl Iterator<Item = (u32, u64, &'c Commands)>,
+        allowance: &mut usize,
+        keyspace: &mut Keyspace,
+        effects: &mut Effects,
+    ) -> Option<()> {
+        let decoder = &mut Decoder {
+            index: self.index,
+            bytes: &payload[payload.len() - self.left_bytes..],
+            decoded: Vec::with_capacity(DECODE_AT_ONCE),
+            next: 0,
+            args: Vec::new(),
+        };
+        while let Some(mut request) = self.requests.pop_front() {
+            let Some(replies) =
+                self.answer(&request.commands, decoder, allowance, keyspace, effects)
+            else {
+                self.requests.push_front(request);
+                return None;
+            };
+            request.commands.clear();
+            effects.responses.push(Response {
+                ticket: request.ticket,
+                outcome: Ok(replies),
+                commands: request.commands,
+            });
+        }
+        for (before, id, commands) in forwarded.skip(self.learnt) {
+            while self.position < u64::from(before) {
+                self.apply_next(decoder, allowance, keyspace, apply_unheard, effects)?;
+            }
+            let replies = self.answer(commands, decoder, allowance, keyspace, effects)?;
+            effects.learnt.push((id, replies));
+            self.learnt += 1;
+        }
+        while self.left_bytes > 0 {
+            self.apply_next(decoder, allowance, keyspace, apply_unheard, effects)?;
+        }
+        self.finish(keyspace, effects);
+        Some(())
     }
 
     /// Runs the commands of a request, which are next, with the reads among them.
     fn answer(
         &mut self,
         commands: &Commands,
+        decoder: &mut Decoder<'_>,
+        allowance: &mut usize,
         keyspace: &mut Keyspace,
         effects: &mut Effects,
-    ) -> Vec<Reply<'static>> {
-        let mut reads: &[u8] = &commands.reads;
-        let BatchHeader { stamp, seed, .. } = self.header;
-        let context = move |db| ReadContext {
-            db,
-            now: stamp,
-            random: seed,
-        };
-        let mut replies = Vec::with_capacity(commands.len());
-        let mut reply_bytes = 0;
-        let mut read_args = Vec::new();
-        for access in &commands.order {
-            let full = reply_bytes > Response::LIMIT_BYTES;
+    ) -> Option<Vec<Reply<'static>>> {
+        let mut answer = self.answer.take().unwrap_or_else(|| Answer {
+            replies: Vec::with_capacity(commands.len()),
+            ..Answer::default()
+        });
+        let mut args = Vec::new();
+        for (done, access) in commands.order.iter().enumerate().skip(answer.done) {
+            let full = answer.reply_bytes > Response::LIMIT_BYTES;
             let reply = match access {
-                Access::Write => self.apply_next(keyspace, apply, effects),
+                Access::Write => self.apply_next(decoder, allowance, keyspace, apply, effects),
                 Access::Read if full => continue,
-                Access::Read => run_read(
-                    &mut reads,
-                    &mut read_args,
-                    keyspace,
-                    context,
-                    commands.no_touch,
-                ),
+                Access::Read => {
+                    let mut reads = &commands.reads[answer.read_bytes..];
+                    let (command, db) = decode_read(&mut reads, &mut args);
+                    charge(allowance, command, &args, keyspace, db).map(|()| {
+                        answer.read_bytes = commands.reads.len() - reads.len();
+                        let (now, random) = (self.header.stamp, self.header.seed);
+                        let context = ReadContext { db, now, random };
+                        run(command, &args, keyspace, context, commands.no_touch)
+                    })
+                }
+            };
+            let Some(reply) = reply else {
+                self.answer = Some(Answer { done, ..answer });
+                return None;
             };
             if !full {
-                reply_bytes += reply.size_bytes();
-                replies.push(reply);
+                answer.reply_bytes += reply.size_bytes();
+                answer.replies.push(reply);
             }
         }
-        replies
+        Some(answer.replies)
     }
 
-    /// Runs what is left, which nobody hears of.
-    fn finish(mut self, keyspace: &mut Keyspace, effects: &mut Effects) {
-        while !self.is_empty() {
-            self.apply_next(keyspace, apply_unheard, effects);
-        }
+    fn finish(&self, keyspace: &mut Keyspace, effects: &mut Effects) {
         keyspace.sweep(SWEEP_LIMIT.max(2 * self.position as usize));
         keyspace.enforce_budget(0, !self.header.seed);
         keyspace.set_budget(Budget::UNLIMITED);
@@ -168,19 +312,17 @@ impl<'e> Batch<'e> {
         }
     }
 
-    fn is_empty(&self) -> bool {
-        self.next == self.decoded.len() && self.bytes.is_empty()
-    }
-
     /// Runs the next command with `apply`.
     fn apply_next(
         &mut self,
+        decoder: &mut Decoder<'_>,
+        allowance: &mut usize,
         keyspace: &mut Keyspace,
         apply: impl FnOnce(&mut Keyspace, &'static Command, &[&[u8]], WriteContext) -> Applied,
         effects: &mut Effects,
-    ) -> Reply<'static> {
-        if self.next == self.decoded.len() {
-            self.decode_some(keyspace);
+    ) -> Option<Reply<'static>> {
+        if decoder.next == decoder.decoded.len() {
+            decoder.decode_some(keyspace);
         }
         let Decoded {
             command,
@@ -188,26 +330,35 @@ impl<'e> Batch<'e> {
             ref args,
             key: (_, key),
             place,
-        } = self.decoded[self.next];
-        self.next += 1;
+            left_bytes,
+        } = decoder.decoded[decoder.next];
+        decoder.next += 1;
         // Commands of one entry must not all draw the same chance.
         let seed = self
             .header
             .seed
             .wrapping_add(self.position.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        self.position += 1;
         let context = WriteContext {
             db,
             stamp: self.header.stamp,
             seed,
         };
-        let args = &self.args[args.clone()];
-        eviction::admit(keyspace, command, args, context);
+        let args = &decoder.args[args.clone()];
+        if self.script.is_none() {
+            charge(allowance, command, args, keyspace, db)?;
+            eviction::admit(keyspace, command, args, context);
+        }
         let run = |keyspace: &mut Keyspace| apply(keyspace, command, args, context);
-        let Applied { reply, discarded } = match place {
+        let run = || match place {
             Some(place) => keyspace.expecting(key, place, run),
             None => run(keyspace),
         };
+        let Applied { reply, discarded } = match cost::is_script(command) {
+            true => self.run_script(allowance, run)?,
+            false => run(),
+        };
+        self.position += 1;
+        self.left_bytes = left_bytes;
         if let Some(discarded) = discarded {
             match effects.discarded.last_mut() {
                 Some(earlier) => earlier.join(*discarded),
@@ -221,9 +372,40 @@ impl<'e> Batch<'e> {
         {
             effects.discarded.clear();
         }
-        reply
+        Some(reply)
     }
 
+    fn run_script(
+        &mut self,
+        allowance: &mut usize,
+        run: impl FnOnce() -> Applied,
+    ) -> Option<Applied> {
+        match self.script.take() {
+            Some(script) => Some(script.resume(run)),
+            None if *allowance == UNLIMITED => Some(run()),
+            None => attempt_script(allowance, run)
+                .map_err(|script| self.script = Some(script))
+                .ok(),
+        }
+    }
+}
+
+/// Deducts the cost of a call from `allowance`; `None` if that is too small.
+#[inline]
+fn charge(
+    allowance: &mut usize,
+    command: &Command,
+    args: &[&[u8]],
+    keyspace: &Keyspace,
+    db: Db,
+) -> Option<()> {
+    if *allowance != UNLIMITED {
+        *allowance = allowance.checked_sub(cost::of(command, args, keyspace, db))?;
+    }
+    Some(())
+}
+
+impl Decoder<'_> {
     fn decode_some(&mut self, keyspace: &Keyspace) {
         self.decoded.clear();
         self.args.clear();
@@ -240,6 +422,7 @@ impl<'e> Batch<'e> {
                 args: start..self.args.len(),
                 key: first_key(command, db, &self.args[start..]),
                 place: None,
+                left_bytes: self.bytes.len(),
             });
         }
         // A command without a key takes the place of its name, which does no harm.
@@ -325,17 +508,6 @@ pub(crate) fn hang_on_clock(commands: &Commands, keyspace: &Keyspace, now: Times
         }
     }
     false
-}
-
-fn run_read<'r>(
-    reads: &mut &'r [u8],
-    args: &mut Vec<&'r [u8]>,
-    keyspace: &Keyspace,
-    context: impl FnOnce(Db) -> ReadContext,
-    no_touch: bool,
-) -> Reply<'static> {
-    let (command, db) = decode_read(reads, args);
-    run(command, args, keyspace, context(db), no_touch)
 }
 
 fn run(

@@ -10,7 +10,7 @@
 //! 3. The driver writes them and calls [`Shard::persisted`] with [`Effects::mark`] once they are.
 //! 4. [`Shard::advance`] again: the entry is committed.
 //! 5. [`Shard::apply`] runs the commands on the keyspace and puts the replies into
-//!    [`Effects::responses`].
+//!    [`Effects::responses`]. It returns slow work as a [`Job`].
 //!
 //! Invariants:
 //! - raft-rs appears in this crate alone and no type of it leaves it.
@@ -25,9 +25,9 @@ mod effects;
 mod election;
 mod entry;
 mod in_flight;
+mod job;
 mod log_store;
 mod log_time;
-mod long;
 mod message;
 mod origins;
 mod outline;
@@ -41,7 +41,7 @@ pub use check::CheckRequest;
 pub use config::Config;
 pub use effects::{ChangeOutcome, Effects, Mark};
 pub use entry::{MemberChange, batch_of};
-pub use long::{LongReads, LongReadsDone};
+pub use job::{Job, JobDone, LongApply, LongReads};
 pub use message::{MessageError, is_urgent};
 pub use origins::Origin;
 pub use recovery::{Recovery, RecoveryError, Replayed};

@@ -9,7 +9,7 @@ use raft::eraftpb::HardState;
 use thiserror::Error;
 use wal::Body;
 
-use crate::apply::apply_batch;
+use crate::apply;
 use crate::config::Config;
 use crate::effects::Effects;
 use crate::entry::{self, Content};
@@ -261,7 +261,7 @@ impl Recovery {
                 Content::Nothing | Content::Check(_) => {}
                 Content::Batch(_, bytes) => {
                     let effects = &mut self.effects;
-                    apply_batch(entry.index, bytes, Vec::new(), &mut self.keyspace, effects);
+                    apply::replay(entry.index, bytes, &mut self.keyspace, effects);
                     effects.discarded.clear();
                     shard::follow_settings(self.map.as_mut(), &self.keyspace);
                 }

@@ -261,6 +261,16 @@ impl Commands {
         self.writes.len() + self.reads.len()
     }
 
+    /// A copy that suffices to compute the replies while the writes are applied from a log entry.
+    pub(crate) fn without_writes(&self) -> Commands {
+        Commands {
+            writes: Vec::new(),
+            reads: self.reads.clone(),
+            order: self.order.clone(),
+            ..*self
+        }
+    }
+
     /// How many of them write.
     pub(crate) fn count_writes(&self) -> u32 {
         let writes = self.order.iter().filter(|access| **access == Access::Write);

@@ -4,8 +4,6 @@ mod disks;
 mod filling;
 mod members;
 mod messages;
-mod notices;
-mod proposing;
 mod reading;
 mod snapshots;
 mod standby;
@@ -18,23 +16,26 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use base::{Format, Moment, NodeId, ReplicaId, ShardId, Timestamp};
-use keyspace::{Classes, Keyspace, REPLICA_GONE};
+use commands::log::BatchHeader;
+use keyspace::{Budget, Classes, Keyspace, REPLICA_GONE};
 use meta::{Change, ClusterMap, Member, Membership, Outcome, Rejected, ReplicaDigest, Role};
-use raft::eraftpb::{Entry, HardState, Message};
+use raft::eraftpb::{HardState, Message};
 use raft::{NO_LIMIT, RawNode, StateRole};
 use wal::{Body, Record};
 
-use crate::apply::{apply_batch, apply_learning};
-use crate::check::Check;
+use crate::apply::{ApplyQueue, Batch, tell_all};
+use crate::check::{Check, CheckRequest};
 use crate::config::Config;
 use crate::effects::{Effects, Mark};
 use crate::election::Election;
 use crate::entry::{self, Content};
 use crate::in_flight::{InFlight, Waiting};
+use crate::job::{Done, Job, JobDone, LongApply};
 use crate::log_store::LogStore;
 use crate::log_time::LogTime;
+use crate::origins::{Origin, Origins};
 use crate::reads::Reads;
-use crate::request::{Commands, Refusal};
+use crate::request::{Commands, Refusal, Request, Ticket};
 use crate::snapshot::SnapshotMeta;
 pub(crate) use members::change as change_membership;
 pub use members::{ChangeRefused, Progress};
@@ -49,8 +50,7 @@ const FREED_BYTES: usize = 4 << 20;
 pub struct Shard {
     config: Config,
     raft: RawNode<LogStore>,
-    /// Entries that are committed and not yet applied, oldest first.
-    committed: Vec<Entry>,
+    committed: ApplyQueue,
     applied: u64,
     /// See [`Shard::applied_term`]; reads need it to be the present one.
     applied_term: u64,
@@ -105,10 +105,6 @@ pub struct Shard {
     map: Option<ClusterMap>,
     /// Whether the map changed and nobody was told yet.
     map_changed: bool,
-    /// What happens to keys that somebody waits for.
-    heeded: Classes,
-    /// The last entry that was there at the start, until it is applied.
-    found: u64,
 }
 
 impl Shard {
@@ -150,7 +146,7 @@ impl Shard {
         let found = raft.raft.raft_log.last_index();
         Shard {
             raft,
-            committed: Vec::new(),
+            committed: ApplyQueue::new(found),
             applied,
             applied_term: 0,
             in_flight: InFlight::default(),
@@ -184,8 +180,6 @@ impl Shard {
             reads_entries: false,
             map_changed: map.is_some(),
             map,
-            found,
-            heeded: Classes::default(),
             config,
         }
     }
@@ -294,9 +288,10 @@ impl Shard {
             drop(self.raft.campaign());
         }
         self.record_standby_commit(effects);
-        let leads = self.is_leader();
+        // Entries behind a long apply may well be committed.
+        let will_learn = self.is_leader() || self.is_applying();
         self.in_flight
-            .tick(now, leads, self.config.patience, effects);
+            .tick(now, will_learn, self.config.patience, effects);
     }
 
     /// The connection to a node is gone: if the leader is there, another is elected as soon as may be.
@@ -335,6 +330,144 @@ impl Shard {
         self.thrift.forget_others();
         self.disks.forget_others(self.now);
         Self::refuse(self.reads.reset(), self.not_leader(), effects);
+    }
+
+    /// All nodes support `format`, so entries are proposed in it from now on.
+    pub fn raise_format(&mut self, format: Format) {
+        self.format = self.format.max(format);
+    }
+
+    fn header(&self, stamp: Timestamp, seed: u64, budget: Budget) -> BatchHeader {
+        BatchHeader {
+            format: self.format,
+            stamp,
+            seed,
+            budget,
+        }
+    }
+
+    /// Puts the requests into one entry, stamped with the time of the log (`log_time.rs`).
+    /// `seed` is what the entry's commands draw their chance from, `origin` tells which node forwarded a request. No
+    /// requests make an entry that only sweeps.
+    ///
+    /// Where they cannot be taken, each gets its refusal in `effects`.
+    pub fn propose(
+        &mut self,
+        now: Moment,
+        seed: u64,
+        requests: Vec<Request>,
+        origin: impl Fn(Ticket) -> Option<Origin>,
+        effects: &mut Effects,
+    ) {
+        self.propose_within(Budget::UNLIMITED, now, seed, requests, origin, effects);
+    }
+
+    /// As [`Shard::propose`], with memory limits. A format 1 entry cannot carry them.
+    pub fn propose_within(
+        &mut self,
+        budget: Budget,
+        now: Moment,
+        seed: u64,
+        requests: Vec<Request>,
+        origin: impl Fn(Ticket) -> Option<Origin>,
+        effects: &mut Effects,
+    ) {
+        let stamp = self.time.at(now);
+        let overlap = requests.len() > 1 || !self.in_flight.is_empty();
+        if overlap && self.membership().members().len() > 1 {
+            self.now = now.monotonic;
+            self.thrift.note_overlap();
+        }
+        let (mut origins, mut before) = (Vec::new(), 0);
+        for request in &requests {
+            origins.extend(origin(request.ticket).map(|origin| (before, origin)));
+            before += request.commands.count_writes();
+        }
+        let writes = requests.iter().map(|request| &request.commands.writes[..]);
+        let data = batch(&origins, self.header(stamp, seed, budget), writes);
+        if self.propose_data(data, Waiting::Requests(requests), effects) {
+            self.time.note(stamp, now.monotonic);
+        }
+    }
+
+    /// Puts writes into an entry of their own, for which nobody waits.
+    pub fn propose_own(
+        &mut self,
+        now: Moment,
+        seed: u64,
+        commands: &Commands,
+        effects: &mut Effects,
+    ) {
+        let stamp = self.time.at(now);
+        let data = batch(
+            &[],
+            self.header(stamp, seed, Budget::UNLIMITED),
+            [&commands.writes[..]].into_iter(),
+        );
+        if self.propose_data(data, Waiting::Requests(Vec::new()), effects) {
+            self.time.note(stamp, now.monotonic);
+        }
+    }
+
+    /// Proposes a change to the map, in shard 0. Its outcome comes in [`Effects::changes`].
+    pub fn propose_change(&mut self, ticket: Ticket, change: &Change, effects: &mut Effects) {
+        self.propose_data(
+            entry::meta_payload(change),
+            Waiting::Change(ticket),
+            effects,
+        );
+    }
+
+    /// Asks for a consistency check; ignored unless this replica leads and all nodes support checks.
+    pub fn request_check(&mut self, request: CheckRequest) {
+        let is_newest = self
+            .check
+            .requested
+            .is_none_or(|other| other.after <= request.after);
+        if is_newest && self.is_leader() && self.format >= Format::V2 {
+            self.check.requested = Some(request);
+        }
+    }
+
+    /// Proposes the next entry of a consistency check, if one is requested or in progress. Called once per tick.
+    pub fn propose_check(&mut self) {
+        let is_ready = self.is_leader()
+            && self.applied_term == self.term()
+            && self.check.proposed <= (self.applied_term, self.applied);
+        if is_ready
+            && !self.others_are_full()
+            && let Some(next) = self.check.next_entry()
+        {
+            let mut data = vec![entry::CHECK];
+            next.encode(&mut data);
+            if self.raft.propose(Vec::new(), data).is_ok() {
+                self.check.proposed = (self.term(), self.last_index());
+            }
+        }
+    }
+
+    fn propose_data(&mut self, data: Vec<u8>, waiting: Waiting, effects: &mut Effects) -> bool {
+        let size = data.len();
+        // A leader drops proposals while it hands over; nothing is appended then.
+        if !self.is_leader() || self.raft.propose(Vec::new(), data).is_err() {
+            waiting.refuse(self.not_leader(), effects);
+            return false;
+        }
+        let (index, term) = (self.last_index(), self.term());
+        self.in_flight.push(index, term, size, waiting);
+        true
+    }
+
+    /// Answers requests with a refusal.
+    pub fn refuse(requests: Vec<Request>, refusal: Refusal, effects: &mut Effects) {
+        Waiting::Requests(requests).refuse(refusal, effects);
+    }
+
+    fn not_leader(&self) -> Refusal {
+        let leader = self.leader().map(|leader| leader.node);
+        Refusal::NotLeader {
+            leader: leader.filter(|_| !self.is_leader()),
+        }
     }
 
     /// Gathers what is to be persisted and sent, and what became committed.
@@ -377,7 +510,7 @@ impl Shard {
                 self.round_answered(&state);
             }
             let held = ready.take_persisted_messages();
-            self.committed.append(&mut ready.take_committed_entries());
+            self.committed.extend(ready.take_committed_entries());
             let number = ready.number();
             self.raft.advance_append_async(ready);
             if effects.records.len() > recorded_before {
@@ -414,8 +547,26 @@ impl Shard {
         !self.committed.is_empty() || self.snapshots.is_durable(self.persisted)
     }
 
+    /// Whether a [`Job::Apply`] is outstanding. The keyspace is in the middle of an entry then and must not be used.
+    pub fn is_applying(&self) -> bool {
+        self.committed.is_suspended
+    }
+
+    /// The size of the committed entries that wait to be applied.
+    pub fn unapplied_bytes(&self) -> usize {
+        self.committed.bytes()
+    }
+
+    /// From now on [`Effects::touched`] lists the keys with events of these classes.
+    pub fn heed(&mut self, classes: Classes) {
+        self.committed.heeded = classes;
+    }
+
     /// Runs the committed entries on the keyspace, which is this shard's own. `forwarded` gives the commands of a request
     /// of a session here that was forwarded under that id, if it is still to be answered.
+    ///
+    /// Once the [cost](commands::cost) of the commands exceeds `allowance`, returns the rest of the current entry as a
+    /// job. With `usize::MAX` it never does.
     ///
     /// # Panics
     /// If a committed entry cannot be read: the shard must not go on with a state that differs from
@@ -423,16 +574,18 @@ impl Shard {
     pub fn apply<'c>(
         &mut self,
         keyspace: &mut Keyspace,
+        mut allowance: usize,
         forwarded: impl Fn(u64) -> Option<&'c Commands>,
         effects: &mut Effects,
-    ) {
+    ) -> Option<Job> {
+        assert!(!self.is_applying(), "entries are applied in order");
         self.finish_install(keyspace, effects);
-        keyspace.heed(self.heeded);
+        keyspace.heed(self.committed.heeded);
         self.thrift.is_watched = keyspace.wanted_notices() != Classes::default();
         keyspace.answer_clients(self.is_leader());
         let data_bytes = keyspace.data_bytes();
-        let mut committed = std::mem::take(&mut self.committed);
-        for entry in committed.drain(..) {
+        let mut job = None;
+        while let Some(entry) = self.committed.pop() {
             let waiting = self.in_flight.take(entry.index, entry.term, effects);
             match entry::content(&entry) {
                 Content::Nothing => {
@@ -442,12 +595,31 @@ impl Shard {
                     }
                 }
                 Content::Batch(origins, bytes) => {
-                    if let Some(Waiting::Requests(requests)) = waiting {
-                        apply_batch(entry.index, bytes, requests, keyspace, effects);
-                    } else {
+                    let requests = match waiting {
+                        Some(Waiting::Requests(requests)) => requests,
+                        _ => Vec::new(),
+                    };
+                    let own = || {
                         let own = origins.of_node(self.config.node);
-                        let own = own.filter_map(|(at, id)| Some((at, id, forwarded(id)?)));
-                        apply_learning(entry.index, bytes, own, keyspace, effects);
+                        own.filter_map(|(before, id)| Some((before, id, forwarded(id)?)))
+                    };
+                    let answered = effects.responses.len();
+                    let mut batch = Batch::begin(entry.index, bytes, requests, keyspace);
+                    let finished = batch.run(bytes, own(), &mut allowance, keyspace, effects);
+                    if finished.is_none() {
+                        let own = own().map(|(before, id, all)| (before, id, all.without_writes()));
+                        job = Some(Job::Apply(Box::new(LongApply {
+                            forwarded: own.collect(),
+                            entry,
+                            batch,
+                            effects: Effects {
+                                responses: effects.responses.split_off(answered),
+                                discarded: std::mem::take(&mut effects.discarded),
+                                ..Effects::default()
+                            },
+                            data_bytes: keyspace.data_bytes(),
+                        })));
+                        break;
                     }
                     self.map_changed |= follow_settings(self.map.as_mut(), keyspace);
                 }
@@ -466,7 +638,34 @@ impl Shard {
             self.applied = entry.index;
             self.applied_term = entry.term;
         }
-        self.committed = committed;
+        self.committed.is_suspended = job.is_some();
+        self.note_applied(data_bytes, keyspace, effects);
+        job
+    }
+
+    /// Takes the result of the outstanding job.
+    pub fn finish_job(&mut self, done: JobDone, keyspace: &mut Keyspace, effects: &mut Effects) {
+        let mut job = match done.0 {
+            Done::Read(reads) => return self.long_reads_done(reads, effects),
+            Done::Apply(job) => job,
+        };
+        if self.is_quarantined {
+            for response in &mut job.effects.responses {
+                response.outcome = Err(Refusal::Uncertain);
+            }
+        }
+        effects.responses.append(&mut job.effects.responses);
+        effects.learnt.append(&mut job.effects.learnt);
+        effects.discarded.append(&mut job.effects.discarded);
+        effects.notices.append(&mut job.effects.notices);
+        self.map_changed |= follow_settings(self.map.as_mut(), keyspace);
+        (self.applied, self.applied_term) = (job.entry.index, job.entry.term);
+        self.committed.is_suspended = false;
+        self.note_applied(job.data_bytes, keyspace, effects);
+    }
+
+    /// Follows up on applied entries, before which the data took `data_bytes`.
+    fn note_applied(&mut self, data_bytes: usize, keyspace: &mut Keyspace, effects: &mut Effects) {
         if self.commit_unrecorded && keyspace.data_bytes() + FREED_BYTES < data_bytes {
             self.record_hard_state(effects);
             effects.mark = Some(self.handed_out);
@@ -476,7 +675,8 @@ impl Shard {
             effects.learnt.clear();
             effects.passed_over = true;
         }
-        self.forget_old_news(keyspace, effects);
+        self.committed
+            .drop_repeated_notices(self.applied, self.last_index(), keyspace, effects);
         if !effects.notices.is_empty() {
             self.thrift.note_notices(self.now);
         }
@@ -521,7 +721,7 @@ impl Shard {
 
     /// Whether no request waits for its entry.
     pub fn is_idle(&self) -> bool {
-        self.in_flight.is_empty()
+        self.in_flight.is_empty() && !self.is_applying()
     }
 
     /// Whether an entry should be proposed only to sweep expired keys.
@@ -534,9 +734,9 @@ impl Shard {
     }
 
     /// The state of the keyspace right now is that after this entry. None from when Raft has gone on from a
-    /// snapshot until the keyspace follows: the log no longer knows the entry then.
+    /// snapshot until the keyspace follows: the log no longer knows the entry then. None during a long apply too.
     pub fn snapshot_meta(&self) -> Option<SnapshotMeta> {
-        if self.is_installing() {
+        if self.is_installing() || self.is_applying() {
             return None;
         }
         let log = self.raft.store();
@@ -568,7 +768,7 @@ impl Shard {
         effects.passed_over = true;
         let refusal = Refusal::NotLeader { leader: None };
         Self::refuse(self.reads.reset(), refusal, effects);
-        notices::tell_all(self.applied, REPLICA_GONE, effects);
+        tell_all(self.applied, REPLICA_GONE, effects);
     }
 
     fn record_hard_state(&mut self, effects: &mut Effects) {
@@ -618,4 +818,22 @@ pub(crate) fn apply_change(
     let change = Change::decode(bytes)
         .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
     map.apply(&change)
+}
+
+/// The payload of a batch.
+fn batch<'w>(
+    origins: &[(u32, Origin)],
+    header: BatchHeader,
+    writes: impl Iterator<Item = &'w [u8]> + Clone,
+) -> Vec<u8> {
+    let size: usize = writes.clone().map(<[u8]>::len).sum();
+    let head = 1 + Origins::size_bytes(origins.len()) + BatchHeader::MAX_BYTES;
+    let mut data = Vec::with_capacity(head + size);
+    if !origins.is_empty() {
+        data.push(entry::FORWARDED);
+        Origins::encode(origins, &mut data);
+    }
+    header.encode(&mut data);
+    writes.for_each(|writes| data.extend_from_slice(writes));
+    data
 }

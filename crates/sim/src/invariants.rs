@@ -14,6 +14,7 @@ mod monotonic;
 mod one_cluster;
 mod queues;
 mod replica_identity;
+pub mod stable_leader;
 mod state_machine;
 
 pub use self::state_machine::digest as state_digest;
@@ -71,6 +72,8 @@ pub enum Invariant {
     Linearizability,
     /// After the faults, leaders are elected and replicas become equal.
     Liveness,
+    /// A slow command causes no election.
+    StableLeader,
     /// A node starts on any disk that it left, unless what was on it rotted.
     Startup,
     /// Nothing panics.

@@ -33,6 +33,9 @@ pub struct Plan {
     pub lease: bool,
     /// Whether every read that a shard is asked for takes long.
     pub long_reads: bool,
+    /// If set, commands beyond this small cost are applied by a worker, and some of them slowly.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub apply_allowance: Option<usize>,
     /// Where nodes run the [next version](crate::newer).
     pub newer: Machines,
     /// Whose election timeout is twice that of the others, as while a setting is being changed.
@@ -98,6 +101,7 @@ impl Plan {
             replicas,
             lease: chance.per_mille(850),
             long_reads: Rng::of(seed, 5).per_mille(150),
+            apply_allowance: None,
             newer: newer(seed),
             patient: patient(seed),
             disk_bytes: disk_bytes(seed, shards),

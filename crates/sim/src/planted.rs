@@ -53,6 +53,8 @@ pub enum Planted {
     RetriedTake,
     /// Values go to a client that waited for them and has hung up.
     HangUpUnnoticed,
+    /// A slow command is applied on the thread that sends the heartbeats.
+    ApplyBlocksConsensus,
 }
 
 impl Planted {
@@ -129,6 +131,7 @@ impl Planted {
                         .iter()
                         .any(|request| request.op.ttl().is_some())
             }
+            Planted::ApplyBlocksConsensus => several && plan.apply_allowance.is_some(),
             Planted::FoundsAlone => plan.founders > 1,
             Planted::LostCall | Planted::RetriedTake => several && plan.has_queues(),
             Planted::HangUpUnnoticed => plan.has_queues(),

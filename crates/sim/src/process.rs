@@ -1,6 +1,7 @@
 //! One run of a node: the parts that ship, driven by the simulated world instead of threads, sockets and
 //! clocks. What `runtime` does with threads and locks is done here one after the other.
 
+mod jobs;
 pub mod log;
 mod mail;
 mod orders;
@@ -19,7 +20,7 @@ use std::time::Duration;
 use base::{Moment, NodeId, Rng, ShardId};
 use keyspace::Keyspace;
 use node::{Control, ControlInput, FromPeer, HostView, Inputs, Lease, Order, Outputs, Turn};
-use shard::{LongReads, Ticket, WantedEntries};
+use shard::{Job, Ticket, WantedEntries};
 use wal::Identity;
 use wal::testing::MemDisk;
 
@@ -48,6 +49,10 @@ pub struct Settings {
     pub lease: bool,
     /// Reads that may look at more run elsewhere.
     pub short_read_bytes: usize,
+    /// See [`node::TurnConfig::apply_allowance`].
+    pub apply_allowance: usize,
+    /// A long apply that begins in this period lasts until its end.
+    pub apply_stall: std::ops::Range<Duration>,
     /// How many shards a founder makes.
     pub shards: u32,
     /// How many voters they should have.
@@ -76,7 +81,7 @@ struct ShardHost {
     /// See [`Outputs::next_turn`].
     next_turn: Option<Duration>,
     /// Under way elsewhere.
-    long_reads: Option<LongReads>,
+    job: Option<Job>,
     /// To be read from the log.
     wanted_entries: Option<WantedEntries>,
     lease: Lease,
@@ -324,7 +329,7 @@ impl Process {
             keyspace,
             is_due: true,
             next_turn: None,
-            long_reads: None,
+            job: None,
             wanted_entries: None,
             lease: Lease::default(),
         };
@@ -337,6 +342,7 @@ impl Process {
             node: self.identity.node,
             patience: self.settings.patience,
             short_read_bytes: self.settings.short_read_bytes,
+            apply_allowance: self.settings.apply_allowance,
             heartbeat: self.settings.heartbeat,
             election: self.settings.election,
             lease: self.settings.lease,

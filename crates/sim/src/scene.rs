@@ -62,8 +62,8 @@ pub enum Event {
         /// Of which shard.
         shard: ShardId,
     },
-    /// Reads that take long are done.
-    LongReads {
+    /// A long read or apply is done.
+    Job {
         /// Where.
         machine: Machine,
         /// Whose.

@@ -140,6 +140,8 @@ impl World {
                 true => 0,
                 false => commands::SHORT_BYTES,
             },
+            apply_allowance: plan.apply_allowance.unwrap_or(commands::SHORT_BYTES),
+            apply_stall: health::apply_stall(&plan),
             shards: plan.shards,
             replicas: plan.replicas,
             hosts: (0..plan.founders)
@@ -218,7 +220,7 @@ impl World {
             &self.history,
             self.plan.shards,
             clocks,
-            self.quiet_since(),
+            self.settings.apply_stall.end,
         )?;
         let mut calls = Calls::default();
         for call in &self.history.calls {
@@ -261,7 +263,7 @@ impl World {
             | Event::Alarm { machine, .. }
             | Event::Synced { machine, .. }
             | Event::Making { machine, .. }
-            | Event::LongReads { machine, .. }
+            | Event::Job { machine, .. }
             | Event::ReadEntries { machine, .. }
             | Event::Leave { machine, .. }
             | Event::Late { machine, .. } => self.at(machine, event),
@@ -321,11 +323,11 @@ impl World {
                 shard,
                 ..
             } if is_this(number) => process.make(shard, clock, scene),
-            Event::LongReads {
+            Event::Job {
                 process: number,
                 shard,
                 ..
-            } if is_this(number) => process.run_long_reads(shard, clock, scene),
+            } if is_this(number) => process.end_job(shard, clock, scene),
             Event::ReadEntries {
                 process: number,
                 shard,

@@ -15,7 +15,7 @@ use crate::spec::{Flags, Spec};
 use crate::split::{self, Split};
 use crate::table::apply_if_full;
 use crate::{
-    Applied, Command, Handler, ReadContext, Reply, WriteContext, by_name, eviction, format1,
+    Applied, Command, Handler, ReadContext, Reply, WriteContext, by_name, cost, eviction, format1,
 };
 
 /// The data that a script may use.
@@ -41,6 +41,19 @@ pub(super) struct Running<'k> {
     /// What its first flush has taken out.
     pub(super) discarded: Option<Discarded>,
     reply: Reply<'static>,
+    /// What its commands may still cost, during a first [attempt](super::attempt).
+    pub(super) allowance: Option<usize>,
+    /// The last call was not executed, because it costs more.
+    pub(super) is_over_allowance: bool,
+}
+
+/// The fields of [`Running`] that executed calls change.
+pub(super) struct Progress {
+    context: WriteContext,
+    has_written: bool,
+    published_bytes: usize,
+    shown_bytes: usize,
+    discarded: Option<Discarded>,
 }
 
 /// What the caller of a script may do.
@@ -175,7 +188,33 @@ impl<'k> Running<'k> {
             resp3: false,
             discarded: None,
             reply: Reply::Null,
+            allowance: None,
+            is_over_allowance: false,
         }
+    }
+
+    pub(super) fn suspend(&mut self) -> Progress {
+        Progress {
+            context: self.context,
+            has_written: self.has_written,
+            published_bytes: self.published_bytes,
+            shown_bytes: self.shown_bytes,
+            discarded: self.discarded.take(),
+        }
+    }
+
+    pub(super) fn restore(&mut self, progress: Progress) {
+        Progress {
+            context: self.context,
+            has_written: self.has_written,
+            published_bytes: self.published_bytes,
+            shown_bytes: self.shown_bytes,
+            discarded: self.discarded,
+        } = progress;
+    }
+
+    pub(super) fn take_reply(&mut self) -> Reply<'static> {
+        std::mem::replace(&mut self.reply, Reply::Null)
     }
 
     pub(super) fn keyspace(&self) -> &Keyspace {
@@ -225,6 +264,14 @@ impl<'k> Running<'k> {
         let has_room = self.flags.allow_oom || self.has_written;
         if !has_room && eviction::is_refused(self.keyspace(), command) {
             return Err(OOM.into());
+        }
+        if let Some(allowance) = self.allowance {
+            let cost = cost::of(command, args, self.keyspace(), self.context.db);
+            self.is_over_allowance |= cost > allowance;
+            if self.is_over_allowance {
+                return Ok(());
+            }
+            self.allowance = Some(allowance - cost);
         }
         let charge = Charge::start(&command.spec, args, self.keyspace(), self.context);
         self.note_call(args);

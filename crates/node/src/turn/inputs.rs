@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base::{Format, NodeId, ReplicaId};
 use keyspace::{Keyspace, Settings};
 use meta::Change;
-use shard::{CheckRequest, Commands, LongReadsDone, MemberChange, Request, SnapshotMeta, Ticket};
+use shard::{CheckRequest, Commands, JobDone, MemberChange, Request, SnapshotMeta, Ticket};
 use wal::StoredEntry;
 
 use crate::control::ShardOrder;
@@ -25,8 +25,8 @@ pub struct Inputs {
     pub from_peers: Vec<FromPeer>,
     /// What control, the transfer of snapshots and whoever stops the node want.
     pub orders: Vec<Order>,
-    /// What became of [`Outputs::long_reads`](crate::Outputs::long_reads).
-    pub long_reads: Option<LongReadsDone>,
+    /// What became of [`Outputs::job`](crate::Outputs::job).
+    pub job: Option<JobDone>,
 }
 
 /// A session is done with waiting for a key: its time is over, or it has gone.
@@ -193,9 +193,12 @@ pub enum Order {
 }
 
 impl Order {
-    /// Whether it replaces the state at once.
+    /// Whether it replaces the state, and so has to wait for a job.
     pub(super) fn replaces_state(&self) -> bool {
-        matches!(self, Order::Create { .. } | Order::Destroy { .. })
+        matches!(
+            self,
+            Order::Create { .. } | Order::Destroy { .. } | Order::Install { .. }
+        )
     }
 }
 

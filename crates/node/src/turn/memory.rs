@@ -14,7 +14,7 @@ use keyspace::{Budget, Keyspace, Policy, Relief};
 use shard::{Commands, Request, Shard};
 
 use super::outside::TurnClock;
-use super::{LogState, Outside, Turn};
+use super::{LogState, Outside, Turn, Worker};
 use crate::memory::{Capacity, Limits, NodeMemory};
 
 /// So many keys go at a time at most, and twice as many as there were writes since the last time.
@@ -154,7 +154,7 @@ impl Turn {
 
     /// Exchanges measurements with the node, at the end of a turn.
     pub(super) fn account_memory(&mut self, tick: bool, outside: &mut impl Outside) {
-        if tick && !self.reads_long && outside.read_keyspace(Keyspace::has_leftovers) {
+        if tick && self.worker != Worker::Busy && outside.read_keyspace(Keyspace::has_leftovers) {
             self.effects
                 .discarded
                 .push(outside.write_keyspace(Keyspace::take_leftovers));

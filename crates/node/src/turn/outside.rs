@@ -5,9 +5,7 @@ use std::time::Duration;
 use base::{Moment, NodeId, ReplicaId};
 use keyspace::{Discarded, Keyspace, Notice};
 use meta::ClusterMap;
-use shard::{
-    ChangeOutcome, ChangeRefused, LongReads, MessageError, Response, Ticket, WantedEntries,
-};
+use shard::{ChangeOutcome, ChangeRefused, Job, MessageError, Response, Ticket, WantedEntries};
 use wal::WalError;
 
 use crate::transfer::Wanted;
@@ -23,10 +21,9 @@ pub struct LogNumber(pub u64);
 pub struct Outputs {
     /// Answers for sessions of this node.
     pub responses: Vec<Response>,
-    /// Reads to be run on another thread, which holds no turn up. Until what they gave comes back
-    /// ([`Inputs::long_reads`](crate::Inputs::long_reads)) no turn changes the keyspace, and nothing else may,
-    /// nor wait for the right to.
-    pub long_reads: Option<LongReads>,
+    /// Slow work for another thread. Until its result is in [`Inputs::job`](crate::Inputs::job), turns do not change the
+    /// keyspace; during a [`Job::Apply`] they do not read it either.
+    pub job: Option<Job>,
     /// By this monotonic time at the latest another turn is to come, for the sake of writes that gather and of messages
     /// that are held back. Set anew by each turn.
     pub next_turn: Option<Duration>,
@@ -89,6 +86,14 @@ pub trait Outside {
     fn fail(&mut self, failure: &WalError);
     /// Runs `work` on the shard's keyspace, and nothing else at the same time.
     fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut Keyspace) -> R) -> R;
+    /// As [`Outside::write_keyspace`]. If `work` returns a job, other threads must not see the keyspace until that is done.
+    fn apply(&mut self, work: impl FnOnce(&mut Keyspace) -> Option<Job>) -> Option<Job> {
+        self.write_keyspace(work)
+    }
+    /// Whether a snapshot waits for the keyspace. A turn comes when it no longer does.
+    fn is_keyspace_wanted(&self) -> bool {
+        false
+    }
     /// Runs `work` on the shard's keyspace.
     fn read_keyspace<R>(&mut self, work: impl FnOnce(&Keyspace) -> R) -> R;
 }

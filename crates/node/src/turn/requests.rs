@@ -52,7 +52,8 @@ impl Turn {
             }
         }
         shard.is_leader()
-            && ((outside.is_congested() && !outside.is_full())
+            && (shard.is_applying()
+                || (outside.is_congested() && !outside.is_full())
                 || shard.in_flight_bytes() > self.memory.buffer_bytes(IN_FLIGHT_BYTES))
     }
 

@@ -284,7 +284,7 @@ impl Turn {
         if tick {
             self.waits.tick(clock.now(outside).monotonic);
         }
-        if self.waits.has_touched() {
+        if self.waits.has_touched() && !self.is_applying() {
             let now = clock.now(outside).monotonic;
             let waits = &mut self.waits;
             let term = self.shard.as_ref().map_or(0, Shard::term);

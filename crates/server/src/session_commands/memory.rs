@@ -105,8 +105,9 @@ fn stats(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let startup = shared.memory_at_start();
     let data = used.saturating_sub(startup);
     let keys: usize = shared
-        .keyspaces()
-        .map(|keyspace| base::Db::all().map(|db| keyspace.len(db)).sum::<usize>())
+        .store()
+        .keyspace_metrics()
+        .map(|keyspace| keyspace.keys.iter().sum::<usize>())
         .sum();
     let resident = super::info::resident_bytes().unwrap_or(used);
     let number = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));

@@ -197,6 +197,11 @@ impl Shard {
         Ok(())
     }
 
+    /// Whether this replica has begun a [transfer](Shard::transfer) in that term.
+    pub fn has_transferred_in(&self, term: u64) -> bool {
+        self.offered_in == term
+    }
+
     /// Whether a replica was heard from within that time.
     ///
     /// Raft's own note of who was active is wiped with each check of the quorum: who looks right after one, and

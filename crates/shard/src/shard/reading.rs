@@ -9,7 +9,7 @@ use raft::ReadState;
 use super::{Shard, is_sole_voter};
 use crate::apply::{effort, hang_on_clock, read_all};
 use crate::effects::Effects;
-use crate::long::{LongReads, LongReadsDone};
+use crate::job::{LongReads, LongReadsDone};
 use crate::reads::Reads;
 use crate::request::{Request, Response};
 
@@ -106,7 +106,7 @@ impl Shard {
     }
 
     /// The reads that take long and may run now, wherever that is, if there are some. Until they are done
-    /// ([`Shard::long_reads_done`]) the keyspace must stay as it is: nothing may be applied.
+    /// ([`Shard::finish_job`]) the keyspace must stay as it is: nothing may be applied.
     ///
     /// Those stay for which the last entry is too old to judge expiry ([`Shard::wants_stamp`]), and those beyond what
     /// may be looked at in one go, `bytes`, or one read: writes have their turn in between.
@@ -149,7 +149,7 @@ impl Shard {
     /// Hands out what long reads gave. This replica led when they were taken and had been confirmed to, after
     /// they had come: all that was acknowledged before they came was applied. As long as it leads in that term its
     /// state only goes on from there, so what they saw is right at whatever time they ran.
-    pub fn long_reads_done(&mut self, done: LongReadsDone, effects: &mut Effects) {
+    pub(super) fn long_reads_done(&mut self, done: LongReadsDone, effects: &mut Effects) {
         if self.is_leader() && self.term() == done.term {
             let answers = done.answers.into_iter();
             effects

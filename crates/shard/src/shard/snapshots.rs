@@ -17,7 +17,8 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{SnapshotStatus, StateRole, Storage};
 use wal::Body;
 
-use super::{Shard, notices};
+use super::Shard;
+use crate::apply::tell_all_changed;
 use crate::check::Check;
 use crate::effects::{Effects, Mark};
 use crate::log_store;
@@ -113,7 +114,7 @@ impl Shard {
     ) -> bool {
         self.now = now;
         self.snapshots.incoming = None;
-        if self.has_committed() || self.snapshots.installing.is_some() {
+        if self.has_committed() || self.is_applying() || self.snapshots.installing.is_some() {
             // The driver applies what is committed before it comes with anything new.
             effects.replaced = Some(keyspace);
             return false;
@@ -207,7 +208,7 @@ impl Shard {
         };
         std::mem::swap(keyspace, &mut installing.keyspace);
         keyspace.want_notices(installing.keyspace.wanted_notices());
-        notices::tell_all_changed(installing.meta.index, keyspace, effects);
+        tell_all_changed(installing.meta.index, keyspace, effects);
         effects.replaced = Some(installing.keyspace);
         let meta = installing.meta;
         self.in_flight.skip(meta.index, effects);

@@ -6,7 +6,7 @@ fn settle(shard: &mut Shard, keyspace: &mut Keyspace) {
     shard.advance(&mut effects);
     shard.persisted(effects.mark.take().expect("an entry is to be written"));
     shard.advance(&mut effects);
-    shard.apply(keyspace, |_| None, &mut effects);
+    shard.apply(keyspace, usize::MAX, |_| None, &mut effects);
 }
 
 /// A replica that leads, as it is the only one.

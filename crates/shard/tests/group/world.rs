@@ -247,7 +247,7 @@ impl World {
                 }
             }
             if shard.has_committed() {
-                shard.apply(keyspace, |_| None, effects);
+                shard.apply(keyspace, usize::MAX, |_| None, effects);
                 progress = true;
             }
             if shard.has_reads() {

@@ -227,7 +227,7 @@ impl Driver {
         if self.shard.has_committed() {
             let stamp = self.keyspace.stamp();
             self.shard
-                .apply(&mut self.keyspace, |_| None, &mut self.effects);
+                .apply(&mut self.keyspace, usize::MAX, |_| None, &mut self.effects);
             assert!(self.keyspace.stamp() >= stamp, "the stamp went back");
         }
         assert!(

@@ -59,6 +59,10 @@ impl StateMachine {
                 );
             }
         }
+        if shard.is_applying() {
+            // The keyspace already holds a part of the next entry.
+            return Ok(());
+        }
         let digest = digest(keyspace);
         let known = *committed.digests.entry(upto).or_insert(digest);
         let check_differs = shard

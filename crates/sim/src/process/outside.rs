@@ -5,6 +5,7 @@ use std::time::Duration;
 use base::{Moment, Rng};
 use keyspace::Keyspace;
 use node::{LogNumber, Outside};
+use shard::Job;
 use wal::WalError;
 
 use super::log::NodeLog;
@@ -21,6 +22,8 @@ pub(super) struct SimOutside<'t> {
     pub(super) pause_in_read: Option<Duration>,
     pub(super) log: &'t mut NodeLog,
     pub(super) keyspace: &'t mut Keyspace,
+    /// A job is applying an entry to it.
+    pub(super) is_lent: bool,
     pub(super) chance: &'t mut Rng,
     /// What was handed to the log.
     pub(super) records: Vec<u8>,
@@ -65,10 +68,18 @@ impl Outside for SimOutside<'_> {
     }
 
     fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut Keyspace) -> R) -> R {
+        assert!(!self.is_lent, "a turn uses the keyspace of a job");
         work(self.keyspace)
     }
 
+    fn apply(&mut self, work: impl FnOnce(&mut Keyspace) -> Option<Job>) -> Option<Job> {
+        let job = self.write_keyspace(work);
+        self.is_lent = job.is_some();
+        job
+    }
+
     fn read_keyspace<R>(&mut self, work: impl FnOnce(&Keyspace) -> R) -> R {
+        assert!(!self.is_lent, "a turn uses the keyspace of a job");
         let result = work(self.keyspace);
         self.paused += self.pause_in_read.take().unwrap_or_default();
         result

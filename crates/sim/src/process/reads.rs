@@ -32,7 +32,8 @@ impl Clock for ReadClock {
 impl Process {
     /// The keyspace of a shard, unless a worker is applying entries to it.
     pub(super) fn keyspace(&self, shard: ShardId) -> Option<&Keyspace> {
-        Some(&self.shards.get(&shard)?.keyspace)
+        let host = self.shards.get(&shard)?;
+        (!host.turn.is_applying()).then_some(&host.keyspace)
     }
 
     /// The keyspace for linearizable reads, if the lease holds. Call [`Process::end_read`] after them.

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use base::ShardId;
 use node::{ControlInput, FromPeer, Outputs, Turn};
-use shard::LongReads;
 
 use super::Process;
 use super::outside::SimOutside;
 use crate::clock::MachineClock;
 use crate::fault::Effect;
+use crate::invariants::stable_leader;
 use crate::planted::Planted;
-use crate::scene::{Event, Scene};
+use crate::scene::Scene;
 
 impl Process {
     /// What this node tells of itself.
@@ -38,6 +38,7 @@ impl Process {
         let mut out = Outputs::default();
         let led = (host.turn.leads(), host.turn.leader());
         let voters = |turn: &Turn| turn.shard().map_or(0, shard::Shard::settled_voters);
+        let term = host.turn.shard().map_or(0, shard::Shard::term);
         let voted = voters(&host.turn);
         let pause_in_read = scene.pause_in_read(machine);
         let mut outside = SimOutside {
@@ -47,6 +48,7 @@ impl Process {
             pause_in_read,
             log,
             keyspace: &mut host.keyspace,
+            is_lent: matches!(host.job, Some(shard::Job::Apply(_))),
             chance: &mut self.chance,
             records: Vec::new(),
         };
@@ -75,6 +77,10 @@ impl Process {
             }
             let judged = scene.witness.turned(replica, &host.keyspace, self.home);
             scene.judge(judged);
+            let stall = &self.settings.apply_stall;
+            if led.0 && !stall.is_empty() && scene.now() >= stall.start {
+                scene.judge(stable_leader::check(replica, term));
+            }
             // One that is alone has a lease for good, and none once it is not alone.
             let until = match replica.lease_until() {
                 Duration::MAX => Duration::ZERO,
@@ -102,37 +108,9 @@ impl Process {
         }
     }
 
-    /// Reads that a shard wants to be run elsewhere take their time.
-    pub(super) fn begin_long_reads(&mut self, shard: ShardId, reads: LongReads, scene: &mut Scene) {
-        self.host(shard).long_reads = Some(reads);
-        // Who is deposed while it reads has another read anew, which may be reading for others. All three are to take less than
-        // a client's patience.
-        let most = *scene.chance.pick(&[2, 200, 1_500]);
-        let takes = scene.chance.millis(1, most);
-        let (machine, process) = (self.home.machine, self.home.process);
-        scene.after(
-            takes,
-            Event::LongReads {
-                machine,
-                process,
-                shard,
-            },
-        );
-    }
-
-    /// They are done. The state is the one that they began with.
-    pub fn run_long_reads(&mut self, shard: ShardId, clock: &MachineClock, scene: &mut Scene) {
-        let host = self.host(shard);
-        if let Some(reads) = host.long_reads.take() {
-            host.inputs.long_reads = Some(reads.run(&host.keyspace));
-            host.is_due = true;
-        }
-        self.work(clock, scene);
-    }
-
     pub(super) fn hand_out(&mut self, shard: ShardId, mut out: Outputs, scene: &mut Scene) {
-        if let Some(reads) = out.long_reads.take() {
-            self.begin_long_reads(shard, reads, scene);
+        if let Some(job) = out.job.take() {
+            self.begin_job(shard, job, scene);
         }
         if let Some(wanted) = out.entries.take() {
             self.want_entries(shard, wanted, scene);

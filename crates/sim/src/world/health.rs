@@ -1,5 +1,6 @@
 //! What must come back by itself once nothing goes wrong any more.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use base::{Format, ShardId};
@@ -8,6 +9,7 @@ use super::World;
 use crate::history::Outcome;
 use crate::invariants::{Invariant, state_digest, violated};
 use crate::op::Op;
+use crate::plan::Plan;
 use crate::scene::Event;
 
 /// So long after the last fault each shard has a leader.
@@ -26,11 +28,21 @@ pub(super) struct Health {
     had_leaders: bool,
 }
 
+fn quiet_since(plan: &Plan) -> Duration {
+    plan.turmoil.1 + plan.late_packets() + plan.founded_within() + LEADER_WITHIN
+}
+
+/// The period after the faults in which applies are slow; empty unless the plan has slow applies. It is longer than all
+/// timeouts of a node, and shorter than that of a client.
+pub(super) fn apply_stall(plan: &Plan) -> Range<Duration> {
+    let lasts = Duration::from_secs(plan.apply_allowance.map_or(0, |_| 4));
+    quiet_since(plan)..quiet_since(plan) + lasts
+}
+
 impl World {
     /// From when on requests are served.
     pub(super) fn quiet_since(&self) -> Duration {
-        let plan = &self.plan;
-        plan.turmoil.1 + plan.late_packets() + plan.founded_within() + LEADER_WITHIN
+        quiet_since(&self.plan)
     }
 
     /// Looks how the cluster does; whether the run is over.

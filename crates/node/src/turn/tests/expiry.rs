@@ -82,7 +82,7 @@ fn while_the_disk_is_full_keys_stay_that_nobody_has_seen_expire() {
         ] {
             let read = world.ask(0, &[call]);
             world.settle();
-            world.run_long_reads(0);
+            world.run_jobs(0);
             let reply = world.replies(read)[0].clone();
             assert!(
                 !matches!(reply, Reply::Null | Reply::ZERO),
@@ -92,7 +92,7 @@ fn while_the_disk_is_full_keys_stay_that_nobody_has_seen_expire() {
         world.nodes[0].outside.has_no_room = false;
         let gone = world.ask(0, &[&["get", "k"]]);
         world.settle();
-        world.run_long_reads(0);
+        world.run_jobs(0);
         assert_eq!(world.replies(gone), [Reply::Null]);
     }
 }

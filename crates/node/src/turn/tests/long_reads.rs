@@ -1,7 +1,7 @@
 //! Reads that run elsewhere, for long.
 
 use commands::Reply;
-use shard::LongReads;
+use shard::Job;
 
 use super::world::{At, ELECTION, PATIENCE, World, replica_id};
 use crate::Order;
@@ -17,15 +17,15 @@ fn world() -> (World, At, At) {
     (world, leader, follower)
 }
 
-fn under_way(world: &mut World, at: At) -> LongReads {
-    let reads = world.nodes[at].out.long_reads.take();
+fn under_way(world: &mut World, at: At) -> Job {
+    let reads = world.nodes[at].out.job.take();
     reads.expect("reads are under way")
 }
 
 /// They are done.
-fn finish(world: &mut World, at: At, reads: LongReads) {
+fn finish(world: &mut World, at: At, reads: Job) {
     let node = &mut world.nodes[at];
-    node.inputs.long_reads = Some(reads.run(node.outside.keyspace()));
+    node.inputs.job = Some(reads.run(&mut node.outside.keyspace));
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn writes_have_their_turn_between_them() {
     world.settle();
     let second = world.ask(leader, &[&["get", "n"]]);
     world.settle();
-    assert!(world.nodes[leader].out.long_reads.is_none());
+    assert!(world.nodes[leader].out.job.is_none());
     finish(&mut world, leader, first);
     world.settle();
     assert_eq!(world.replies(write), [Reply::ONE]);

@@ -50,7 +50,7 @@ pub(super) struct FakeOutside {
     pub(super) ahead: Duration,
     pub(super) drawn: u64,
     pub(super) clock_reads: u32,
-    keyspace: Keyspace,
+    pub(super) keyspace: Keyspace,
     appended: u64,
     durable: u64,
     /// The log does not get durable by itself.
@@ -155,6 +155,7 @@ pub(super) fn turn_config(node: At) -> TurnConfig {
         node: node_id(node),
         patience: PATIENCE,
         short_read_bytes: commands::SHORT_BYTES,
+        apply_allowance: commands::SHORT_BYTES,
         heartbeat: HEARTBEAT,
         election: ELECTION,
         lease: true,
@@ -399,11 +400,11 @@ impl World {
         panic!("it goes on for ever");
     }
 
-    /// Runs the long reads of a node, one batch after the other.
-    pub(super) fn run_long_reads(&mut self, at: At) {
-        while let Some(reads) = self.nodes[at].out.long_reads.take() {
+    /// Runs the jobs of a node, one after the other.
+    pub(super) fn run_jobs(&mut self, at: At) {
+        while let Some(job) = self.nodes[at].out.job.take() {
             let node = &mut self.nodes[at];
-            node.inputs.long_reads = Some(reads.run(node.outside.keyspace()));
+            node.inputs.job = Some(job.run(&mut node.outside.keyspace));
             self.settle();
         }
     }

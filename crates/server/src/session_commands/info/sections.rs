@@ -98,11 +98,15 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     }
     let limit = shared.settings.text_of("maxmemory").parse().unwrap_or(0);
     // What was loaded is in every shard, what was called in some.
-    let scripts = shared.keyspaces().map(|keyspace| keyspace.script_count());
+    let scripts = shared
+        .store()
+        .keyspace_metrics()
+        .map(|keyspace| keyspace.scripts);
     fields.put("number_of_cached_scripts", scripts.max().unwrap_or(0));
     let libraries = shared
-        .keyspaces()
-        .map(|keyspace| keyspace.libraries().len());
+        .store()
+        .keyspace_metrics()
+        .map(|keyspace| keyspace.libraries);
     fields.put("number_of_libraries", libraries.max().unwrap_or(0));
     fields.put("maxmemory", limit);
     fields.put("maxmemory_human", human(limit));
@@ -133,8 +137,9 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
 /// one without free space refuses writes.
 pub(super) fn persistence(shared: &Shared, fields: &mut Fields) {
     let snapshot = shared
-        .keyspaces()
-        .any(|keyspace| keyspace.snapshot_running());
+        .store()
+        .keyspace_metrics()
+        .any(|keyspace| keyspace.snapshot_running);
     let saves = shared.store().save_status();
     let status = |has_failed| if has_failed { "err" } else { "ok" };
     let seconds =
@@ -303,14 +308,15 @@ pub(super) fn cluster(_: &Shared, fields: &mut Fields) {
 }
 
 pub(super) fn keyspace(shared: &Shared, fields: &mut Fields) {
-    for db in Db::all() {
+    let metrics: Vec<_> = shared.store().keyspace_metrics().collect();
+    for (at, db) in Db::all().enumerate() {
         let (mut keys, mut expires) = (0, 0);
         let mut ttls = 0;
-        for keyspace in shared.keyspaces() {
-            let expiring = keyspace.expiring_len(db);
-            keys += keyspace.len(db);
+        for (shard, keyspace) in metrics.iter().enumerate() {
+            let expiring = keyspace.expiring[at];
+            keys += keyspace.keys[at];
             expires += expiring;
-            ttls += u128::from(keyspace.average_ttl_millis(db, keyspace.now())) * expiring as u128;
+            ttls += u128::from(shared.store().average_ttl_millis(shard, db)) * expiring as u128;
         }
         if keys > 0 {
             let average = ttls / (expires.max(1) as u128);

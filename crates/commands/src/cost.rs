@@ -1,0 +1,169 @@
+//! Estimates how long a command takes to apply, so that a shard can hand slow ones to a worker.
+//!
+//! The unit is that of [`effort`]: a cost of [`SHORT_BYTES`](crate::SHORT_BYTES) takes milliseconds. Estimates choose
+//! the thread and never change a result, so they are not part of the format. A command without a rule of its own costs as
+//! much as rebuilding all of its keys.
+
+use base::Db;
+use keyspace::Keyspace;
+
+use crate::argument::{is, parse_integer};
+use crate::{Categories, Command, Flags, Handler, by_name, effort, growth, log};
+
+/// Looking up or storing one argument, beside its bytes.
+const ARGUMENT: usize = 32;
+/// Removing one element and putting it into the reply.
+const ELEMENT: usize = 128;
+/// Building a collection takes this many times longer than reading it.
+const REBUILD: usize = 4;
+/// Freeing or scanning data is this many times faster than reading it into a reply.
+const FREE: usize = 8;
+
+/// Whether the command runs a script that may write. [`attempt_script`](crate::attempt_script) bounds those.
+#[inline]
+pub fn is_script(command: &Command) -> bool {
+    command.spec.categories.contains(Categories::SCRIPTING)
+        && matches!(command.handler, Handler::Flush(_))
+}
+
+/// The cost of a call of valid arity on the keyspace as it is now, without the run of a script. `args[0]` is the name.
+#[inline]
+pub fn of(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+    let bytes: usize = args.iter().map(|arg| arg.len()).sum();
+    let data = match command.spec.name {
+        "set" => 0,
+        _ => of_data(command, args, keyspace, db),
+    };
+    data.saturating_add(ARGUMENT * args.len() + bytes / 4)
+}
+
+fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+    let spec = &command.spec;
+    if !command.handler.is_write() {
+        return effort(spec, args, keyspace, db);
+    }
+    let size = || -> usize {
+        let keys = spec.key_positions(args);
+        let entries = keys.filter_map(|key| keyspace.entry(db, args[key]));
+        entries.map(|entry| entry.memory_bytes()).sum()
+    };
+    let elements = |count: &&[u8]| match parse_integer(count) {
+        Some(count @ 1..=100) => count as usize * ELEMENT,
+        Some(count @ 1..) => (count as usize)
+            .saturating_mul(ELEMENT)
+            .min(size() * REBUILD),
+        _ => size(),
+    };
+    let count = || {
+        args.iter()
+            .rposition(|arg| is(arg, "count"))
+            .and_then(|at| args.get(at + 1))
+    };
+    match spec.name {
+        "exec" => of_transaction(args[2], keyspace),
+        "take" => by_name(args[1])
+            .filter(|taken| taken.spec.arity_matches(args.len() - 1))
+            .map_or(0, |taken| of_data(taken, &args[1..], keyspace, db)),
+        "function" | "pfselftest" => usize::MAX,
+        // The text may have to be compiled.
+        "eval" => args[1].len() * 16,
+        "script" => args.get(2).map_or(0, |text| text.len() * 16),
+        // The payload may be compressed.
+        "restore" => args[3].len() * 64,
+        "flushall" | "flushdb" => keyspace.memory_used() / FREE,
+        "setrange" | "setbit" | "bitfield" => growth::predict(keyspace, command, db, args),
+        "lpop" | "rpop" | "spop" | "zpopmin" | "zpopmax" => args.get(2).map_or(0, elements),
+        "lmpop" | "blmpop" | "zmpop" | "bzmpop" | "xautoclaim" => count().map_or(0, elements),
+        "xreadgroup" => count().map_or_else(|| size() / FREE, elements),
+        "del" | "unlink" | "evict" | "getdel" | "getset" | "rename" | "renamenx" | "move"
+        | "ltrim" | "lrem" | "linsert" | "xtrim" | "xgroup" | "zremrangebyscore"
+        | "zremrangebyrank" | "zremrangebylex" => size() / FREE,
+        "setex" | "psetex" | "mset" | "msetnx" | "geoadd" | "lset" | "lmove" | "blmove"
+        | "rpoplpush" | "brpoplpush" | "blpop" | "brpop" => 0,
+        // Each pattern looks up one key per element.
+        "sort" => size().saturating_mul(REBUILD * args.len()),
+        _ if spec.flags.contains(Flags::FAST) || is_script(command) => 0,
+        _ => size().saturating_mul(REBUILD),
+    }
+}
+
+/// A transaction cannot be suspended, so it is estimated before its first command has run.
+fn of_transaction(mut commands: &[u8], keyspace: &Keyspace) -> usize {
+    let (mut args, mut total) = (Vec::new(), 0_usize);
+    while let Ok((command, db)) = log::decode_listed(&mut commands, &mut args) {
+        if is_script(command) {
+            return usize::MAX;
+        }
+        // Its sources may be the results of earlier commands.
+        let name = command.spec.name;
+        if name.ends_with("store") || matches!(name, "sort" | "copy" | "bitop" | "lcs") {
+            total = total.saturating_mul(2);
+        }
+        total = total.saturating_add(of(command, &args, keyspace, db));
+    }
+    total
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transaction::EXEC;
+    use crate::{WriteContext, apply};
+
+    fn parse(call: &str) -> (&'static Command, Vec<&[u8]>) {
+        let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
+        (by_name(args[0]).unwrap(), args)
+    }
+
+    #[test]
+    fn cost_follows_the_data_that_a_command_visits() {
+        const LIMIT: usize = 10_000;
+        let (mut keyspace, db) = (Keyspace::new(1), Db::default());
+        let context = WriteContext {
+            db,
+            stamp: keyspace.stamp(),
+            seed: 0,
+        };
+        for member in 0..5_000 {
+            let call = format!("sadd big a-member-of-the-set-{member}");
+            let (command, args) = parse(&call);
+            apply(&mut keyspace, command, &args, context);
+        }
+        for (call, alone, in_transaction) in [
+            ("sunionstore to big", true, true),
+            ("zunionstore to 1 big", true, true),
+            ("sort big alpha store to", true, true),
+            ("copy big to", true, true),
+            ("del none big", true, true),
+            ("spop big 1000", true, true),
+            ("smembers big", true, true),
+            ("setrange none 100000 x", true, true),
+            ("eval return 1 big", false, true),
+            ("fcall name 1 big", false, true),
+            ("sunionstore to none", false, false),
+            ("spop big 2", false, false),
+            ("sadd big a", false, false),
+            ("set a 1", false, false),
+        ] {
+            let (command, args) = parse(call);
+            assert_eq!(of(command, &args, &keyspace, db) > LIMIT, alone, "{call}");
+            let mut queued = Vec::new();
+            log::encode(&mut queued, command.id, db, &args[1..]);
+            let cost = of(&EXEC, &[b"exec", b"", &queued], &keyspace, db);
+            assert_eq!(cost > LIMIT, in_transaction, "MULTI {call}");
+        }
+    }
+
+    #[test]
+    fn malformed_calls_have_a_cost() {
+        let keyspace = Keyspace::new(1);
+        for command in crate::COMMANDS.iter() {
+            for filler in ["x", "0", "-1", "9223372036854775807", "count"] {
+                for len in (1..9).filter(|len| command.spec.arity_matches(*len)) {
+                    let args = vec![filler.as_bytes(); len];
+                    assert!(of(command, &args, &keyspace, Db::default()) > 0);
+                }
+            }
+        }
+    }
+}

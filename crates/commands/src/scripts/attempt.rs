@@ -1,0 +1,176 @@
+//! Runs a script within a small allowance, and continues it on another thread if that is not enough.
+//!
+//! An interpreter cannot move between threads, but a script is a function of the replies to its calls. So the first
+//! attempt records those replies. When the allowance runs out, the interpreter's state is dropped. The second attempt
+//! starts the script again, answers the recorded calls from the record, and executes only the later ones.
+//!
+//! Invariant: reply, writes, notifications and step counts equal those of an uninterrupted run. Replicas may therefore
+//! suspend at different points, or not at all.
+
+use std::cell::RefCell;
+
+use script::{Error, Failure, Heap, Host, Interpreter, Limits, Value};
+
+use super::reply;
+use super::running::{Progress, Running};
+use crate::{Applied, Reply};
+
+/// The [`cost`](crate::cost::of) of one step of the interpreter.
+const STEP_COST: usize = 4;
+
+thread_local! {
+    /// Passes the attempt through the command table, whose handlers have no parameter for it.
+    static ATTEMPT: RefCell<Attempt> = const {
+        RefCell::new(Attempt { allowance: None, calls: Vec::new(), suspended: None })
+    };
+}
+
+struct Attempt {
+    /// Set during a first attempt.
+    allowance: Option<usize>,
+    calls: Vec<Call>,
+    /// Set between the two attempts. The limits depend on the data at the start, so they are kept.
+    suspended: Option<Box<(Progress, Limits)>>,
+}
+
+/// A call that was executed in the first attempt.
+struct Call {
+    steps: u64,
+    outcome: Result<Reply<'static>, String>,
+}
+
+/// A script that has run in part. No other command may use its keyspace until it is resumed.
+pub struct SuspendedScript(Attempt);
+
+/// Runs `apply`, which applies one [script call](crate::cost::is_script), and deducts its cost from `allowance`.
+///
+/// # Errors
+/// The allowance ran out.
+pub fn attempt_script(
+    allowance: &mut usize,
+    apply: impl FnOnce() -> Applied,
+) -> Result<Applied, SuspendedScript> {
+    ATTEMPT.with_borrow_mut(|attempt| attempt.allowance = Some(*allowance));
+    let applied = apply();
+    ATTEMPT.with_borrow_mut(|attempt| {
+        *allowance = attempt.allowance.take().unwrap_or(0);
+        if attempt.suspended.is_none() {
+            attempt.calls.clear();
+            return Ok(applied);
+        }
+        Err(SuspendedScript(Attempt {
+            allowance: None,
+            calls: std::mem::take(&mut attempt.calls),
+            suspended: attempt.suspended.take(),
+        }))
+    })
+}
+
+impl SuspendedScript {
+    /// Runs the script to its end, on any thread. `apply` must make the same call as for [`attempt_script`].
+    ///
+    /// # Panics
+    /// If `apply` does not run the script: the replica would diverge.
+    pub fn resume(self, apply: impl FnOnce() -> Applied) -> Applied {
+        let idle = ATTEMPT.replace(self.0);
+        let applied = apply();
+        let left = ATTEMPT.replace(idle).suspended;
+        assert!(left.is_none(), "a suspended script was not resumed");
+        applied
+    }
+}
+
+/// Whether the script that is about to start has had a first attempt.
+pub(super) fn is_second() -> bool {
+    ATTEMPT.with_borrow(|attempt| attempt.suspended.is_some())
+}
+
+/// Runs a script as part of the current attempt, if any. Returns its result and its limits; `None` if it is suspended.
+pub(super) fn run(
+    interpreter: &mut Interpreter,
+    running: &mut Running<'_>,
+    start: impl FnOnce(&mut Interpreter, Limits, &mut dyn Host) -> Result<Value, Failure>,
+) -> Option<(Result<Value, Failure>, Limits)> {
+    ATTEMPT.with_borrow_mut(|attempt| {
+        let limits = match attempt.suspended.take() {
+            Some(suspended) => {
+                running.restore(suspended.0);
+                suspended.1
+            }
+            None => super::limits(running.keyspace()),
+        };
+        running.allowance = attempt.allowance;
+        let mut host = Recorder {
+            running,
+            calls: &mut attempt.calls,
+            made: 0,
+        };
+        let Some(allowance) = attempt.allowance else {
+            return Some((start(interpreter, limits, &mut host), limits));
+        };
+        let steps = limits.steps.min((allowance / STEP_COST) as u64);
+        let result = start(interpreter, Limits { steps, ..limits }, &mut host);
+        if interpreter.steps_left() == 0 || matches!(result, Err(Failure::Time)) {
+            attempt.suspended = Some(Box::new((running.suspend(), limits)));
+            return None;
+        }
+        let cost = (steps - interpreter.steps_left()) as usize * STEP_COST;
+        attempt.allowance = running.allowance.map(|left| left.saturating_sub(cost));
+        Some((result, limits))
+    })
+}
+
+/// Answers recorded calls from the record, and records new ones during a first attempt.
+struct Recorder<'r, 'k> {
+    running: &'r mut Running<'k>,
+    calls: &'r mut Vec<Call>,
+    /// The number of calls that the script has made in this attempt.
+    made: usize,
+}
+
+impl Host for Recorder<'_, '_> {
+    fn call(&mut self, args: &[&[u8]], steps: &mut u64) -> Result<(), String> {
+        self.made += 1;
+        if self.made > self.calls.len() {
+            if self.running.allowance.is_none() {
+                return self.running.call(args, steps);
+            }
+            let mut charged = 0;
+            let outcome = self.running.call(args, &mut charged);
+            if self.running.is_over_allowance {
+                // The call was not executed. No script can catch running out of steps.
+                *steps = u64::MAX;
+                return outcome;
+            }
+            self.calls.push(Call {
+                steps: charged,
+                outcome: outcome.map(|()| self.running.take_reply()),
+            });
+        }
+        let call = &self.calls[self.made - 1];
+        *steps += call.steps;
+        call.outcome.as_ref().map(|_| ()).map_err(String::clone)
+    }
+
+    fn reply(&mut self, heap: &mut Heap) -> Result<Value, Error> {
+        let running = &mut *self.running;
+        match self.calls.get(self.made - 1).map(|call| &call.outcome) {
+            Some(Ok(recorded)) => {
+                reply::to_value(recorded, running.resp3, running.keyspace().format(), heap)
+            }
+            _ => running.reply(heap),
+        }
+    }
+
+    fn log(&mut self, level: u8, text: &[u8]) {
+        self.running.log(level, text);
+    }
+
+    fn set_resp3(&mut self, on: bool) {
+        self.running.set_resp3(on);
+    }
+
+    fn may_call(&self, args: &[&[u8]]) -> Option<bool> {
+        self.running.may_call(args)
+    }
+}

@@ -1,0 +1,172 @@
+//! A shard's keyspace as the threads of a node share it.
+//!
+//! Invariant: the lock is held only briefly. A worker holds the keyspace itself instead: a second reference for long
+//! reads, which keeps writers out, or the only one for a long apply, which keeps readers out too. So no core waits for a job.
+
+use std::ops::Deref;
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use base::{Db, Timestamp};
+use keyspace::{Classes, Keyspace, Lookups};
+
+pub(crate) struct SharedKeyspace {
+    slot: RwLock<Slot>,
+    /// The classes of notifications that writes collect.
+    notices: AtomicU16,
+    /// The last results of [`SharedKeyspace::average_ttl_millis`].
+    average_ttls: [AtomicU64; Db::COUNT],
+}
+
+enum Slot {
+    Present(Arc<Keyspace>),
+    /// An entry is partly applied.
+    Withdrawn {
+        /// Until it is lent to the worker.
+        keyspace: Option<Arc<Keyspace>>,
+        metrics: Box<KeyspaceMetrics>,
+    },
+}
+
+/// A read lock on a keyspace.
+pub struct KeyspaceGuard<'k>(RwLockReadGuard<'k, Slot>);
+
+impl Deref for KeyspaceGuard<'_> {
+    type Target = Keyspace;
+
+    #[inline]
+    fn deref(&self) -> &Keyspace {
+        match &*self.0 {
+            Slot::Present(keyspace) => keyspace,
+            Slot::Withdrawn { .. } => unreachable!("a withdrawn keyspace has no guard"),
+        }
+    }
+}
+
+/// The counters of one replica's keyspace.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyspaceMetrics {
+    /// The number of keys, by database.
+    pub keys: [usize; Db::COUNT],
+    /// The number of keys with an expiry, by database.
+    pub expiring: [usize; Db::COUNT],
+    /// See [`Keyspace::memory_used`].
+    pub memory_used: usize,
+    /// See [`Keyspace::lookups`].
+    pub lookups: Lookups,
+    /// See [`Keyspace::expired_keys`].
+    pub expired_keys: u64,
+    /// See [`Keyspace::evicted_keys`].
+    pub evicted_keys: u64,
+    /// The number of cached scripts.
+    pub scripts: usize,
+    /// The number of function libraries.
+    pub libraries: usize,
+    /// Whether a snapshot is being written.
+    pub snapshot_running: bool,
+}
+
+impl KeyspaceMetrics {
+    fn of(keyspace: &Keyspace) -> KeyspaceMetrics {
+        let (mut keys, mut expiring) = ([0; Db::COUNT], [0; Db::COUNT]);
+        for (at, db) in Db::all().enumerate() {
+            (keys[at], expiring[at]) = (keyspace.len(db), keyspace.expiring_len(db));
+        }
+        KeyspaceMetrics {
+            keys,
+            expiring,
+            memory_used: keyspace.memory_used(),
+            lookups: keyspace.lookups(),
+            expired_keys: keyspace.expired_keys(),
+            evicted_keys: keyspace.evicted_keys(),
+            scripts: keyspace.script_count(),
+            libraries: keyspace.libraries().len(),
+            snapshot_running: keyspace.snapshot_running(),
+        }
+    }
+}
+
+impl SharedKeyspace {
+    pub(crate) fn new(keyspace: Keyspace) -> SharedKeyspace {
+        SharedKeyspace {
+            slot: RwLock::new(Slot::Present(Arc::new(keyspace))),
+            notices: AtomicU16::default(),
+            average_ttls: Default::default(),
+        }
+    }
+
+    /// Later writes collect notifications of these classes. A read that begins after this sees all earlier writes.
+    pub(crate) fn want_notices(&self, classes: Classes) {
+        self.notices.store(classes.bits(), Ordering::Release);
+    }
+
+    /// The keyspace, up to date or not; `None` during a long apply.
+    #[inline]
+    pub(crate) fn read(&self) -> Option<KeyspaceGuard<'_>> {
+        let slot = self.read_slot();
+        matches!(*slot, Slot::Present(_)).then(|| KeyspaceGuard(slot))
+    }
+
+    /// Runs short `work` with exclusive access; `None` while a job has the keyspace. If `withdraws` holds for the
+    /// result, no reader sees the keyspace until [`SharedKeyspace::restore`].
+    pub(crate) fn write<R>(
+        &self,
+        work: impl FnOnce(&mut Keyspace) -> R,
+        withdraws: impl FnOnce(&R) -> bool,
+    ) -> Option<R> {
+        let mut slot = self.write_slot();
+        let Slot::Present(shared) = &mut *slot else {
+            return None;
+        };
+        let keyspace = Arc::get_mut(shared)?;
+        keyspace.want_notices(Classes::of_bits(self.notices.load(Ordering::Acquire)));
+        let result = work(keyspace);
+        if withdraws(&result) {
+            *slot = Slot::Withdrawn {
+                metrics: Box::new(KeyspaceMetrics::of(keyspace)),
+                keyspace: Some(Arc::clone(shared)),
+            };
+        }
+        Some(result)
+    }
+
+    /// The keyspace for a job, until [`SharedKeyspace::restore`].
+    pub(crate) fn lend(&self) -> Arc<Keyspace> {
+        match &mut *self.write_slot() {
+            Slot::Present(keyspace) => Arc::clone(keyspace),
+            Slot::Withdrawn { keyspace, .. } => keyspace.take().expect("one job runs at a time"),
+        }
+    }
+
+    /// Takes the keyspace back from a job.
+    pub(crate) fn restore(&self, keyspace: Arc<Keyspace>) {
+        *self.write_slot() = Slot::Present(keyspace);
+    }
+
+    /// During a long apply, the values at its start.
+    pub(crate) fn metrics(&self) -> KeyspaceMetrics {
+        match &*self.read_slot() {
+            Slot::Present(keyspace) => KeyspaceMetrics::of(keyspace),
+            Slot::Withdrawn { metrics, .. } => **metrics,
+        }
+    }
+
+    /// Samples many keys, so it is not among the metrics. During a long apply, the last result.
+    pub(crate) fn average_ttl_millis(&self, db: Db, now: Timestamp) -> u64 {
+        let last = &self.average_ttls[usize::from(db.number())];
+        if let Some(keyspace) = self.read() {
+            let average = keyspace.average_ttl_millis(db, now.max(keyspace.stamp()));
+            last.store(average, Ordering::Relaxed);
+        }
+        last.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    fn read_slot(&self) -> RwLockReadGuard<'_, Slot> {
+        self.slot.read().expect("no holder of this lock panics")
+    }
+
+    fn write_slot(&self) -> RwLockWriteGuard<'_, Slot> {
+        self.slot.write().expect("no holder of this lock panics")
+    }
+}

@@ -1,0 +1,86 @@
+//! The thread that runs a shard's slow [`Job`]s while the cores go on with clients, peers and heartbeats.
+//!
+//! A shard has at most one job at a time. Its thread starts with the first job and ends when it has been idle for a while.
+
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use keyspace::Keyspace;
+use shard::Job;
+use tracing::warn;
+
+use crate::purge::Purge;
+use crate::store::Running;
+
+/// A thread keeps its compiled scripts for this long after its last job.
+const LINGER: Duration = Duration::from_millis(500);
+
+type Task = Box<dyn FnOnce() + Send>;
+
+/// The queue of the thread, while there is one.
+#[derive(Clone, Default)]
+pub(crate) struct Worker(Arc<Mutex<Option<Sender<Task>>>>);
+
+impl Worker {
+    /// Has the thread, if there is one, return its free memory.
+    pub(crate) fn purge(&self, purge: Purge) {
+        if let Some(queue) = &*self.queue() {
+            send(queue, Box::new(|| purge.run()));
+        }
+    }
+
+    fn run(&self, task: Task) {
+        let mut queue = self.queue();
+        if let Some(queue) = &*queue {
+            return send(queue, task);
+        }
+        let ((sender, tasks), worker) = (channel(), self.clone());
+        let thread = std::thread::Builder::new().name("worker".into());
+        match thread.spawn(move || worker.serve(&tasks)) {
+            Ok(_) => send(queue.insert(sender), task),
+            Err(error) => {
+                warn!(%error, "cannot start a worker thread; a slow command delays other clients and heartbeats");
+                task();
+            }
+        }
+    }
+
+    fn serve(&self, tasks: &Receiver<Task>) {
+        while let Ok(task) = tasks.recv_timeout(LINGER) {
+            task();
+        }
+        *self.queue() = None;
+        // These arrived between the timeout and the closing of the queue.
+        tasks.try_iter().for_each(|task| task());
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Option<Sender<Task>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn send(queue: &Sender<Task>, task: Task) {
+    queue
+        .send(task)
+        .expect("the thread closes its queue before it ends");
+}
+
+/// Starts the job of a shard. The caller holds the shard's turn.
+pub(crate) fn start(running: &Arc<Running>, shard: usize, job: Job) {
+    let cell = &running.cells[shard];
+    let mut keyspace: Arc<Keyspace> = cell.keyspace.lend();
+    let running = Arc::clone(running);
+    cell.worker.run(Box::new(move || {
+        let cell = &running.cells[shard];
+        let done = match job {
+            Job::Read(reads) => reads.run(&keyspace),
+            Job::Apply(entry) => {
+                let keyspace = Arc::get_mut(&mut keyspace).expect("it was withdrawn for this job");
+                cell.count_replay_cost(|| entry.run(keyspace))
+            }
+        };
+        cell.end_job(done, keyspace);
+        running.log.wake_shards();
+    }));
+}

@@ -1,0 +1,114 @@
+//! Work on the keyspace that takes too long for a turn. The driver runs it elsewhere while consensus goes on.
+
+use base::Timestamp;
+use commands::Reply;
+use keyspace::Keyspace;
+use raft::eraftpb::Entry;
+
+use crate::apply::{Batch, UNLIMITED, read_all};
+use crate::effects::Effects;
+use crate::request::{Commands, Request};
+
+/// A shard has at most one job at a time, and applies nothing else until it is done.
+pub enum Job {
+    /// Other reads may use the keyspace meanwhile.
+    Read(LongReads),
+    /// Nothing else may use the keyspace meanwhile.
+    Apply(Box<LongApply>),
+}
+
+/// The result of a [`Job`], for [`Shard::finish_job`](crate::Shard::finish_job).
+pub struct JobDone(pub(crate) Done);
+
+pub(crate) enum Done {
+    Read(LongReadsDone),
+    Apply(Box<LongApply>),
+}
+
+impl Job {
+    /// Runs it on a keyspace that no other thread shares.
+    pub fn run(self, keyspace: &mut Keyspace) -> JobDone {
+        match self {
+            Job::Read(reads) => reads.run(keyspace),
+            Job::Apply(entry) => entry.run(keyspace),
+        }
+    }
+}
+
+/// The rest of a committed entry that is partly applied.
+pub struct LongApply {
+    pub(crate) entry: Entry,
+    pub(crate) batch: Batch,
+    /// See [`Batch::run`].
+    pub(crate) forwarded: Vec<(u32, u64, Commands)>,
+    /// Held back until the entry is complete, so that no reply overtakes its notifications.
+    pub(crate) effects: Effects,
+    /// The data size when the job began.
+    pub(crate) data_bytes: usize,
+}
+
+impl LongApply {
+    /// Applies it.
+    pub fn run(mut self: Box<Self>, keyspace: &mut Keyspace) -> JobDone {
+        let forwarded = self.forwarded.iter();
+        let forwarded = forwarded.map(|(before, id, commands)| (*before, *id, commands));
+        let (payload, mut allowance) = (&self.entry.data, UNLIMITED);
+        self.batch
+            .run(
+                payload,
+                forwarded,
+                &mut allowance,
+                keyspace,
+                &mut self.effects,
+            )
+            .expect("the allowance is unlimited");
+        JobDone(Done::Apply(self))
+    }
+}
+
+/// Requests that only read, and whose reading takes long.
+#[derive(Debug)]
+pub struct LongReads {
+    /// Each with the time by which it judges expiry, or by the last entry if that is later.
+    requests: Vec<(Request, Timestamp)>,
+    term: u64,
+    random: u64,
+}
+
+/// What [`LongReads`] gave.
+#[derive(Debug)]
+pub(crate) struct LongReadsDone {
+    pub(crate) answers: Vec<(Request, Vec<Reply<'static>>)>,
+    pub(crate) term: u64,
+}
+
+impl LongReads {
+    /// To be run while this replica leads in that term. `random` is what they draw their chance from.
+    pub(crate) fn new(requests: Vec<(Request, Timestamp)>, term: u64, random: u64) -> LongReads {
+        LongReads {
+            requests,
+            term,
+            random,
+        }
+    }
+
+    /// Runs them.
+    pub fn run(self, keyspace: &Keyspace) -> JobDone {
+        let run = |(request, now): (Request, Timestamp)| {
+            let now = now.max(keyspace.stamp());
+            let mut unlimited = usize::MAX;
+            let replies = read_all(
+                &request.commands,
+                keyspace,
+                now,
+                self.random,
+                &mut unlimited,
+            );
+            (request, replies.expect("nothing is as long as that"))
+        };
+        JobDone(Done::Read(LongReadsDone {
+            answers: self.requests.into_iter().map(run).collect(),
+            term: self.term,
+        }))
+    }
+}

@@ -1,0 +1,62 @@
+//! The worker of a shard: a job takes simulated time, and runs at the end of it.
+
+use std::time::Duration;
+
+use base::ShardId;
+use shard::Job;
+
+use super::Process;
+use crate::clock::MachineClock;
+use crate::planted::Planted;
+use crate::scene::{Event, Scene};
+
+impl Process {
+    pub(super) fn begin_job(&mut self, shard: ShardId, job: Job, scene: &mut Scene) {
+        let takes = match job {
+            Job::Read(_) => {
+                // A read that outlasts its leader is repeated, perhaps behind another. All three must fit into a client's
+                // timeout.
+                let most = *scene.chance.pick(&[2, 200, 1_500]);
+                scene.chance.millis(1, most)
+            }
+            Job::Apply(_) => self.apply_time(scene),
+        };
+        if matches!(job, Job::Apply(_)) && scene.has(Planted::ApplyBlocksConsensus) {
+            self.paused = self.paused.max(takes);
+        }
+        self.host(shard).job = Some(job);
+        let (machine, process) = (self.home.machine, self.home.process);
+        scene.after(
+            takes,
+            Event::Job {
+                machine,
+                process,
+                shard,
+            },
+        );
+    }
+
+    /// Most applies are quick. A few take seconds while there are faults, and all do during the stall.
+    fn apply_time(&self, scene: &mut Scene) -> Duration {
+        let (now, stall) = (scene.now(), &self.settings.apply_stall);
+        if stall.contains(&now) {
+            stall.end - now
+        } else if now < scene.faults_end && scene.chance.per_mille(10) {
+            scene.chance.millis(1, 4_000).min(scene.faults_end - now)
+        } else {
+            scene
+                .chance
+                .between(Duration::from_micros(20), Duration::from_millis(1))
+        }
+    }
+
+    /// The job of a shard has taken its time.
+    pub fn end_job(&mut self, shard: ShardId, clock: &MachineClock, scene: &mut Scene) {
+        let host = self.host(shard);
+        if let Some(job) = host.job.take() {
+            host.inputs.job = Some(job.run(&mut host.keyspace));
+            host.is_due = true;
+        }
+        self.work(clock, scene);
+    }
+}
