@@ -449,6 +449,9 @@ impl Turn {
                 out.outbox.put_working(node, self.config.shard);
             }
         }
+        if self.is_applying() {
+            self.routes.wait_for_apply(now);
+        }
         let has_replica = self.shard.is_some();
         self.routes.tick(now, has_replica, &mut out.responses);
     }

@@ -12,6 +12,7 @@ mod long_reads;
 mod notices;
 mod replicas;
 mod serving;
+mod slow_applies;
 mod sole;
 mod storms;
 mod thrift;

@@ -5,6 +5,8 @@
 //! before, whose replies are then its answer, or never will be in any. Before that its answer is the leader's to give: the
 //! leader may have the entry committed and not yet applied, and be reading.
 
+use std::time::Duration;
+
 use commands::blocking::found_nothing;
 use shard::{Commands, Effects};
 
@@ -16,6 +18,15 @@ impl Routes {
         let outstanding = self.outstanding.get(&id);
         let told = outstanding.filter(|outstanding| outstanding.is_told_by_log());
         told.map(|outstanding| &outstanding.waiting.request.commands)
+    }
+
+    /// The replica here is in a long apply. Writes whose outcome its log will show do not time out meanwhile.
+    pub(in crate::turn) fn wait_for_apply(&mut self, now: Duration) {
+        for outstanding in self.outstanding.values_mut() {
+            if outstanding.is_told_by_log() {
+                outstanding.sent = now;
+            }
+        }
     }
 
     /// The replica here has applied entries, the last one of that term.

@@ -59,6 +59,7 @@ pub(super) struct FakeOutside {
     /// The disk is full but for so many bytes of the log.
     pub(super) room: Option<usize>,
     pub(super) is_congested: bool,
+    pub(super) is_keyspace_wanted: bool,
     pub(super) waiting_elsewhere: usize,
     pub(super) failures: u32,
     pub(super) records: Vec<u8>,
@@ -124,6 +125,10 @@ impl Outside for FakeOutside {
         self.is_congested
     }
 
+    fn is_keyspace_wanted(&self) -> bool {
+        self.is_keyspace_wanted
+    }
+
     fn fail(&mut self, _: &WalError) {
         self.failures += 1;
     }
@@ -155,7 +160,7 @@ pub(super) fn turn_config(node: At) -> TurnConfig {
         node: node_id(node),
         patience: PATIENCE,
         short_read_bytes: commands::SHORT_BYTES,
-        apply_allowance: commands::SHORT_BYTES,
+        apply_allowance: usize::MAX,
         heartbeat: HEARTBEAT,
         election: ELECTION,
         lease: true,
@@ -223,6 +228,7 @@ impl World {
                     room: None,
                     waiting_elsewhere: 0,
                     is_congested: false,
+                    is_keyspace_wanted: false,
                     failures: 0,
                     records: Vec::new(),
                 },
