@@ -2,9 +2,12 @@
 const js = require('@eslint/js');
 const globals = require('globals');
 
+const dashboard = 'crates/web/dashboard/**/*.js';
+
 module.exports = [
   // bullmq.js predates the linter.
   { ignores: ['**/target/', 'tests/programs/bullmq.js'] },
   js.configs.recommended,
-  { languageOptions: { sourceType: 'commonjs', globals: globals.node } },
+  { files: [dashboard], languageOptions: { globals: globals.browser } },
+  { ignores: [dashboard], languageOptions: { sourceType: 'commonjs', globals: globals.node } },
 ];

@@ -30,7 +30,7 @@ fn python(workspace: &Workspace, report: &mut Report) {
 fn javascript(workspace: &Workspace, report: &mut Report) {
     let modules = match Tools::node_modules(workspace) {
         Ok(modules) => modules,
-        Err(error) => return report.skip("eslint", &format!("{error:#}")),
+        Err(error) => return report.skip("eslint and tsc", &format!("{error:#}")),
     };
     report.check("eslint", || {
         let mut eslint = program(modules.join(".bin/eslint"));
@@ -38,6 +38,10 @@ fn javascript(workspace: &Workspace, report: &mut Report) {
             .current_dir(&workspace.root)
             .env("NODE_PATH", &modules);
         succeeds(eslint.args(["--max-warnings=0", "."]))
+    });
+    report.check("tsc", || {
+        let mut tsc = program(modules.join(".bin/tsc"));
+        succeeds(tsc.arg("--project").arg(workspace.root.join("crates/web/dashboard")))
     });
 }
 

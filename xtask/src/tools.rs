@@ -7,6 +7,7 @@
 mod conda;
 pub(crate) mod format1;
 mod node;
+mod prometheus;
 pub(crate) mod python;
 mod redis;
 pub(crate) mod suites;
@@ -48,6 +49,14 @@ impl Tools {
             Ok(modules) => others.push(("PICCOLO_NODE_MODULES", modules)),
             Err(error) => println!("packages of Node.js: not to be had: {error:#}"),
         }
+        for (variable, name) in [("PICCOLO_PROMETHEUS", "prometheus"), ("PICCOLO_PROMTOOL", "promtool")] {
+            match prometheus::bring(&folder, name) {
+                Ok(path) => others.push((variable, path)),
+                Err(error) => println!("{name}: not available: {error:#}"),
+            }
+        }
+        let browser = ["chromium", "google-chrome"].into_iter().find_map(redis::in_path);
+        others.extend(browser.map(|path| ("PICCOLO_CHROMIUM", path)));
         for (variable, path) in &others {
             println!("{variable}: {}", path.display());
         }

@@ -1,0 +1,85 @@
+// Calls the node's data API as the user who logged in. Replies come as RESP2, which keeps bytes and 64-bit integers.
+
+import { base64, decode, encode } from './text.js';
+
+/** @typedef {(string | number | Uint8Array)[]} Command */
+/** @typedef {any} Reply By command: Uint8Array, status string, bigint, null, Error, or an array of replies. */
+
+/** Longer than the server's own limit. */
+const COMMAND_TIMEOUT_MS = 60_000;
+export const POLL_TIMEOUT_MS = 5000;
+export const DATABASES = 16;
+
+/** Emits `change` at login and logout. */
+export const session = new EventTarget();
+export const currentUser = () => sessionStorage.getItem('user');
+
+/** @type {(user: string, password: string) => Promise<void>} */
+export async function logIn(user, password) {
+  const authorization = `Basic ${base64(encode(`${user}:${password}`))}`;
+  // In RESP2 a denied command is no HTTP error, so this needs no permission.
+  await request('ping', { headers: { authorization, 'upstash-response-format': 'resp2' } }, POLL_TIMEOUT_MS);
+  sessionStorage.setItem('authorization', authorization);
+  sessionStorage.setItem('user', user);
+  session.dispatchEvent(new Event('change'));
+}
+
+export function logOut() {
+  sessionStorage.clear();
+  session.dispatchEvent(new Event('change'));
+}
+
+/** @type {(path: string, options: RequestInit, timeout: number) => Promise<Response>} */
+export async function request(path, options, timeout) {
+  const headers = { authorization: sessionStorage.getItem('authorization') ?? '', ...options.headers };
+  const response = await fetch(path, { ...options, headers, signal: AbortSignal.timeout(timeout) }).catch((cause) => {
+    throw new Error(`No response from ${location.host}.`, { cause });
+  });
+  if (response.ok) return response;
+  if (response.status === 401 && currentUser()) logOut();
+  const body = await response.json().catch(() => ({}));
+  throw new Error(body.error ?? `HTTP status ${response.status}`);
+}
+
+/**
+ * Runs commands in order, and throws the first error among their replies.
+ * @type {(commands: Command[], db?: number, timeout?: number) => Promise<Reply[]>}
+ */
+export async function pipeline(commands, db = 0, timeout = COMMAND_TIMEOUT_MS) {
+  if (!commands.length) return [];
+  const body = JSON.stringify(commands, (_, value) => (value instanceof Uint8Array ? { base64: base64(value) } : value));
+  const headers = { 'upstash-response-format': 'resp2', ...(db ? { 'piccolo-database': String(db) } : {}) };
+  const response = await request('pipeline', { method: 'POST', headers, body }, timeout);
+  const replies = parseReplies(new Uint8Array(await response.arrayBuffer()), commands.length);
+  const error = replies.find((reply) => reply instanceof Error);
+  if (error) throw error;
+  return replies;
+}
+
+/** @type {(command: Command, db?: number, timeout?: number) => Promise<Reply>} */
+export const call = async (command, db, timeout) => (await pipeline([command], db, timeout))[0];
+
+/** @type {(bytes: Uint8Array, count: number) => Reply[]} */
+function parseReplies(bytes, count) {
+  let at = 0;
+  /** @param {number} end */
+  function takeUntil(end) {
+    const taken = bytes.subarray(at, end);
+    at = end + '\r\n'.length;
+    return taken;
+  }
+  /** @returns {Reply} */
+  function next() {
+    const line = decode(takeUntil(bytes.indexOf(0x0d, at)));
+    const rest = line.slice(1);
+    switch (line[0]) {
+      case '+': return rest;
+      case '-': return new Error(rest);
+      case ':': return BigInt(rest);
+      case '$': return rest === '-1' ? null : takeUntil(at + Number(rest));
+      case '*': return rest === '-1' ? null : Array.from({ length: Number(rest) }, next);
+      default: throw new Error('The reply is not RESP2.');
+    }
+  }
+  return Array.from({ length: count }, next);
+}

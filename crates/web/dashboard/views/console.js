@@ -1,0 +1,83 @@
+// A command line that prints replies as redis-cli does. Each line is one request.
+
+import { call } from '../api.js';
+import { ask } from '../dialog.js';
+import { form, h, patch } from '../dom.js';
+import { decode, show, splitWords } from '../text.js';
+
+const ENTRIES_MAX = 200;
+const ELEMENTS_MAX = 1000;
+const CHARACTERS_MAX = 100_000;
+/** Commands whose reply is a report to print as it is. */
+const REPORTS = /^(info|lolwut|piccolo|client\s+(list|info)|(latency|memory)\s+doctor)\b/i;
+
+// These outlast a visit to another view.
+const output = h('div', { class: 'output', role: 'log' },
+  h('pre', 'hint', 'Type a Redis command, such as INFO keyspace. ↑ and ↓ recall earlier lines.'));
+/** @type {string[]} Newest first. */
+const history = [];
+let db = 0;
+
+/** @type {(reply: import('../api.js').Reply) => string} */
+function render(reply) {
+  if (reply === null) return '(nil)';
+  if (reply instanceof Error) return `(error) ${reply.message}`;
+  if (reply instanceof Uint8Array) return `"${show(reply, CHARACTERS_MAX)}"`;
+  if (typeof reply === 'bigint') return `(integer) ${reply}`;
+  if (!Array.isArray(reply)) return reply;
+  const width = `${reply.length}) `.length;
+  const lines = reply.slice(0, ELEMENTS_MAX).map((element, index) =>
+    `${index + 1}) `.padStart(width) + render(element).replaceAll('\n', `\n${' '.repeat(width)}`));
+  if (reply.length > ELEMENTS_MAX) lines.push(`(${reply.length - ELEMENTS_MAX} more)`);
+  return lines.join('\n') || '(empty array)';
+}
+
+/** @param {string} line */
+async function run(line) {
+  const result = h('pre', '', '…');
+  output.append(h('div', '', h('pre', 'echo', `db${db}> ${line}`), result));
+  if (output.childElementCount > ENTRIES_MAX) output.firstElementChild?.remove();
+  try {
+    const words = splitWords(line);
+    const reply = await call(words, db);
+    if (decode(words[0]).toLowerCase() === 'select') db = Number(decode(words[1]));
+    patch(result, REPORTS.test(line) && reply instanceof Uint8Array ? decode(reply) : render(reply));
+  } catch (error) {
+    result.className = 'error';
+    patch(result, render(error));
+  }
+  output.scrollTop = output.scrollHeight;
+}
+
+/** @returns {import('../dom.js').View} */
+export function commandConsole() {
+  const prompt = h('span', 'echo', `db${db}>`);
+  const input = h('input', { 'aria-label': 'Command', autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
+  let recalled = -1;
+  // Lines run in order, so that none overtakes a SELECT.
+  let previous = Promise.resolve();
+  /** @param {string} line */
+  const enqueue = (line) => (previous = previous.then(() => run(line)).then(() => patch(prompt, `db${db}>`)));
+  input.onkeydown = (event) => {
+    const step = { ArrowUp: 1, ArrowDown: -1 }[event.key];
+    if (!step) return;
+    event.preventDefault();
+    recalled = Math.max(-1, Math.min(history.length - 1, recalled + step));
+    input.value = history[recalled] ?? '';
+  };
+  function submit() {
+    const line = input.value.trim();
+    if (!line) return;
+    history.unshift(line);
+    history.splice(ENTRIES_MAX);
+    [input.value, recalled] = ['', -1];
+    if (/^flush(all|db)\b/i.test(line)) {
+      const body = [h('p', '', 'This deletes the keys on every node and cannot be undone.')];
+      ask({ title: `Run ${line}?`, body, verb: 'Run', danger: true }, () => enqueue(line));
+    } else {
+      enqueue(line);
+    }
+  }
+  queueMicrotask(() => input.focus());
+  return { element: h('section', 'console mono', output, form('row', submit, prompt, input)) };
+}

@@ -1,0 +1,112 @@
+// The commands that read and edit each type of value.
+
+import { decode, encode, show } from '../text.js';
+
+/** @import { Command, Reply } from '../api.js' */
+/** @typedef {Uint8Array} Bytes */
+/** @typedef {Bytes[]} Row */
+/**
+ * @typedef {object} KeyType
+ * @property {string} length The command that returns its length.
+ * @property {string} unit What the length counts.
+ * @property {string[]} inputs What a new element consists of.
+ * @property {(key: Bytes, inputs: Row) => Command} add
+ * @property {Elements} [elements] Absent for a string.
+ */
+/**
+ * @typedef {object} Elements
+ * @property {string[]} columns
+ * @property {(key: Bytes, cursor: string) => Command} read The cursor starts and ends as "0".
+ * @property {(reply: Reply, cursor: string) => [rows: Row[], next: string]} page
+ * @property {(key: Bytes, row: Row) => Command} remove
+ * @property {(key: Bytes, row: Row, value: Bytes) => Command} [edit] Changes the last column.
+ */
+
+const PAGE = 100;
+
+// Indexes shift when other clients push or pop, so a list is changed only if the element is still in its place.
+const LIST_SET = `if redis.call('LINDEX', KEYS[1], ARGV[1]) ~= ARGV[2] then
+  return redis.error_reply('ERR the list has changed; reload it')
+end
+redis.call('LSET', KEYS[1], ARGV[1], ARGV[3])`;
+const LIST_REMOVE = `${LIST_SET} redis.call('LREM', KEYS[1], 1, ARGV[3])`;
+const tombstone = () => crypto.getRandomValues(new Uint8Array(16));
+
+/** @type {(items: Bytes[]) => Row[]} */
+const pairs = (items) => items.flatMap((item, index) => (index % 2 ? [] : [[item, items[index + 1]]]));
+/** @type {(rows: Row[], cursor: string) => [Row[], string]} */
+const byOffset = (rows, cursor) => [rows, rows.length < PAGE ? '0' : String(Number(cursor) + PAGE)];
+/** @type {(fields: Bytes[]) => Bytes} */
+const entryText = (fields) => encode(pairs(fields).map(([name, value]) => `${show(name)}: ${show(value)}`).join('\n'));
+
+/** @type {Record<string, KeyType>} */
+export const KEY_TYPES = {
+  string: { length: 'STRLEN', unit: 'byte', inputs: ['Value'], add: (key, [value]) => ['SET', key, value, 'NX'] },
+  hash: {
+    length: 'HLEN',
+    unit: 'field',
+    inputs: ['Field', 'Value'],
+    add: (key, inputs) => ['HSET', key, ...inputs],
+    elements: {
+      columns: ['Field', 'Value'],
+      read: (key, cursor) => ['HSCAN', key, cursor, 'COUNT', PAGE],
+      page: ([next, items]) => [pairs(items), decode(next)],
+      edit: (key, [field], value) => ['HSET', key, field, value],
+      remove: (key, [field]) => ['HDEL', key, field],
+    },
+  },
+  list: {
+    length: 'LLEN',
+    unit: 'element',
+    inputs: ['Value'],
+    add: (key, inputs) => ['RPUSH', key, ...inputs],
+    elements: {
+      columns: ['Index', 'Value'],
+      read: (key, cursor) => ['LRANGE', key, cursor, Number(cursor) + PAGE - 1],
+      page: (/** @type {Bytes[]} */ items, cursor) =>
+        byOffset(items.map((item, index) => [encode(String(Number(cursor) + index)), item]), cursor),
+      edit: (key, row, value) => ['EVAL', LIST_SET, 1, key, ...row, value],
+      remove: (key, row) => ['EVAL', LIST_REMOVE, 1, key, ...row, tombstone()],
+    },
+  },
+  set: {
+    length: 'SCARD',
+    unit: 'member',
+    inputs: ['Member'],
+    add: (key, inputs) => ['SADD', key, ...inputs],
+    elements: {
+      columns: ['Member'],
+      read: (key, cursor) => ['SSCAN', key, cursor, 'COUNT', PAGE],
+      page: (/** @type {[Bytes, Bytes[]]} */ [next, items]) => [items.map((item) => [item]), decode(next)],
+      remove: (key, [member]) => ['SREM', key, member],
+    },
+  },
+  zset: {
+    length: 'ZCARD',
+    unit: 'member',
+    inputs: ['Member', 'Score'],
+    add: (key, [member, score]) => ['ZADD', key, score, member],
+    elements: {
+      columns: ['Member', 'Score'],
+      read: (key, cursor) => ['ZRANGE', key, cursor, Number(cursor) + PAGE - 1, 'WITHSCORES'],
+      page: (items, cursor) => byOffset(pairs(items), cursor),
+      edit: (key, [member], score) => ['ZADD', key, score, member],
+      remove: (key, [member]) => ['ZREM', key, member],
+    },
+  },
+  stream: {
+    length: 'XLEN',
+    unit: 'message',
+    inputs: ['Field', 'Value'],
+    add: (key, inputs) => ['XADD', key, '*', ...inputs],
+    elements: {
+      columns: ['ID', 'Fields'],
+      read: (key, cursor) => ['XREVRANGE', key, cursor === '0' ? '+' : `(${cursor}`, '-', 'COUNT', PAGE],
+      page: (/** @type {[Bytes, Bytes[]][]} */ entries) => [
+        entries.map(([id, fields]) => [id, entryText(fields)]),
+        entries.length < PAGE ? '0' : decode(entries[PAGE - 1][0]),
+      ],
+      remove: (key, [id]) => ['XDEL', key, id],
+    },
+  },
+};
