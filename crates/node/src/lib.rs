@@ -1,16 +1,22 @@
 //! What a node decides, without clock, socket, thread or chance of its own: the turns that its shards
 //! take, the way to the leaders of others, founding, joining, balancing, snapshots on their way.
 
+mod calls;
 mod control;
+pub mod dispatch;
 mod lease;
 mod memory;
 mod replication;
+mod settings;
 mod snapshot_policy;
+mod snapshotter;
 pub mod startup;
+mod supervisor;
 pub mod transfer;
 mod turn;
 pub mod wire;
 
+pub use calls::Calls;
 pub use control::{
     Action, AdminCommand, ClusterSide, ClusterState, Control, ControlConfig, ControlInput,
     HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder,
@@ -18,5 +24,8 @@ pub use control::{
 pub use lease::{Lease, ReadView};
 pub use memory::NodeMemory;
 pub use replication::{Copies, Position, Tally};
+pub use settings::KnownSettings;
 pub use snapshot_policy::{ReplayCost, SnapshotPolicy};
+pub use snapshotter::{SnapshotFailure, SnapshotStep, Snapshotter};
+pub use supervisor::{ClusterView, Io, Supervisor, SupervisorError};
 pub use turn::{FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, Turn, TurnConfig};

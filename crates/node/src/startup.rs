@@ -16,6 +16,7 @@ mod error;
 mod found;
 mod load;
 mod recover;
+mod shards;
 
 use std::path::{Path, PathBuf};
 

@@ -21,6 +21,7 @@ mod making;
 mod message;
 mod receiver;
 mod sender;
+mod task;
 
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ pub use making::{Making, Step};
 pub use message::{Chunk, Content, Fetch, MessageError};
 pub use receiver::{Received, Receiver, TransferError, Wanted};
 pub use sender::Sender;
+pub use task::{Input, Transfers};
 
 /// How snapshots travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

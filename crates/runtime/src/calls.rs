@@ -6,7 +6,7 @@
 //!
 //! [`Store::call`] asks one node for work that takes time, which a task there answers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -35,7 +35,6 @@ const REFUSED: &[u8] = &[0];
 #[derive(Default)]
 pub(crate) struct Calls {
     state: Mutex<State>,
-    last: AtomicU64,
     answering: AtomicU64,
     answerer: OnceLock<Answerer>,
 }
@@ -43,69 +42,28 @@ pub(crate) struct Calls {
 /// Turns a question into its answer.
 type Answerer = Box<dyn Fn(&[u8]) -> Vec<u8> + Send + Sync>;
 
-#[derive(Default)]
-struct State {
-    connected: BTreeSet<NodeId>,
-    waiting: BTreeMap<u64, Waiting>,
-}
+type Caller = oneshot::Sender<Vec<Vec<u8>>>;
+type State = node::Calls<Caller>;
 
-struct Waiting {
-    asked: BTreeSet<NodeId>,
-    answers: Vec<Vec<u8>>,
-    done: oneshot::Sender<Vec<Vec<u8>>>,
-}
-
-impl State {
-    /// All that there is a connection to are to be asked.
-    fn ask(&mut self, number: u64, done: oneshot::Sender<Vec<Vec<u8>>>) -> BTreeSet<NodeId> {
-        // Whoever asked may be gone, or tired of waiting.
-        self.waiting.retain(|_, waiting| !waiting.done.is_closed());
-        let asked = self.connected.clone();
-        if !asked.is_empty() {
-            let waiting = Waiting {
-                asked: asked.clone(),
-                answers: Vec::new(),
-                done,
-            };
-            self.waiting.insert(number, waiting);
-        }
-        asked
-    }
-
-    /// That node answers a question, or will not. Whoever asked hears of it once all have.
-    fn heard(&mut self, number: u64, from: NodeId, answer: Option<Vec<u8>>) {
-        let Some(waiting) = self.waiting.get_mut(&number) else {
-            return;
-        };
-        if waiting.asked.remove(&from) {
-            waiting.answers.extend(answer);
-        }
-        if waiting.asked.is_empty()
-            && let Some(Waiting { answers, done, .. }) = self.waiting.remove(&number)
-            && done.send(answers).is_err()
-        {
-            debug!("dropped a reply: the caller is gone");
-        }
+fn complete(calls: impl IntoIterator<Item = (Caller, Vec<Vec<u8>>)>) {
+    for (caller, answers) in calls {
+        // The caller may have gone.
+        drop(caller.send(answers));
     }
 }
 
 impl Calls {
     pub(crate) fn greeted(&self, node: NodeId) {
-        self.lock().connected.insert(node);
+        self.lock().greeted(node);
     }
 
     pub(crate) fn lost(&self, node: NodeId) {
-        let mut state = self.lock();
-        state.connected.remove(&node);
-        let numbers: Vec<u64> = state.waiting.keys().copied().collect();
-        for number in numbers {
-            state.heard(number, node, None);
-        }
+        complete(self.lock().lost(node));
     }
 
     /// All nodes that there is a connection to.
     pub(crate) fn connected(&self) -> BTreeSet<NodeId> {
-        self.lock().connected.clone()
+        self.lock().connected().clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -125,19 +83,11 @@ impl Store {
     /// Asks all other nodes, at once. The answers are those that came, in any order; there may be fewer than
     /// nodes. Nothing is asked twice.
     pub fn ask_others(&self, question: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> + use<> {
-        let number = self.calls.last.fetch_add(1, Ordering::Relaxed);
-        let (done, answered) = oneshot::channel();
-        let asked = self.calls.lock().ask(number, done);
-        let is_asked = !asked.is_empty();
-        for node in asked {
-            if !self.say(node, Kind::Question, number, question) {
-                self.calls.lock().heard(number, node, None);
-            }
-        }
+        let answered = self.begin_call(None, question);
         async move {
-            if !is_asked {
+            let Some(answered) = answered else {
                 return Vec::new();
-            }
+            };
             match tokio::time::timeout(PATIENCE, answered).await {
                 Ok(Ok(answers)) => answers,
                 // Nobody knows how many of them have heard it.
@@ -159,24 +109,25 @@ impl Store {
         if node == self.config().node {
             return Some(self.answer_call(&request).await);
         }
-        let number = self.calls.last.fetch_add(1, Ordering::Relaxed);
-        let (done, answered) = oneshot::channel();
-        {
-            let mut state = self.calls.lock();
-            let asked = [*state.connected.get(&node)?].into();
-            state.waiting.insert(
-                number,
-                Waiting {
-                    asked,
-                    answers: Vec::new(),
-                    done,
-                },
-            );
+        self.begin_call(Some(node), &request)?.await.ok()?.pop()
+    }
+
+    fn begin_call(
+        &self,
+        only: Option<NodeId>,
+        request: &[u8],
+    ) -> Option<oneshot::Receiver<Vec<Vec<u8>>>> {
+        let (caller, answered) = oneshot::channel();
+        let mut calls = self.calls.lock();
+        calls.abandon(Caller::is_closed);
+        let (number, nodes) = calls.begin(only, caller)?;
+        drop(calls);
+        for node in nodes {
+            if !self.say(node, Kind::Question, number, request) {
+                complete(self.calls.lock().answered(number, node, None));
+            }
         }
-        if !self.say(node, Kind::Question, number, &request) {
-            self.calls.lock().heard(number, node, None);
-        }
-        answered.await.ok()?.pop()
+        Some(answered)
     }
 
     async fn answer_call(&self, request: &[u8]) -> Vec<u8> {
@@ -222,7 +173,11 @@ impl Store {
     /// Another node answers.
     pub(crate) fn answered(&self, from: NodeId, bytes: &[u8]) {
         if let Some((number, answer)) = split_number(bytes) {
-            self.calls.lock().heard(number, from, Some(answer.to_vec()));
+            complete(
+                self.calls
+                    .lock()
+                    .answered(number, from, Some(answer.to_vec())),
+            );
         }
     }
 
@@ -239,35 +194,4 @@ impl Store {
 fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (number, rest) = bytes.split_first_chunk::<NUMBER_BYTES>()?;
     Some((u64::from_le_bytes(*number), rest))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_answer_counts_once_and_who_is_lost_is_not_waited_for() {
-        let calls = Calls::default();
-        let ask = |number| {
-            let (done, answered) = oneshot::channel();
-            calls.lock().ask(number, done);
-            answered
-        };
-        assert!(ask(1).try_recv().is_err());
-        assert!(calls.lock().waiting.is_empty(), "there is nobody to ask");
-        calls.greeted(NodeId(1));
-        calls.greeted(NodeId(2));
-        let mut answered = ask(7);
-        drop(ask(6));
-        calls.lock().heard(7, NodeId(3), Some(b"stranger".to_vec()));
-        calls.lock().heard(7, NodeId(1), Some(b"one".to_vec()));
-        calls.lock().heard(7, NodeId(1), Some(b"again".to_vec()));
-        calls.lock().heard(8, NodeId(2), Some(b"another".to_vec()));
-        assert!(answered.try_recv().is_err(), "one is missing");
-        calls.lost(NodeId(2));
-        assert_eq!(answered.try_recv(), Ok(vec![b"one".to_vec()]));
-        let another = ask(9);
-        assert_eq!(calls.lock().waiting.len(), 1, "nobody waits for 6");
-        drop(another);
-    }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use base::{Clock, Db, Moment, NodeId, Rng, ShardId};
 use keyspace::Keyspace;
 use meta::ReplicaStatus;
-use node::transfer::Wanted;
+use node::dispatch::Dispatched;
 use node::{
     FromPeer, Inputs, Lease, Leave, LogNumber, Order, Outputs, Outside, Position, ReplayCost, Turn,
 };
@@ -125,7 +125,7 @@ struct Holder {
     random: Rng,
     /// What the turn left for later.
     inputs: Inputs,
-    told: Told,
+    told: Dispatched,
 }
 
 /// What became of a wish to take a turn.
@@ -135,13 +135,6 @@ pub(crate) struct Taken {
     pub(crate) ran: bool,
     /// There is more to do: the caller comes again once it has handed out the responses.
     pub(crate) more: bool,
-}
-
-/// What was last handed on of that which each turn says anew.
-#[derive(Default)]
-pub(crate) struct Told {
-    pub(crate) wants_snapshot: bool,
-    pub(crate) fetch: Option<Wanted>,
 }
 
 /// How a shard stands, for people.
@@ -193,7 +186,7 @@ impl Cell {
                 turn,
                 random,
                 inputs: Inputs::default(),
-                told: Told::default(),
+                told: Dispatched::default(),
             }),
             worker: Worker::default(),
             wanted: AtomicUsize::new(0),
@@ -420,7 +413,7 @@ impl Cell {
         clock: &SystemClock,
         log: &LogWriter,
         out: &mut Outputs,
-        carry_out: impl FnOnce(&mut Outputs, &mut Told),
+        carry_out: impl FnOnce(&mut Outputs, &mut Dispatched),
     ) -> Taken {
         let mut ran = false;
         match self.turn.try_lock() {

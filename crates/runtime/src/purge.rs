@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use crate::mailbox::Message;
 use crate::store::Store;
+use crate::transfers::Job;
 
 // SAFETY: this is the signature in `mimalloc.h`. The function has no preconditions and may be called on any thread.
 #[allow(unsafe_code)]
@@ -115,7 +116,7 @@ impl Store {
             cell.worker.purge(purge.clone());
         }
         if let Some(threads) = self.traffic.snapshots() {
-            threads.transfers.purge(purge);
+            threads.transfers.post(Job::Purge(purge));
         }
     }
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use base::field::{Fields, put_list, put_record, put_text, put_u32, put_u64};
 use base::{Clock, NodeId, ShardId, Timestamp};
 use meta::DecodeError;
-use node::Copies;
+use node::{Copies, SnapshotFailure};
 use thiserror::Error;
 use tokio::task::JoinSet;
 use wal::{RealDisk, SnapshotId, SnapshotReader};
@@ -38,20 +38,6 @@ pub struct DurableSnapshot {
     pub id: SnapshotId,
     /// The open file. It stays readable after a newer snapshot has replaced it.
     pub reader: SnapshotReader<RealDisk>,
-}
-
-/// Why a requested snapshot was not taken.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub enum SnapshotFailure {
-    /// The node has no replica of the shard, or the replica's state is being replaced.
-    #[error("this node has no replica of the shard, or it is still catching up")]
-    NoReplica,
-    /// The node is stopping.
-    #[error("the node is stopping")]
-    Stopping,
-    /// The file could not be written; the message names the path and the cause.
-    #[error("{0}")]
-    Disk(String),
 }
 
 /// Which nodes save.

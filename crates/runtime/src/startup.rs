@@ -1,14 +1,12 @@
 //! How a store comes to hold data: [`node::startup`] on the real disk, and the threads that follow.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{Clock, NodeId, Rng, ShardId};
-use keyspace::Keyspace;
+use base::{Clock, NodeId, Rng};
 use meta::ClusterMap;
-use node::startup::{self, Dirs, Progress, Recovered, RecoveredReplica};
-use node::{NodeMemory, SnapshotPolicy, Turn};
+use node::startup::{self, Dirs, Progress, Recovered};
+use node::{NodeMemory, SnapshotPolicy};
 use shard::Shard;
 use thiserror::Error;
 use tracing::{info, warn};
@@ -30,17 +28,6 @@ pub enum OpenError {
     /// What is on disk is damaged, cannot be read or written, or is not what was expected.
     #[error(transparent)]
     Data(#[from] startup::OpenError),
-    /// The map is of another cluster than the data.
-    #[error(
-        "this node holds a replica of shard {}, but the cluster's shard count is {shards}: the data belongs to \
-         another cluster; restore the matching identity file, or move the data directory aside", shard.0
-    )]
-    OtherCluster {
-        /// Whose data is there.
-        shard: ShardId,
-        /// How many there are.
-        shards: u32,
-    },
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
@@ -63,8 +50,7 @@ impl std::fmt::Debug for Opened {
 impl Opened {
     /// The cluster's map as the replica of shard 0 has it, if there is one here.
     pub fn map(&self) -> Option<&ClusterMap> {
-        let mut replicas = self.recovered.replicas.iter();
-        replicas.find_map(|replica| replica.shard.map())
+        self.recovered.map()
     }
 }
 
@@ -153,7 +139,7 @@ impl Store {
     /// end then, at once.
     ///
     /// # Errors
-    /// [`OpenError::OtherCluster`], [`OpenError::Thread`].
+    /// [`OpenError`].
     ///
     /// # Panics
     /// When called twice.
@@ -164,36 +150,20 @@ impl Store {
         on_failure: impl Fn(&str) + Send + Sync + 'static,
     ) -> Result<(), OpenError> {
         let Opened {
-            recovered,
+            mut recovered,
             mut random,
             replay,
         } = opened;
         let config = self.config();
         let mut policy =
             SnapshotPolicy::new(config.snapshot_every_bytes, config.segment_size_bytes);
-        for (shard, bytes) in snapshot_sizes(&recovered) {
-            policy.note_snapshot(shard, bytes);
-        }
-        let mut replicas: BTreeMap<ShardId, RecoveredReplica> = recovered
-            .replicas
-            .into_iter()
-            .map(|replica| (replica.shard.id(), replica))
-            .collect();
         let (mut cells, waiting) = (Vec::new(), Arc::default());
         let memory = Arc::new(NodeMemory::new(map.shards as usize));
         if let Some(limit) = crate::MemoryLimit::detect(self.cores()) {
             memory.note_limit(self.config().node, limit.bytes as usize);
         }
-        for shard in (0..map.shards).map(ShardId) {
-            let mut turn = Turn::new(self.turn_config(shard, map));
-            turn.share_memory(Arc::clone(&memory));
-            let keyspace = match replicas.remove(&shard) {
-                Some(replica) => {
-                    turn.set_replica(replica.shard);
-                    replica.keyspace
-                }
-                None => Keyspace::new(map.hash_seed),
-            };
+        let turn_config = |shard| self.turn_config(shard, map);
+        for (turn, keyspace) in recovered.take_shards(map, &memory, &mut policy, turn_config)? {
             let random = Rng::new(random.draw());
             let was_replayed = turn.shard().is_some_and(Shard::has_outgrown_snapshot);
             let cell = Cell::new(turn, keyspace, random, Share::of(&waiting));
@@ -203,11 +173,6 @@ impl Store {
             }
             cells.push(cell);
         }
-        if let Some((&shard, _)) = replicas.first_key_value() {
-            let shards = map.shards;
-            return Err(OpenError::OtherCluster { shard, shards });
-        }
-
         let store = Arc::downgrade(self);
         let log = LogWriter::start(
             recovered.wal,
@@ -226,29 +191,19 @@ impl Store {
             log,
             saves: Saves::default(),
         });
-        let store = Arc::downgrade(self);
-        let threads = SnapshotThreads::start(
-            Arc::clone(&running),
-            &Arc::new(recovered.snapshots),
-            policy,
-            self.config().transfer,
-            move |letter| {
-                if let Some(store) = store.upgrade() {
-                    store.traffic.send_letter(&letter);
-                }
-            },
-        )
-        .map_err(OpenError::Thread)?;
+        let threads =
+            SnapshotThreads::start(Arc::clone(self), Arc::new(recovered.snapshots), policy)
+                .map_err(OpenError::Thread)?;
         self.set_running(running, threads);
         Ok(())
     }
 }
 
-/// How large the snapshot of each shard is.
-fn snapshot_sizes(recovered: &Recovered<RealDisk>) -> BTreeMap<ShardId, u64> {
+fn snapshot_bytes(recovered: &Recovered<RealDisk>) -> u64 {
     let replicas = recovered.replicas.iter();
-    let snapshots = replicas.filter_map(|replica| replica.snapshot);
-    snapshots.map(|(id, bytes)| (id.shard, bytes)).collect()
+    replicas
+        .filter_map(|replica| Some(replica.snapshot?.1))
+        .sum()
 }
 
 fn tell_progress(progress: Progress) {
@@ -294,7 +249,7 @@ fn tell_found(recovered: &Recovered<RealDisk>, started: Instant) {
     }
     info!(
         replicas = recovered.replicas.len(),
-        snapshot_bytes = snapshot_sizes(recovered).values().sum::<u64>(),
+        snapshot_bytes = snapshot_bytes(recovered),
         entries = recovered.replayed.entries,
         bytes = recovered.replayed.bytes,
         millis = started.elapsed().as_millis() as u64,

@@ -1,8 +1,6 @@
-//! The task that looks after the node as a whole: it drives [`node::Control`].
+//! The task that drives [`node::Supervisor`].
 //!
-//! It hears of peers, of the shards' news, of time and of what operators want, and carries out what
-//! control decides, each action completely before the next. It runs on one thread, that of the peers; once
-//! the node serves, what it writes to the disk is written on others.
+//! It runs on the thread of the peers; once the node serves, its disk writes run on other threads.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -10,67 +8,43 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Clock, ClusterId, Moment, NodeId};
-use meta::{ClusterMap, NodeStatus};
+use base::{Clock, Moment};
+use meta::NodeStatus;
 use node::startup::Dirs;
-use node::wire::{Kind, Outbox};
+use node::wire::Kind;
 use node::{
-    Action, AdminCommand, ClusterSide, ClusterState, Control, ControlConfig, ControlInput,
-    HostState, HostView, PeerInfo, RestoreError, Restored,
+    AdminCommand, ClusterSide, ClusterView, ControlConfig, ControlInput, HostState, HostView, Io,
+    Supervisor, SupervisorError, dispatch,
 };
-use peer::{ClusterSummary, PeerState, PeerStatus, Peers};
+use peer::{ClusterSummary, PeerState, Peers};
 use shard::Ticket;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
-use tracing::{debug, info, warn};
-use wal::{DataDir, DataDirError, Identity};
+use tracing::{debug, warn};
+use wal::{DataDir, Identity, RealDisk};
 
 use crate::clock::{SystemClock, ticks};
 use crate::memory_limit::MemoryLimit;
-use crate::news::News;
 use crate::purge::Purger;
 use crate::startup::OpenError;
 use crate::store::Store;
-
-/// How often the node tells of itself.
-const SECOND: Duration = Duration::from_secs(1);
 
 /// The node cannot go on.
 #[derive(Debug, Error)]
 pub enum SteeringError {
     /// Its folder cannot be read or written.
     #[error(transparent)]
-    Folder(#[from] DataDirError),
+    Supervisor(#[from] SupervisorError),
     /// Its data cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// What its folder says of its cluster cannot be relied upon.
-    #[error(transparent)]
-    Restore(#[from] RestoreError),
     /// The cluster does without it.
     #[error("{0}")]
     Stopped(String),
 }
 
-/// What the rest of the node knows of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterView {
-    /// The cluster that the node belongs to.
-    pub id: Option<ClusterId>,
-    /// How the cluster is doing, as far as this node sees.
-    pub state: ClusterState,
-    /// Whether the node has caught up since its start: see [`Action::Ready`].
-    pub is_ready: bool,
-    /// See [`Control::is_caught_up`].
-    pub is_caught_up: bool,
-    /// Why the node has no cluster.
-    pub forming: Option<String>,
-    /// How many voters the shard has that has the fewest.
-    pub voters: usize,
-}
-
 enum Input {
-    News(News),
+    Control(Box<ControlInput>),
     Admin(AdminCommand, oneshot::Sender<Result<String, String>>),
 }
 
@@ -98,9 +72,8 @@ impl Helm {
         }
     }
 
-    /// Hands news over.
-    pub fn tell(&self, news: News) {
-        if self.inputs.send(Input::News(news)).is_err() {
+    pub(crate) fn tell(&self, input: ControlInput) {
+        if self.inputs.send(Input::Control(Box::new(input))).is_err() {
             debug!("dropped a control event during shutdown");
         }
     }
@@ -115,21 +88,13 @@ impl Helm {
 pub struct Steering {
     store: Arc<Store>,
     folder: Arc<DataDir>,
-    identity: Identity,
-    control: Control,
+    supervisor: Supervisor<RealDisk>,
     on_failure: Arc<dyn Fn(&str) + Send + Sync>,
     inputs: mpsc::UnboundedReceiver<Input>,
     view: watch::Sender<ClusterView>,
     asked: BTreeMap<u64, oneshot::Sender<Result<String, String>>>,
     last_ticket: u64,
-    /// What control was told last.
-    hosts: Vec<HostView>,
-    /// The leader and the numbers of voters and of caught-up learners of each shard.
-    seen: Vec<(Option<NodeId>, usize, usize)>,
-    told_status: Duration,
     purger: Purger,
-    /// Why there is no cluster, as it was logged last.
-    forming: String,
 }
 
 impl Steering {
@@ -146,64 +111,36 @@ impl Steering {
         config: ControlConfig,
         on_failure: impl Fn(&str) + Send + Sync + 'static,
     ) -> Result<(Steering, Helm), SteeringError> {
-        let kept = match folder.load_map() {
-            Err(DataDirError::Damaged { path, what }) => {
-                warn!(
-                    file = %path.display(),
-                    what,
-                    "the stored cluster map is damaged and will be fetched from other nodes; if there are none, \
-                     restore only this file from a backup"
-                );
-                None
-            }
-            kept => kept?,
-        };
-        let map = kept.and_then(|bytes| match ClusterMap::decode(&bytes) {
-            Ok(map) => Some(map),
-            Err(error) => {
-                warn!(%error, "cannot read the stored cluster map; it will be fetched from other nodes");
-                None
-            }
-        });
-        let restored = Restored {
-            cluster: identity.cluster,
-            founding: folder.load_founding()?,
-            map: map.clone(),
-        };
-        let control = Control::new(config, restored, moment())?;
+        let segment_size_bytes = store.config().segment_size_bytes;
+        let supervisor = Supervisor::open(
+            Arc::new(RealDisk),
+            folder.path().to_owned(),
+            wal::Options { segment_size_bytes },
+            identity,
+            config,
+            Arc::clone(&store.known),
+            moment(),
+        )?;
         let (to_task, inputs) = mpsc::unbounded_channel();
-        let (view, seen) = watch::channel(ClusterView {
-            id: identity.cluster,
-            state: ClusterState::Forming,
-            is_ready: false,
-            is_caught_up: false,
-            forming: None,
-            voters: 0,
-        });
-        let steering = Steering {
+        let (view, seen) = watch::channel(supervisor.view().clone());
+        let helm = Helm {
+            inputs: to_task,
+            view: seen,
+        };
+        store.traffic.helm.get_or_init(|| helm.clone());
+        let mut steering = Steering {
             store,
             folder,
-            control,
+            supervisor,
             on_failure: Arc::new(on_failure),
             inputs,
             view,
             asked: BTreeMap::new(),
             last_ticket: 0,
-            hosts: Vec::new(),
-            seen: Vec::new(),
-            told_status: Duration::ZERO,
             purger: Purger::default(),
-            forming: String::new(),
-            identity,
         };
-        let helm = Helm {
-            inputs: to_task,
-            view: seen,
-        };
-        let listener = helm.clone();
-        steering.store.set_listener(move |news| listener.tell(news));
-        if steering.identity.cluster.is_some() {
-            steering.recover(map.as_ref())?;
+        if steering.supervisor.view().id.is_some() {
+            steering.start_shards()?;
         }
         Ok((steering, helm))
     }
@@ -212,38 +149,33 @@ impl Steering {
     pub async fn run(mut self, peers: Peers, heartbeat: Duration) -> SteeringError {
         let mut ticks = ticks(heartbeat);
         let mut changed = peers.changed();
-        let mut actions = Vec::new();
-        self.look_at_hosts(&peers, &mut actions);
-        self.tick(&peers, &mut actions);
+        self.look_at_hosts(&peers);
+        self.tick(&peers);
         loop {
-            let is_caught_up = self.control.is_caught_up();
-            self.view.send_if_modified(|view| {
-                std::mem::replace(&mut view.is_caught_up, is_caught_up) != is_caught_up
-            });
-            if let Err(error) = self.carry_out(&peers, &mut actions).await {
+            if let Err(error) = self.carry_out(&peers).await {
                 return error;
             }
             tokio::select! {
                 input = self.inputs.recv() => match input {
-                    Some(input) => self.take(input, &mut actions),
+                    Some(input) => self.take(input),
                     None => return SteeringError::Stopped("the cluster control task has stopped".into()),
                 },
                 change = changed.changed() => {
                     if change.is_err() {
                         return SteeringError::Stopped("the peer transport has stopped".into());
                     }
-                    self.look_at_hosts(&peers, &mut actions);
+                    self.look_at_hosts(&peers);
                 }
-                _ = ticks.tick() => self.tick(&peers, &mut actions),
+                _ = ticks.tick() => self.tick(&peers),
             }
         }
     }
 
-    fn hear(&mut self, input: ControlInput, actions: &mut Vec<Action>) {
-        self.control.handle(moment(), input, actions);
+    fn hear(&mut self, input: ControlInput) {
+        self.supervisor.handle(moment(), input);
     }
 
-    fn take(&mut self, input: Input, actions: &mut Vec<Action>) {
+    fn take(&mut self, input: Input) {
         let input = match input {
             Input::Admin(command, reply) => {
                 self.last_ticket += 1;
@@ -253,60 +185,41 @@ impl Steering {
                     command,
                 }
             }
-            Input::News(News::Greeted(peer)) => ControlInput::Greeted(peer_info(&peer)),
-            Input::News(News::Joined { node, cluster }) => {
-                ControlInput::PeerCluster { node, cluster }
-            }
-            Input::News(News::Lost(node)) => ControlInput::Lost(node),
-            Input::News(News::Control { from, bytes }) => ControlInput::Message { from, bytes },
-            Input::News(News::ChangeDone { ticket, outcome }) => {
-                ControlInput::ChangeDone { ticket, outcome }
-            }
-            Input::News(News::Map(map)) => ControlInput::Map(*map),
-            // The others are for those who deal with snapshots.
-            Input::News(_) => return,
+            Input::Control(input) => *input,
         };
-        self.hear(input, actions);
+        self.hear(input);
     }
 
-    /// Tells how dialling the hosts goes, if that has changed.
-    fn look_at_hosts(&mut self, peers: &Peers, actions: &mut Vec<Action>) {
-        let hosts: Vec<HostView> = peers.hosts().into_iter().map(host_view).collect();
-        if hosts != self.hosts {
-            self.hosts.clone_from(&hosts);
-            self.hear(ControlInput::Hosts(hosts), actions);
-        }
+    fn look_at_hosts(&mut self, peers: &Peers) {
+        let hosts = peers.hosts().into_iter().map(host_view);
+        self.hear(ControlInput::Hosts(hosts.collect()));
     }
 
-    fn tick(&mut self, peers: &Peers, actions: &mut Vec<Action>) {
+    fn tick(&mut self, peers: &Peers) {
         let now = now();
-        if self.store.shards() > 0 {
-            let shards = self.store.statuses().into_iter();
-            let seen: Vec<_> = shards
-                .map(|shard| (shard.leader, shard.voters, shard.caught_up_learners))
-                .collect();
-            if now >= self.told_status + SECOND || seen != self.seen {
-                self.told_status = now;
-                self.seen = seen;
-                let status = self.status();
-                self.hear(ControlInput::Status(status), actions);
-                let alive = peers.statuses().into_iter();
-                let alive = alive.filter(|peer| peer.state == PeerState::Alive);
-                let round_trips = alive.filter_map(|peer| Some((peer.node_id, peer.rtt?)));
-                self.hear(ControlInput::RoundTrips(round_trips.collect()), actions);
-                self.compare_clusters(peers, actions);
-            }
+        let shards = self.store.statuses().into_iter();
+        let summaries = shards.map(|shard| (shard.leader, shard.voters, shard.caught_up_learners));
+        if self.supervisor.is_status_due(now, summaries.collect()) {
+            let status = self.status();
+            self.hear(ControlInput::Status(status));
+            let alive = peers.statuses().into_iter();
+            let alive = alive.filter(|peer| peer.state == PeerState::Alive);
+            let round_trips = alive.filter_map(|peer| Some((peer.node_id, peer.rtt?)));
+            self.hear(ControlInput::RoundTrips(round_trips.collect()));
+            self.compare_clusters(peers);
         }
         if let Some(running) = self.store.running() {
-            running.memory.note_statuses(self.control.statuses());
+            running
+                .memory
+                .note_statuses(self.supervisor.control().statuses());
         }
         self.purger.tick(&self.store, now, memory);
-        self.hear(ControlInput::Tick, actions);
+        self.hear(ControlInput::Tick);
     }
 
     /// Refreshes the summary in this node's handshakes, and passes on those of other clusters.
-    fn compare_clusters(&mut self, peers: &Peers, actions: &mut Vec<Action>) {
-        let Some(map) = self.control.map() else {
+    fn compare_clusters(&mut self, peers: &Peers) {
+        let Some(map) = self.supervisor.control().map() else {
             return;
         };
         let shards = self.store.statuses();
@@ -337,14 +250,14 @@ impl Steering {
                 })
                 .collect(),
         };
-        self.hear(input, actions);
+        self.hear(input);
     }
 
     fn status(&self) -> NodeStatus {
         let (disk_free_bytes, disk_total_bytes) = disk_space(self.folder.path());
         NodeStatus {
             epoch: 0,
-            incarnation: self.identity.incarnation,
+            incarnation: self.supervisor.identity().incarnation,
             disk_free_bytes,
             disk_total_bytes,
             memory_bytes: memory(),
@@ -355,182 +268,58 @@ impl Steering {
         }
     }
 
-    async fn carry_out(
-        &mut self,
-        peers: &Peers,
-        actions: &mut Vec<Action>,
-    ) -> Result<(), SteeringError> {
-        for action in actions.drain(..) {
-            match action {
-                Action::PersistFounding(proposal) => self.folder.store_founding(&proposal)?,
-                Action::Found { map } => {
-                    Store::found(&self.dirs(), self.segment_size(), &map, self.identity.node)?;
-                    self.belong(&map)?;
-                    info!(cluster_id = %map.cluster, shards = map.shards, "bootstrapped a cluster");
+    async fn carry_out(&mut self, peers: &Peers) -> Result<(), SteeringError> {
+        loop {
+            let io = self.supervisor.next_io()?;
+            self.publish_view();
+            let Some(io) = io else { return Ok(()) };
+            match io {
+                Io::Write(write) => {
+                    if let Err(error) = tokio::task::spawn_blocking(write).await {
+                        warn!(%error, "cannot write to the data directory");
+                    }
                 }
-                Action::Joined { map, .. } => {
-                    Store::join(&self.dirs(), self.segment_size())?;
-                    self.belong(&map)?;
-                    info!(cluster_id = %map.cluster, shards = map.shards, "joined a cluster");
+                Io::StartShards => self.start_shards()?,
+                Io::OrderSettings => self.store.known.order_shards(&mut self.store.driver()),
+                Io::Order(shard, order) => self.store.order(shard, order.into()),
+                Io::Send(to, body) => {
+                    dispatch::send(&mut self.store.driver(), to, Kind::Control, &body)
                 }
-                Action::KeepMap(map) => self.keep(&map).await?,
-                Action::SetCluster(cluster) => peers.set_cluster_id(cluster),
-                Action::Send { to, bytes } => send(peers, to, &bytes),
-                Action::Dial { node, address } => match address.parse() {
+                Io::SetCluster(cluster) => peers.set_cluster_id(cluster),
+                Io::Dial(node, address) => match address.parse() {
                     Ok(address) => peers.dial(node, address),
                     Err(error) => warn!(%node, address, %error, "cannot connect to a member"),
                 },
-                Action::Know {
-                    node,
-                    incarnation,
-                    mark,
-                } => peers.know(node, incarnation, mark),
-                Action::Forget(node) => peers.forget(node),
-                Action::KeepLineage(lineage) => {
-                    self.identity.lineage = lineage;
-                    let (folder, identity) = (Arc::clone(&self.folder), self.identity.clone());
-                    let kept =
-                        tokio::task::spawn_blocking(move || folder.store_identity(&identity)).await;
-                    if let Ok(Err(error)) = kept {
-                        warn!(%error, "cannot write the identity file; a restored old copy of the data directory would go undetected");
-                    }
+                Io::Know(node, incarnation, mark) => peers.know(node, incarnation, mark),
+                Io::Forget(node) => peers.forget(node),
+                Io::Reply(ticket, answer) => {
+                    // The caller may have gone.
+                    drop(self.asked.remove(&ticket.0).map(|reply| reply.send(answer)));
                 }
-                Action::Forming(reason) => {
-                    let gist = gist(&reason);
-                    if self.forming != gist {
-                        info!(reason, "not serving data yet");
-                        self.forming = gist;
-                    }
-                    self.store.set_forming(reason.clone());
-                    self.view.send_modify(|view| view.forming = Some(reason));
-                }
-                Action::Ready => self.view.send_modify(|view| view.is_ready = true),
-                Action::State(state) => self.show(state),
-                Action::Voters(voters) => self.view.send_modify(|view| view.voters = voters),
-                Action::Shard { shard, order } => self.store.order(shard, order.into()),
-                Action::AdminReply { ticket, answer } => {
-                    if let Some(reply) = self.asked.remove(&ticket.0)
-                        && reply.send(answer).is_err()
-                    {
-                        debug!("dropped a reply: the caller is gone");
-                    }
-                }
-                Action::Stop(reason) => return Err(SteeringError::Stopped(reason)),
-                Action::Log {
-                    warning: true,
-                    text,
-                } => warn!("{text}"),
-                Action::Log { text, .. } => info!("{text}"),
+                Io::Stop(reason) => return Err(SteeringError::Stopped(reason)),
             }
         }
-        Ok(())
     }
 
-    fn dirs(&self) -> Dirs {
-        Dirs::of(self.folder.path())
-    }
-
-    fn segment_size(&self) -> u64 {
-        self.store.config().segment_size_bytes
-    }
-
-    /// The node belongs to the cluster from now on, and serves its shards.
-    fn belong(&mut self, map: &ClusterMap) -> Result<(), SteeringError> {
-        let mut bytes = Vec::new();
-        map.encode(&mut bytes);
-        self.folder.store_map(&bytes)?;
-        self.identity.cluster = Some(map.cluster);
-        self.folder.store_identity(&self.identity)?;
-        self.folder.remove_founding()?;
-        self.view.send_modify(|view| {
-            view.id = Some(map.cluster);
-            view.forming = None;
-        });
-        self.recover(Some(map))
-    }
-
-    /// Keeps a newer map, as well as that goes. A node that had none finds its shards by it.
-    async fn keep(&mut self, map: &ClusterMap) -> Result<(), SteeringError> {
-        self.store.hear_settings_of(map);
-        let mut bytes = Vec::new();
-        map.encode(&mut bytes);
-        // The disk takes its time, and this thread has clients and peers to serve.
-        let folder = Arc::clone(&self.folder);
-        let kept = tokio::task::spawn_blocking(move || folder.store_map(&bytes)).await;
-        match kept {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => warn!(%error, "cannot store the cluster map"),
-            Err(error) => warn!(%error, "cannot store the cluster map"),
+    fn publish_view(&self) {
+        let view = self.supervisor.view();
+        if *self.view.borrow() != *view {
+            if let Some(reason) = &view.forming {
+                self.store.set_forming(reason.clone());
+            }
+            self.view.send_replace(view.clone());
         }
-        if self.store.shards() == 0 && self.identity.cluster.is_some() {
-            self.recover(Some(map))?;
-        }
-        Ok(())
     }
 
-    /// Brings up what is on disk. A node that has lost its copy of the map and has no replica of shard 0 does
-    /// not know how many shards there are: it waits until another node tells it.
-    fn recover(&self, map: Option<&ClusterMap>) -> Result<(), SteeringError> {
-        // What the replica of shard 0 has applied so far may be older than the kept map, and a password that is not
-        // known yet would let everybody in. Clients also authenticate by it during the load.
-        if let Some(kept) = map {
-            self.store.hear_settings_of(kept);
-        }
-        let opened = self.store.open(&self.dirs())?;
-        let Some(map) = opened.map().or(map).cloned() else {
-            warn!("no local cluster map; shards will start once another node sends it");
+    fn start_shards(&mut self) -> Result<(), OpenError> {
+        let opened = self.store.open(&Dirs::of(self.folder.path()))?;
+        let Some(map) = self.supervisor.map_for_start(opened.map()) else {
             return Ok(());
         };
-        self.store.hear_settings_of(&map);
         let on_failure = Arc::clone(&self.on_failure);
         self.store
-            .start(opened, &map, move |failure| on_failure(failure))?;
-        Ok(())
+            .start(opened, &map, move |failure| on_failure(failure))
     }
-
-    fn show(&mut self, state: ClusterState) {
-        let before = self.view.borrow().state;
-        let is_worse = state > before && before != ClusterState::Forming;
-        if is_worse {
-            warn!(%state, %before, "cluster state changed");
-        } else if state != before {
-            info!(%state, %before, "cluster state changed");
-        }
-        self.view.send_modify(|view| view.state = state);
-    }
-}
-
-fn send(peers: &Peers, to: NodeId, bytes: &[u8]) {
-    let mut outbox = Outbox::default();
-    outbox.put(to, Kind::Control, |out| out.extend_from_slice(bytes));
-    for parcel in outbox.drain() {
-        // What matters is said again.
-        if let Err(error) = peers.send(parcel.to, parcel.payload) {
-            debug!(node = %to, %error, "cannot send a message to a peer");
-        }
-    }
-}
-
-fn peer_info(peer: &PeerStatus) -> PeerInfo {
-    PeerInfo {
-        node: peer.node_id,
-        name: peer.name.clone(),
-        address: peer.address.to_string(),
-        incarnation: peer.incarnation,
-        cluster: peer.cluster_id,
-    }
-}
-
-/// A reason without what stands in brackets: how dialling goes changes many times a second.
-fn gist(reason: &str) -> String {
-    let mut depth = 0;
-    let outside = |letter: &char| {
-        depth += i32::from(*letter == '(');
-        let is_outside = depth == 0;
-        depth -= i32::from(*letter == ')');
-        is_outside
-    };
-    reason.chars().filter(outside).collect()
 }
 
 fn host_view(host: peer::HostStatus) -> HostView {

@@ -18,7 +18,6 @@ use crate::log::{LogWriter, Woken};
 use crate::mailbox::{Mailbox, Message};
 use crate::notices::Notices;
 use crate::saves::Saves;
-use crate::settings::Known;
 use crate::shared_keyspace::{KeyspaceGuard, KeyspaceMetrics};
 use crate::snapshots::SnapshotThreads;
 use crate::traffic::Traffic;
@@ -76,7 +75,7 @@ pub struct Store {
     pub(crate) calls: Calls,
     pub(crate) captures: Captures,
     pub(crate) notices: Notices,
-    pub(crate) known: Known,
+    pub(crate) known: Arc<node::KnownSettings>,
     /// Why there are no shards yet, for clients.
     forming: RwLock<String>,
 }
@@ -119,7 +118,7 @@ impl Store {
             calls: Calls::default(),
             captures: Captures::default(),
             notices: Notices::default(),
-            known: Known::default(),
+            known: Arc::default(),
             forming: RwLock::new("the node is starting".into()),
         })
     }
@@ -289,6 +288,11 @@ impl Store {
         self.running.get().map(|running| &**running)
     }
 
+    /// Blocks until the shards have started.
+    pub(crate) fn wait_running(&self) -> &Running {
+        self.running.wait()
+    }
+
     pub(crate) fn set_running(&self, running: Arc<Running>, threads: SnapshotThreads) {
         self.traffic.set_snapshots(threads);
         assert!(
@@ -296,7 +300,7 @@ impl Store {
             "a node is founded or recovered once"
         );
         self.order_notices();
-        self.order_settings();
+        self.known.order_shards(&mut self.driver());
     }
 
     /// Has shards take a turn. Each core is woken once, when all that it is to do is there.
@@ -357,7 +361,9 @@ impl Store {
                 worker::start(running, shard, job);
             }
             self.hand_out_notices(cell.shard(), out);
-            self.traffic.carry_out(cell, &running.log, out, told);
+            node::dispatch::outputs(&mut self.driver(), cell.shard(), out, told);
+            running.log.drop_elsewhere(&mut out.discarded);
+            running.log.drop_states_elsewhere(&mut out.replaced);
         })
     }
 

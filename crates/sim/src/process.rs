@@ -1,6 +1,7 @@
 //! One run of a node: the parts that ship, driven by the simulated world instead of threads, sockets and
 //! clocks. What `runtime` does with threads and locks is done here one after the other.
 
+mod driver;
 mod jobs;
 pub mod log;
 mod mail;
@@ -17,16 +18,19 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Moment, NodeId, Rng, ShardId};
+use base::{Moment, NodeId, ReplicaId, Rng, ShardId};
 use keyspace::Keyspace;
-use node::{Control, ControlInput, FromPeer, HostView, Inputs, Lease, Order, Outputs, Turn};
-use shard::{Job, Ticket, WantedEntries};
+use node::dispatch::Dispatched;
+use node::{
+    ControlInput, FromPeer, Inputs, KnownSettings, Lease, Order, Outputs, Supervisor, Turn,
+};
+use shard::{Job, Ticket};
 use wal::Identity;
 use wal::testing::MemDisk;
 
 use self::log::{NodeLog, Written};
 use self::peers::Peers;
-use self::snapshots::Transfers;
+use self::snapshots::Tasks;
 use crate::clock::MachineClock;
 use crate::fault::{Death, Effect};
 use crate::invariants::Home;
@@ -82,8 +86,9 @@ struct ShardHost {
     next_turn: Option<Duration>,
     /// Under way elsewhere.
     job: Option<Job>,
-    /// To be read from the log.
-    wanted_entries: Option<WantedEntries>,
+    dispatched: Dispatched,
+    /// Entries after this one count as replay cost.
+    replay_from: u64,
     lease: Lease,
 }
 
@@ -91,27 +96,28 @@ struct ShardHost {
 pub struct Process {
     /// Where, and which of all processes of the run.
     pub home: Home,
-    /// Of the data folder.
-    pub identity: Identity,
     disk: Arc<MemDisk>,
     settings: Settings,
     chance: Rng,
     peers: Peers,
-    control: Control,
+    supervisor: Supervisor<MemDisk>,
+    known: Arc<KnownSettings>,
     log: Option<NodeLog>,
     shards: BTreeMap<ShardId, ShardHost>,
-    transfers: Option<Transfers>,
+    tasks: Option<Box<Tasks>>,
+    snapshots: Option<Arc<wal::Snapshots<MemDisk>>>,
+    wanted_snapshots: BTreeSet<ShardId>,
+    /// Created when the shards start, for a planted bug.
+    former_replicas: Vec<(ShardId, ReplicaId)>,
     /// How many shards the cluster has, once that is known.
     shard_count: Option<u32>,
     control_inputs: VecDeque<ControlInput>,
-    hosts_told: Vec<HostView>,
     /// The number of the hub's last change that control was told of.
     changes_told: Option<u64>,
     next_tick: Duration,
-    next_status: Duration,
-    status_is_due: bool,
-    /// Whether control has reported readiness.
-    pub(crate) is_ready: bool,
+    next_second: Duration,
+    /// Control gets every other one.
+    ticks: u64,
     idle_since: Option<Duration>,
     retry_log: Option<Duration>,
     alarm: Option<(Duration, u64)>,
@@ -149,6 +155,16 @@ const RETRY_LOG: Duration = Duration::from_millis(100);
 const STOP_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Process {
+    /// Of the data directory.
+    pub fn identity(&self) -> &Identity {
+        self.supervisor.identity()
+    }
+
+    /// Whether control has reported readiness.
+    pub fn is_ready(&self) -> bool {
+        self.supervisor.view().is_ready
+    }
+
     /// Whether it serves clients.
     pub fn is_serving(&self) -> bool {
         self.log.is_some() && self.shard_count.is_some()
@@ -179,7 +195,7 @@ impl Process {
 
     /// The map as this node knows it.
     pub fn map(&self) -> Option<&meta::ClusterMap> {
-        self.control.map()
+        self.supervisor.control().map()
     }
 
     /// Whether the disk says of all that is in the log that it is durable.
@@ -313,53 +329,48 @@ impl Process {
     }
 
     fn host(&mut self, shard: ShardId) -> &mut ShardHost {
-        if !self.shards.contains_key(&shard) {
-            let turn = Turn::new(self.turn_config(shard));
-            self.add_shard(shard, turn, Keyspace::new(0));
-        }
-        self.shards.get_mut(&shard).expect("it was just added")
+        self.shards
+            .get_mut(&shard)
+            .expect("the shards have started")
     }
 
     fn add_shard(&mut self, shard: ShardId, turn: Turn, keyspace: Keyspace) {
-        let mut inputs = Inputs::default();
-        inputs.orders.extend(self.settings_order());
         let host = ShardHost {
+            replay_from: turn.shard().map_or(0, shard::Shard::snapshot_index),
             turn,
-            inputs,
+            inputs: Inputs::default(),
             keyspace,
             is_due: true,
             next_turn: None,
             job: None,
-            wanted_entries: None,
+            dispatched: Dispatched::default(),
             lease: Lease::default(),
         };
         self.shards.insert(shard, host);
     }
 
-    fn turn_config(&self, shard: ShardId) -> node::TurnConfig {
+    fn turn_config(&self, shard: ShardId, map: &meta::ClusterMap) -> node::TurnConfig {
         node::TurnConfig {
             shard,
-            node: self.identity.node,
+            node: self.identity().node,
             patience: self.settings.patience,
             short_read_bytes: self.settings.short_read_bytes,
             apply_allowance: self.settings.apply_allowance,
             heartbeat: self.settings.heartbeat,
             election: self.settings.election,
             lease: self.settings.lease,
-            hash_seed: 0,
-            format: self
-                .control
-                .map()
-                .map_or(base::Format::V1, meta::ClusterMap::format),
+            hash_seed: map.hash_seed,
+            format: self.known.format(),
             forward_limit_bytes: Settings::FORWARD_LIMIT_BYTES,
             catch_up_bytes: Settings::CATCH_UP_BYTES,
         }
     }
 
     fn hear(&mut self, shard: ShardId, news: FromPeer) {
-        let host = self.host(shard);
-        host.inputs.from_peers.push(news);
-        host.is_due = true;
+        if let Some(host) = self.shards.get_mut(&shard) {
+            host.inputs.from_peers.push(news);
+            host.is_due = true;
+        }
     }
 
     /// Does all that is to be done now.
@@ -368,7 +379,7 @@ impl Process {
         if let Some((shard, out)) = self.halted.take() {
             self.hand_out(shard, out, scene);
         }
-        self.pass_time(now, scene);
+        self.pass_time(now);
         loop {
             self.peers.run(now, scene);
             self.tell_hosts();
@@ -387,8 +398,7 @@ impl Process {
             let due: Vec<ShardId> = self
                 .shards
                 .iter()
-                // What a peer says to a replica before this node has a log waits for it.
-                .filter(|(_, host)| host.is_due && self.log.is_some())
+                .filter(|(_, host)| host.is_due)
                 .map(|(&shard, _)| shard)
                 .collect();
             for shard in due {
@@ -401,7 +411,10 @@ impl Process {
                     return;
                 }
             }
-            self.move_snapshots(now, scene);
+            self.run_tasks(now.monotonic, scene);
+            if self.doom.is_some() {
+                return;
+            }
             self.write_log(now, scene);
             if self.doom.is_some() {
                 return;
@@ -425,7 +438,7 @@ impl Process {
         self.set_alarm(clock, scene);
     }
 
-    fn pass_time(&mut self, now: Moment, scene: &mut Scene) {
+    fn pass_time(&mut self, now: Moment) {
         for host in self.shards.values_mut() {
             host.is_due |= host.next_turn.take_if(|at| *at <= now.monotonic).is_some();
         }
@@ -436,24 +449,15 @@ impl Process {
                 host.inputs.tick = true;
                 host.is_due = true;
             }
-            self.control_inputs.push_back(ControlInput::Tick);
-        }
-        if now.monotonic >= self.next_status || self.status_is_due {
-            if now.monotonic >= self.next_status {
-                self.next_status = now.monotonic + SECOND;
-                let known = self.peers.hub().directory().statuses().into_iter();
-                let trips = known.filter_map(|peer| Some((peer.node_id, peer.rtt?)));
-                self.control_inputs
-                    .push_back(ControlInput::RoundTrips(trips.collect()));
-                self.consult_snapshot_policy(scene);
-                if let Some(log) = self.log.as_mut().filter(|log| log.is_full()) {
-                    log.keep_up();
-                }
+            self.ticks += 1;
+            if self.ticks % 2 == 1 {
+                self.tick_control(now.monotonic);
             }
-            self.status_is_due = false;
-            if self.log.is_some() {
-                let status = self.status();
-                self.control_inputs.push_back(ControlInput::Status(status));
+        }
+        if now.monotonic >= self.next_second {
+            self.next_second = now.monotonic + SECOND;
+            if let Some(log) = self.log.as_mut().filter(|log| log.is_full()) {
+                log.keep_up();
             }
         }
     }
@@ -507,13 +511,13 @@ impl Process {
     }
 
     fn set_alarm(&mut self, clock: &MachineClock, scene: &mut Scene) {
-        let mut at = self.next_tick.min(self.next_status);
+        let mut at = self.next_tick.min(self.next_second);
         let others = [
             Some(self.peers.deadline()),
             self.idle_since.map(|since| since + IDLE),
             self.retry_log,
             self.shards.values().filter_map(|host| host.next_turn).min(),
-            self.transfers.as_ref().and_then(Transfers::due),
+            self.tasks.as_deref().map(Tasks::due),
         ];
         for other in others.into_iter().flatten() {
             at = at.min(other);

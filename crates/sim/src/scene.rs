@@ -53,26 +53,8 @@ pub enum Event {
         /// Whose.
         process: u64,
     },
-    /// A snapshot in the making goes on.
-    Making {
-        /// Where.
-        machine: Machine,
-        /// Whose.
-        process: u64,
-        /// Of which shard.
-        shard: ShardId,
-    },
     /// A long read or apply is done.
     Job {
-        /// Where.
-        machine: Machine,
-        /// Whose.
-        process: u64,
-        /// Of which shard.
-        shard: ShardId,
-    },
-    /// Entries for followers are read from the log.
-    ReadEntries {
         /// Where.
         machine: Machine,
         /// Whose.

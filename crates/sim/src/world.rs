@@ -262,9 +262,7 @@ impl World {
             | Event::Accepted { machine, .. }
             | Event::Alarm { machine, .. }
             | Event::Synced { machine, .. }
-            | Event::Making { machine, .. }
             | Event::Job { machine, .. }
-            | Event::ReadEntries { machine, .. }
             | Event::Leave { machine, .. }
             | Event::Late { machine, .. } => self.at(machine, event),
             Event::Request { machine, call } => {
@@ -318,21 +316,11 @@ impl World {
             Event::Synced {
                 process: number, ..
             } if is_this(number) => process.synced(clock, scene),
-            Event::Making {
-                process: number,
-                shard,
-                ..
-            } if is_this(number) => process.make(shard, clock, scene),
             Event::Job {
                 process: number,
                 shard,
                 ..
             } if is_this(number) => process.end_job(shard, clock, scene),
-            Event::ReadEntries {
-                process: number,
-                shard,
-                ..
-            } if is_this(number) => process.read_entries(shard, clock, scene),
             Event::Leave {
                 process: number,
                 shard,

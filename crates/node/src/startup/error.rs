@@ -8,6 +8,17 @@ use wal::{SnapshotError, WalError};
 /// The node's data cannot be opened.
 #[derive(Debug, Error)]
 pub enum OpenError {
+    /// The map is of another cluster than the data.
+    #[error(
+        "this node holds a replica of shard {}, but the cluster's shard count is {shards}: the data belongs to \
+         another cluster; restore the matching identity file, or move the data directory aside", shard.0
+    )]
+    OtherCluster {
+        /// Whose data is there.
+        shard: ShardId,
+        /// How many there are.
+        shards: u32,
+    },
     /// The log cannot be opened.
     #[error("cannot open the log: {0}")]
     Log(#[from] WalError),

@@ -51,7 +51,8 @@ impl WaitNews {
         }
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<WaitNews> {
+    /// `None` if the bytes are malformed.
+    pub fn decode(bytes: &[u8]) -> Option<WaitNews> {
         let (&kind, rest) = bytes.split_first()?;
         match (kind, rest) {
             (1, []) => Some(WaitNews::Begun),

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use base::{ReplicaId, Rng, ShardId};
 use node::LogNumber;
-use shard::WantedEntries;
 use wal::testing::MemDisk;
-use wal::{Body, Record, StoredEntry, Wal, WalError};
+use wal::{Body, Record, Wal, WalError};
 
 use crate::newer;
 use crate::planted::Planted;
@@ -252,28 +251,9 @@ impl NodeLog {
         }
     }
 
-    /// A snapshot found no room.
-    pub fn give_room(&mut self) {
-        if let Err(failure) = self.wal.give_room() {
-            self.fail(&failure);
-        }
-    }
-
-    /// So much of the disk is left to the next snapshot.
-    pub fn leave_free(&self, bytes: u64) {
-        self.wal.leave_free(bytes);
-    }
-
-    /// The replica that keeps the log from being cut, and the log's size.
-    pub fn pinned(&self) -> Option<wal::Pin> {
-        self.wal.pinned()
-    }
-
-    /// Entries of a replica, read back.
-    pub fn entries(&self, shard: ShardId, wanted: &WantedEntries) -> Vec<StoredEntry> {
-        let reader = self.wal.entries(shard, wanted.replica, wanted.first);
-        let read = reader.map(|reader| reader.read(wanted.bytes, |index| wanted.term(index)));
-        read.and_then(Result::ok).unwrap_or_default()
+    /// Runs `work` with the log.
+    pub fn with_wal<R>(&mut self, work: impl FnOnce(&mut Wal<MemDisk>) -> R) -> R {
+        work(&mut self.wal)
     }
 
     /// The end of a process that stops in good order: all is made durable.

@@ -1,14 +1,10 @@
-//! What control wants, carried out.
+//! Drives [`node::Supervisor`].
 
-use std::sync::Arc;
+use node::dispatch::{self, Driver};
+use node::wire::Kind;
+use node::{Action, ControlInput, HostState, HostView, Io};
 
-use base::ShardId;
-use keyspace::Settings;
-use node::wire::{Kind, Outbox};
-use node::{Action, ControlInput, HostState, HostView, Order};
-use wal::KeptFile;
-
-use super::start::{dirs, folder, options};
+use super::StartError;
 use super::{Doom, Process};
 use crate::clock::MachineClock;
 use crate::fault::Death;
@@ -42,148 +38,84 @@ impl Process {
             views.retain(|view| view.state == HostState::IsSelf);
         }
         let now = clock.moment(scene.now());
-        let mut actions = Vec::new();
-        self.control.handle(now, input, &mut actions);
-        for action in actions {
-            if let Err(why) = self.carry_out(action, clock, scene) {
-                self.doom = Some(Doom {
-                    death: Death::Kill,
-                    down: None,
-                    for_ever: false,
-                    why,
-                });
+        let machine = self.home.machine.0;
+        for action in self.supervisor.handle(now, input) {
+            if !matches!(action, Action::Send { .. }) {
+                scene.note(|| format!("m{machine}{}", describe(action)));
             }
-            if self.doom.is_some() {
-                return;
-            }
+        }
+        if let Err(error) = self.carry_out(clock, scene) {
+            self.doom = Some(Doom {
+                death: Death::Kill,
+                down: None,
+                for_ever: false,
+                why: error.to_string(),
+            });
         }
     }
 
-    fn carry_out(
-        &mut self,
-        action: Action,
-        clock: &MachineClock,
-        scene: &mut Scene,
-    ) -> Result<(), String> {
-        let machine = self.home.machine;
-        let text = |error: &dyn std::fmt::Display| error.to_string();
-        match action {
-            Action::PersistFounding(bytes) => {
-                scene.note(|| format!("m{} agrees to a proposal", machine.0));
-                KeptFile::FOUNDING
-                    .store(&*self.disk, &folder(), &bytes)
-                    .map_err(|error| text(&error))?;
-            }
-            Action::Found { map } => {
-                scene.note(|| format!("m{} founds cluster {}", machine.0, map.cluster));
-                let node = self.identity.node;
-                node::startup::found(&self.disk, &dirs(), options(), &map, node)
-                    .map_err(|error| text(&error))?;
-                self.belong(map.cluster, clock, scene)?;
-            }
-            Action::Joined { cluster, map } => {
-                scene.note(|| format!("m{} joins cluster {}", machine.0, map.cluster));
-                node::startup::join(&self.disk, &dirs(), options())
-                    .map_err(|error| text(&error))?;
-                self.belong(cluster, clock, scene)?;
-            }
-            Action::KeepMap(map) => {
-                self.shard_count = Some(map.shards);
-                let version = map.settings.version;
-                scene.note(|| format!("m{} has settings {version}", machine.0));
-                for shard in (0..map.shards).map(ShardId) {
-                    let order = self.settings_order();
-                    self.host(shard).inputs.orders.extend(order);
+    fn carry_out(&mut self, clock: &MachineClock, scene: &mut Scene) -> Result<(), StartError> {
+        let now = clock.moment(scene.now());
+        while self.doom.is_none()
+            && let Some(io) = self.supervisor.next_io()?
+        {
+            match io {
+                Io::Write(write) => write(),
+                Io::StartShards => self.start_shards(clock, scene)?,
+                Io::OrderSettings => self.known.clone().order_shards(&mut self.driver(scene)),
+                Io::Order(shard, order) => self.driver(scene).order(shard, order.into()),
+                Io::Send(to, body) => {
+                    dispatch::send(&mut self.driver(scene), to, Kind::Control, &body)
                 }
-                let mut bytes = Vec::new();
-                map.encode(&mut bytes);
-                if let Err(error) = KeptFile::MAP.store(&*self.disk, &folder(), &bytes) {
-                    scene.note(|| format!("m{} cannot keep the map: {error}", machine.0));
+                Io::SetCluster(cluster) => self.peers.set_cluster_id(cluster, now, scene),
+                Io::Dial(node, address) => self.peers.dial(node, &address),
+                Io::Know(node, incarnation, mark) => self.peers.know(node, incarnation, mark),
+                Io::Forget(node) => self.peers.forget(node),
+                // It is in the trace.
+                Io::Reply(..) => {}
+                Io::Stop(why) => {
+                    self.doom = Some(Doom {
+                        death: Death::Stop,
+                        down: None,
+                        for_ever: true,
+                        why,
+                    });
                 }
             }
-            Action::SetCluster(cluster) => {
-                let now = clock.moment(scene.now());
-                self.peers.set_cluster_id(cluster, now, scene);
-            }
-            Action::Send { to, bytes } => {
-                let mut outbox = Outbox::default();
-                outbox.put(to, Kind::Control, |out| out.extend_from_slice(&bytes));
-                for parcel in outbox.drain() {
-                    // Control says it again.
-                    self.peers.send(parcel);
-                }
-            }
-            Action::Dial { node, address } => self.peers.dial(node, &address),
-            Action::Know {
-                node,
-                incarnation,
-                mark,
-            } => self.peers.know(node, incarnation, mark),
-            Action::Forget(node) => self.peers.forget(node),
-            Action::KeepLineage(lineage) => {
-                self.identity.lineage = lineage;
-                if let Err(error) = self.identity.store(&*self.disk, &folder()) {
-                    scene.note(|| format!("m{} cannot keep its lineage: {error}", machine.0));
-                }
-            }
-            Action::Forming(why) => {
-                scene.note(|| format!("m{} has no cluster: {why}", machine.0));
-            }
-            Action::Ready => {
-                self.is_ready = true;
-                scene.note(|| format!("m{} is ready", machine.0));
-            }
-            Action::State(state) => scene.note(|| format!("m{} sees: {state}", machine.0)),
-            Action::Voters(_) => {}
-            Action::Shard { shard, order } => {
-                scene.note(|| format!("m{} is to {order:?} in shard {}", machine.0, shard.0));
-                let host = self.host(shard);
-                host.inputs.orders.push(order.into());
-                host.is_due = true;
-            }
-            Action::AdminReply { answer, .. } => {
-                scene.note(|| format!("m{} answers the operator: {answer:?}", machine.0));
-            }
-            Action::Stop(why) => {
-                self.doom = Some(Doom {
-                    death: Death::Stop,
-                    down: None,
-                    for_ever: true,
-                    why,
-                });
-            }
-            Action::Log { text, .. } => scene.note(|| format!("m{}: {text}", machine.0)),
         }
         Ok(())
     }
 
-    /// What a shard is to know of the settings of the cluster.
-    pub(super) fn settings_order(&self) -> Option<Order> {
-        let settings = &self.control.map()?.settings;
-        let settings = Settings::decode(&settings.bytes).ok()?;
-        Some(Order::Settings(Arc::new(settings.of_data())))
-    }
-
-    /// The node belongs to a cluster, whose files are there: it says so on disk and begins to work.
-    fn belong(
-        &mut self,
-        cluster: base::ClusterId,
-        clock: &MachineClock,
-        scene: &mut Scene,
-    ) -> Result<(), String> {
-        self.identity.cluster = Some(cluster);
-        self.identity
-            .store(&*self.disk, &folder())
-            .map_err(|error| error.to_string())?;
-        let judged = scene.witness.belongs(self.home.machine, cluster);
-        scene.judge(judged);
-        self.recover(clock, scene)
-            .map_err(|error| error.to_string())?;
-        self.shard_count = self.control.map().map(|map| map.shards);
-        let count = self.shard_count.unwrap_or(0);
-        for shard in (0..count).map(ShardId) {
-            self.host(shard);
+    /// Queues a tick for control, after a status if one is due.
+    pub(super) fn tick_control(&mut self, now: std::time::Duration) {
+        let summaries = self.shards.values().map(|host| {
+            let turn = &host.turn;
+            let voters = turn.shard().map_or(0, shard::Shard::settled_voters);
+            let learners = turn.status().map_or(0, |own| own.caught_up_learners());
+            (turn.leader(), voters, learners)
+        });
+        if self.supervisor.is_status_due(now, summaries.collect()) {
+            let known = self.peers.hub().directory().statuses().into_iter();
+            let alive = known.filter(|peer| peer.state == peer::PeerState::Alive);
+            let trips = alive.filter_map(|peer| Some((peer.node_id, peer.rtt?)));
+            self.control_inputs.extend([
+                ControlInput::Status(self.status()),
+                ControlInput::RoundTrips(trips.collect()),
+            ]);
         }
-        Ok(())
+        self.control_inputs.push_back(ControlInput::Tick);
+    }
+}
+
+/// An action in the trace, after the machine's name.
+fn describe(action: &Action) -> String {
+    match action {
+        Action::PersistFounding(_) => " agrees to a proposal".into(),
+        Action::Found { map } => format!(" founds cluster {}", map.cluster),
+        Action::Joined { cluster, .. } => format!(" joins cluster {cluster}"),
+        Action::KeepMap(map) => format!(" has settings {}", map.settings.version),
+        Action::Shard { shard, order } => format!(" is to {order:?} in shard {}", shard.0),
+        Action::Log { text, .. } => format!(": {text}"),
+        other => format!(": {other:?}"),
     }
 }

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use base::{Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId};
 use commands::log::BatchHeader;
+use node::dispatch::Driver;
 use node::startup::{Dirs, OpenError, recover};
-use node::{Control, ControlConfig, Restored, Turn};
+use node::{ControlConfig, NodeMemory, Order, SnapshotPolicy, Supervisor};
 use wal::testing::MemDisk;
-use wal::{Body, Identity, KeptFile, Record, RunId, Wal};
+use wal::{Body, Identity, Record, RunId, Wal};
 
 use super::log::NodeLog;
 use super::peers::{Peers, address};
-use super::snapshots::Transfers;
+use super::snapshots::Tasks;
 use super::{Process, Settings};
 use crate::clock::MachineClock;
 use crate::invariants::Home;
@@ -48,9 +49,9 @@ pub enum StartError {
     /// Its identity or another small file cannot be used.
     #[error(transparent)]
     DataDir(#[from] wal::DataDirError),
-    /// Its proposal cannot be read.
+    /// Its proposal or map cannot be read or written.
     #[error(transparent)]
-    Restore(#[from] node::RestoreError),
+    Supervisor(#[from] node::SupervisorError),
     /// There is a log and no identity.
     #[error("there is a log, and no identity")]
     IdentityLost,
@@ -138,9 +139,6 @@ impl Process {
         if known.is_none() && former.is_some() {
             node::startup::join(disk, &dirs(), options())?;
         }
-        let founding = KeptFile::FOUNDING.load(&**disk, &folder())?;
-        let kept = KeptFile::MAP.load(&**disk, &folder()).ok().flatten();
-        let map = kept.and_then(|bytes| meta::ClusterMap::decode(&bytes).ok());
         let name = format!("m{}", home.machine.0);
         let config = ControlConfig {
             local: meta::Founder {
@@ -165,12 +163,16 @@ impl Process {
             },
             seed: chance.draw(),
         };
-        let restored = Restored {
-            cluster: identity.cluster,
-            founding,
-            map: map.clone(),
-        };
-        let control = Control::new(config, restored, now)?;
+        let known = Arc::default();
+        let supervisor = Supervisor::open(
+            Arc::clone(disk),
+            folder(),
+            options(),
+            identity.clone(),
+            config,
+            Arc::clone(&known),
+            now,
+        )?;
         let peer_config = peer::Config {
             hosts: settings.hosts.clone(),
             heartbeat: settings.heartbeat,
@@ -192,18 +194,20 @@ impl Process {
             disk: Arc::clone(disk),
             settings: settings.clone(),
             peers: Peers::start(home.machine, home.process, is_newer, &peer_config, local),
-            control,
+            supervisor,
+            known,
             log: None,
             shards: BTreeMap::new(),
-            transfers: None,
+            tasks: None,
+            snapshots: None,
+            wanted_snapshots: BTreeSet::new(),
+            former_replicas: former.map_or(Vec::new(), |former| former.replicas),
             shard_count: None,
             control_inputs: VecDeque::new(),
-            hosts_told: Vec::new(),
             changes_told: None,
             next_tick: now.monotonic + chance.between(Duration::ZERO, settings.heartbeat / 2),
-            next_status: now.monotonic,
-            status_is_due: false,
-            is_ready: false,
+            next_second: now.monotonic,
+            ticks: 0,
             idle_since: None,
             retry_log: None,
             alarm: None,
@@ -213,38 +217,29 @@ impl Process {
             waiting: BTreeSet::new(),
             paused: Duration::ZERO,
             halted: None,
-            identity,
             chance,
         };
-        if process.identity.cluster.is_some() {
-            process.recover(clock, scene)?;
-            process.shard_count = map.map(|map| map.shards);
-            for shard in (0..process.shard_count.unwrap_or(0)).map(ShardId) {
-                process.host(shard);
-            }
-        }
-        for (shard, replica) in former.into_iter().flat_map(|former| former.replicas) {
-            let create = node::Order::Create { replica };
-            process.host(shard).inputs.orders.push(create);
+        if identity.cluster.is_some() {
+            process.start_shards(clock, scene)?;
         }
         process.work(clock, scene);
         Ok(process)
     }
 
     /// Opens log and snapshots and brings the replicas up.
-    pub(super) fn recover(
+    pub(super) fn start_shards(
         &mut self,
         clock: &MachineClock,
         scene: &mut Scene,
     ) -> Result<(), OpenError> {
         let settings = self.settings.clone();
-        let node = self.identity.node;
+        let node = self.identity().node;
         let chance = &mut self.chance;
         let mut now = clock.monotonic(scene.now());
         if scene.has(Planted::VotesAtOnce) {
             now = now.saturating_sub(10 * settings.election);
         }
-        let recovered = recover(
+        let mut recovered = recover(
             &self.disk,
             &dirs(),
             options(),
@@ -265,6 +260,16 @@ impl Process {
             let (machine, bytes) = (self.home.machine, torn.lost_bytes);
             scene.note(|| format!("m{} cut a torn tail of {bytes} bytes", machine.0));
         }
+        let Some(map) = self.supervisor.map_for_start(recovered.map()) else {
+            return Ok(());
+        };
+        let judged = scene.witness.belongs(self.home.machine, map.cluster);
+        scene.judge(judged);
+        let every_bytes = Settings::LOG_BYTES - Settings::SEGMENT_BYTES;
+        let mut policy = SnapshotPolicy::new(Some(every_bytes), Settings::SEGMENT_BYTES);
+        let memory = Arc::new(NodeMemory::new(map.shards as usize));
+        let config = |shard| self.turn_config(shard, &map);
+        let shards = recovered.take_shards(&map, &memory, &mut policy, config)?;
         let log_chance = Rng::new(self.chance.draw());
         self.log = Some(NodeLog::new(
             recovered.wal,
@@ -272,14 +277,19 @@ impl Process {
             scene.newer.has(self.home.machine),
             log_chance,
         ));
-        self.transfers = Some(Transfers::new(recovered.snapshots, self.home));
-        for replica in recovered.replicas {
-            let judged = scene.witness.started(&replica.shard, self.home);
-            scene.judge(judged);
-            let shard = replica.shard.id();
-            let mut turn = Turn::new(self.turn_config(shard));
-            turn.set_replica(replica.shard);
-            self.add_shard(shard, turn, replica.keyspace);
+        let snapshots = self.snapshots.insert(Arc::new(recovered.snapshots));
+        self.tasks = Some(Box::new(Tasks::new(snapshots, policy)));
+        self.shard_count = Some(map.shards);
+        for (turn, keyspace) in shards {
+            if let Some(replica) = turn.shard() {
+                let judged = scene.witness.started(replica, self.home);
+                scene.judge(judged);
+            }
+            self.add_shard(turn.config().shard, turn, keyspace);
+        }
+        self.known.clone().order_shards(&mut self.driver(scene));
+        for (shard, replica) in std::mem::take(&mut self.former_replicas) {
+            self.driver(scene).order(shard, Order::Create { replica });
         }
         Ok(())
     }

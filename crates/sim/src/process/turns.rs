@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use base::ShardId;
-use node::{ControlInput, FromPeer, Outputs, Turn};
+use node::Outputs;
 
 use super::Process;
 use super::outside::SimOutside;
 use crate::clock::MachineClock;
-use crate::fault::Effect;
 use crate::invariants::stable_leader;
 use crate::planted::Planted;
 use crate::scene::Scene;
@@ -19,7 +18,7 @@ impl Process {
         let replicas = self.shards.values().filter_map(|host| host.turn.status());
         meta::NodeStatus {
             epoch: 0,
-            incarnation: self.identity.incarnation,
+            incarnation: self.identity().incarnation,
             disk_free_bytes: 1 << 30,
             disk_total_bytes: 1 << 31,
             memory_bytes: 1 << 20,
@@ -37,9 +36,7 @@ impl Process {
         };
         let mut out = Outputs::default();
         let led = (host.turn.leads(), host.turn.leader());
-        let voters = |turn: &Turn| turn.shard().map_or(0, shard::Shard::settled_voters);
         let term = host.turn.shard().map_or(0, shard::Shard::term);
-        let voted = voters(&host.turn);
         let pause_in_read = scene.pause_in_read(machine);
         let mut outside = SimOutside {
             clock,
@@ -90,9 +87,7 @@ impl Process {
             scene.judge(judged);
         }
         host.lease.set(lease_until);
-        self.status_is_due |= voters(&host.turn) != voted;
         if (host.turn.leads(), host.turn.leader()) != led {
-            self.status_is_due = true;
             let (leads, term) = (host.turn.leads(), host.turn.shard().map(shard::Shard::term));
             if leads || led.0 {
                 scene.note(|| {
@@ -112,32 +107,11 @@ impl Process {
         if let Some(job) = out.job.take() {
             self.begin_job(shard, job, scene);
         }
-        if let Some(wanted) = out.entries.take() {
-            self.want_entries(shard, wanted, scene);
-        }
         for response in out.responses.drain(..) {
             self.respond(response, scene);
         }
-        for (ticket, outcome) in out.changes.drain(..) {
-            self.control_inputs
-                .push_back(ControlInput::ChangeDone { ticket, outcome });
-        }
-        if let Some(map) = out.map.take() {
-            self.control_inputs.push_back(ControlInput::Map(map));
-        }
-        if let (Some(purged), Some(log)) = (out.purged, &mut self.log) {
-            log.purge(shard, purged);
-        }
-        self.note_transfers(shard, &out, scene);
-        let parcels: Vec<_> = out.outbox.drain().collect();
-        for parcel in parcels {
-            if let Some(crash) = scene.reach(self.home.machine, Effect::Sent) {
-                return self.die_at(crash);
-            }
-            let (to, forwards) = (parcel.to, parcel.forwards.clone());
-            if !self.peers.send(parcel) {
-                self.hear(shard, FromPeer::Unsent { to, forwards });
-            }
-        }
+        let mut last = self.host(shard).dispatched;
+        node::dispatch::outputs(&mut self.driver(scene), shard, &mut out, &mut last);
+        self.host(shard).dispatched = last;
     }
 }

@@ -107,7 +107,7 @@ impl World {
                 if let Some(process) = &mut site.process
                     && site.paused.is_none()
                 {
-                    process.make_snapshots(&mut self.scene);
+                    process.make_snapshots();
                 }
             }
             Fault::Configure { machine, number } => {
@@ -230,7 +230,7 @@ impl World {
             DiskFate::Replaced => {
                 let former = match self.scene.has(Planted::ReusedIdentity) {
                     true => process.map(|process| Former {
-                        identity: process.identity.clone(),
+                        identity: process.identity().clone(),
                         replicas: process
                             .replicas()
                             .map(|(replica, _)| (replica.id(), replica.replica()))
@@ -284,14 +284,14 @@ impl World {
             let process = site.process.as_ref();
             site.machine.0 < self.plan.founders
                 && !site.is_gone
-                && process.is_none_or(|process| process.identity.cluster.is_none())
+                && process.is_none_or(|process| process.identity().cluster.is_none())
         }) {
             return false;
         }
         let alive: Vec<NodeId> = self
             .sites
             .iter()
-            .filter_map(|site| Some(site.process.as_ref()?.identity.node))
+            .filter_map(|site| Some(site.process.as_ref()?.identity().node))
             .collect();
         let processes = self.sites.iter().filter_map(|site| site.process.as_ref());
         let replicas = processes.flat_map(|process| process.replicas());
@@ -316,7 +316,7 @@ impl World {
     fn has_state(&self, node: NodeId, shard: ShardId, replica: base::ReplicaId) -> bool {
         let mut processes = self.sites.iter().filter_map(|site| site.process.as_ref());
         processes.any(|process| {
-            process.identity.node == node
+            process.identity().node == node
                 && process
                     .shard(shard)
                     .and_then(|(turn, _)| turn.shard())
@@ -326,7 +326,7 @@ impl World {
 
     fn node_of(&self, machine: Machine) -> Option<NodeId> {
         let process = self.sites[machine.index()].process.as_ref()?;
-        Some(process.identity.node)
+        Some(process.identity().node)
     }
 
     /// An operator says what is wanted, once more.

@@ -125,7 +125,7 @@ impl World {
             }
             for member in leader.membership().members() {
                 let found = replicas().find(|(process, replica, _)| {
-                    process.identity.node == member.node && replica.replica() == member.replica
+                    process.identity().node == member.node && replica.replica() == member.replica
                 });
                 let Some((_, replica, state)) = found else {
                     return Some(format!(
@@ -158,8 +158,8 @@ impl World {
                 return Some(format!("shard {} has no standby", shard.0));
             }
         }
-        let unready = processes().find(|process| process.is_serving() && !process.is_ready);
-        unready.map(|process| format!("node {} is not ready", process.identity.node))
+        let unready = processes().find(|process| process.is_serving() && !process.is_ready());
+        unready.map(|process| format!("node {} is not ready", process.identity().node))
     }
 
     /// Whether at least two members run in a cluster that keeps standbys.
@@ -169,7 +169,7 @@ impl World {
             process.map().is_some_and(|map| {
                 let state = map
                     .nodes
-                    .get(&process.identity.node)
+                    .get(&process.identity().node)
                     .map(|entry| entry.state);
                 map.replicas > 1
                     && map.format() >= Format::V2
@@ -186,7 +186,7 @@ impl World {
         let Some(map) = maps.max_by_key(|map| map.epoch) else {
             return (0, 0);
         };
-        let runs = |node| processes().any(|process| process.identity.node == node);
+        let runs = |node| processes().any(|process| process.identity().node == node);
         let entries = map.nodes.iter();
         let usable =
             entries.filter(|(node, entry)| entry.state == meta::NodeState::Member && runs(**node));

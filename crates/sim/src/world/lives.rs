@@ -44,7 +44,7 @@ impl World {
             .note(|| format!("m{} starts, disk {disks}, process {number}", machine.0));
         match Process::start(starting, &site.clock, &mut self.scene) {
             Ok(process) => {
-                site.node = Some(process.identity.node);
+                site.node = Some(process.identity().node);
                 site.process = Some(process);
                 site.is_rotten = false;
                 self.after_step(machine);

@@ -1,0 +1,95 @@
+//! The cluster's settings and format as this node knows them.
+//!
+//! Shard 0 decides them and the map brings them to all nodes. The node that changes them also sends them to the others at
+//! once. However they arrive, older ones never replace newer ones.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use base::Format;
+use keyspace::Settings;
+use meta::ClusterMap;
+use tracing::{debug, warn};
+
+use crate::Order;
+use crate::dispatch::Driver;
+
+/// Shared by all threads of a node.
+#[derive(Default)]
+pub struct KnownSettings {
+    settings: Mutex<Arc<Settings>>,
+    listener: OnceLock<Listener>,
+    /// The number of the format in use; 0 without a map.
+    format: AtomicU8,
+    has_map: AtomicBool,
+}
+
+type Listener = Box<dyn Fn(&Arc<Settings>) + Send + Sync>;
+
+impl KnownSettings {
+    /// The format in use. Commands and settings of a later one must be refused: some node would not understand them.
+    pub fn format(&self) -> Format {
+        Format::from_number(self.format.load(Ordering::Relaxed).into()).unwrap_or(Format::V1)
+    }
+
+    /// Whether the settings, and with them users and passwords, have been read from a cluster map.
+    pub fn has_map(&self) -> bool {
+        self.has_map.load(Ordering::Acquire)
+    }
+
+    /// The newest settings.
+    pub fn get(&self) -> Arc<Settings> {
+        Arc::clone(&self.lock())
+    }
+
+    /// `listen` is called now and with all newer settings, on any thread. It must be short and must not call back.
+    pub fn set_listener(&self, listen: impl Fn(&Arc<Settings>) + Send + Sync + 'static) {
+        let known = self.lock();
+        listen(&known);
+        if self.listener.set(Box::new(listen)).is_err() {
+            debug!("a settings listener is already registered");
+        }
+    }
+
+    /// Takes settings that shard 0 has decided. If they are newer it returns true, and [`Self::order_shards`] is due.
+    pub fn adopt(&self, settings: Settings) -> bool {
+        let mut known = self.lock();
+        if settings.version() <= known.version() {
+            return false;
+        }
+        *known = Arc::new(settings);
+        // Under the lock, so that the listener never sees older ones later.
+        if let Some(listen) = self.listener.get() {
+            listen(&known);
+        }
+        true
+    }
+
+    pub(crate) fn adopt_map(&self, map: &ClusterMap) -> bool {
+        self.format
+            .fetch_max(map.format().number(), Ordering::Relaxed);
+        let mut is_newer = false;
+        if map.settings.version > self.get().version() {
+            match Settings::decode(&map.settings.bytes) {
+                Ok(settings) => is_newer = self.adopt(settings),
+                Err(error) => warn!(error, "cannot read the cluster settings"),
+            }
+        }
+        self.has_map.store(true, Ordering::Release);
+        is_newer
+    }
+
+    /// Gives each shard the settings that affect data, so that a leader can log a change that its shard has missed.
+    pub fn order_shards(&self, driver: &mut impl Driver) {
+        let of_data = Arc::new(self.lock().of_data());
+        if of_data.version() > 0 {
+            for shard in driver.shards() {
+                driver.order(shard, Order::Settings(Arc::clone(&of_data)));
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Arc<Settings>> {
+        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

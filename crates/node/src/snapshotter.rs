@@ -1,0 +1,312 @@
+//! The background task that takes a node's snapshots, one at a time.
+//!
+//! It works in rounds. [`Snapshotter::plan`] picks the shards of a round: those that were asked for, those that failed
+//! before, or else the one that [`SnapshotPolicy`] names. The driver then calls [`Snapshotter::step`] until it is idle.
+//! A snapshot is written, made durable and marked in the log, in that order; only then are older ones deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::ShardId;
+use shard::{Shard, SnapshotMeta};
+use thiserror::Error;
+use tracing::{info, warn};
+use wal::{Body, Disk, Record, SnapshotError, SnapshotId, Snapshots, WalError};
+
+use crate::dispatch::Storage;
+use crate::transfer::{Making, Step};
+use crate::{Order, SnapshotPolicy};
+
+/// How often the policy is consulted.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// After a failure, so long nothing is tried.
+const PAUSE: Duration = Duration::from_secs(10);
+/// After a snapshot that was due for the sake of the log.
+const NEXT_LOOK: Duration = Duration::from_millis(10);
+/// A snapshot that waited for the keyspace takes one more step for each such time that it waited. With a single step between two
+/// long scripts it would never finish.
+const WAIT_PER_STEP: Duration = Duration::from_millis(4);
+/// The most additional steps in a row: 8 MiB.
+const EXTRA_STEPS: u128 = 128;
+
+/// Why a requested snapshot was not taken.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum SnapshotFailure {
+    /// The node has no replica of the shard, or the replica's state is being replaced.
+    #[error("this node has no replica of the shard, or it is still catching up")]
+    NoReplica,
+    /// The node is stopping.
+    #[error("the node is stopping")]
+    Stopping,
+    /// The file could not be written; the message names the path and the cause.
+    #[error("{0}")]
+    Disk(String),
+}
+
+/// The result of [`Snapshotter::step`].
+pub enum SnapshotStep {
+    /// A snapshot is in progress.
+    Working,
+    /// The round is done with this shard.
+    Done(ShardId, Result<SnapshotId, SnapshotFailure>),
+    /// The round is over. The next one is due after this time, or as soon as a snapshot is asked for.
+    Idle(Duration),
+}
+
+enum Stage<D: Disk> {
+    /// With `reuse`, an intact file of the present state will do.
+    Planned {
+        reuse: bool,
+    },
+    Writing(Making<D>),
+    Durable(SnapshotId, SnapshotMeta, u64),
+}
+
+enum Failure {
+    Snapshot(SnapshotError),
+    Log(WalError),
+    /// The replica is gone, or its state was replaced.
+    Void,
+}
+
+/// See the module.
+pub struct Snapshotter<D: Disk> {
+    snapshots: Arc<Snapshots<D>>,
+    policy: SnapshotPolicy,
+    /// The first one is in progress, since `began`.
+    round: BTreeMap<ShardId, Stage<D>>,
+    began: Duration,
+    failed: BTreeSet<ShardId>,
+    /// The shard that the policy named for this round.
+    due: Option<ShardId>,
+}
+
+impl<D: Disk> Snapshotter<D> {
+    /// The driver begins with [`Snapshotter::step`].
+    pub fn new(snapshots: Arc<Snapshots<D>>, policy: SnapshotPolicy) -> Snapshotter<D> {
+        Snapshotter {
+            snapshots,
+            policy,
+            round: BTreeMap::new(),
+            began: Duration::ZERO,
+            failed: BTreeSet::new(),
+            due: None,
+        }
+    }
+
+    /// Begins a round, while idle. `wanted` shards get a new file; for `saved` ones, any file of the present state will do.
+    pub fn plan(
+        &mut self,
+        wanted: BTreeSet<ShardId>,
+        saved: impl IntoIterator<Item = ShardId>,
+        driver: &mut impl Storage,
+    ) {
+        let before = self.due.take();
+        if wanted.is_empty() {
+            // The shard of the last round may not have compacted the log yet.
+            self.due = self
+                .due_by_policy(driver)
+                .filter(|due| Some(*due) != before);
+        }
+        for shard in saved {
+            self.round.insert(shard, Stage::Planned { reuse: true });
+        }
+        let failed = std::mem::take(&mut self.failed);
+        for shard in wanted.into_iter().chain(failed).chain(self.due) {
+            self.round.insert(shard, Stage::Planned { reuse: false });
+        }
+    }
+
+    fn due_by_policy(&self, driver: &mut impl Storage) -> Option<ShardId> {
+        let pin = driver.with_wal(|wal| wal.pinned());
+        let by_size = self.policy.due_by_size(pin, driver.is_disk_full());
+        by_size
+            .filter(|shard| has_outgrown(*shard, driver))
+            .or_else(|| {
+                let shards = driver.shards().into_iter();
+                SnapshotPolicy::due_by_replay(shards.map(|shard| driver.replay_cost(shard)))
+                    .filter(|shard| has_outgrown(*shard, driver))
+            })
+    }
+
+    /// Does the next part of the round. It holds a keyspace only briefly, and never while it writes.
+    pub fn step(&mut self, now: Duration, driver: &mut impl Storage<Disk = D>) -> SnapshotStep {
+        let Some((shard, stage)) = self.round.pop_first() else {
+            return SnapshotStep::Idle(match self.due {
+                _ if !self.failed.is_empty() => PAUSE,
+                // Another shard may pin the log now.
+                Some(_) => NEXT_LOOK,
+                None => LOOK_EVERY,
+            });
+        };
+        let next = match stage {
+            Stage::Planned { reuse } => {
+                if reuse && let Some(id) = self.current(shard, driver) {
+                    return SnapshotStep::Done(shard, Ok(id));
+                }
+                self.began = now;
+                let making = driver.between_turns(shard, |replica, keyspace| {
+                    Making::begin(replica.filter(|replica| replica.applied() > 0)?, keyspace)
+                });
+                // A snapshot that fails is retried whatever the cost.
+                driver.reset_replay_cost(shard);
+                making.map(Stage::Writing).ok_or(Failure::Void)
+            }
+            Stage::Writing(making) => self.write(making, driver),
+            Stage::Durable(id, meta, bytes) => match self.mark(id, meta, bytes, driver) {
+                Ok(()) => {
+                    let (index, millis) = (id.index, (now - self.began).as_millis() as u64);
+                    info!(shard = shard.0, index, bytes, millis, "made a snapshot");
+                    return SnapshotStep::Done(shard, Ok(id));
+                }
+                Err(failure) => Err(failure),
+            },
+        };
+        match next {
+            Ok(stage) => {
+                self.round.insert(shard, stage);
+                SnapshotStep::Working
+            }
+            Err(failure) => SnapshotStep::Done(shard, Err(self.handle(shard, failure, driver))),
+        }
+    }
+
+    /// Gives up the snapshot in progress.
+    pub fn stop(mut self, driver: &mut impl Storage) {
+        if let Some((_, Stage::Writing(making))) = self.round.pop_first() {
+            abandon(making, driver);
+        }
+    }
+
+    /// The snapshot of the replica's present state, if its file is there and intact.
+    fn current(&self, shard: ShardId, driver: &mut impl Storage) -> Option<SnapshotId> {
+        let id = driver.between_turns(shard, |replica, _| {
+            let SnapshotMeta { term, index, .. } = replica?.snapshot_meta()?;
+            Some(SnapshotId {
+                shard,
+                replica: replica?.replica(),
+                term,
+                index,
+            })
+        })?;
+        let mut reader = self.snapshots.read(id).ok()?;
+        while reader.next_chunk().ok()?.is_some() {}
+        Some(id)
+    }
+
+    fn write(
+        &self,
+        mut making: Making<D>,
+        driver: &mut impl Storage<Disk = D>,
+    ) -> Result<Stage<D>, Failure> {
+        let id = making.id();
+        let step = driver.with_keyspace(id.shard, |keyspace, waited| {
+            let extra = waited.as_micros() / WAIT_PER_STEP.as_micros();
+            let mut steps = (0..=extra.min(EXTRA_STEPS)).map(|_| making.step(keyspace));
+            steps.find(|step| *step != Step::More).unwrap_or(Step::More)
+        });
+        let written = match step {
+            Step::Void => Err(Failure::Void),
+            _ => making.write(&self.snapshots).map_err(Failure::Snapshot),
+        };
+        if let Err(failure) = written {
+            abandon(making, driver);
+            return Err(failure);
+        }
+        if step == Step::More {
+            return Ok(Stage::Writing(making));
+        }
+        let (meta, bytes) = driver.finish_snapshot(making).map_err(Failure::Snapshot)?;
+        Ok(Stage::Durable(id, meta, bytes))
+    }
+
+    /// Reports a durable snapshot to the log and to its replica.
+    fn mark(
+        &mut self,
+        id: SnapshotId,
+        meta: SnapshotMeta,
+        bytes: u64,
+        driver: &mut impl Storage,
+    ) -> Result<(), Failure> {
+        let (shard, replica, term, index) = (id.shard, id.replica, id.term, id.index);
+        let (body, mut records) = (Body::Snapshot { term, index }, Vec::new());
+        Record {
+            shard,
+            replica,
+            body,
+        }
+        .encode(&mut records);
+        // The log would keep a record of a removed replica for ever, and a received snapshot may have overtaken this one.
+        let is_current = |here: &Shard| {
+            here.replica() == replica
+                && here.snapshot_meta().is_some()
+                && here.snapshot_index() <= index
+        };
+        match driver.append_if(shard, records, is_current) {
+            // The order below lets the replica compact the log, which frees space.
+            Some(Ok(()) | Err(WalError::NoRoom { .. })) => {}
+            Some(Err(failure)) => return Err(Failure::Log(failure)),
+            None => {
+                self.snapshots.remove(id).map_err(Failure::Snapshot)?;
+                return Err(Failure::Void);
+            }
+        }
+        driver.order(
+            shard,
+            Order::SnapshotMade {
+                replica,
+                meta,
+                bytes,
+            },
+        );
+        self.snapshots.remove_older(id).map_err(Failure::Snapshot)?;
+        self.policy.note_snapshot(shard, bytes);
+        driver.with_wal(|wal| wal.leave_free(self.policy.reserve_bytes()));
+        Ok(())
+    }
+
+    /// Deals with a failure, and returns what callers are told of it.
+    fn handle(
+        &mut self,
+        shard: ShardId,
+        failure: Failure,
+        driver: &mut impl Storage,
+    ) -> SnapshotFailure {
+        match failure {
+            Failure::Void => SnapshotFailure::NoReplica,
+            Failure::Log(failure) => {
+                driver.fail(&failure);
+                SnapshotFailure::Stopping
+            }
+            Failure::Snapshot(error) => {
+                if matches!(error, SnapshotError::NoRoom { .. })
+                    && let Err(failure) = driver.with_wal(|wal| wal.give_room())
+                {
+                    return self.handle(shard, Failure::Log(failure), driver);
+                }
+                warn!(shard = shard.0, %error, "the snapshot failed; trying again later");
+                self.failed.insert(shard);
+                SnapshotFailure::Disk(error.to_string())
+            }
+        }
+    }
+}
+
+fn has_outgrown(shard: ShardId, driver: &mut impl Storage) -> bool {
+    let has_outgrown = driver.between_turns(shard, |replica, _| {
+        replica.is_some_and(Shard::has_outgrown_snapshot)
+    });
+    if !has_outgrown {
+        // The replica was removed, or has caught up by snapshot.
+        driver.reset_replay_cost(shard);
+    }
+    has_outgrown
+}
+
+fn abandon<D: Disk>(making: Making<D>, driver: &mut impl Storage) {
+    let shard = making.id().shard;
+    if let Err(error) = driver.with_keyspace(shard, |keyspace, _| making.abandon(Some(keyspace))) {
+        warn!(%error, "cannot remove an unfinished snapshot");
+    }
+}

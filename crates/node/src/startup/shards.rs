@@ -1,0 +1,46 @@
+//! From recovered replicas to the running shards of a node.
+
+use std::sync::Arc;
+
+use base::ShardId;
+use keyspace::Keyspace;
+use meta::ClusterMap;
+use wal::Disk;
+
+use super::{OpenError, Recovered};
+use crate::{NodeMemory, SnapshotPolicy, Turn, TurnConfig};
+
+impl<D: Disk> Recovered<D> {
+    /// The cluster map that the replica of shard 0 has, if there is one here.
+    pub fn map(&self) -> Option<&ClusterMap> {
+        self.replicas.iter().find_map(|replica| replica.shard.map())
+    }
+
+    /// Makes a turn and a keyspace for each shard of the cluster, with its replica if there is one here. The policy learns
+    /// the sizes of their snapshots, and the log leaves space for the next one.
+    pub fn take_shards(
+        &mut self,
+        map: &ClusterMap,
+        memory: &Arc<NodeMemory>,
+        policy: &mut SnapshotPolicy,
+        config: impl Fn(ShardId) -> TurnConfig,
+    ) -> Result<Vec<(Turn, Keyspace)>, OpenError> {
+        let mut all = Vec::new();
+        for shard in map.shard_ids() {
+            let mut turn = Turn::new(config(shard));
+            turn.share_memory(Arc::clone(memory));
+            all.push((turn, Keyspace::new(map.hash_seed)));
+        }
+        for replica in self.replicas.drain(..) {
+            let (shard, shards) = (replica.shard.id(), map.shards);
+            let Some((turn, keyspace)) = all.get_mut(shard.0 as usize) else {
+                return Err(OpenError::OtherCluster { shard, shards });
+            };
+            turn.set_replica(replica.shard);
+            *keyspace = replica.keyspace;
+            policy.note_snapshot(shard, replica.snapshot.map_or(0, |(_, bytes)| bytes));
+        }
+        self.wal.leave_free(policy.reserve_bytes());
+        Ok(all)
+    }
+}

@@ -1,0 +1,331 @@
+//! Carries out the actions of [`Control`]: keeps the identity, the proposal and the map on disk, bootstraps and joins,
+//! adopts settings, and maintains the [`ClusterView`]. What needs a socket or a thread goes to the driver as [`Io`].
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{ClusterId, Incarnation, Moment, NodeId, ShardId};
+use meta::ClusterMap;
+use shard::Ticket;
+use thiserror::Error;
+use tracing::{info, warn};
+use wal::{DataDirError, Disk, Identity, KeptFile};
+
+use crate::startup::{self, Dirs, OpenError};
+use crate::{
+    Action, ClusterState, Control, ControlConfig, ControlInput, HostView, KnownSettings,
+    RestoreError, Restored, ShardOrder,
+};
+
+/// The longest time between two statuses.
+const STATUS_EVERY: Duration = Duration::from_secs(1);
+
+/// The node cannot go on.
+#[derive(Debug, Error)]
+pub enum SupervisorError {
+    /// Its data directory cannot be read or written.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// Its log or snapshots cannot be created.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// Its stored proposal cannot be read.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+}
+
+/// What the rest of the node knows of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterView {
+    /// The cluster that the node belongs to.
+    pub id: Option<ClusterId>,
+    /// How the cluster is doing, as far as this node sees.
+    pub state: ClusterState,
+    /// Whether the node has caught up since its start: see [`Action::Ready`].
+    pub is_ready: bool,
+    /// See [`Control::is_caught_up`].
+    pub is_caught_up: bool,
+    /// Why the node has no cluster.
+    pub forming: Option<String>,
+    /// How many voters the shard has that has the fewest.
+    pub voters: usize,
+}
+
+/// Work for the driver, which completes each before it asks for the next.
+pub enum Io {
+    /// A write to the disk, which should not block a thread that serves.
+    Write(Box<dyn FnOnce() + Send>),
+    /// Recover the replicas, and start the shards if [`Supervisor::map_for_start`] returns a map.
+    StartShards,
+    /// [`KnownSettings::order_shards`].
+    OrderSettings,
+    /// [`Action::Shard`].
+    Order(ShardId, ShardOrder),
+    /// [`Action::Send`].
+    Send(NodeId, Vec<u8>),
+    /// [`Action::SetCluster`].
+    SetCluster(ClusterId),
+    /// [`Action::Dial`].
+    Dial(NodeId, String),
+    /// [`Action::Know`].
+    Know(NodeId, Incarnation, u64),
+    /// [`Action::Forget`].
+    Forget(NodeId),
+    /// [`Action::AdminReply`].
+    Reply(Ticket, Result<String, String>),
+    /// [`Action::Stop`].
+    Stop(String),
+}
+
+/// A shard's leader, and its numbers of voters and of caught-up learners.
+type ShardSummary = (Option<NodeId>, usize, usize);
+
+/// See the module.
+pub struct Supervisor<D> {
+    disk: Arc<D>,
+    dir: PathBuf,
+    options: wal::Options,
+    identity: Identity,
+    control: Control,
+    settings: Arc<KnownSettings>,
+    view: ClusterView,
+    actions: VecDeque<Action>,
+    /// The rest of the action in progress.
+    io: VecDeque<Io>,
+    has_shards: bool,
+    /// As last passed to control.
+    hosts: Vec<HostView>,
+    summaries: Vec<ShardSummary>,
+    next_status: Duration,
+}
+
+impl<D: Disk> Supervisor<D> {
+    /// Reads the node's data directory. If the node belongs to a cluster, the driver continues as for [`Io::StartShards`].
+    pub fn open(
+        disk: Arc<D>,
+        dir: PathBuf,
+        options: wal::Options,
+        identity: Identity,
+        config: ControlConfig,
+        settings: Arc<KnownSettings>,
+        now: Moment,
+    ) -> Result<Supervisor<D>, SupervisorError> {
+        let kept = match KeptFile::MAP.load(&*disk, &dir) {
+            Err(DataDirError::Damaged { path, what }) => {
+                warn!(
+                    file = %path.display(),
+                    what,
+                    "the stored cluster map is damaged and will be fetched from other nodes; if there are none, \
+                     restore only this file from a backup"
+                );
+                None
+            }
+            kept => kept?,
+        };
+        let map = kept.and_then(|bytes| match ClusterMap::decode(&bytes) {
+            Ok(map) => Some(map),
+            Err(error) => {
+                warn!(%error, "cannot read the stored cluster map; it will be fetched from other nodes");
+                None
+            }
+        });
+        let restored = Restored {
+            cluster: identity.cluster,
+            founding: KeptFile::FOUNDING.load(&*disk, &dir)?,
+            map,
+        };
+        let control = Control::new(config, restored, now)?;
+        // Clients authenticate while the data loads, and the replica of shard 0 may be behind the stored map.
+        if let Some(map) = control.map() {
+            settings.adopt_map(map);
+        }
+        Ok(Supervisor {
+            view: ClusterView {
+                id: identity.cluster,
+                state: ClusterState::Forming,
+                is_ready: false,
+                is_caught_up: false,
+                forming: None,
+                voters: 0,
+            },
+            disk,
+            dir,
+            options,
+            identity,
+            control,
+            settings,
+            actions: VecDeque::new(),
+            io: VecDeque::new(),
+            has_shards: false,
+            hosts: Vec::new(),
+            summaries: Vec::new(),
+            next_status: Duration::ZERO,
+        })
+    }
+
+    /// The state machine.
+    pub fn control(&self) -> &Control {
+        &self.control
+    }
+
+    /// The node's identity.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// The cluster, after the actions carried out so far.
+    pub fn view(&self) -> &ClusterView {
+        &self.view
+    }
+
+    /// The map with which the shards start, given that of the recovered replica of shard 0. Without any map the number of
+    /// shards is unknown, and [`Io::StartShards`] comes again when another node has sent it.
+    pub fn map_for_start(&mut self, recovered: Option<&ClusterMap>) -> Option<ClusterMap> {
+        let Some(map) = recovered.or(self.control.map()) else {
+            warn!("no local cluster map; shards will start once another node sends it");
+            return None;
+        };
+        self.settings.adopt_map(map);
+        self.has_shards = true;
+        Some(map.clone())
+    }
+
+    /// Whether a [`ControlInput::Status`] is due before this tick: each second, and when a shard's leader or its numbers of
+    /// voters or of caught-up learners have changed.
+    pub fn is_status_due(&mut self, now: Duration, summaries: Vec<ShardSummary>) -> bool {
+        let is_due = self.has_shards && (now >= self.next_status || summaries != self.summaries);
+        if is_due {
+            (self.next_status, self.summaries) = (now + STATUS_EVERY, summaries);
+        }
+        is_due
+    }
+
+    /// Passes an input to control, and returns the actions that [`Supervisor::next_io`] has yet to carry out.
+    pub fn handle(&mut self, now: Moment, input: ControlInput) -> &VecDeque<Action> {
+        if let ControlInput::Hosts(hosts) = &input
+            && std::mem::replace(&mut self.hosts, hosts.clone()) == *hosts
+        {
+            return &self.actions;
+        }
+        let mut actions = Vec::new();
+        self.control.handle(now, input, &mut actions);
+        self.view.is_caught_up = self.control.is_caught_up();
+        self.actions.extend(actions);
+        &self.actions
+    }
+
+    /// Carries out actions until one needs the driver.
+    pub fn next_io(&mut self) -> Result<Option<Io>, SupervisorError> {
+        while self.io.is_empty()
+            && let Some(action) = self.actions.pop_front()
+        {
+            self.carry_out(action)?;
+        }
+        Ok(self.io.pop_front())
+    }
+
+    fn carry_out(&mut self, action: Action) -> Result<(), SupervisorError> {
+        let (disk, dir, io) = (&self.disk, &self.dir, &mut self.io);
+        match action {
+            Action::PersistFounding(bytes) => KeptFile::FOUNDING.store(&**disk, dir, &bytes)?,
+            Action::Found { map } => {
+                startup::found(disk, &Dirs::of(dir), self.options, &map, self.identity.node)?;
+                self.belong(&map)?;
+                info!(cluster_id = %map.cluster, shards = map.shards, "bootstrapped a cluster");
+            }
+            Action::Joined { map, .. } => {
+                startup::join(disk, &Dirs::of(dir), self.options)?;
+                self.belong(&map)?;
+                info!(cluster_id = %map.cluster, shards = map.shards, "joined a cluster");
+            }
+            Action::KeepMap(map) => {
+                io.extend(self.settings.adopt_map(&map).then_some(Io::OrderSettings));
+                let (disk, dir) = (Arc::clone(disk), dir.clone());
+                io.push_back(Io::Write(Box::new(move || {
+                    if let Err(error) = KeptFile::MAP.store(&*disk, &dir, &encoded(&map)) {
+                        warn!(%error, "cannot store the cluster map");
+                    }
+                })));
+                if !self.has_shards && self.identity.cluster.is_some() {
+                    io.push_back(Io::StartShards);
+                }
+            }
+            Action::KeepLineage(lineage) => {
+                self.identity.lineage = lineage;
+                let (disk, dir, identity) = (Arc::clone(disk), dir.clone(), self.identity.clone());
+                io.push_back(Io::Write(Box::new(move || {
+                    if let Err(error) = identity.store(&*disk, &dir) {
+                        warn!(%error, "cannot write the identity file; a restored old copy of the data directory would go undetected");
+                    }
+                })));
+            }
+            Action::Forming(reason) => {
+                if self.view.forming.as_deref().map(gist) != Some(gist(&reason)) {
+                    info!(reason, "not serving data yet");
+                }
+                self.view.forming = Some(reason);
+            }
+            Action::Ready => self.view.is_ready = true,
+            Action::State(state) => self.show(state),
+            Action::Voters(voters) => self.view.voters = voters,
+            Action::Log { warning, text } if warning => warn!("{text}"),
+            Action::Log { text, .. } => info!("{text}"),
+            Action::Shard { shard, order } => io.push_back(Io::Order(shard, order)),
+            Action::Send { to, bytes } => io.push_back(Io::Send(to, bytes)),
+            Action::SetCluster(cluster) => io.push_back(Io::SetCluster(cluster)),
+            Action::Dial { node, address } => io.push_back(Io::Dial(node, address)),
+            Action::Know {
+                node,
+                incarnation,
+                mark,
+            } => io.push_back(Io::Know(node, incarnation, mark)),
+            Action::Forget(node) => io.push_back(Io::Forget(node)),
+            Action::AdminReply { ticket, answer } => io.push_back(Io::Reply(ticket, answer)),
+            Action::Stop(reason) => io.push_back(Io::Stop(reason)),
+        }
+        Ok(())
+    }
+
+    /// The node belongs to the cluster once its identity is stored. The map goes first, so that a restart finds one.
+    fn belong(&mut self, map: &ClusterMap) -> Result<(), DataDirError> {
+        KeptFile::MAP.store(&*self.disk, &self.dir, &encoded(map))?;
+        self.identity.cluster = Some(map.cluster);
+        self.identity.store(&*self.disk, &self.dir)?;
+        KeptFile::FOUNDING.remove(&*self.disk, &self.dir)?;
+        (self.view.id, self.view.forming) = (Some(map.cluster), None);
+        self.settings.adopt_map(map);
+        self.io.push_back(Io::StartShards);
+        Ok(())
+    }
+
+    fn show(&mut self, state: ClusterState) {
+        let before = self.view.state;
+        let is_worse = state > before && before != ClusterState::Forming;
+        if is_worse {
+            warn!(%state, %before, "cluster state changed");
+        } else if state != before {
+            info!(%state, %before, "cluster state changed");
+        }
+        self.view.state = state;
+    }
+}
+
+fn encoded(map: &ClusterMap) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    map.encode(&mut bytes);
+    bytes
+}
+
+/// A reason without what stands in brackets: how dialling goes changes many times a second.
+fn gist(reason: &str) -> String {
+    let mut depth = 0;
+    let outside = |letter: &char| {
+        depth += i32::from(*letter == '(');
+        let is_outside = depth == 0;
+        depth -= i32::from(*letter == ')');
+        is_outside
+    };
+    reason.chars().filter(outside).collect()
+}

@@ -1,0 +1,194 @@
+//! The background task that helps replicas catch up: it sends and receives snapshots, reads entries back from the log,
+//! and deletes the snapshots of removed replicas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{NodeId, ReplicaId, ShardId};
+use shard::WantedEntries;
+use tracing::{debug, error, info, warn};
+use wal::{Disk, SnapshotId, Snapshots};
+
+use super::{Kind, MessageError, Received, Receiver, Sender, Settings, Wanted};
+use crate::dispatch::{self, Storage};
+use crate::{Order, wire};
+
+/// The wait after a snapshot of a removed replica could not be deleted.
+const REMOVE_AGAIN: Duration = Duration::from_secs(10);
+
+/// Input for [`Transfers`], in the order in which it happened.
+pub enum Input {
+    /// A peer sent a [`Fetch`](super::Fetch). May be dropped.
+    Fetch(NodeId, Vec<u8>),
+    /// A peer sent a [`Chunk`](super::Chunk). May be dropped.
+    Chunk(NodeId, Vec<u8>),
+    /// The snapshot that the shard's replica needs now.
+    Want(ShardId, Option<Wanted>),
+    /// A follower needs entries that are only in the log.
+    Read(ShardId, WantedEntries),
+    /// There is a connection to a peer.
+    Greeted(NodeId),
+    /// The connection to a peer is lost.
+    Lost(NodeId),
+    /// The log records that the replica was removed.
+    Destroyed(ShardId, ReplicaId),
+}
+
+/// The snapshot transfers of a node.
+pub struct Transfers<D: Disk> {
+    sender: Sender<D>,
+    receiver: Receiver<D>,
+    snapshots: Arc<Snapshots<D>>,
+    reads: Vec<(ShardId, WantedEntries)>,
+    /// Replicas whose snapshots are still to be deleted, at `remove_at`.
+    destroyed: Vec<(ShardId, ReplicaId)>,
+    remove_at: Option<Duration>,
+}
+
+impl<D: Disk> Transfers<D> {
+    /// With no transfer in progress.
+    pub fn new(snapshots: Arc<Snapshots<D>>, settings: Settings) -> Transfers<D> {
+        Transfers {
+            sender: Sender::new(Arc::clone(&snapshots), settings),
+            receiver: Receiver::new(Arc::clone(&snapshots), settings),
+            snapshots,
+            reads: Vec::new(),
+            destroyed: Vec::new(),
+            remove_at: None,
+        }
+    }
+
+    /// Takes an input, after which [`Transfers::poll`] is due. A malformed message has no effect.
+    pub fn handle(&mut self, input: Input) -> Result<(), (NodeId, MessageError)> {
+        match input {
+            Input::Fetch(from, body) => self.sender.fetch(from, &body).map_err(|e| (from, e))?,
+            Input::Chunk(from, body) => self.receiver.chunk(from, &body).map_err(|e| (from, e))?,
+            Input::Want(shard, wanted) => self.receiver.want(shard, wanted),
+            Input::Read(shard, wanted) => self.reads.push((shard, wanted)),
+            Input::Greeted(node) => self.receiver.greeted(node),
+            Input::Lost(node) => self.sender.lost(node),
+            Input::Destroyed(shard, replica) => {
+                self.destroyed.push((shard, replica));
+                self.remove_at = Some(Duration::ZERO);
+            }
+        }
+        Ok(())
+    }
+
+    /// Does the work that is due, and returns when to poll again.
+    pub fn poll(&mut self, now: Duration, driver: &mut impl Storage) -> Option<Duration> {
+        for (shard, wanted) in self.reads.drain(..) {
+            let order = read_entries(driver, shard, &wanted);
+            driver.order(shard, order);
+        }
+        if self.remove_at.is_some_and(|at| at <= now) {
+            self.remove_destroyed(now, driver);
+        }
+        let (mut letters, mut damaged, mut received) = (Vec::new(), Vec::new(), Vec::new());
+        let sender_due = self.sender.poll(now, &mut letters, &mut damaged);
+        let receiver_due = self.receiver.poll(now, &mut letters, &mut received);
+        for letter in letters {
+            let kind = match letter.kind {
+                Kind::Fetch => wire::Kind::Fetch,
+                Kind::Chunk => wire::Kind::Chunk,
+            };
+            dispatch::send(driver, letter.to, kind, &letter.body);
+        }
+        for (SnapshotId { shard, index, .. }, error) in damaged {
+            error!(shard = shard.0, index, %error, "cannot send the snapshot; taking a new one");
+            driver.want_snapshot(shard);
+        }
+        for ((to, id), sent) in self.sender.take_sent() {
+            let order = Order::SnapshotSent {
+                replica: id.replica,
+                to,
+                index: id.index,
+                sent,
+            };
+            driver.order(id.shard, order);
+        }
+        for received in received {
+            report(received, driver);
+        }
+        let due = [sender_due, receiver_due, self.remove_at];
+        due.into_iter().flatten().min()
+    }
+
+    /// Removes the snapshots of replicas that are no longer here; what cannot be removed now is tried
+    /// again.
+    fn remove_destroyed(&mut self, now: Duration, driver: &mut impl Storage) {
+        // A start that finds neither the snapshot nor that the replica is gone would miss it.
+        if let Err(failure) = driver.sync_log() {
+            driver.fail(&failure);
+            self.remove_at = Some(now + REMOVE_AGAIN);
+            return;
+        }
+        let (sender, snapshots) = (&mut self.sender, &self.snapshots);
+        self.destroyed.retain(|&(shard, replica)| {
+            sender.close(|id| (id.shard, id.replica) == (shard, replica));
+            let removed = snapshots.remove_replica(shard, replica);
+            if let Err(error) = &removed {
+                warn!(shard = shard.0, replica = replica.0, %error, "cannot delete the snapshot of a removed replica");
+            }
+            removed.is_err()
+        });
+        self.remove_at = (!self.destroyed.is_empty()).then_some(now + REMOVE_AGAIN);
+    }
+}
+
+fn report(received: Received, driver: &mut impl Storage) {
+    match received {
+        Received::Loaded {
+            id,
+            meta,
+            keyspace,
+            bytes,
+            left_behind,
+        } => {
+            info!(
+                shard = id.shard.0,
+                index = id.index,
+                bytes,
+                "received a snapshot"
+            );
+            if let Some(error) = left_behind {
+                warn!(shard = id.shard.0, %error, "cannot remove an older snapshot");
+            }
+            let order = Order::Install {
+                replica: id.replica,
+                meta,
+                bytes,
+                keyspace,
+            };
+            driver.order(id.shard, order);
+        }
+        Received::Failed { wanted, error } => {
+            let (shard, index) = (wanted.id.shard, wanted.id.index);
+            debug!(shard = shard.0, index, from = %wanted.from, %error, "snapshot transfer failed");
+            driver.order(shard, Order::FetchFailed);
+        }
+        Received::NoRoom { wanted, error } => {
+            let shard = wanted.id.shard;
+            warn!(shard = shard.0, %error, "not enough disk space to receive a snapshot; trying again later");
+        }
+    }
+}
+
+/// Reads entries back for followers that need them.
+fn read_entries(driver: &mut impl Storage, shard: ShardId, wanted: &WantedEntries) -> Order {
+    let replica = wanted.replica;
+    let mut read = || match driver.with_wal(|wal| wal.entries(shard, replica, wanted.first)) {
+        Some(reader) => reader.read(wanted.bytes, |index| wanted.term(index)),
+        None => Ok(Vec::new()),
+    };
+    let entries = match read() {
+        Ok(entries) if !entries.is_empty() => Ok(entries),
+        // A full log may have moved them meanwhile.
+        _ => read(),
+    };
+    let entries = entries.unwrap_or_else(|error| {
+        warn!(shard = shard.0, %error, "cannot read log entries for a follower; sending a snapshot instead");
+        Vec::new()
+    });
+    Order::EntriesRead { replica, entries }
+}

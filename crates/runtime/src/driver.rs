@@ -1,0 +1,173 @@
+//! The queues, locks and sockets behind [`node::dispatch`].
+
+use std::time::{Duration, Instant};
+
+use base::{ReplicaId, ShardId};
+use keyspace::Keyspace;
+use node::dispatch::{Driver, Storage};
+use node::transfer::Input;
+use node::wire::{Outbox, Parcel};
+use node::{ControlInput, FromPeer, Order, ReplayCost};
+use shard::{Refusal, Shard};
+use tracing::debug;
+use wal::{RealDisk, Wal, WalError};
+
+use crate::cell::Cell;
+use crate::log::LogWriter;
+use crate::store::Store;
+
+pub(crate) struct StoreDriver<'s> {
+    store: &'s Store,
+    /// Messages for one shard arrive together, so its turn is posted after the last of them.
+    turn_due: Option<ShardId>,
+}
+
+impl Store {
+    pub(crate) fn driver(&self) -> StoreDriver<'_> {
+        StoreDriver {
+            store: self,
+            turn_due: None,
+        }
+    }
+}
+
+impl StoreDriver<'_> {
+    fn cell(&self, shard: ShardId) -> &Cell {
+        self.store.cell(shard.0 as usize)
+    }
+
+    fn log(&self) -> &LogWriter {
+        &self.store.wait_running().log
+    }
+}
+
+impl Drop for StoreDriver<'_> {
+    fn drop(&mut self) {
+        if let Some(shard) = self.turn_due {
+            self.store.post_turn(shard.0 as usize);
+        }
+    }
+}
+
+impl Driver for StoreDriver<'_> {
+    fn shards(&self) -> Vec<ShardId> {
+        (0..self.store.shards() as u32).map(ShardId).collect()
+    }
+
+    fn deliver(&mut self, shard: ShardId, message: FromPeer) {
+        let Some(cell) = self.store.cell_of(shard) else {
+            return;
+        };
+        if let Some(last) = self.turn_due.replace(shard).filter(|last| *last != shard) {
+            self.store.post_turn(last.0 as usize);
+        }
+        // A full inbox may drop a Raft message, but forwarded commands need an answer.
+        if let Err(FromPeer::Forward { from, id, .. }) = cell.hear(message) {
+            let mut outbox = Outbox::default();
+            outbox.put_forwarded(from, shard, id, &Err(Refusal::Busy));
+            for parcel in outbox.drain() {
+                self.send(parcel);
+            }
+        }
+    }
+
+    fn order(&mut self, shard: ShardId, order: Order) {
+        self.store.order(shard, order);
+    }
+
+    fn control(&mut self, input: ControlInput) {
+        if let Some(helm) = self.store.traffic.helm.get() {
+            helm.tell(input);
+        }
+    }
+
+    fn transfer(&mut self, input: Input) {
+        if let Some(threads) = self.store.traffic.snapshots() {
+            threads.transfers.queue(input);
+        }
+    }
+
+    fn want_snapshot(&mut self, shard: ShardId) {
+        if let Some(threads) = self.store.traffic.snapshots() {
+            threads.want(shard);
+        }
+    }
+
+    fn send(&mut self, parcel: Parcel) -> bool {
+        let sent = match self.store.traffic.peers.get() {
+            Some(peers) if parcel.is_urgent => peers.send_urgent(parcel.to, parcel.payload),
+            Some(peers) => peers.send(parcel.to, parcel.payload),
+            None => Err(peer::SendError::NotConnected),
+        };
+        if let Err(error) = &sent {
+            debug!(node = %parcel.to, %error, "cannot send a message to a peer");
+        }
+        sent.is_ok()
+    }
+
+    fn purge_log(&mut self, shard: ShardId, replica: ReplicaId, index: u64) {
+        self.log().purge(shard, replica, index);
+    }
+}
+
+impl Storage for StoreDriver<'_> {
+    type Disk = RealDisk;
+
+    fn between_turns<R>(
+        &mut self,
+        shard: ShardId,
+        work: impl FnOnce(Option<&Shard>, &mut Keyspace) -> R,
+    ) -> R {
+        let outcome = self.cell(shard).between_turns(work);
+        self.log().wake_shards();
+        outcome
+    }
+
+    fn with_keyspace<R>(
+        &mut self,
+        shard: ShardId,
+        work: impl FnOnce(&mut Keyspace, Duration) -> R,
+    ) -> R {
+        let (cell, began) = (self.cell(shard), Instant::now());
+        cell.with_keyspace(self.log(), |keyspace| work(keyspace, began.elapsed()))
+    }
+
+    fn replay_cost(&self, shard: ShardId) -> ReplayCost {
+        self.cell(shard).replay_cost()
+    }
+
+    fn reset_replay_cost(&mut self, shard: ShardId) {
+        self.cell(shard).reset_replay_cost();
+    }
+
+    fn append_if(
+        &mut self,
+        shard: ShardId,
+        mut records: Vec<u8>,
+        check: impl FnOnce(&Shard) -> bool,
+    ) -> Option<Result<(), WalError>> {
+        let (cell, log) = (self.cell(shard), self.log());
+        let appended = cell.between_turns(|replica, _| {
+            check(replica?).then(|| log.append(&mut records).map(drop))
+        });
+        log.flush();
+        log.wake_shards();
+        appended
+    }
+
+    fn with_wal<R>(&mut self, work: impl FnOnce(&mut Wal<Self::Disk>) -> R) -> R {
+        self.log().with_wal(work)
+    }
+
+    fn sync_log(&mut self) -> Result<(), WalError> {
+        self.log().sync()
+    }
+
+    fn is_disk_full(&self) -> bool {
+        self.store.is_disk_full()
+    }
+
+    fn fail(&mut self, failure: &WalError) {
+        self.log().fail(failure);
+    }
+}
