@@ -41,7 +41,10 @@ fn javascript(workspace: &Workspace, report: &mut Report) {
     });
     report.check("tsc", || {
         let mut tsc = program(modules.join(".bin/tsc"));
-        succeeds(tsc.arg("--project").arg(workspace.root.join("crates/web/dashboard")))
+        succeeds(
+            tsc.arg("--project")
+                .arg(workspace.root.join("crates/web/dashboard")),
+        )
     });
 }
 

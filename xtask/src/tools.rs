@@ -49,13 +49,18 @@ impl Tools {
             Ok(modules) => others.push(("PICCOLO_NODE_MODULES", modules)),
             Err(error) => println!("packages of Node.js: not to be had: {error:#}"),
         }
-        for (variable, name) in [("PICCOLO_PROMETHEUS", "prometheus"), ("PICCOLO_PROMTOOL", "promtool")] {
+        for (variable, name) in [
+            ("PICCOLO_PROMETHEUS", "prometheus"),
+            ("PICCOLO_PROMTOOL", "promtool"),
+        ] {
             match prometheus::bring(&folder, name) {
                 Ok(path) => others.push((variable, path)),
                 Err(error) => println!("{name}: not available: {error:#}"),
             }
         }
-        let browser = ["chromium", "google-chrome"].into_iter().find_map(redis::in_path);
+        let browser = ["chromium", "google-chrome"]
+            .into_iter()
+            .find_map(redis::in_path);
         others.extend(browser.map(|path| ("PICCOLO_CHROMIUM", path)));
         for (variable, path) in &others {
             println!("{variable}: {}", path.display());

@@ -14,7 +14,9 @@ pub(super) fn bring(directory: &Path, name: &str) -> Result<PathBuf> {
         return Ok(path);
     }
     // promtool is part of `prometheus` up to Debian 12, and later a package of its own.
-    let in_package = |package: &str| Some(directory.join(package).join("usr/bin").join(name)).filter(|path| path.exists());
+    let in_package = |package: &str| {
+        Some(directory.join(package).join("usr/bin").join(name)).filter(|path| path.exists())
+    };
     if let Some(path) = in_package("prometheus").or_else(|| in_package(name)) {
         return Ok(path);
     }
