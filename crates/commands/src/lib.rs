@@ -43,6 +43,7 @@ pub mod help;
 mod hyperloglog;
 mod keys;
 mod lcs;
+pub mod libraries;
 mod lifetime;
 mod lists;
 pub mod log;

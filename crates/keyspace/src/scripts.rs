@@ -24,6 +24,8 @@ const OVERHEAD: usize = 128;
 pub(crate) struct Scripts {
     scripts: BTreeMap<Digest, Script>,
     libraries: BTreeMap<Vec<u8>, Arc<[u8]>>,
+    /// See [`Keyspace::libraries_generation`].
+    generation: u64,
     /// How often a script was kept or used: who was last has the greatest number.
     uses: u64,
     bytes: usize,
@@ -41,11 +43,14 @@ pub(crate) enum Text {
     Called(Digest, Arc<[u8]>),
     Loaded(Digest, Arc<[u8]>),
     Library(Vec<u8>, Arc<[u8]>),
+    /// Of the libraries; absent while it is 0, as always in format 1.
+    Generation(u64),
 }
 
 const TAG_CALLED: u8 = 0;
 const TAG_LOADED: u8 = 1;
 const TAG_LIBRARY: u8 = 2;
+const TAG_GENERATION: u8 = 3;
 
 impl Scripts {
     pub(crate) fn memory_used(&self) -> usize {
@@ -101,7 +106,8 @@ impl Scripts {
         });
         let libraries = self.libraries.iter();
         let libraries = libraries.map(|(name, text)| Text::Library(name.clone(), Arc::clone(text)));
-        scripts.chain(libraries).collect()
+        let generation = (self.generation > 0).then_some(Text::Generation(self.generation));
+        scripts.chain(libraries).chain(generation).collect()
     }
 
     /// Takes what [`Text::encode`] wrote; what is wrong with it if it is not that.
@@ -117,6 +123,10 @@ impl Scripts {
                     return Err("duplicate script");
                 }
                 self.add(digest, body.into(), *tag == TAG_LOADED);
+            }
+            TAG_GENERATION => {
+                let bytes = body.try_into().map_err(|_| "invalid library generation")?;
+                self.generation = u64::from_le_bytes(bytes);
             }
             TAG_LIBRARY => {
                 let length = decode_length(&mut body)?;
@@ -145,6 +155,10 @@ impl Text {
                 out.extend_from_slice(digest);
                 text
             }
+            Text::Generation(generation) => {
+                out.push(TAG_GENERATION);
+                return out.extend_from_slice(&generation.to_le_bytes());
+            }
             Text::Library(name, text) => {
                 out.push(TAG_LIBRARY);
                 encode_length(name.len(), out);
@@ -154,6 +168,10 @@ impl Text {
         };
         out.extend_from_slice(text);
     }
+}
+
+fn size(libraries: &BTreeMap<Vec<u8>, Arc<[u8]>>) -> usize {
+    libraries.values().map(|text| text.len() + OVERHEAD).sum()
 }
 
 impl Keyspace {
@@ -219,11 +237,23 @@ impl Keyspace {
         &self.scripts.libraries
     }
 
+    /// Orders the copies of shard 0's libraries; 0 until one was made.
+    pub fn libraries_generation(&self) -> u64 {
+        self.scripts.generation
+    }
+
+    /// Replaces all libraries if `generation` is later. Shard 0 has accepted them, so the size limit cannot refuse them here.
+    pub fn adopt_libraries(&mut self, generation: u64, libraries: BTreeMap<Vec<u8>, Arc<[u8]>>) {
+        let scripts = &mut self.scripts;
+        if generation > scripts.generation {
+            scripts.bytes = scripts.bytes - size(&scripts.libraries) + size(&libraries);
+            (scripts.generation, scripts.libraries) = (generation, libraries);
+            scripts.make_room(0);
+        }
+    }
+
     /// Puts others in the place of all libraries; false if there is no room for them.
     pub fn set_libraries(&mut self, libraries: BTreeMap<Vec<u8>, Arc<[u8]>>) -> bool {
-        let size = |libraries: &BTreeMap<Vec<u8>, Arc<[u8]>>| -> usize {
-            libraries.values().map(|text| text.len() + OVERHEAD).sum()
-        };
         let scripts = &mut self.scripts;
         let before = size(&scripts.libraries);
         scripts.bytes -= before;

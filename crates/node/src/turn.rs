@@ -339,6 +339,8 @@ impl Turn {
             self.make_room(&mut clock, outside);
         }
         if self.routes.has_waiting() && self.leads() {
+            self.routes
+                .drop_abandoned(clock.now(outside).monotonic, &mut out.responses);
             self.routes.give_to_replica(&mut inputs.requests);
         }
         if !inputs.requests.is_empty() {
@@ -375,6 +377,7 @@ impl Turn {
         }
         if self.routes.is_due() && !self.leads() {
             let now = clock.now(outside).monotonic;
+            self.routes.drop_abandoned(now, &mut out.responses);
             let followed = self.shard.as_ref().map(|shard| {
                 let leader = shard.leader().map(|leader| leader.node);
                 (shard.term(), leader)

@@ -520,8 +520,7 @@ impl ServingCore {
                 }
             })
         });
-        let serving =
-            tokio::task::spawn_local(server::serve(arrivals, core, server.clone(), draw()));
+        let serving = tokio::task::spawn_local(server::serve(arrivals, core, server.clone()));
         // An error means that the node is gone, which is an end as well.
         drop(end.wait_for(|end| *end).await);
         if let Some(listening) = listening {

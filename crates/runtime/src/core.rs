@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use base::Rng;
 use node::{Leave, Outputs};
 use shard::{Commands, Request, Response, Ticket};
 
@@ -30,6 +31,7 @@ pub struct Core {
     woken: Cell<bool>,
     /// Counts commands that waited for keys.
     waits: Cell<u64>,
+    pub(crate) rng: RefCell<Rng>,
 }
 
 /// The ticket of a request tells its core and its slot there. That of a command that waits for a key also has a
@@ -47,6 +49,7 @@ impl Core {
     /// The core of that index, 0 to [`Store::cores`].
     pub fn new(index: usize, store: Arc<Store>) -> Rc<Core> {
         Rc::new(Core {
+            rng: RefCell::new(Rng::of(store.config().random_seed, index as u64)),
             index,
             store,
             waiters: RefCell::default(),

@@ -1,22 +1,18 @@
-//! Users and what they may do, by the rules of Redis 7.
-//!
-//! A [`User`] has passwords, and selectors: each allows some commands on some keys and channels, and a call is allowed
-//! if one selector allows all of it. Users are written as the rules that make them ([`User::describe`]), which is how they
-//! are told to people and kept.
-//!
-//! A session holds the user that it authenticated as, and looks for a newer version of it whenever it takes commands
-//! ([`Users::version`]).
+//! The connection side of access control: `ACL LOG`, and disconnecting clients whose user has changed. Users and checks are in
+//! [`coordinator::acl`].
 
-mod allowed;
 mod log;
 mod revoke;
-mod selector;
-mod user;
-mod users;
+#[cfg(test)]
+mod tests;
 
-pub(crate) use allowed::{by_name, in_category};
+use std::sync::LazyLock;
+
+use coordinator::acl::Catalog;
+
 pub(crate) use log::{AclLog, Context, Entry};
 pub(crate) use revoke::revoke;
-pub(crate) use selector::Selector;
-pub(crate) use user::User;
-pub(crate) use users::{DEFAULT, Users, setting_of};
+
+/// The commands that rules can name.
+pub(crate) static CATALOG: LazyLock<Catalog> =
+    LazyLock::new(|| Catalog::new(crate::session_commands::all().map(|command| &command.spec)));

@@ -2,24 +2,19 @@
 
 use std::cell::RefCell;
 
-use runtime::Commands;
-
-use crate::batch::Batch;
 use crate::stats::Calls;
 
 /// A connection starts to read into this much. Smaller buffers are not kept: who reads into one gets a command or two at a time.
 const INPUT_BYTES: usize = 16 << 10;
 /// Larger buffers are not kept.
 pub(crate) const KEPT_BYTES: usize = 256 << 10;
-/// At most this many of each kind are kept.
+/// At most this many are kept.
 const KEPT: usize = 64;
 
 /// Buffers that no connection uses right now.
 #[derive(Default)]
 pub(crate) struct Buffers {
     bytes: RefCell<Vec<Vec<u8>>>,
-    commands: RefCell<Vec<Commands>>,
-    batches: RefCell<Vec<Batch>>,
     args: RefCell<Vec<&'static [u8]>>,
     calls: RefCell<Calls>,
 }
@@ -37,36 +32,6 @@ impl Buffers {
         if (INPUT_BYTES..=KEPT_BYTES).contains(&buffer.capacity()) && kept.len() < KEPT {
             buffer.clear();
             kept.push(buffer);
-        }
-    }
-
-    /// No commands, with memory for some.
-    pub(crate) fn take_commands(&self) -> Commands {
-        self.commands.borrow_mut().pop().unwrap_or_default()
-    }
-
-    /// Gives commands back that were cleared.
-    pub(crate) fn give_commands(&self, commands: Commands) {
-        debug_assert!(commands.is_empty());
-        let mut kept = self.commands.borrow_mut();
-        if kept.len() < KEPT {
-            kept.push(commands);
-        }
-    }
-
-    /// An empty batch for a cluster of so many shards.
-    pub(crate) fn take_batch(&self, shards: u32) -> Batch {
-        let mut batch = self.batches.borrow_mut().pop().unwrap_or_default();
-        batch.prepare(shards);
-        batch
-    }
-
-    /// Gives a batch back that is empty.
-    pub(crate) fn give_batch(&self, batch: Batch) {
-        debug_assert!(batch.is_empty());
-        let mut kept = self.batches.borrow_mut();
-        if kept.len() < KEPT {
-            kept.push(batch);
         }
     }
 

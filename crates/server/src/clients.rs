@@ -1,7 +1,5 @@
 //! The clients of a node, as `CLIENT LIST` and `CLIENT KILL` see them.
 
-mod elsewhere;
-
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{
@@ -10,11 +8,10 @@ use std::sync::atomic::{
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::{Db, NodeId, Timestamp};
+use coordinator::acl::DEFAULT;
+use coordinator::message::ClientAction;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
-
-use crate::acl::DEFAULT;
-pub(crate) use elsewhere::{Deed, What};
 
 /// What is known of one client. Its own core writes; any core reads.
 #[derive(Debug)]
@@ -310,6 +307,18 @@ const NODE_BITS: u64 = 0xf_ffff;
 const COUNT_BITS: u32 = 32;
 
 impl Clients {
+    /// Acts on a client at the request of another node. Returns whether there was anything to do.
+    pub(crate) fn act_on(&self, id: u64, action: ClientAction) -> bool {
+        self.get(id).is_some_and(|client| match action {
+            ClientAction::EndWait => client.unblock(false),
+            ClientAction::Unblock => client.unblock(true),
+            ClientAction::Kill => {
+                self.kill(&client);
+                true
+            }
+        })
+    }
+
     /// Those of that node.
     pub(crate) fn of(node: NodeId) -> Clients {
         let of_node = (node.0 & NODE_BITS) << COUNT_BITS;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use commands::Reply;
+use coordinator::Hold;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::futures::Notified;
@@ -217,7 +218,7 @@ impl Serving<'_, '_, '_> {
             more = match step {
                 Step::NeedsInput => false,
                 Step::Submit(mut batch) => {
-                    batch.submit(&server.core).await;
+                    self.submit(&mut batch, session).await;
                     session.answer(batch, &taken[from..], &mut output, server);
                     if let Some(why) = session.closing {
                         self.send(&output).await?;
@@ -288,12 +289,46 @@ impl Serving<'_, '_, '_> {
                 }
             };
             buffers.give(taken);
+            if !more && session.state.fence.is_raised() {
+                match Box::pin(self.hold(session, &mut output)).await? {
+                    Some(has_input) => more = has_input,
+                    None => {
+                        self.send(&output).await?;
+                        return Ok(End::Closed("its pipeline was refused"));
+                    }
+                }
+            }
             // Replies wait for those to come, so that all go out in one write, up to a bound.
             if !more || output.len() >= session.flush_at() {
                 if !output.is_empty() && !self.send(&output).await? {
                     return Ok(End::Closed("it was hung up on"));
                 }
                 buffers.give(std::mem::take(&mut output));
+            }
+        }
+    }
+
+    /// Holds replies back until the refused pipeline has ended. Returns whether more of it has arrived, or `None` if the
+    /// connection must be closed.
+    async fn hold(
+        &mut self,
+        session: &mut Session,
+        output: &mut Vec<u8>,
+    ) -> io::Result<Option<bool>> {
+        loop {
+            let hold = session.hold(!self.input.is_empty());
+            let time = match hold {
+                Hold::For(time) | Hold::MidCommand(time) => time,
+                Hold::Release => return Ok(Some(false)),
+                Hold::Close => return Ok(None),
+            };
+            let filled = tokio::time::timeout(time, self.fill(session)).await;
+            match filled.ok().transpose()? {
+                Some(Filled::Input) => return Ok(Some(true)),
+                Some(Filled::Pushes) => self.client.take_pushes(output),
+                Some(Filled::End) => return Ok(None),
+                None if hold == Hold::For(time) => session.state.fence.lower(),
+                None => {}
             }
         }
     }

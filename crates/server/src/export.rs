@@ -11,14 +11,15 @@ use std::time::Instant;
 
 use base::{Clock, Db};
 use commands::{ExportedConfig, RdbFile, Reply};
+use coordinator::acl::{DEFAULT, Users, setting_of};
+use coordinator::refusals;
 use keyspace::Settings;
 use runtime::{CAPTURES_MAX, CaptureError, CapturedShard, Commands, Core, Store, SystemClock};
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tracing::{info, warn};
 
-use crate::acl::{DEFAULT, Users, setting_of};
-use crate::refusals;
+use crate::acl::CATALOG;
 use crate::settings::table;
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -138,7 +139,7 @@ async fn dump_functions(core: &Core) -> Result<Vec<u8>, Reply<'static>> {
 fn users(settings: &Settings) -> Vec<(Vec<u8>, Vec<u8>)> {
     let password = settings.get("requirepass").map(String::from_utf8_lossy);
     let has_default = password.is_some() || settings.get(&setting_of(DEFAULT)).is_some();
-    let users = Users::new(None);
+    let users = Users::new(&CATALOG);
     users.follow(
         settings,
         password.as_deref().filter(|hash| !hash.is_empty()),

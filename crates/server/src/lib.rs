@@ -2,17 +2,14 @@
 //!
 //! Life of a request, on one core and its thread:
 //! 1. `connection` reads what the socket has into a buffer.
-//! 2. `session` takes the commands in it, one after another: commands of the connection and reads
-//!    run at once; from the first write on, or from the first read that another node must answer,
-//!    commands are gathered (`batch`).
-//! 3. What was gathered goes to the shards, to each in one piece; the connection waits for the replies.
+//! 2. `session` parses the commands, runs those of the connection itself and passes the others to the [`coordinator`].
+//! 3. The connection waits for the batch that this produced, if there is one.
 //! 4. All replies go out in one write.
 //!
-//! It knows the store through `runtime` alone: no log, no Raft, no peers.
+//! It reaches the store through `coordinator` and `runtime` alone: no log, no Raft, no peer messages.
 
 mod acl;
 mod admin;
-mod batch;
 mod buffers;
 mod clients;
 mod connection;
@@ -28,7 +25,6 @@ mod placement;
 mod pubsub;
 mod rate;
 mod redacted;
-mod refusals;
 mod render;
 mod server;
 mod session;

@@ -119,7 +119,7 @@ impl Listener {
 }
 
 /// Serves the connections of one core, for ever. Runs on that core's thread.
-pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server, random_seed: u64) {
+pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
     let Arrivals {
         mut arrivals,
         cores,
@@ -129,8 +129,9 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server, random_se
     if index == 0 {
         tokio::task::spawn_local(follow_load(server.clone()));
         tokio::task::spawn_local(look_after(server.clone()));
+        tokio::task::spawn_local(runtime::repair_libraries(Rc::clone(&core)));
     }
-    let core = CoreServer::new(core, &server, cores, random_seed);
+    let core = CoreServer::new(core, &server, cores);
     while let Some(arrival) = arrivals.recv().await {
         match arrival {
             Arrival::New(stream, number, _permit) => {

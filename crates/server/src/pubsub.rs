@@ -10,29 +10,19 @@
 
 mod delivery;
 mod topics;
-mod wire;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
 use commands::{Reply, glob};
+use coordinator::message::{self, Message as ToPeers};
+pub(crate) use coordinator::message::{Published as Message, TopicKind as Kind};
 use runtime::Store;
 
 use crate::clients::Client;
 
 use self::delivery::Delivery;
-pub(crate) use self::topics::Kind;
 use self::topics::Topics;
-use self::wire::Question;
-
-/// A message on its way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Message<'m> {
-    /// Whether it is for those of SSUBSCRIBE.
-    pub(crate) sharded: bool,
-    pub(crate) channel: &'m [u8],
-    pub(crate) text: &'m [u8],
-}
 
 /// A message that a client publishes.
 pub(crate) struct Publication {
@@ -127,12 +117,12 @@ impl PubSub {
     /// Hands messages to all who listen, on all nodes, in this order; how many each has reached.
     pub(crate) async fn publish(&self, publications: &[Publication], store: &Store) -> Vec<i64> {
         let messages = || publications.iter().map(Publication::message);
-        let answers = store.ask_others(Question::publish(messages()).bytes());
+        let answers = store.ask_others(&ToPeers::Publish(messages().collect()).encode());
         let mut counts: Vec<i64> = messages()
             .map(|message| self.deliver(message) as i64)
             .collect();
         for answer in answers.await {
-            wire::add_counts(&answer, &mut counts);
+            message::add_counts(&answer, &mut counts);
         }
         counts
     }
@@ -140,7 +130,7 @@ impl PubSub {
     /// Hands messages to all who listen, on all nodes, and waits for none; how many they have reached here.
     pub(crate) fn publish_unasked(&self, publications: &[Publication], store: &Store) -> i64 {
         let messages = || publications.iter().map(Publication::message);
-        drop(store.ask_others(Question::publish(messages()).bytes()));
+        drop(store.ask_others(&ToPeers::Publish(messages().collect()).encode()));
         messages().map(|message| self.deliver(message) as i64).sum()
     }
 
@@ -157,12 +147,13 @@ impl PubSub {
                 Reply::Integer(patterns.len() as i64)
             }
             Query::CountListeners { kind, names } => {
-                let question = Question::counts(kind, names.iter().map(Vec::as_slice));
-                let answers = store.ask_others(question.bytes());
+                let question =
+                    ToPeers::Counts(kind, names.iter().map(Vec::as_slice).collect()).encode();
+                let answers = store.ask_others(&question);
                 let counts = names.iter().map(|name| self.count(kind, name) as i64);
                 let mut counts: Vec<i64> = counts.collect();
                 for answer in answers.await {
-                    wire::add_counts(&answer, &mut counts);
+                    message::add_counts(&answer, &mut counts);
                 }
                 let pairs = names.into_iter().zip(counts);
                 let flat = pairs
@@ -178,10 +169,10 @@ impl PubSub {
         pattern: Option<&[u8]>,
         store: &Store,
     ) -> BTreeSet<Vec<u8>> {
-        let answers = store.ask_others(Question::names(kind, pattern).bytes());
+        let answers = store.ask_others(&ToPeers::Names(kind, pattern).encode());
         let mut names = self.names(kind, pattern);
         for answer in answers.await {
-            wire::add_names(&answer, &mut names);
+            message::add_names(&answer, &mut names);
         }
         names
     }

@@ -1,6 +1,5 @@
 //! What the sessions of a node share, and what those of one core share.
 
-use std::cell::Cell;
 use std::fmt;
 use std::io::Write;
 use std::net::SocketAddr;
@@ -11,13 +10,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::{Clock, ClusterId, NodeId, Timestamp};
 use commands::Reply;
+use coordinator::Pool;
+use coordinator::acl::Users;
+use coordinator::message::{self, Message};
 use keyspace::Keyspace;
 use resp::Limits;
 use runtime::{Core, Store, SystemClock};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::net::TcpStream;
 
-use crate::acl::{self, AclLog, Users};
+use crate::acl::{self, AclLog, CATALOG};
 use crate::admin::Admin;
 use crate::buffers::Buffers;
 use crate::clients::Clients;
@@ -32,7 +34,7 @@ use crate::placement::Placement;
 use crate::pubsub::{PubSub, Publication};
 use crate::rate::Rate;
 use crate::session::{Asked, Session};
-use crate::settings::{self, Number, Settings};
+use crate::settings::{Number, Settings};
 use crate::slowlog::SlowLog;
 use crate::stats::{Stats, Totals};
 use crate::tracking::Tracking;
@@ -179,7 +181,7 @@ pub(crate) struct CoreServer {
     pub(crate) stats: Arc<Stats>,
     shared: Arc<Shared>,
     cores: Cores,
-    random: Cell<u64>,
+    pub(crate) pool: Pool,
 }
 
 impl Server {
@@ -190,19 +192,19 @@ impl Server {
         let pubsub = Arc::new(PubSub::new(config.pubsub_limit_bytes));
         let clients = Arc::new(Clients::of(facts.node_id));
         let (channels, known, told) = (pubsub.clone(), clients.clone(), Arc::downgrade(&store));
-        store.set_answerer(move |question| match told.upgrade() {
-            Some(store) if settings::change::hear(question, &store) => Vec::new(),
-            _ => known
-                .hear(question)
-                .unwrap_or_else(|| channels.answer(question)),
-        });
+        store.set_answerer(
+            move |bytes| match (Message::decode(bytes), told.upgrade()) {
+                (Some(message), Some(store)) => answer(message, &channels, &known, &store),
+                _ => Vec::new(),
+            },
+        );
         let tracking = Arc::<Tracking>::default();
         let changes = Tracking::listener(&tracking, &clients, config.pubsub_limit_bytes);
         let monitors = Arc::<Monitors>::default();
         let called = Monitors::listener(&monitors, config.output_limit_bytes);
         let shared = Shared {
             settings: Arc::new(Settings::new(config.password.as_deref())),
-            users: Arc::new(Users::new(None)),
+            users: Arc::new(Users::new(&CATALOG)),
             acl_log: Mutex::default(),
             max_clients: AtomicUsize::new(config.max_clients),
             config,
@@ -268,6 +270,26 @@ impl Server {
     /// The number of connected clients.
     pub fn connected(&self) -> usize {
         self.shared.clients.len()
+    }
+}
+
+/// Handles a message of another node.
+fn answer(message: Message<'_>, pubsub: &PubSub, clients: &Clients, store: &Store) -> Vec<u8> {
+    match message {
+        Message::Publish(all) => {
+            message::encode_counts(all.into_iter().map(|one| pubsub.deliver(one)))
+        }
+        Message::Names(kind, pattern) => message::encode_names(&pubsub.names(kind, pattern)),
+        Message::Counts(kind, names) => {
+            message::encode_counts(names.iter().map(|name| pubsub.count(kind, name)))
+        }
+        Message::Client(action, id) => message::encode_done(clients.act_on(id, action)),
+        Message::Settings(encoded) => {
+            if let Ok(settings) = keyspace::Settings::decode(encoded) {
+                store.hear_settings(settings);
+            }
+            Vec::new()
+        }
     }
 }
 
@@ -464,7 +486,7 @@ impl Shared {
 }
 
 impl CoreServer {
-    pub(crate) fn new(core: Rc<Core>, server: &Server, cores: Cores, seed: u64) -> Rc<CoreServer> {
+    pub(crate) fn new(core: Rc<Core>, server: &Server, cores: Cores) -> Rc<CoreServer> {
         let stats = Arc::clone(&server.shared.stats[core.index()]);
         Rc::new(CoreServer {
             core,
@@ -472,7 +494,7 @@ impl CoreServer {
             stats,
             shared: Arc::clone(&server.shared),
             cores,
-            random: Cell::new(seed),
+            pool: Pool::default(),
         })
     }
 
@@ -502,7 +524,13 @@ impl CoreServer {
                 Reply::Ok
             }
             Asked::PubSub(query) => self.shared.pubsub.find_out(query, self.core.store()).await,
-            Asked::Client(deed) => deed.carry_out(self.core.store()).await,
+            Asked::Client(action, id) => {
+                let answers = self
+                    .core
+                    .store()
+                    .ask_others(&Message::Client(action, id).encode());
+                Reply::Integer(answers.await.contains(&message::encode_done(true)).into())
+            }
         }
     }
 
@@ -512,14 +540,6 @@ impl CoreServer {
             .pubsub
             .publish(publications, self.core.store())
             .await
-    }
-
-    /// A number for what a read picks at random.
-    pub(crate) fn random(&self) -> u64 {
-        // A Weyl sequence; whoever uses it mixes it.
-        let next = self.random.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
-        self.random.set(next);
-        next
     }
 
     /// Serves a connection that was accepted, or tells its client why not.

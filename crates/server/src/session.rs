@@ -1,45 +1,94 @@
-//! One client's session: what it has said about itself, and what becomes of its commands.
+//! The RESP front end of one connection: parses commands, runs those of the connection, passes the others to the coordinator,
+//! and encodes the replies in order.
 
-mod access;
 mod counting;
-mod data;
 mod listening;
-mod replying;
 mod showing;
-mod steps;
 mod transaction;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{Db, Format, ShardId};
-use commands::{Flags, Reply, Spec};
-use keyspace::Lookups;
-use resp::{Parser, Protocol, ProtocolError};
-use runtime::ReadGuard;
+use base::{Clock, Db, ShardId};
+use commands::{Command, Flags, Reply, Spec};
+use coordinator::message::ClientAction;
+use coordinator::{Batch, Hold, LocalCall, Round, Taken, refusals};
+use keyspace::{Keyspace, Lookups, Sought};
+use resp::{Limits, Parser, Protocol, ProtocolError};
+use runtime::{Core, ReadGuard, SystemClock};
 
-use self::data::{Mark, Reading};
-pub(crate) use self::steps::{Asked, Step};
-use self::transaction::{Awaiting, Transaction, Watch};
-use crate::acl::User;
-use crate::batch::Batch;
+use crate::admin::AdminRequest;
 use crate::clients::Client;
+use crate::export::Export;
+use crate::loading;
 use crate::monitors::Monitoring;
 use crate::pause::Paused;
-use crate::pubsub::{Publication, Subscriptions};
+use crate::pubsub::{Publication, Query, Subscriptions};
+use crate::render::render;
 use crate::server::{CoreServer, Shared};
-use crate::session_commands::{self, SyncOptions, Tracked};
-use crate::stats::{Calls, Counted, Stats};
+use crate::session_commands::{
+    self, Configure, ReplicaWait, SessionCommand, Shutdown, SyncOptions, Tracked,
+};
+use crate::stats::{Calls, Counted, End, Seen, Stats};
 use crate::tracking::Told;
 
 /// With this much to send, replies go out before further commands are taken.
 const FLUSH_BYTES: usize = 256 << 10;
-/// At most this much goes to the shards in one piece.
-const SUBMIT_BYTES: usize = 1 << 20;
+/// The same while replies are held back behind a [`coordinator::Fence`].
+const HELD_BYTES: usize = 16 << 20;
 /// At most so many messages are handed out together, and no further one once they take so many bytes.
 const PUBLISH_AT_ONCE: usize = 256;
 const PUBLISH_BYTES: usize = 1 << 20;
+
+/// What a connection is to do after a session has taken commands.
+pub(crate) enum Step {
+    /// Send the output and read more.
+    NeedsInput,
+    /// Hand these to their shards, let [`Session::answer`] answer, and come again.
+    Submit(Batch),
+    /// Send the output, hand this command to its shard, and let [`Session::answer`] answer once a key has something
+    /// for it or the time is over.
+    Wait {
+        /// The command.
+        batch: Batch,
+        /// How long it waits; for ever if none.
+        timeout: Option<Duration>,
+    },
+    /// Have this done, let [`Session::answer_asked`] answer, and come again.
+    Ask(Asked),
+    /// Hand these out, let [`Session::answer_publications`] answer, and come again.
+    Publish(Vec<Publication>),
+    /// Send the output and come again.
+    Flush,
+    /// Send the output and come again once a pause is over.
+    Pause,
+    /// Send the output and end the connection, for the reason given.
+    Close(&'static str),
+}
+
+/// What a command asks others for.
+pub(crate) enum Asked {
+    /// The owner of the node.
+    Admin(AdminRequest),
+    /// The other nodes.
+    PubSub(Query),
+    /// The node that has the client.
+    Client(ClientAction, u64),
+    /// All nodes.
+    Configure(Configure),
+    /// A replica of each shard. The connection streams the reply itself.
+    Export(Export),
+    /// All nodes, for snapshots.
+    Save,
+    /// This node, to stop.
+    Shutdown(Shutdown),
+    /// The replicas, for their progress. The client is blocked meanwhile.
+    Replicas(ReplicaWait),
+    /// The threads of this node, to return their free memory.
+    Purge,
+    /// Nobody: it only waits.
+    Sleep(Duration),
+}
 
 /// Which replies the client does without (`CLIENT REPLY`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,14 +103,8 @@ pub(crate) enum Silence {
 
 /// The state of one client's session.
 pub(crate) struct Session {
-    pub(crate) db: Db,
+    pub(crate) state: coordinator::Session,
     pub(crate) protocol: Protocol,
-    pub(crate) authenticated: bool,
-    /// Who it is, and the version of all users in which that was looked up.
-    user: Arc<User>,
-    users_version: u64,
-    /// Whether the user may do everything.
-    unrestricted: bool,
     /// Set by a command after whose reply the connection ends.
     pub(crate) closing: Option<&'static str>,
     /// Set by a command that others are to answer; its own reply is not shown.
@@ -76,15 +119,9 @@ pub(crate) struct Session {
     publishing_bytes: usize,
     /// Messages that come before the replies of the command at hand.
     pub(crate) heard_before: Vec<u8>,
-    /// Reads may be served by any replica, however old (`READONLY`).
-    pub(crate) stale: bool,
-    /// Reads do not count as uses of their keys (`CLIENT NO-TOUCH`).
-    pub(crate) no_touch: bool,
     /// Whether the node was loading when the session last began to take commands.
     is_loading: bool,
     pub(crate) sync_options: SyncOptions,
-    /// The shards that it has written to, for `WAIT`; not kept while there is only one.
-    pub(crate) written: BTreeSet<ShardId>,
     pub(crate) shared: Arc<Shared>,
     client: Arc<Client>,
     /// The last command that the client was noted with, and its database.
@@ -96,13 +133,10 @@ pub(crate) struct Session {
     silent: bool,
     /// How many replies of [`Step::Submit`] are left out, the first ones.
     left_out: usize,
-    /// What is queued, after MULTI.
-    transaction: Option<Box<Transaction>>,
-    watch: Watch,
-    /// What becomes of the only reply of [`Step::Submit`], if it is not for the client as it is.
-    awaiting: Option<Awaiting>,
-    /// The command that was gathered waits for a key, for so long.
-    waits: Option<Option<Duration>>,
+    /// The queued data commands, for statistics.
+    queued: Calls,
+    /// The commands of the connection in the EXEC that is in flight.
+    calls: Vec<LocalCall>,
     /// When it last began to take commands.
     began: Instant,
     /// What was taken and has no reply yet, and where in the input that began.
@@ -138,8 +172,6 @@ enum Outcome {
 struct Taking<'s> {
     server: &'s CoreServer,
     output: &'s mut Vec<u8>,
-    /// The number of shards of the cluster; 0 while the node knows none.
-    shards: u32,
     /// The input, and how many bytes of it are done with.
     input: &'s [u8],
     consumed: usize,
@@ -159,42 +191,26 @@ struct Taking<'s> {
     held: bool,
     /// Whether somebody sees all calls.
     monitored: bool,
-    /// Held over consecutive reads of one shard.
-    reading: Option<Reading<'s>>,
-    /// Where reads began that have turned out to be of no use.
-    outdated: Option<Mark>,
-    /// Whether reads may run here rather than be gathered.
-    may_read: bool,
-    /// What reads here have looked at.
-    effort: usize,
-    /// What was gathered last is to be alone.
-    alone: bool,
     /// What the client wanted before the command at hand.
     silence: Silence,
-    /// Asked after reads and before anybody sees them.
-    still_valid: fn(&ReadGuard<'_>) -> bool,
-    batch: Batch,
+    /// The name of the last accepted command.
+    last: Option<&'static str>,
+    round: Round<'s, Core, Mark>,
 }
 
-impl Taking<'_> {
-    /// A command of the session was found fit to run.
-    fn begin(&mut self, spec: &'static Spec, last: &mut Option<&'static str>) {
-        *last = Some(spec.name);
-        self.current = Some(Counted::of(spec));
-    }
+/// A position between two commands.
+struct Mark {
+    consumed: usize,
+    replied_bytes: usize,
+    silence: Silence,
+    replied: End,
 }
 
 impl Session {
     pub(crate) fn new(shared: Arc<Shared>, client: Arc<Client>, stats: Arc<Stats>) -> Session {
-        let users_version = shared.users.version();
-        let user = shared.users.default_user();
         Session {
-            db: Db::default(),
+            state: coordinator::Session::new(&shared.users),
             protocol: Protocol::Resp2,
-            authenticated: user.is_open(),
-            unrestricted: user.is_unrestricted(),
-            user,
-            users_version,
             closing: None,
             asked: None,
             several: Vec::new(),
@@ -202,11 +218,8 @@ impl Session {
             publications: Vec::new(),
             publishing_bytes: 0,
             heard_before: Vec::new(),
-            stale: false,
-            no_touch: false,
             is_loading: false,
             sync_options: SyncOptions::default(),
-            written: BTreeSet::new(),
             shared,
             client,
             noted: ("", Db::default()),
@@ -215,10 +228,8 @@ impl Session {
             silence: Silence::None,
             silent: false,
             left_out: 0,
-            transaction: None,
-            watch: Watch::default(),
-            awaiting: None,
-            waits: None,
+            queued: Calls::default(),
+            calls: Vec::new(),
             began: Instant::now(),
             unanswered: Calls::default(),
             unanswered_from: 0,
@@ -246,7 +257,26 @@ impl Session {
     }
 
     pub(crate) fn flush_at(&self) -> usize {
-        FLUSH_BYTES
+        match self.state.fence.is_raised() {
+            true => (self.shared.config.output_limit_bytes / 2).clamp(FLUSH_BYTES, HELD_BYTES),
+            false => FLUSH_BYTES,
+        }
+    }
+
+    /// See [`coordinator::Fence::hold`].
+    pub(crate) fn hold(&mut self, mid_command: bool) -> Hold {
+        self.state
+            .fence
+            .hold(SystemClock.monotonic(), self.began.elapsed(), mid_command)
+    }
+
+    /// Shows the current user in `CLIENT LIST`.
+    pub(crate) fn note_user(&self) {
+        self.state
+            .access
+            .user()
+            .name()
+            .clone_into(&mut self.client.described().user);
     }
 
     /// The client has sent something.
@@ -256,14 +286,11 @@ impl Session {
 
     /// Back to the state of a new connection, as `RESET` asks for.
     pub(crate) fn reset(&mut self) {
-        self.db = Db::default();
-        self.stale = false;
-        self.no_touch = false;
+        self.state.reset(&self.shared.users);
+        self.note_user();
         self.sync_options = SyncOptions::default();
-        self.discard();
+        self.queued.clear();
         self.set_protocol(Protocol::Resp2);
-        self.become_user(self.shared.users.default_user());
-        self.authenticated = self.user.is_open();
         self.subscriptions.clear();
         self.monitoring = None;
         self.track(None, None);
@@ -278,11 +305,6 @@ impl Session {
     pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.client.described().resp3 = protocol == Protocol::Resp3;
-    }
-
-    /// Whether commands are queued.
-    pub(crate) fn in_transaction(&self) -> bool {
-        self.transaction.is_some()
     }
 
     /// What the client wants from this command on, whose own reply falls under it.
@@ -315,19 +337,14 @@ impl Session {
         still_valid: fn(&ReadGuard<'_>) -> bool,
     ) -> Step {
         self.is_loading = self.shared.loading.is_on();
-        let shards = u32::try_from(server.core.store().shards()).unwrap_or(u32::MAX);
-        if self.users_version != self.shared.users.version() {
-            self.look_up_user();
-            if let Some(why) = self.closing {
-                return Step::Close(why);
-            }
+        if !self.state.access.refresh(&self.shared.users) {
+            return Step::Close("its user was removed");
         }
         let lookups = Lookups::of_thread();
         self.began = Instant::now();
         let mut taking = Taking {
             server,
             output,
-            shards,
             input,
             consumed: 0,
             current: None,
@@ -339,70 +356,61 @@ impl Session {
             paused: self.shared.pause.state(|| self.shared.now()),
             held: false,
             monitored: self.shared.monitors.any(),
-            reading: None,
-            outdated: None,
-            may_read: true,
-            effort: 0,
-            alone: false,
             silence: self.silence,
-            still_valid,
-            batch: server.buffers.take_batch(shards),
+            last: None,
+            round: Round::new(&*server.core, &server.pool, still_valid),
         };
-        let mut last = None;
         let step = loop {
-            let step = self.take_some(input, &mut taking, &mut last);
-            taking.end_reading();
-            match taking.outdated.take() {
+            let step = self.take_some(input, &mut taking);
+            match taking.round.rewind() {
                 None => break step,
-                Some(mark) => self.read_anew(mark, &mut taking),
+                Some(mark) => self.rewind(&mark, &mut taking),
             }
         };
+        self.client.note_queued(self.state.queued());
         *consumed = taking.consumed;
         self.stats.note_lookups(Lookups::of_thread().since(lookups));
         self.count_replied(&mut taking);
         self.unanswered_from = taking.unanswered_from.unwrap_or_default();
-        if let Some(name) = last
-            && self.noted != (name, self.db)
+        if let Some(name) = taking.last
+            && self.noted != (name, self.state.db)
         {
-            self.noted = (name, self.db);
-            self.client.note_command(name, self.db);
+            self.noted = (name, self.state.db);
+            self.client.note_command(name, self.state.db);
         }
-        if taking.batch.is_empty() {
-            server.buffers.give_batch(taking.batch);
-            if !self.publications.is_empty() {
-                return Step::Publish(self.take_publications());
-            }
-            if taking.held {
-                return Step::Pause;
-            }
-            return step;
-        }
-        // Whatever the step was, it comes again once these are answered.
-        let mut batch = taking.batch;
-        if self.no_touch && self.shared.store().format() > Format::V1 {
-            batch.set_no_touch();
-        }
-        if shards > 1 {
-            self.written.extend(batch.written());
-        }
-        match self.waits.take() {
-            Some(timeout) => Step::Wait { batch, timeout },
-            None => Step::Submit(batch),
+        // With a batch, the step comes again once that is answered.
+        match taking.round.finish(&mut self.state) {
+            Some(batch) => match batch.blocks() {
+                Some(timeout) => Step::Wait { batch, timeout },
+                None => Step::Submit(batch),
+            },
+            None if !self.publications.is_empty() => Step::Publish(self.take_publications()),
+            None if taking.held => Step::Pause,
+            None => step,
         }
     }
 
-    fn take_some(
-        &mut self,
-        input: &[u8],
-        taking: &mut Taking<'_>,
-        last: &mut Option<&'static str>,
-    ) -> Step {
-        let limits = self.shared.limits(self.authenticated);
+    /// Undoes the reads since `mark`, whose lease has ended. Nothing else has changed since.
+    #[cold]
+    fn rewind(&mut self, mark: &Mark, taking: &mut Taking<'_>) {
+        taking.consumed = mark.consumed;
+        taking.replied.truncate(mark.replied);
+        taking.output.truncate(mark.replied_bytes);
+        self.silence = mark.silence;
+        // One of the replies may have exceeded the output limit.
+        self.closing = None;
+        // The parser may have seen a part of the next command.
+        self.parser = Parser::new();
+    }
+
+    fn take_some(&mut self, input: &[u8], taking: &mut Taking<'_>) -> Step {
+        let limits = self.shared.limits(self.state.access.is_authenticated());
         let mut args: Vec<&[u8]> = taking.server.buffers.take_args();
+        let flush_at = self.flush_at();
         let mut looked_ahead = 0;
         let step = loop {
-            if taking.output.len() >= FLUSH_BYTES
-                || taking.batch.size_bytes() >= SUBMIT_BYTES
+            if taking.output.len() >= flush_at
+                || taking.round.is_full()
                 || self.publications.len() >= PUBLISH_AT_ONCE
                 || self.publishing_bytes >= PUBLISH_BYTES
             {
@@ -412,9 +420,9 @@ impl Session {
             let replied_bytes = taking.output.len();
             if looked_ahead == 0
                 && !rest.is_empty()
-                && let Some(reading) = &taking.reading
+                && let Some(keyspace) = taking.round.sole_keyspace()
             {
-                looked_ahead = reading.look_ahead(rest, &limits, self.db, taking.shards);
+                looked_ahead = prefetch(keyspace, rest, &limits, self.state.db);
             }
             looked_ahead = looked_ahead.saturating_sub(1);
             let (length, outcome) = match self.parser.parse(rest, &limits, &mut args) {
@@ -423,11 +431,11 @@ impl Session {
                     taking.consumed += length;
                     continue;
                 }
-                Ok(Some(length)) => (length, self.take_one(&args, taking, last)),
+                Ok(Some(length)) => (length, self.take_one(&args, taking)),
                 Err(ProtocolError::InlineEscapes) => match resp::split_inline(rest) {
                     Ok((length, owned)) => {
                         let args: Vec<&[u8]> = owned.iter().map(Vec::as_slice).collect();
-                        (length, self.take_one(&args, taking, last))
+                        (length, self.take_one(&args, taking))
                     }
                     Err(error) => break self.protocol_error(&error, taking),
                 },
@@ -440,16 +448,13 @@ impl Session {
             if self.silent {
                 self.leave_out(&outcome, replied_bytes, taking.output);
             }
-            if self.awaiting.is_some() {
-                break Step::Flush;
-            }
             if let Outcome::Asked(request) = outcome {
                 break Step::Ask(request);
             }
             if let Some(why) = self.closing {
                 break Step::Close(why);
             }
-            if limits.authenticated != self.authenticated {
+            if limits.authenticated != self.state.access.is_authenticated() {
                 break Step::Flush;
             }
         };
@@ -459,14 +464,9 @@ impl Session {
 
     /// Takes one command, unless it has to wait, and counts it.
     #[inline]
-    fn take_one(
-        &mut self,
-        args: &[&[u8]],
-        taking: &mut Taking<'_>,
-        last: &mut Option<&'static str>,
-    ) -> Outcome {
+    fn take_one(&mut self, args: &[&[u8]], taking: &mut Taking<'_>) -> Outcome {
         if taking.paused != Paused::Nothing && self.waits_for(taking.paused, args)
-            || self.is_loading && self.authenticated && crate::loading::delays(args)
+            || self.is_loading && self.state.access.is_authenticated() && loading::delays(args)
         {
             taking.held = true;
             return Outcome::Later;
@@ -474,7 +474,7 @@ impl Session {
         if self.tracked.is_some() {
             self.note_keys(args);
         }
-        let outcome = self.take(args, taking, last);
+        let outcome = self.take(args, taking);
         self.count(&outcome, taking);
         if taking.monitored && self.accepted && !matches!(outcome, Outcome::Later) {
             self.show(args);
@@ -484,12 +484,7 @@ impl Session {
 
     /// Takes one command.
     #[inline]
-    fn take<'s>(
-        &mut self,
-        args: &[&[u8]],
-        taking: &mut Taking<'s>,
-        last: &mut Option<&'static str>,
-    ) -> Outcome {
+    fn take(&mut self, args: &[&[u8]], taking: &mut Taking<'_>) -> Outcome {
         taking.current = None;
         self.failed = false;
         self.accepted = false;
@@ -498,93 +493,136 @@ impl Session {
         if self.silence == Silence::Next {
             self.silence = Silence::None;
         }
-        if taking.alone || !self.publications.is_empty() && !session_commands::publishes(args[0]) {
+        if !self.publications.is_empty() && !session_commands::publishes(args[0]) {
             return Outcome::Later;
         }
-        if self.transaction.is_some() {
-            return self.take_in_transaction(args, taking, last);
-        }
         let Some(command) = commands::by_name(args[0]) else {
-            return self.take_session_command(args, taking, last);
+            return self.take_session_command(args, taking);
         };
-        match self.check(&command.spec, args) {
-            Ok(spec) => {
-                *last = Some(spec.name);
-                taking.current = Some(Counted::of_data(command, spec));
-            }
-            Err(refusal) => return self.reply_in_order(&refusal, taking),
+        match self.check(&command.spec, args, taking) {
+            Ok(spec) => self.take_data(command, Counted::of_data(command, spec), args, taking),
+            Err(refusal) => self.refuse(refusal, taking),
         }
-        self.take_checked(command, args, taking)
+    }
+
+    /// The command or subcommand that is called, or the reason why it may not run.
+    #[inline]
+    fn check(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        taking: &mut Taking<'_>,
+    ) -> Result<&'static Spec, Reply<'static>> {
+        let checked = spec.check(args).and_then(|spec| {
+            self.check_listening(spec)?;
+            self.state.access.check(spec, args)?;
+            if self.is_loading && !loading::allows(spec.name) {
+                self.state.fence.raise(loading::LOADING);
+                return Err(loading::LOADING);
+            }
+            taking.last = Some(spec.name);
+            Ok(spec)
+        });
+        self.accepted = checked.is_ok();
+        if checked.is_err() {
+            self.log_denial(self.in_transaction());
+            self.count_rejected(spec, args);
+        }
+        checked
+    }
+
+    #[inline]
+    fn take_data(
+        &mut self,
+        command: &'static Command,
+        counted: Counted,
+        args: &[&[u8]],
+        taking: &mut Taking<'_>,
+    ) -> Outcome {
+        let mark = Mark {
+            consumed: taking.consumed,
+            replied_bytes: taking.output.len(),
+            silence: taking.silence,
+            replied: taking.replied.end(),
+        };
+        let queued = self.state.queued();
+        let taken = taking.round.execute(&mut self.state, command, args, mark);
+        if queued.is_none() {
+            taking.current = Some(counted);
+        } else if queued != self.state.queued() {
+            self.queued.push(Some(counted), false);
+        }
+        self.taken(&taken, taking.output)
     }
 
     #[cold]
-    fn take_session_command(
-        &mut self,
-        args: &[&[u8]],
-        taking: &mut Taking<'_>,
-        last: &mut Option<&'static str>,
-    ) -> Outcome {
+    fn take_session_command(&mut self, args: &[&[u8]], taking: &mut Taking<'_>) -> Outcome {
         let Some(command) = session_commands::by_name(args[0]) else {
             if session_commands::is_http(args[0]) {
                 return self.end_http(taking);
             }
-            return self.reply_in_order(&commands::unknown_command(args), taking);
+            return self.refuse(commands::unknown_command(args), taking);
+        };
+        let (name, queueing) = (command.spec.name, self.in_transaction());
+        let spec = match self.check(&command.spec, args, taking) {
+            Ok(spec) => spec,
+            Err(refusal) if queueing && name == "exec" => {
+                self.discard();
+                return self.refuse(refusals::exec_aborted(&refusal), taking);
+            }
+            Err(refusal) => return self.refuse(refusal, taking),
         };
         if let Some(data) = session_commands::on_data(command, args) {
-            return match self.check(&command.spec, args) {
-                Ok(spec) => {
-                    taking.begin(spec, last);
-                    self.take_data(data, args, taking)
-                }
-                Err(refusal) => self.reply_in_order(&refusal, taking),
-            };
+            return self.take_data(data, Counted::of(spec), args, taking);
         }
-        if command.spec.name == "multi" && command.spec.arity_matches(args.len()) {
-            return match self.check(&command.spec, args) {
-                Ok(spec) => {
-                    taking.begin(spec, last);
-                    self.multi(taking)
-                }
-                Err(refusal) => self.reply_in_order(&refusal, taking),
-            };
+        if queueing
+            && !matches!(
+                name,
+                "multi" | "exec" | "discard" | "watch" | "quit" | "reset"
+            )
+        {
+            return self.queue_call(name, spec, args, taking);
         }
-        if !taking.batch.is_empty() && session_commands::is_independent(command) {
-            let reply = match self.check(&command.spec, args) {
-                Ok(spec) => {
-                    taking.begin(spec, last);
-                    (command.run)(self, args, taking.server)
-                }
-                Err(refusal) => refusal,
-            };
-            return self.reply_among(reply, taking);
+        if self.state.fence.is_raised()
+            && session_commands::changes_cluster(spec)
+            && let Some(refusal) = self.state.fence.refusal(true)
+        {
+            return self.refuse(refusal, taking);
         }
-        // It may look at the keyspace itself, and change what the commands before it went by.
-        if !taking.batch.is_empty() || !taking.end_reading() {
-            return Outcome::Later;
-        }
-        let before = self.publications.len();
-        let mut alone = None;
-        let reply = match self.check(&command.spec, args) {
-            Ok(spec) => {
-                taking.begin(spec, last);
-                self.client.note_input(taking.input.len() - taking.consumed);
-                if !spec.flags.contains(Flags::FAST) {
-                    alone = Some(self.begin_alone(taking));
-                }
-                // At once, as it may be about to list clients.
-                self.noted = (spec.name, self.db);
-                self.client.note_command(spec.name, self.db);
-                (command.run)(self, args, taking.server)
+        taking.current = Some(Counted::of(spec));
+        let taken = match name {
+            "exec" => return self.exec(taking),
+            "multi" => taking.round.multi(&mut self.state),
+            "watch" => taking.round.watch(&mut self.state, args),
+            _ if taking.round.has_batch() && session_commands::is_independent(command) => {
+                taking.round.reply((command.run)(self, args, taking.server))
             }
-            Err(refusal) => refusal,
+            _ if taking.round.settle() => return self.run(command, spec, args, taking),
+            _ => Taken::Later,
         };
+        self.taken(&taken, taking.output)
+    }
+
+    /// Runs a command of the connection once all before it are answered.
+    fn run(
+        &mut self,
+        command: &SessionCommand,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        taking: &mut Taking<'_>,
+    ) -> Outcome {
+        let before = self.publications.len();
+        self.client.note_input(taking.input.len() - taking.consumed);
+        let alone = (!spec.flags.contains(Flags::FAST)).then(|| self.begin_alone(taking));
+        // At once, as it may be about to list clients.
+        self.noted = (spec.name, self.state.db);
+        self.client.note_command(spec.name, self.state.db);
+        self.client.note_queued(self.state.queued());
+        let reply = (command.run)(self, args, taking.server);
         self.client.note_input(0);
-        if self.gather_watched(args, taking) {
-            return Outcome::Gathered;
-        }
         if let Some(asked) = self.asked.take() {
             if matches!(asked, Asked::Configure(_)) {
-                self.written.insert(ShardId(0));
+                self.state.written.insert(ShardId(0));
             }
             return Outcome::Asked(asked);
         }
@@ -601,4 +639,160 @@ impl Session {
         }
         Outcome::Replied
     }
+
+    /// A web page must not get commands through by way of a browser: the connection is closed without a reply.
+    fn end_http(&mut self, taking: &Taking<'_>) -> Outcome {
+        if taking.round.has_batch() {
+            return Outcome::Later;
+        }
+        self.shared.note_attack(self.client.address());
+        self.closing = Some("it sent an HTTP request");
+        Outcome::Replied
+    }
+
+    /// Answers a command that does not run. That aborts an open transaction.
+    #[cold]
+    fn refuse(&mut self, refusal: Reply<'static>, taking: &mut Taking<'_>) -> Outcome {
+        if !self.publications.is_empty() {
+            return Outcome::Later;
+        }
+        self.state.abort();
+        self.taken(&taking.round.reply(refusal), taking.output)
+    }
+
+    #[inline]
+    fn taken(&mut self, taken: &Taken<'_>, output: &mut Vec<u8>) -> Outcome {
+        match taken {
+            Taken::Reply(reply) => {
+                self.reply(reply, output);
+                Outcome::Replied
+            }
+            Taken::Batched => Outcome::Gathered,
+            Taken::Later => Outcome::Later,
+        }
+    }
+
+    /// Appends the replies to the batch of [`Step::Submit`] or [`Step::Wait`]. `taken` is the input that led to it.
+    pub(crate) fn answer(
+        &mut self,
+        batch: Batch,
+        taken: &[u8],
+        output: &mut Vec<u8>,
+        server: &CoreServer,
+    ) {
+        let mut left_out = std::mem::take(&mut self.left_out);
+        let mut calls = std::mem::take(&mut self.calls);
+        let mut seen = Seen::default();
+        self.state.complete(batch).for_each(&server.pool, |reply| {
+            let Some(mut reply) = reply else {
+                return self.close_over_limit();
+            };
+            self.unanswered.note_reply(&mut seen, reply, &self.stats);
+            let is_closing = self.closing.is_some();
+            let merged;
+            if !calls.is_empty()
+                && let Reply::Array(replies) = reply.clone().into_owned()
+            {
+                merged = self.run_calls(std::mem::take(&mut calls), replies, server);
+                reply = &merged;
+            }
+            if left_out > 0 {
+                left_out -= 1;
+            } else if !is_closing {
+                self.reply(reply, output);
+            }
+        });
+        self.count_answered(taken);
+    }
+
+    /// Appends the answer to [`Step::Ask`].
+    pub(crate) fn answer_asked(&mut self, reply: &Reply<'_>, taken: &[u8], output: &mut Vec<u8>) {
+        let mut seen = Seen::default();
+        self.unanswered.note_reply(&mut seen, reply, &self.stats);
+        self.count_answered(taken);
+        if !self.silent {
+            self.reply(reply, output);
+        }
+    }
+
+    /// Drops the reply of a command that the client wants none of.
+    #[cold]
+    fn leave_out(&mut self, outcome: &Outcome, replied_bytes: usize, output: &mut Vec<u8>) {
+        match outcome {
+            Outcome::Replied => output.truncate(replied_bytes),
+            // Whatever was gathered before it is silent too: `CLIENT REPLY` itself is never gathered.
+            Outcome::Gathered => self.left_out += 1,
+            Outcome::Published => {
+                if let Some(last) = self.publications.last_mut() {
+                    last.silent = true;
+                }
+            }
+            Outcome::Later | Outcome::Asked(_) => {}
+        }
+    }
+
+    #[cold]
+    fn close_over_limit(&mut self) {
+        if self.closing.is_none() {
+            tracing::warn!(
+                client = self.client.id(),
+                address = %self.client.address(),
+                limit_bytes = self.shared.config.output_limit_bytes,
+                "hanging up on a client: its replies exceed redis.output_buffer_limit"
+            );
+            self.closing = Some("its replies exceed redis.output_buffer_limit");
+        }
+    }
+
+    #[inline]
+    fn reply(&mut self, reply: &Reply<'_>, output: &mut Vec<u8>) {
+        if let Reply::Error(text) = reply {
+            self.stats.note_error(text);
+            self.failed = true;
+        }
+        if output.len() + reply.size_bytes() > self.shared.config.output_limit_bytes {
+            self.close_over_limit();
+            return;
+        }
+        render(reply, self.protocol, output);
+    }
+
+    fn protocol_error(&mut self, error: &ProtocolError, taking: &mut Taking<'_>) -> Step {
+        if taking.round.has_batch() || !self.publications.is_empty() {
+            // What came before the error is answered first; then the error is met again.
+            self.parser = Parser::new();
+            return Step::Flush;
+        }
+        let text = format!("ERR {error}");
+        self.stats.note_error(&text);
+        resp::encode::error(taking.output, &text);
+        Step::Close("the client broke the protocol")
+    }
+}
+
+/// Prefetches the keys of the next commands together, so that each read does not wait for its own memory. Returns how many
+/// commands that covered, at least 1.
+fn prefetch(keyspace: &Keyspace, bytes: &[u8], limits: &Limits, db: Db) -> usize {
+    let mut parser = Parser::new();
+    let mut args = Vec::with_capacity(8);
+    let nothing = Sought {
+        db,
+        key: &[],
+        next: [&[]; 2],
+    };
+    let mut sought = [nothing; Keyspace::PREFETCHED];
+    let (mut at, mut commands) = (0, 0);
+    while commands < sought.len()
+        && let Ok(Some(length)) = parser.parse(&bytes[at..], limits, &mut args)
+    {
+        at += length;
+        let argument = |at| args.get(at).copied().unwrap_or_default();
+        sought[commands].key = argument(1);
+        sought[commands].next = [argument(2), argument(3)];
+        commands += 1;
+    }
+    if commands > 1 {
+        keyspace.prefetch(sought[..commands].iter().copied());
+    }
+    commands.max(1)
 }

@@ -113,6 +113,12 @@ pub(crate) fn is_independent(command: &SessionCommand) -> bool {
     matches!(command.spec.name, "select" | "ping" | "echo")
 }
 
+/// Whether it is a write in the sense of [`coordinator::Fence`].
+pub(crate) fn changes_cluster(spec: &Spec) -> bool {
+    publishes(spec.name.as_bytes())
+        || matches!(spec.name, "config|set" | "acl|setuser" | "acl|deluser")
+}
+
 /// Whether that command publishes something.
 pub(crate) fn publishes(name: &[u8]) -> bool {
     [&b"publish"[..], b"spublish"]

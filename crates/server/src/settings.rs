@@ -1,18 +1,16 @@
 //! The settings of the cluster, as this node goes by them.
 //!
-//! `CONFIG SET` changes them for all nodes at once, and for good ([`change`]). They live in the state of shard 0
+//! `CONFIG SET` changes them for all nodes at once, and for good ([`coordinator::settings`]). They live in the state of shard 0
 //! ([`keyspace::Settings`]); [`runtime::Store`] tells of newer ones, wherever they were changed. What is looked at for each command
 //! stands ready as a number.
 
-pub(crate) mod change;
 mod form;
-mod password;
 pub(crate) mod table;
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-pub(crate) use password::Password;
+use coordinator::acl::Password;
 use table::Setting;
 
 /// Settings that stand ready as numbers.

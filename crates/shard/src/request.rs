@@ -1,5 +1,8 @@
 //! What a session hands to a shard, and what it gets back.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use base::{Db, NodeId};
 use commands::blocking::{Wait, may_serve};
 use commands::log::{LogError, decode};
@@ -58,6 +61,17 @@ pub enum Refusal {
     Uncertain,
 }
 
+/// Whether a client has closed its connection; shared between the connection and its requests on the same node.
+#[derive(Clone, Debug, Default)]
+pub struct HangUp(Arc<AtomicBool>);
+
+impl HangUp {
+    /// The client has closed its connection.
+    pub fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// A run of commands.
 ///
 /// Where some of them write, reads that follow a write of the same session ride along: they run when the entry that holds the
@@ -80,6 +94,7 @@ pub struct Commands {
     may_serve: bool,
     /// See [`Commands::set_no_touch`].
     pub(crate) no_touch: bool,
+    hang_up: Option<HangUp>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,6 +174,18 @@ impl Commands {
     /// The reads, except TOUCH, do not count as uses of their keys. Nodes of format 1 cannot decode such a request.
     pub fn set_no_touch(&mut self) {
         self.no_touch = true;
+    }
+
+    /// Ties the commands to their client's connection.
+    pub fn set_hang_up(&mut self, hang_up: &HangUp) {
+        self.hang_up = Some(hang_up.clone());
+    }
+
+    /// Whether their client has closed its connection.
+    pub fn is_abandoned(&self) -> bool {
+        self.hang_up
+            .as_ref()
+            .is_some_and(|hang_up| hang_up.0.load(Ordering::Relaxed))
     }
 
     /// The sum of [`growth::predict`] over the writes.
@@ -243,6 +270,7 @@ impl Commands {
             amplifies,
             may_serve: serves,
             no_touch: bytes.contains(&2),
+            hang_up: None,
         })
     }
 
@@ -264,6 +292,7 @@ impl Commands {
     /// A copy that suffices to compute the replies while the writes are applied from a log entry.
     pub(crate) fn without_writes(&self) -> Commands {
         Commands {
+            hang_up: self.hang_up.clone(),
             writes: Vec::new(),
             reads: self.reads.clone(),
             order: self.order.clone(),
@@ -291,6 +320,7 @@ impl Commands {
         self.waits = false;
         self.may_serve = false;
         self.no_touch = false;
+        self.hang_up = None;
     }
 }
 

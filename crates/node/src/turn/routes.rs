@@ -9,6 +9,8 @@
 //! - What only reads is sent again as often as need be.
 //! - A leader that is kept busy for long says so; then neither of these is in a hurry.
 //! - Once its patience is over a request that is certainly not taken is refused as unreachable.
+//! - A request that has waited for a heartbeat interval is dropped if its client has hung up: that client may have timed out
+//!   and retried. A younger one is still sent, so that a client can send and close on a healthy cluster.
 //! - A command that waits for a key is *parked* once the leader has said so: nothing is taken for it there unless this
 //!   node accepts a call, which makes it outstanding again. With another leader, or if the connection is lost, it asks
 //!   anew, as long as its session waits. Then it says that it has waited, so nothing is taken for it before a call there
@@ -41,6 +43,7 @@ pub(super) struct Routes {
     shard: ShardId,
     node: NodeId,
     patience: Duration,
+    heartbeat: Duration,
     /// What writes is given up as uncertain after so long without an answer: more than a leader takes to
     /// find out that it no longer leads, and to say so.
     silence: Duration,
@@ -78,6 +81,8 @@ pub(super) struct Routes {
 struct Waiting {
     request: Request,
     until: Duration,
+    /// From then on it is dropped if its client has hung up.
+    droppable_at: Duration,
     hops: u8,
     /// The leader that was asked last leads in a later term than this one, up to which it might have taken the request.
     refused_term: Option<u64>,
@@ -106,6 +111,7 @@ impl Routes {
             shard: config.shard,
             node: config.node,
             patience: config.patience,
+            heartbeat: config.heartbeat,
             silence: config.patience + 3 * config.election,
             read_silence: 2 * config.election,
             waiting: VecDeque::new(),
@@ -160,26 +166,50 @@ impl Routes {
             return;
         }
         let until = now + self.patience;
-        self.wait(request, until);
+        self.wait(request, until, now + self.heartbeat);
     }
 
     /// Takes a request back that the replica here took and then certainly lost.
     pub(super) fn take_back(&mut self, request: Request, now: Duration) {
         let known = self.taken_here.remove(&request.ticket.0);
-        self.wait(request, known.unwrap_or(now + self.patience));
+        self.wait(request, known.unwrap_or(now + self.patience), now);
     }
 
-    fn wait(&mut self, request: Request, until: Duration) {
+    fn wait(&mut self, request: Request, until: Duration, droppable_at: Duration) {
         self.bytes += request.commands.size_bytes();
         self.is_due = true;
         self.added += 1;
         self.waiting.push_back(Waiting {
             request,
             until,
+            droppable_at,
             hops: 0,
             refused_term: None,
             number: self.added,
         });
+    }
+
+    /// Refuses the waiting requests of clients that have hung up. Call it before any are sent or proposed.
+    pub(super) fn drop_abandoned(&mut self, now: Duration, responses: &mut Vec<Response>) {
+        let is_abandoned = |waiting: &Waiting| {
+            waiting.droppable_at <= now && waiting.request.commands.is_abandoned()
+        };
+        if self.waiting.iter().any(is_abandoned) {
+            self.refuse_waiting(is_abandoned, responses);
+        }
+    }
+
+    fn refuse_waiting(
+        &mut self,
+        is_over: impl Fn(&Waiting) -> bool,
+        responses: &mut Vec<Response>,
+    ) {
+        let over;
+        (over, self.waiting) = self.waiting.drain(..).partition(is_over);
+        for Waiting { request, .. } in over {
+            self.bytes -= request.commands.size_bytes();
+            responses.push(refused(request, Refusal::Unreachable));
+        }
     }
 
     /// The replica here leads: it gets all that waits.
@@ -375,17 +405,9 @@ impl Routes {
         for (_, outstanding) in silent {
             self.give_up(outstanding, responses);
         }
-        for _ in 0..self.waiting.len() {
-            let Some(mut waiting) = self.waiting.pop_front() else {
-                break;
-            };
-            if waiting.until <= now {
-                self.bytes -= waiting.request.commands.size_bytes();
-                responses.push(refused(waiting.request, Refusal::Unreachable));
-            } else {
-                waiting.hops = 0;
-                self.waiting.push_back(waiting);
-            }
+        self.refuse_waiting(|waiting| waiting.until <= now, responses);
+        for waiting in &mut self.waiting {
+            waiting.hops = 0;
         }
     }
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Users;
+use coordinator::acl::Users;
+
 use crate::clients::Clients;
 use crate::pubsub::PubSub;
 

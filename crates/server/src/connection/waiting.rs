@@ -8,10 +8,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use commands::Reply;
+use coordinator::Batch;
 use tokio::io::{AsyncReadExt, Interest};
 
 use super::Serving;
-use crate::batch::Batch;
 use crate::clients::Client;
 use crate::session::Session;
 
@@ -20,6 +20,9 @@ use crate::session::Session;
 const BEHIND_BYTES: usize = 1 << 20;
 /// With more than that behind it, whether the client is still there is looked at this often.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// While a batch is in flight and further input waits, the socket is checked this often for a hang-up.
+const HANG_UP_POLL: Duration = Duration::from_millis(10);
 
 const UNBLOCKED: Reply<'static> = Reply::Error(std::borrow::Cow::Borrowed(
     "UNBLOCKED client unblocked via CLIENT UNBLOCK",
@@ -38,6 +41,38 @@ enum Event {
 }
 
 impl Serving<'_, '_, '_> {
+    /// Submits a batch, and reports a hang-up to the coordinator meanwhile. The replies are awaited even then: the client may
+    /// have closed only its sending side.
+    pub(super) async fn submit(&mut self, batch: &mut Batch, session: &Session) {
+        let mut submitted = pin!(batch.submit(&*self.server.core));
+        tokio::select! {
+            biased;
+            () = &mut submitted => return,
+            _ = poll_fn(|context| self.stream.poll_read_ready(context)) => {}
+        }
+        tokio::select! {
+            biased;
+            () = &mut submitted => return,
+            () = Box::pin(self.hung_up()) => session.state.hang_up.set(),
+        }
+        submitted.await;
+    }
+
+    async fn hung_up(&mut self) {
+        while self
+            .stream
+            .ready(Interest::READABLE)
+            .await
+            .is_ok_and(|ready| !ready.is_read_closed())
+        {
+            tokio::time::sleep(HANG_UP_POLL).await;
+            // The end of the stream may be behind more than the socket's buffer holds.
+            if !matches!(self.read_behind().await, Ok(true)) {
+                return;
+            }
+        }
+    }
+
     /// Has the command wait; false if the connection ended before.
     pub(super) async fn wait(
         &mut self,
@@ -46,7 +81,7 @@ impl Serving<'_, '_, '_> {
         session: &Session,
     ) -> io::Result<bool> {
         let client = session.client();
-        let waiting = pin!(batch.wait(&self.server.core, over(&client, timeout)));
+        let waiting = pin!(batch.wait(&*self.server.core, over(&client, timeout)));
         Ok(self.block_on(waiting, session).await?.is_some())
     }
 
@@ -163,7 +198,10 @@ impl Serving<'_, '_, '_> {
             Poll::Ready(read) => Poll::Ready(read.map(Some)),
             Poll::Pending => Poll::Ready(Ok(None)),
         });
-        Ok(read.await? != Some(0))
+        let read = read.await?;
+        server.stats.note_input(read.unwrap_or(0));
+        self.client.note_activity(server.shared().about_now());
+        Ok(read != Some(0))
     }
 }
 

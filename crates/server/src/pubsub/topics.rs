@@ -3,22 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::Kind;
 use crate::clients::Client;
-
-/// What one may listen to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// SUBSCRIBE.
-    Channel,
-    /// PSUBSCRIBE.
-    Pattern,
-    /// SSUBSCRIBE.
-    Shard,
-}
-
-impl Kind {
-    pub(crate) const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
-}
 
 /// Those who listen to one thing, by the id of the client.
 type Listeners = BTreeMap<u64, Arc<Client>>;

@@ -7,6 +7,7 @@ use commands::{Categories, Flags, Spec};
 use resp::{Parser, Protocol};
 
 use super::Session;
+use crate::acl::{Context, Entry};
 use crate::clients::Client;
 use crate::pause::Paused;
 use crate::session_commands::{self, Tracked};
@@ -94,7 +95,45 @@ impl Session {
             let address = self.client.address();
             let limit = shared.config.output_limit_bytes;
             let at = shared.now();
-            shared.monitors.show(args, (&address, self.db, at), limit);
+            shared
+                .monitors
+                .show(args, (&address, self.state.db, at), limit);
+        }
+    }
+
+    /// Adds an entry to `ACL LOG`.
+    pub(crate) fn note_denied(
+        &self,
+        reason: &'static str,
+        object: &[u8],
+        user: &str,
+        in_multi: bool,
+    ) {
+        let shared = &self.shared;
+        let entry = Entry {
+            count: 1,
+            reason,
+            context: if in_multi {
+                Context::Multi
+            } else {
+                Context::TopLevel
+            },
+            object: object.to_vec(),
+            user: user.to_owned(),
+            at: shared.now(),
+            client: session_commands::client_line(&self.client, shared.now()),
+        };
+        let most = shared.settings.number(Number::AcllogMaxLen);
+        shared
+            .acl_log()
+            .add(entry, usize::try_from(most).unwrap_or(usize::MAX));
+    }
+
+    /// Logs the coordinator's last denial, if there is one.
+    pub(super) fn log_denial(&mut self, in_multi: bool) {
+        if let Some(denial) = self.state.access.take_denial() {
+            let user = self.state.access.user().name();
+            self.note_denied(denial.reason, &denial.object, user, in_multi);
         }
     }
 
@@ -169,7 +208,7 @@ impl Session {
         };
         match called(args) {
             _ if pause == Paused::All => true,
-            Some(spec) if spec.name == "exec" => self.will_write(),
+            Some(spec) if spec.name == "exec" => self.state.will_write(),
             // Queueing changes nothing yet.
             Some(spec) => !self.in_transaction() && writes(spec),
             None => false,

@@ -3,19 +3,18 @@
 //! Users hold for the whole cluster and are kept with its settings; what was denied, each node tells of itself.
 
 use std::borrow::Cow;
-use std::rc::Rc;
 
 use commands::permission::Denied;
 use commands::{Categories, Flags, Reply, Spec};
-use runtime::Core;
+use coordinator::acl::{DEFAULT, Selector, User, setting_of};
+use coordinator::settings::UserChange;
 
 use super::argument::{NOT_AN_INTEGER, bulk, is, parse_integer, refusal, shown, word};
 use super::config::Configure;
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
-use crate::acl::{self, DEFAULT, Entry, Selector, User, setting_of};
-use crate::server::{CoreServer, Shared};
+use crate::acl::{CATALOG, Entry};
+use crate::server::CoreServer;
 use crate::session::{Asked, Session};
-use crate::settings::change::{Changes, change_at};
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
@@ -178,7 +177,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Returns the user of this connection.",
             ..OPEN
         },
-        run: |session, _, _| bulk(session.user().name()),
+        run: |session, _, _| bulk(session.state.access.user().name()),
     },
 ];
 
@@ -190,7 +189,7 @@ fn categories(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
     match args[2..] {
         [] => Reply::Array(Categories::ALL.names().map(word).collect()),
         [name] => match Categories::by_name(name) {
-            Some(category) => Reply::Array(acl::in_category(category).map(word).collect()),
+            Some(category) => Reply::Array(CATALOG.in_category(category).map(word).collect()),
             None => Reply::error(format_args!("ERR Unknown category '{}'", shown(name))),
         },
         _ => Reply::error(format_args!(
@@ -221,60 +220,13 @@ fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     let change = UserChange {
         name: name.to_owned(),
         rules: args[3..].iter().map(|rule| rule.to_vec()).collect(),
+        all_channels: session.shared.settings.text_of("acl-pubsub-default") == "allchannels",
     };
-    if let Err(refusal) = change.of_settings(&session.shared) {
+    if let Err(refusal) = change.resolve(&session.shared.users) {
         return refusal;
     }
     session.asked = Some(Asked::Configure(Configure::of_user(change)));
     Reply::Ok
-}
-
-/// Rules that change a user.
-pub(crate) struct UserChange {
-    name: String,
-    rules: Vec<Vec<u8>>,
-}
-
-/// Others may change users at the same time; after so many of them it is given up.
-const CHANGE_TRIES: u32 = 100;
-const CHANGED_MEANWHILE: Reply<'static> = refusal("ERR too many concurrent ACL changes; try again");
-
-impl UserChange {
-    /// What it makes of the settings, and of which version of them.
-    fn of_settings(&self, shared: &Shared) -> Result<(Changes, u64), Reply<'static>> {
-        let UserChange { name, rules } = self;
-        let all_channels = shared.settings.text_of("acl-pubsub-default") == "allchannels";
-        let (user, version) = shared.users.get_at_version(name);
-        let mut user = match user {
-            Some(user) => User::clone(&user),
-            None => User::new(name, all_channels),
-        };
-        let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
-        if let Err(error) = user.apply(&rules, all_channels) {
-            return Err(Reply::error(format_args!("ERR {error}")));
-        }
-        let mut changes = vec![(setting_of(name), Some(user.describe()))];
-        if name == DEFAULT {
-            let password = user.passwords().next().map(|hash| format!("#{hash}"));
-            let password = password.unwrap_or_default().into_bytes();
-            changes.push(("requirepass".to_owned(), Some(password)));
-        }
-        Ok((changes, version))
-    }
-
-    /// Makes the change, of whatever the user is by then.
-    pub(crate) async fn carry_out(&self, core: &Rc<Core>, shared: &Shared) -> Reply<'static> {
-        for _ in 0..CHANGE_TRIES {
-            let (changes, version) = match self.of_settings(shared) {
-                Ok(changes) => changes,
-                Err(refusal) => return refusal,
-            };
-            if let Some(reply) = change_at(Rc::clone(core), Some(version), changes).await {
-                return reply;
-            }
-        }
-        CHANGED_MEANWHILE
-    }
 }
 
 fn delete(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
@@ -333,7 +285,10 @@ fn dry_run(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'stat
         return Reply::error(format_args!("ERR User '{}' not found", shown(args[2])));
     };
     let call = &args[3..];
-    let Some(spec) = acl::by_name(call[0]).filter(|spec| !spec.name.contains('|')) else {
+    let Some(spec) = CATALOG
+        .by_name(call[0])
+        .filter(|spec| !spec.name.contains('|'))
+    else {
         return Reply::error(format_args!("ERR Command '{}' not found", shown(call[0])));
     };
     let spec = match spec.check(call) {

@@ -1,12 +1,12 @@
 //! HELLO and AUTH.
 
 use commands::{Categories, Flags, Reply, Spec};
+use coordinator::acl::DEFAULT;
 use resp::Protocol;
 
 use super::argument::{SYNTAX, is, parse_integer, refusal, shown, word};
 use super::client::name_refusal;
 use super::{REDIS_VERSION, SessionCommand};
-use crate::acl::DEFAULT;
 use crate::server::CoreServer;
 use crate::session::Session;
 
@@ -93,7 +93,7 @@ fn hello(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
     {
         return WRONG_PASSWORD;
     }
-    if !session.is_authenticated() {
+    if !session.state.access.is_authenticated() {
         return refusal(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
              AUTH <user> <pass> option can be used to authenticate the client and select the RESP \
@@ -143,16 +143,14 @@ fn auth(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
 /// authenticated before.
 fn authenticate(session: &mut Session, name: &[u8], password: &[u8], args: &[&[u8]]) -> bool {
     let name = String::from_utf8_lossy(name);
-    let user = session.shared.users.get(&name);
-    match user.filter(|user| user.accepts(password)) {
-        Some(user) => {
-            session.authenticated = true;
-            session.become_user(user);
-            true
-        }
-        None => {
-            session.note_denied("auth", args[0], &name);
-            false
-        }
+    let is_right = session
+        .state
+        .access
+        .authenticate(&session.shared.users, &name, password);
+    if is_right {
+        session.note_user();
+    } else {
+        session.note_denied("auth", args[0], &name, session.in_transaction());
     }
+    is_right
 }

@@ -9,10 +9,10 @@ pub(crate) use tracking::Tracked;
 
 use base::Timestamp;
 use commands::{Categories, Flags, Reply, Spec};
+use coordinator::message::ClientAction;
 
 use super::argument::{SYNTAX, bulk, is, on_off, parse_integer, refusal, shown};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
-use crate::clients::{Deed, What};
 use crate::pause::Paused;
 use crate::server::CoreServer;
 use crate::session::{Asked, Session, Silence};
@@ -331,7 +331,7 @@ fn no_evict(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
 fn no_touch(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     match on_off(args[2]) {
         Ok(on) => {
-            session.no_touch = on;
+            session.state.no_touch = on;
             session.client().described().no_touch = on;
         }
         Err(refusal) => return refusal,
@@ -355,10 +355,10 @@ fn unblock(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'stat
     let clients = &session.shared.clients;
     if clients.is_elsewhere(id) {
         let what = match with_error {
-            true => What::Unblock,
-            false => What::EndWait,
+            true => ClientAction::Unblock,
+            false => ClientAction::EndWait,
         };
-        session.asked = Some(Asked::Client(Deed { client: id, what }));
+        session.asked = Some(Asked::Client(what, id));
         return Reply::Integer(0);
     }
     let client = clients.get(id);

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use base::Format;
 use commands::{Flags, Reply, Spec, format1, glob};
+use coordinator::settings::{Changes, UserChange, change};
+use coordinator::{Replicas, refusals};
 use runtime::Core;
 
-use super::acl::UserChange;
 use super::argument::{SYNTAX, bulk, shown};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
 use crate::server::{CoreServer, Shared};
 use crate::session::{Asked, Session};
-use crate::settings::change::{Changes, change};
 use crate::settings::table::{self, SETTINGS, Setting};
 
 use parameters::{PARAMETERS, Parameter, Set};
@@ -243,15 +243,16 @@ impl Configure {
 }
 
 async fn change_cluster(
-    core: &Rc<Core>,
+    core: &Core,
     shared: &Shared,
     changes: Changes,
     user: Option<UserChange>,
 ) -> Reply<'static> {
-    match user {
-        Some(user) => user.carry_out(core, shared).await,
-        None if changes.is_empty() => Reply::Ok,
-        None => change(Rc::clone(core), changes).await,
+    match (user, core.shards()) {
+        (None, _) if changes.is_empty() => Reply::Ok,
+        (_, 0) => refusals::no_shards(&core.unavailable()),
+        (Some(user), shards) => user.apply(core, shards, &shared.users).await,
+        (None, shards) => change(core, shards, &changes).await,
     }
 }
 

@@ -102,7 +102,7 @@ fn echo(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
 fn select(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     match selected(args[1]) {
         Ok(db) => {
-            session.db = db;
+            session.state.db = db;
             Reply::Ok
         }
         Err(refusal) => refusal,

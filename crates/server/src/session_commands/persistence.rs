@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use commands::{Categories, Flags, Reply, Spec};
+use coordinator::refusals;
 use runtime::{SaveScope, Store};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::SessionCommand;
 use super::argument::{SYNTAX, is, refusal};
-use crate::refusals;
 use crate::server::CoreServer;
 use crate::session::{Asked, Session};
 

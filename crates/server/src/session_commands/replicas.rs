@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use base::ShardId;
 use commands::{Categories, Flags, Reply, Spec};
+use coordinator::refusals;
 use runtime::{Copies, Fsync, Replication, Store};
 
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, parse_integer, refusal};
 use crate::clients::Client;
 use crate::connection::over;
-use crate::refusals;
 use crate::server::CoreServer;
 use crate::session::{Asked, Session};
 
@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             ..MODE
         },
         run: |session, _, _| {
-            session.stale = true;
+            session.state.stale = true;
             Reply::Ok
         },
     },
@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             ..MODE
         },
         run: |session, _, _| {
-            session.stale = false;
+            session.state.stale = false;
             Reply::Ok
         },
     },
@@ -128,7 +128,7 @@ fn begin(session: &mut Session, wanted: Copies, on_disk: bool, millis: &[u8]) ->
     if store.shards() == 0 {
         return refusals::no_shards(&store.why_not());
     }
-    let mut shards = session.written.clone();
+    let mut shards = session.state.written.clone();
     if shards.is_empty() {
         shards.insert(ShardId(0));
     }

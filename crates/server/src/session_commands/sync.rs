@@ -110,7 +110,7 @@ fn sync(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     // SYNC grants all keys, as in Redis, but no password hashes or settings.
     let may_run = |args: &[&[u8]]| {
         let spec = super::by_name(args[0]).and_then(|command| command.spec.check(args).ok());
-        spec.is_some_and(|spec| session.user().check(spec, args).is_ok())
+        spec.is_some_and(|spec| session.state.access.user().check(spec, args).is_ok())
     };
     let export = Export {
         functions_only: options.functions_only,

@@ -114,7 +114,7 @@ impl Node {
             }),
         };
         let server = Server::new(config, facts, Arc::clone(&store), links);
-        let core = CoreServer::new(Core::new(0, store), &server, Vec::new(), 1);
+        let core = CoreServer::new(Core::new(0, store), &server, Vec::new());
         Node { server, core }
     }
 

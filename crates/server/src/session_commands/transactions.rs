@@ -1,5 +1,4 @@
-//! MULTI, EXEC, DISCARD, WATCH and UNWATCH. After MULTI, the session takes commands in another way
-//! ([`Session::take_in_transaction`](crate::session)); here is what is left for them outside of it.
+//! MULTI, EXEC, DISCARD, WATCH and UNWATCH. The coordinator keeps their state.
 
 use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Spec};
 
@@ -30,8 +29,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Begins a transaction: commands are queued until EXEC.",
             ..TRANSACTION
         },
-        // The session takes it itself.
-        run: |_, _, _| Reply::Ok,
+        run: coordinated,
     },
     SessionCommand {
         spec: Spec {
@@ -45,7 +43,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             complexity: "Depends on the queued commands",
             ..TRANSACTION
         },
-        run: |_, _, _| refusal("ERR EXEC without MULTI"),
+        run: coordinated,
     },
     SessionCommand {
         spec: Spec {
@@ -74,7 +72,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             syntax: "key [key ...]",
             ..TRANSACTION
         },
-        run: watch,
+        run: coordinated,
     },
     SessionCommand {
         spec: Spec {
@@ -83,16 +81,12 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             ..TRANSACTION
         },
         run: |session, _, _| {
-            session.unwatch();
+            session.state.unwatch();
             Reply::Ok
         },
     },
 ];
 
-/// How the keys stand is asked of their shard; until then there is no reply.
-fn watch(session: &mut Session, args: &[&[u8]], server: &CoreServer) -> Reply<'static> {
-    match session.begin_watching(args, server) {
-        Ok(()) => Reply::Ok,
-        Err(refusal) => refusal,
-    }
+fn coordinated(_: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    unreachable!("the session passes it to the coordinator")
 }

@@ -23,7 +23,7 @@ impl Routes {
     /// Takes a command back that has waited at the replica here. It was seen to have nothing, so it waits on however
     /// long there is no leader.
     pub(in crate::turn) fn wait_on(&mut self, request: shard::Request) {
-        self.wait(request, Duration::MAX);
+        self.wait(request, Duration::MAX, Duration::MAX);
     }
 
     /// The leader has put a command into its queues and there is nothing for it.

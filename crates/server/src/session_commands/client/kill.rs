@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use base::Timestamp;
 use commands::Reply;
+use coordinator::acl::{User, Users};
+use coordinator::message::ClientAction;
 
 use super::list::ClientType;
-use crate::acl::{User, Users};
-use crate::clients::{Client, Deed, What};
+use crate::clients::Client;
 use crate::server::CoreServer;
 use crate::session::{Asked, Session};
 use crate::session_commands::argument::{SYNTAX, is, parse_integer, refusal, shown};
@@ -111,11 +112,7 @@ pub(super) fn kill(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Rep
         Ok(Filters { id: Some(id), .. })
             if args.len() == 4 && session.shared.clients.is_elsewhere(id) =>
         {
-            let deed = Deed {
-                client: id,
-                what: What::Kill,
-            };
-            session.asked = Some(Asked::Client(deed));
+            session.asked = Some(Asked::Client(ClientAction::Kill, id));
             Reply::Integer(0)
         }
         Ok(filters) => kill_all(session, &filters).into(),

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use base::{ClusterId, Incarnation, Lineage, NodeId};
 use commands::Reply;
+use coordinator::Batch;
 use golden::Value;
 use golden::socket::{encode, read_reply};
 use runtime::{ClusterMap, Dirs, Founder, ReadGuard, Store};
@@ -12,7 +13,6 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::task::yield_now;
 
 use super::{Node, Talk};
-use crate::batch::Batch;
 use crate::session::Step;
 
 /// A node that holds data, in a folder of its own.
@@ -120,7 +120,7 @@ impl DataNode {
                     }
                     Step::Close(why) => talk.closed = Some(why),
                     Step::Submit(mut batch) => {
-                        batch.submit(&talk.core.core).await;
+                        batch.submit(&*talk.core.core).await;
                         talk.session.answer(batch, taken, &mut output, &talk.core);
                     }
                     Step::Wait { mut batch, timeout } => {
@@ -128,7 +128,7 @@ impl DataNode {
                             tokio::time::sleep(timeout.expect("no test waits for ever")).await;
                             Reply::NullArray
                         };
-                        batch.wait(&talk.core.core, over).await;
+                        batch.wait(&*talk.core.core, over).await;
                         talk.session.answer(batch, taken, &mut output, &talk.core);
                     }
                     Step::Ask(asked) => {
@@ -155,7 +155,7 @@ impl DataNode {
 impl DataNode {
     /// Has the shards answer a batch.
     pub(super) fn submit(&self, talk: &mut Talk, mut batch: Batch, output: &mut Vec<u8>) {
-        self.runtime.block_on(batch.submit(&talk.core.core));
+        self.runtime.block_on(batch.submit(&*talk.core.core));
         talk.session.answer(batch, &[], output, &talk.core);
     }
 }

@@ -34,9 +34,9 @@ fn a_connection_may_take_what_is_old() {
     let replies = "+OK\r\n+OK\r\n$1\r\n1\r\n$-1\r\n*2\r\n$1\r\n1\r\n$-1\r\n+OK\r\n$1\r\n1\r\n";
     assert_eq!(node.say(&mut talk, lines), replies);
     node.say(&mut talk, "READONLY");
-    assert!(talk.session.stale);
+    assert!(talk.session.state.stale);
     node.say(&mut talk, "RESET");
-    assert!(!talk.session.stale);
+    assert!(!talk.session.state.stale);
 }
 
 #[test]

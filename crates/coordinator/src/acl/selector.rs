@@ -2,12 +2,12 @@
 
 use commands::permission::{KeyPattern, Permission};
 
-use super::allowed::Allowed;
+use super::allowed::{Allowed, Catalog};
 use super::user::UserError;
 
 /// Commands, on keys and channels that match a pattern. See [`super`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Selector {
+pub struct Selector {
     /// The rules that its commands follow from.
     allowed: Allowed,
     permission: Permission,
@@ -15,8 +15,8 @@ pub(crate) struct Selector {
 
 impl Selector {
     /// One that allows nothing but, if wanted, all channels.
-    pub(super) fn new(all_channels: bool) -> Selector {
-        let allowed = Allowed::all(false);
+    pub(super) fn new(all_channels: bool, catalog: &'static Catalog) -> Selector {
+        let allowed = Allowed::all(false, catalog);
         Selector {
             permission: Permission {
                 commands: allowed.commands(),
@@ -25,6 +25,10 @@ impl Selector {
             },
             allowed,
         }
+    }
+
+    pub(super) fn catalog(&self) -> &'static Catalog {
+        self.allowed.catalog
     }
 
     /// Whether it allows whatever there is and will be.
@@ -42,8 +46,8 @@ impl Selector {
             _ if is("resetkeys") => self.permission.keys = Some(Vec::new()),
             _ if is("allchannels") || is("&*") => self.permission.channels = None,
             _ if is("resetchannels") => self.permission.channels = Some(Vec::new()),
-            _ if is("allcommands") => self.allow(Allowed::all(true)),
-            _ if is("nocommands") => self.allow(Allowed::all(false)),
+            _ if is("allcommands") => self.allow(Allowed::all(true, self.catalog())),
+            _ if is("nocommands") => self.allow(Allowed::all(false, self.catalog())),
             [b'~', pattern @ ..] => self.add_keys(pattern, true, true)?,
             [b'%', rest @ ..] => {
                 let end = rest.iter().position(|byte| *byte == b'~');
@@ -105,11 +109,13 @@ impl Selector {
         &self.permission
     }
 
-    pub(crate) fn describe_commands(&self) -> String {
+    /// Its rules for commands.
+    pub fn describe_commands(&self) -> String {
         self.allowed.describe()
     }
 
-    pub(crate) fn describe_keys(&self) -> Vec<u8> {
+    /// Its rules for keys.
+    pub fn describe_keys(&self) -> Vec<u8> {
         let Some(patterns) = &self.permission.keys else {
             return b"~*".to_vec();
         };
@@ -124,7 +130,8 @@ impl Selector {
         words.collect::<Vec<_>>().join(&b' ')
     }
 
-    pub(crate) fn describe_channels(&self) -> Vec<u8> {
+    /// Its rules for channels.
+    pub fn describe_channels(&self) -> Vec<u8> {
         let Some(patterns) = &self.permission.channels else {
             return b"&*".to_vec();
         };

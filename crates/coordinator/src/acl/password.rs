@@ -7,27 +7,27 @@ use subtle::ConstantTimeEq;
 
 /// The SHA-256 digest of a password. As in Redis's access lists it is written as `#` and 64 digits.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Password([u8; 32]);
+pub struct Password([u8; 32]);
 
 impl Password {
     /// None for the empty one, which stands for no password.
-    pub(crate) fn of(password: &[u8]) -> Option<Password> {
+    pub fn of(password: &[u8]) -> Option<Password> {
         (!password.is_empty()).then(|| Password::digest_of(password))
     }
 
     /// Of whatever is given, the empty one too.
-    pub(crate) fn digest_of(password: &[u8]) -> Password {
+    pub fn digest_of(password: &[u8]) -> Password {
         Password(Sha256::digest(password).into())
     }
 
     /// Whether it is that one. The time that this takes tells nothing of it.
-    pub(crate) fn is(&self, password: &[u8]) -> bool {
+    pub fn is(&self, password: &[u8]) -> bool {
         let digest: [u8; 32] = Sha256::digest(password).into();
         self.0.ct_eq(&digest).into()
     }
 
     /// As settings keep it.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let mut text = String::from("#");
         for byte in self.0 {
             write!(text, "{byte:02x}").expect("memory takes all");
@@ -36,7 +36,7 @@ impl Password {
     }
 
     /// What [`Password::text`] gave; none for the empty text. What cannot be read is a password that nobody has.
-    pub(crate) fn of_text(text: &[u8]) -> Option<Password> {
+    pub fn of_text(text: &[u8]) -> Option<Password> {
         if text.is_empty() {
             return None;
         }

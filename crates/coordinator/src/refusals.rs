@@ -12,10 +12,10 @@
 use std::borrow::Cow;
 
 use commands::Reply;
-use runtime::Refusal;
+use shard::Refusal;
 
 /// A refusal with a text that is known beforehand.
-const fn text(text: &'static str) -> Reply<'static> {
+pub(crate) const fn text(text: &'static str) -> Reply<'static> {
     Reply::Error(Cow::Borrowed(text))
 }
 
@@ -25,8 +25,35 @@ const PARTLY: Reply<'static> = text(
      shards, and not all of these answered; look before trying again",
 );
 
+/// A command behind one whose outcome is unknown.
+pub(crate) const BEHIND_UNCERTAIN: Reply<'static> =
+    text("CLUSTERDOWN not executed: an earlier command of the pipeline has an unknown outcome");
+
+/// One shard refused a command while another took a later write. Resending the pipeline would repeat that write.
+pub(crate) const OVERTAKEN: Reply<'static> = text(
+    "UNCERTAIN the shard refused this command, but later writes of the pipeline may have taken effect on other \
+     shards; check their replies before retrying",
+);
+
+/// Shard 0 has changed the libraries, and another shard has not confirmed.
+pub(crate) const LIBRARIES_PENDING: Reply<'static> = text(
+    "UNCERTAIN the function libraries were changed, but not every shard has confirmed it; the others follow when they \
+     are available again",
+);
+
+/// The reply to an EXEC that was itself refused.
+pub fn exec_aborted(refusal: &Reply<'_>) -> Reply<'static> {
+    let why = match refusal {
+        Reply::Error(text) => text.strip_prefix("ERR ").unwrap_or(text),
+        _ => "",
+    };
+    Reply::error(format_args!(
+        "EXECABORT Transaction discarded because of: {why}"
+    ))
+}
+
 /// The reply to a command of a request that was refused.
-pub(crate) const fn reply(refusal: Refusal) -> Reply<'static> {
+pub const fn reply(refusal: Refusal) -> Reply<'static> {
     match refusal {
         Refusal::DiskFull => text(
             "MISCONF the disk of the shard's leader is full, or those of most of its replicas are: nothing was written, and \
@@ -51,7 +78,7 @@ pub(crate) const fn reply(refusal: Refusal) -> Reply<'static> {
 }
 
 /// Whether it is certain that a refused request had no effect.
-const fn is_certain(refusal: Refusal) -> bool {
+pub(crate) const fn is_certain(refusal: Refusal) -> bool {
     match refusal {
         Refusal::NotLeader { .. } | Refusal::DiskFull | Refusal::Busy | Refusal::Unreachable => {
             true
@@ -62,20 +89,20 @@ const fn is_certain(refusal: Refusal) -> bool {
 
 /// The reply to a call of which some parts were refused. `taken` tells whether any part that writes
 /// was taken.
-pub(crate) fn reply_to_parts(refusals: &[Refusal], taken: bool) -> Reply<'static> {
+pub(crate) fn reply_to_parts(refusals: &[Refusal], taken: bool) -> Result<Reply<'static>, Refusal> {
     let uncertain = refusals.iter().find(|refusal| !is_certain(**refusal));
     match uncertain.or(refusals.first()) {
-        Some(refusal) if !taken => reply(*refusal),
-        _ => PARTLY,
+        Some(refusal) if !taken => Err(*refusal),
+        _ => Ok(PARTLY),
     }
 }
 
 /// The command cannot be written in one entry of the log.
-pub(crate) const TOO_LARGE: Reply<'static> =
+pub const TOO_LARGE: Reply<'static> =
     text("ERR the command is larger than 513 MiB in all; nothing was written; send it in parts");
 
 /// There is nothing that could take a command on data.
-pub(crate) fn no_shards(why: &str) -> Reply<'static> {
+pub fn no_shards(why: &str) -> Reply<'static> {
     Reply::error(format_args!("CLUSTERDOWN {why}"))
 }
 
@@ -119,12 +146,15 @@ mod tests {
     #[test]
     fn a_part_that_took_effect_makes_the_whole_uncertain() {
         for refusal in ALL {
-            assert_eq!(word(&reply_to_parts(&[refusal], true)), "UNCERTAIN");
-            assert_eq!(reply_to_parts(&[refusal], false), reply(refusal));
+            assert_eq!(
+                word(&reply_to_parts(&[refusal], true).unwrap()),
+                "UNCERTAIN"
+            );
+            assert_eq!(reply_to_parts(&[refusal], false), Err(refusal));
             let with_uncertain = [refusal, Refusal::Uncertain];
             assert_eq!(
                 reply_to_parts(&with_uncertain, false),
-                reply(Refusal::Uncertain)
+                Err(Refusal::Uncertain)
             );
         }
     }

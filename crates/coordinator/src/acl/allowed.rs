@@ -5,49 +5,60 @@
 //! that came about.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use commands::permission::{AllowedCommands, Exception};
 use commands::{Categories, Spec};
 
 use super::user::UserError;
-use crate::session_commands;
 
 /// All commands, each followed by its subcommands; a command is known by its place here.
-struct Catalog {
+#[derive(Debug)]
+pub struct Catalog {
     specs: Vec<&'static Spec>,
     by_name: BTreeMap<&'static str, usize>,
 }
 
-static CATALOG: LazyLock<Catalog> = LazyLock::new(|| {
-    let of_data = commands::COMMANDS.iter().map(|command| &command.spec);
-    let top_level = of_data.chain(session_commands::all().map(|command| &command.spec));
-    let specs: Vec<&'static Spec> = top_level
-        .flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
-        .collect();
-    let places = specs.iter().enumerate();
-    Catalog {
-        by_name: places.map(|(place, spec)| (spec.name, place)).collect(),
-        specs,
+/// A process has one catalog, so comparing addresses is enough.
+impl PartialEq for Catalog {
+    fn eq(&self, other: &Catalog) -> bool {
+        std::ptr::eq(self, other)
     }
-});
-
-/// The command of that name, in any case; that of a subcommand is `config|get`.
-pub(crate) fn by_name(name: &[u8]) -> Option<&'static Spec> {
-    place_of(name).map(|place| CATALOG.specs[place])
 }
 
-fn place_of(name: &[u8]) -> Option<usize> {
-    let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
-    CATALOG.by_name.get(&*name).copied()
-}
+impl Eq for Catalog {}
 
-/// The names of the commands and subcommands of a category.
-pub(crate) fn in_category(category: Categories) -> impl Iterator<Item = &'static str> {
-    let specs = CATALOG.specs.iter();
-    specs
-        .filter(move |spec| spec.acl_categories().contains(category))
-        .map(|spec| spec.name)
+impl Catalog {
+    /// The data commands, and those that the front end runs itself.
+    pub fn new(local: impl Iterator<Item = &'static Spec>) -> Catalog {
+        let of_data = commands::COMMANDS.iter().map(|command| &command.spec);
+        let specs: Vec<&'static Spec> = of_data
+            .chain(local)
+            .flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
+            .collect();
+        let places = specs.iter().enumerate();
+        Catalog {
+            by_name: places.map(|(place, spec)| (spec.name, place)).collect(),
+            specs,
+        }
+    }
+
+    /// The command of that name, in any case; that of a subcommand is `config|get`.
+    pub fn by_name(&self, name: &[u8]) -> Option<&'static Spec> {
+        self.place_of(name).map(|place| self.specs[place])
+    }
+
+    fn place_of(&self, name: &[u8]) -> Option<usize> {
+        let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
+        self.by_name.get(&*name).copied()
+    }
+
+    /// The names of the commands and subcommands of a category.
+    pub fn in_category(&self, category: Categories) -> impl Iterator<Item = &'static str> {
+        self.specs
+            .iter()
+            .filter(move |spec| spec.acl_categories().contains(category))
+            .map(|spec| spec.name)
+    }
 }
 
 /// A set of commands, by their places.
@@ -55,13 +66,9 @@ pub(crate) fn in_category(category: Categories) -> impl Iterator<Item = &'static
 struct Places(Vec<u64>);
 
 impl Places {
-    fn none() -> Places {
-        Places(vec![0; CATALOG.specs.len().div_ceil(64)])
-    }
-
-    fn of(member: impl Fn(usize, &Spec) -> bool) -> Places {
-        let mut places = Places::none();
-        for (place, spec) in CATALOG.specs.iter().enumerate() {
+    fn of(catalog: &Catalog, member: impl Fn(usize, &Spec) -> bool) -> Places {
+        let mut places = Places(vec![0; catalog.specs.len().div_ceil(64)]);
+        for (place, spec) in catalog.specs.iter().enumerate() {
             if member(place, spec) {
                 places.set(place, true);
             }
@@ -102,6 +109,7 @@ struct Rule {
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Allowed {
+    pub(super) catalog: &'static Catalog,
     /// What holds before any rule: `+@all` or `-@all`.
     all: bool,
     rules: Vec<Rule>,
@@ -112,11 +120,12 @@ pub(super) struct Allowed {
 
 impl Allowed {
     /// All commands or none.
-    pub(super) fn all(all: bool) -> Allowed {
+    pub(super) fn all(all: bool, catalog: &'static Catalog) -> Allowed {
         Allowed {
+            catalog,
             all,
             rules: Vec::new(),
-            commands: Places::of(|_, _| all),
+            commands: Places::of(catalog, |_, _| all),
             first_args: Vec::new(),
         }
     }
@@ -130,24 +139,29 @@ impl Allowed {
     pub(super) fn apply(&mut self, allow: bool, name: &str) -> Result<(), UserError> {
         if let Some(category) = name.strip_prefix('@') {
             if category.eq_ignore_ascii_case("all") {
-                *self = Allowed::all(allow);
+                *self = Allowed::all(allow, self.catalog);
                 return Ok(());
             }
             let category =
                 Categories::by_name(category.as_bytes()).ok_or(UserError::UnknownCommand)?;
-            let decides = Places::of(|_, spec| spec.acl_categories().contains(category));
+            let decides = Places::of(self.catalog, |_, spec| {
+                spec.acl_categories().contains(category)
+            });
             self.add(allow, name, decides, None);
             return Ok(());
         }
-        if let Some(place) = place_of(name.as_bytes()) {
-            let last = place + CATALOG.specs[place].subcommands.len();
-            let decides = Places::of(|other, _| (place..=last).contains(&other));
+        if let Some(place) = self.catalog.place_of(name.as_bytes()) {
+            let last = place + self.catalog.specs[place].subcommands.len();
+            let decides = Places::of(self.catalog, |other, _| (place..=last).contains(&other));
             self.add(allow, name, decides, None);
             return Ok(());
         }
         let (command, first_arg) = name.rsplit_once('|').ok_or(UserError::UnknownCommand)?;
-        let place = place_of(command.as_bytes()).ok_or(UserError::UnknownCommand)?;
-        let spec = CATALOG.specs[place];
+        let place = self
+            .catalog
+            .place_of(command.as_bytes())
+            .ok_or(UserError::UnknownCommand)?;
+        let spec = self.catalog.specs[place];
         if !allow || !spec.subcommands.is_empty() {
             return Err(UserError::UnknownCommand);
         }
@@ -157,7 +171,7 @@ impl Allowed {
         if first_arg.is_empty() {
             return Err(UserError::Syntax);
         }
-        let decides = Places::of(|other, _| other == place);
+        let decides = Places::of(self.catalog, |other, _| other == place);
         let first_arg = first_arg.to_ascii_lowercase().into_bytes();
         self.add(allow, name, decides, Some(first_arg));
         Ok(())
@@ -185,10 +199,10 @@ impl Allowed {
 
     /// Makes anew what follows from the rules.
     fn derive(&mut self) {
-        self.commands = Places::of(|_, _| self.all);
+        self.commands = Places::of(self.catalog, |_, _| self.all);
         self.first_args.clear();
         for rule in &self.rules {
-            for place in (0..CATALOG.specs.len()).filter(|place| rule.decides.has(*place)) {
+            for place in (0..self.catalog.specs.len()).filter(|place| rule.decides.has(*place)) {
                 match &rule.first_arg {
                     None => {
                         self.commands.set(place, rule.allow);
@@ -205,13 +219,13 @@ impl Allowed {
     pub(super) fn commands(&self) -> AllowedCommands {
         let mut exceptions: Vec<Exception> = Vec::new();
         let mut place = 0;
-        while let Some(spec) = CATALOG.specs.get(place) {
+        while let Some(spec) = self.catalog.specs.get(place) {
             let itself = self.commands.has(place);
             let subcommands = place + 1..=place + spec.subcommands.len();
             let differ = subcommands
                 .clone()
                 .filter(|place| self.commands.has(*place) != itself)
-                .filter_map(|place| CATALOG.specs[place].name.split_once('|'))
+                .filter_map(|place| self.catalog.specs[place].name.split_once('|'))
                 .map(|(_, name)| name.as_bytes().to_vec());
             let first_args = self.first_args.iter().filter(|(of, _)| *of == place);
             let but_with: Vec<Vec<u8>> = differ
@@ -241,73 +255,5 @@ impl Allowed {
             text.push_str(&rule.name);
         }
         text
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn after(rules: &str) -> Result<String, UserError> {
-        let mut allowed = Allowed::all(false);
-        for rule in rules.split_whitespace() {
-            allowed.apply(rule.starts_with('+'), &rule[1..])?;
-        }
-        Ok(allowed.describe())
-    }
-
-    #[test]
-    fn the_rules_say_what_is_allowed_not_how_that_came_about() {
-        for (rules, described) in [
-            ("", "-@all"),
-            ("+@ALL", "+@all"),
-            ("+@all -client +client|id", "+@all -client +client|id"),
-            ("+@all -client|kill", "+@all -client|kill"),
-            ("+config|get +config", "-@all +config"),
-            ("+config|get +@all +client|id", "+@all"),
-            ("+@all -config|get -config", "+@all -config"),
-            ("+@string -get +GET", "-@all +@string"),
-            ("+select|0 +Select|1", "-@all +select|0 +select|1"),
-            ("+select|0 +select|0", "-@all +select|0"),
-            ("+select|0 +select", "-@all +select"),
-            ("+select +select|0", "-@all +select"),
-            ("+select|0 -select", "-@all"),
-            ("+@read -get", "-@all +@read -get"),
-        ] {
-            assert_eq!(after(rules).as_deref(), Ok(described), "{rules}");
-        }
-    }
-
-    #[test]
-    fn each_category_describes_itself() {
-        let is_used = |name: &&str| {
-            let category = Categories::by_name(name.as_bytes()).unwrap();
-            in_category(category).next().is_some()
-        };
-        for category in Categories::ALL.names().filter(is_used) {
-            assert_eq!(
-                after(&format!("+@all -@{category}")),
-                Ok(format!("+@all -@{category}"))
-            );
-            assert_eq!(
-                after(&format!("+@{category}")),
-                Ok(format!("-@all +@{category}"))
-            );
-        }
-    }
-
-    #[test]
-    fn what_is_unknown_is_refused() {
-        for (rules, error) in [
-            ("+foo", UserError::UnknownCommand),
-            ("+@foo", UserError::UnknownCommand),
-            ("+config|foo", UserError::UnknownCommand),
-            ("-select|0", UserError::UnknownCommand),
-            ("+get|a|b", UserError::UnknownCommand),
-            ("+config|get|save", UserError::ArgumentOfSubcommand),
-            ("+select|", UserError::Syntax),
-        ] {
-            assert_eq!(after(rules), Err(error), "{rules}");
-        }
     }
 }

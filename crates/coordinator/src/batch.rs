@@ -1,26 +1,72 @@
-//! Commands of one connection on their way to the shards, and the replies on their way back.
+//! The commands of one connection that are in flight, and their replies.
 //!
-//! Each shard gets what is for it in one piece, in the order of the commands, and all shards get theirs
-//! at the same time: so a command sees the effects of those before it, while what two shards do has no
-//! order. The replies come back in the order of the commands.
+//! Each shard gets its commands as one request, and all shards get theirs at the same time. So a command sees the effects of
+//! those before it, while effects on different shards are unordered. Replies come back in the order of the commands.
 
-use std::future::{Future, poll_fn};
-use std::pin::Pin;
-use std::task::Poll;
+use std::cell::RefCell;
+use std::time::Duration;
 use std::vec;
 
 use base::{Db, ShardId};
 use commands::blocking::{ENDS, Wait};
+use commands::libraries::ADVANCE;
 use commands::split::{self, Gather};
 use commands::{Command, Reply};
-use runtime::{Commands, Core, Refusal};
+use shard::{Commands, HangUp, Refusal};
 
-use crate::buffers::Buffers;
-use crate::refusals;
+use crate::host::join_all;
+use crate::{Host, libraries, refusals};
+
+/// Memory for batches that the connections of one thread share, so that an idle connection holds none.
+#[derive(Default)]
+pub struct Pool {
+    commands: RefCell<Vec<Commands>>,
+    batches: RefCell<Vec<Batch>>,
+}
+
+impl Pool {
+    /// The limit of each kind.
+    const KEPT: usize = 64;
+
+    #[inline]
+    pub(crate) fn take_batch(&self, shards: u32) -> Batch {
+        let mut batch = self.batches.borrow_mut().pop().unwrap_or_default();
+        (batch.shards, batch.kind) = (shards, Kind::Plain);
+        if shards > 1 {
+            batch.part_of.resize(shards as usize, 0);
+        }
+        batch
+    }
+
+    #[inline]
+    pub(crate) fn give_batch(&self, batch: Batch) {
+        debug_assert!(batch.is_empty());
+        Pool::give(&self.batches, batch);
+    }
+
+    fn give<T>(kept: &RefCell<Vec<T>>, item: T) {
+        let mut kept = kept.borrow_mut();
+        if kept.len() < Pool::KEPT {
+            kept.push(item);
+        }
+    }
+}
+
+/// How a batch is run.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Kind {
+    #[default]
+    Plain,
+    /// One blocking command, with its timeout.
+    Blocking(Option<Duration>),
+    /// One change of function libraries, for shard 0.
+    Libraries,
+}
 
 /// Commands that wait to be sent, or for their replies.
 #[derive(Default)]
-pub(crate) struct Batch {
+pub struct Batch {
+    pub(crate) kind: Kind,
     parts: Vec<Part>,
     /// The number of shards of the cluster.
     shards: u32,
@@ -39,6 +85,10 @@ pub(crate) struct Batch {
 struct Part {
     shard: ShardId,
     commands: Commands,
+    /// The position in the batch of its last write; 0 without one.
+    last_write: usize,
+    /// Its reply is `UNCERTAIN` although the shard answered.
+    is_incomplete: bool,
     outcome: Result<Vec<Reply<'static>>, Refusal>,
 }
 
@@ -62,13 +112,35 @@ struct Several {
 }
 
 impl Batch {
-    /// Makes the batch, which is empty, one for a cluster of so many shards.
-    pub(crate) fn prepare(&mut self, shards: u32) {
-        debug_assert!(self.is_empty());
-        self.shards = shards;
-        if shards > 1 {
-            self.part_of.resize(shards as usize, 0);
+    /// The timeout, if this is a blocking command: use [`Batch::wait`] then.
+    pub fn blocks(&self) -> Option<Option<Duration>> {
+        match self.kind {
+            Kind::Blocking(timeout) => Some(timeout),
+            _ => None,
         }
+    }
+
+    /// The number of replies to come.
+    pub(crate) fn len(&self) -> usize {
+        self.len + self.known.len()
+    }
+
+    /// Only for several shards.
+    pub(crate) fn has_part(&self, shard: ShardId) -> bool {
+        self.part_of[shard.0 as usize] != 0
+    }
+
+    /// Why a shard refused its part, if one did.
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
+        self.parts.iter().find_map(|part| match part.outcome {
+            Ok(_) => part.is_incomplete.then_some(Refusal::Uncertain),
+            Err(refusal) => Some(refusal),
+        })
+    }
+
+    /// The shard's reply to a batch of one command.
+    pub(crate) fn only_reply(&mut self) -> Option<&mut Reply<'static>> {
+        self.parts.first_mut()?.outcome.as_mut().ok()?.first_mut()
     }
 
     /// Whether it holds no command.
@@ -81,10 +153,13 @@ impl Batch {
         self.size_bytes
     }
 
-    /// See [`Commands::set_no_touch`].
-    pub(crate) fn set_no_touch(&mut self) {
+    /// Attaches the state of the connection to each part.
+    pub(crate) fn seal(&mut self, hang_up: &HangUp, no_touch: bool) {
         for part in &mut self.parts {
-            part.commands.set_no_touch();
+            part.commands.set_hang_up(hang_up);
+            if no_touch {
+                part.commands.set_no_touch();
+            }
         }
     }
 
@@ -102,9 +177,9 @@ impl Batch {
         command: &Command,
         db: Db,
         args: &[&[u8]],
-        buffers: &Buffers,
+        pool: &Pool,
     ) {
-        let part = self.put(shard, command, db, args, buffers);
+        let part = self.put(shard, command, db, args, pool);
         self.len += 1;
         if self.shards > 1 {
             self.plan.push(Planned::One(part));
@@ -119,15 +194,15 @@ impl Batch {
     }
 
     /// Adds a SCAN, which is at that shard.
-    pub(crate) fn push_walk(
+    pub(crate) fn push_scan(
         &mut self,
         shard: ShardId,
         command: &Command,
         db: Db,
         args: &[&[u8]],
-        buffers: &Buffers,
+        pool: &Pool,
     ) {
-        let part = self.put(shard, command, db, args, buffers);
+        let part = self.put(shard, command, db, args, pool);
         self.len += 1;
         self.plan.push(Planned::Walk(part));
     }
@@ -140,10 +215,10 @@ impl Batch {
         command: &Command,
         db: Db,
         random: u64,
-        buffers: &Buffers,
+        pool: &Pool,
     ) {
         let of = parts.into_iter().map(|part| {
-            let index = self.put(part.shard, command, db, &part.args, buffers);
+            let index = self.put(part.shard, command, db, &part.args, pool);
             (index, part.places)
         });
         let several = Several {
@@ -163,18 +238,21 @@ impl Batch {
         command: &Command,
         db: Db,
         args: &[&[u8]],
-        buffers: &Buffers,
+        pool: &Pool,
     ) -> u16 {
         let part = if self.shards > 1 {
             let part_of = &mut self.part_of[shard.0 as usize];
             if *part_of == 0 {
-                self.parts.push(Part::new(shard, buffers));
+                self.parts.push(Part::new(shard, pool));
                 *part_of = u16::try_from(self.parts.len()).expect("there are at most 1024 shards");
+            }
+            if command.handler.is_write() {
+                self.parts[usize::from(*part_of - 1)].last_write = self.len;
             }
             *part_of - 1
         } else {
             if self.parts.is_empty() {
-                self.parts.push(Part::new(shard, buffers));
+                self.parts.push(Part::new(shard, pool));
             }
             0
         };
@@ -185,34 +263,25 @@ impl Batch {
         part
     }
 
-    /// Hands each shard what is for it and waits for all. The commands take effect even when the future
-    /// is dropped.
-    pub(crate) async fn submit(&mut self, core: &Core) {
-        if let [part] = &mut self.parts[..] {
-            return part.submit(core).await;
-        }
-        let mut waiting: Vec<Pin<Box<dyn Future<Output = ()> + '_>>> = Vec::new();
-        for part in &mut self.parts {
-            waiting.push(Box::pin(part.submit(core)));
-        }
-        poll_fn(|context| {
-            waiting.retain_mut(|part| part.as_mut().poll(context).is_pending());
-            if waiting.is_empty() {
-                Poll::Ready(())
-            } else {
-                Poll::Pending
+    /// Sends each shard its part and waits for all. The commands may take effect even if the future is dropped.
+    pub async fn submit(&mut self, host: &impl Host) {
+        match (self.kind, &mut self.parts[..]) {
+            // Boxed, so that it does not enlarge every connection's future.
+            (Kind::Libraries, [part]) => Box::pin(part.change_libraries(host, self.shards)).await,
+            (_, [part]) => part.submit(host).await,
+            (_, parts) => {
+                join_all(parts.iter_mut().map(|part| part.submit(host))).await;
             }
-        })
-        .await;
+        }
     }
 
     /// As [`Batch::submit`], for one command that waits for a key until `over` resolves; that is its reply then,
     /// unless something was taken for it.
-    pub(crate) async fn wait(&mut self, core: &Core, over: impl Future<Output = Reply<'static>>) {
+    pub async fn wait(&mut self, host: &impl Host, over: impl Future<Output = Reply<'static>>) {
         let [part] = &mut self.parts[..] else {
             unreachable!("a command that waits is alone");
         };
-        if let Err(outcome) = part.resolve_ends(core).await {
+        if let Err(outcome) = part.resolve_ends(host).await {
             part.commands.clear();
             part.outcome = outcome;
             return;
@@ -220,7 +289,7 @@ impl Batch {
         let mut last = None;
         let commands = std::mem::take(&mut part.commands);
         let over = async { last = Some(over.await) };
-        let response = core.wait(part.shard.0 as usize, commands, over).await;
+        let response = host.wait(part.shard, commands, over).await;
         part.commands = response.commands;
         part.outcome = match response.outcome {
             Ok(replies) if replies.is_empty() => Ok(vec![last.unwrap_or(Reply::NullArray)]),
@@ -230,13 +299,9 @@ impl Batch {
 
     /// Shows the reply of each command, in their order, and empties the batch. Where the replies had
     /// become too large, the last one shown is `None`.
-    pub(crate) fn take_replies(
-        &mut self,
-        buffers: &Buffers,
-        mut show: impl FnMut(Option<&Reply<'_>>),
-    ) {
+    pub(crate) fn take_replies(&mut self, pool: &Pool, mut show: impl FnMut(Option<&Reply<'_>>)) {
         for part in &mut self.parts {
-            buffers.give_commands(std::mem::take(&mut part.commands));
+            Pool::give(&pool.commands, std::mem::take(&mut part.commands));
         }
         let len = std::mem::take(&mut self.len);
         self.size_bytes = 0;
@@ -274,12 +339,30 @@ impl Batch {
     }
 
     fn take_planned_replies(&mut self, mut show: impl FnMut(Option<&Reply<'_>>)) {
+        let may_have_run = |part: &&Part| {
+            !part
+                .outcome
+                .as_ref()
+                .is_err_and(|refusal| refusals::is_certain(*refusal))
+        };
+        let last_write = self
+            .parts
+            .iter()
+            .filter(may_have_run)
+            .map(|part| part.last_write)
+            .max();
         let mut parts = Vec::with_capacity(self.parts.len());
         for part in self.parts.drain(..) {
             self.part_of[part.shard.0 as usize] = 0;
             parts.push((part.shard, part.outcome.map(Vec::into_iter)));
         }
-        for planned in self.plan.drain(..) {
+        for (position, planned) in self.plan.drain(..).enumerate() {
+            let refused =
+                |refusal| match refusals::is_certain(refusal) && Some(position) < last_write {
+                    true => refusals::OVERTAKEN,
+                    false => refusals::reply(refusal),
+                };
+            let or_refusal = |reply: Result<_, _>| reply.unwrap_or_else(refused);
             let reply = match planned {
                 Planned::One(part) => next(&mut parts[usize::from(part)]).map(or_refusal),
                 Planned::Walk(part) => {
@@ -287,7 +370,7 @@ impl Batch {
                     let reply = next(part).map(or_refusal);
                     reply.map(|reply| split::next_cursor(reply, part.0, self.shards))
                 }
-                Planned::Several(several) => several.gather(&mut parts),
+                Planned::Several(several) => several.gather(&mut parts).map(or_refusal),
             };
             show(reply.as_ref());
             if reply.is_none() {
@@ -311,12 +394,8 @@ fn next(part: &mut Outcome) -> Option<Result<Reply<'static>, Refusal>> {
     }
 }
 
-fn or_refusal(reply: Result<Reply<'static>, Refusal>) -> Reply<'static> {
-    reply.unwrap_or_else(refusals::reply)
-}
-
 impl Several {
-    fn gather(self, parts: &mut [Outcome]) -> Option<Reply<'static>> {
+    fn gather(self, parts: &mut [Outcome]) -> Option<Result<Reply<'static>, Refusal>> {
         let (mut replies, mut refused) = (Vec::with_capacity(self.of.len()), Vec::new());
         for (part, places) in self.of {
             match next(&mut parts[usize::from(part)])? {
@@ -325,7 +404,7 @@ impl Several {
             }
         }
         Some(if refused.is_empty() {
-            self.gather.gather(replies, self.random)
+            Ok(self.gather.gather(replies, self.random))
         } else {
             refusals::reply_to_parts(&refused, self.writes && !replies.is_empty())
         })
@@ -333,10 +412,12 @@ impl Several {
 }
 
 impl Part {
-    fn new(shard: ShardId, buffers: &Buffers) -> Part {
+    fn new(shard: ShardId, pool: &Pool) -> Part {
         Part {
             shard,
-            commands: buffers.take_commands(),
+            commands: pool.commands.borrow_mut().pop().unwrap_or_default(),
+            last_write: 0,
+            is_incomplete: false,
             outcome: Ok(Vec::new()),
         }
     }
@@ -347,7 +428,7 @@ impl Part {
     /// The outcome, if that is known by then.
     async fn resolve_ends(
         &mut self,
-        core: &Core,
+        host: &impl Host,
     ) -> Result<(), Result<Vec<Reply<'static>>, Refusal>> {
         let (command, db, args) = self.commands.call();
         let open = Wait::of(command, &args).map_or(Vec::new(), |wait| wait.open_ends(&args));
@@ -357,7 +438,7 @@ impl Part {
         let mut keys: Vec<&[u8]> = vec![ENDS.spec.name.as_bytes()];
         keys.extend(open.iter().map(|(key, _)| args[*key]));
         let ends = Commands::at_once(&ENDS, db, &keys);
-        let response = core.submit(self.shard.0 as usize, ends).await;
+        let response = host.submit(self.shard, ends).await;
         let replies = response.outcome.map_err(Err)?;
         let Some(Reply::Array(ids)) = replies.first() else {
             return Err(Ok(replies));
@@ -374,9 +455,23 @@ impl Part {
         Ok(())
     }
 
-    async fn submit(&mut self, core: &Core) {
+    /// See [`libraries`].
+    async fn change_libraries(&mut self, host: &impl Host, shards: u32) {
+        self.commands
+            .push(&ADVANCE, Db::default(), &[ADVANCE.spec.name.as_bytes()]);
+        self.submit(host).await;
+        if let Ok([reply, state]) = self.outcome.as_deref_mut()
+            && !libraries::distribute(host, state, (1..shards).map(ShardId)).await
+            && !reply.is_error()
+        {
+            *reply = refusals::LIBRARIES_PENDING;
+            self.is_incomplete = true;
+        }
+    }
+
+    async fn submit(&mut self, host: &impl Host) {
         let commands = std::mem::take(&mut self.commands);
-        let response = core.submit(self.shard.0 as usize, commands).await;
+        let response = host.submit(self.shard, commands).await;
         self.commands = response.commands;
         self.outcome = response.outcome;
     }

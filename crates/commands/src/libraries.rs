@@ -1,0 +1,92 @@
+//! Internal commands that copy function libraries from shard 0 to the other shards (format 2).
+//!
+//! A state is a generation as a little-endian u64, then each library's name and source, each with its length as a u32.
+
+use std::collections::BTreeMap;
+
+use base::field::{DecodeError, Fields, put_record, put_u64};
+use keyspace::Keyspace;
+
+use crate::argument::{Outcome, SYNTAX};
+use crate::spec::{Flags, Spec};
+use crate::table::writes;
+use crate::{Command, CommandId, Handler, Reply, WriteContext};
+
+const fn internal(id: u16, name: &'static str, flags: Flags, handler: Handler) -> Command {
+    Command {
+        id: CommandId(id),
+        spec: Spec {
+            name,
+            arity: -1,
+            flags,
+            ..Spec::EMPTY
+        },
+        handler,
+    }
+}
+
+/// Starts a new generation on shard 0, above the u64 in its argument if there is one, and returns its state.
+pub static ADVANCE: Command = internal(400, "libraries-advance", Flags::WRITE, writes!(advance));
+/// Replaces all libraries with the state in its argument, if that has a later generation.
+pub static ADOPT: Command = internal(401, "libraries-adopt", Flags::WRITE, writes!(adopt));
+/// Returns the state.
+pub static STATE: Command = internal(
+    402,
+    "libraries-state",
+    READ,
+    Handler::Read(|keyspace, _, _| state(keyspace)),
+);
+/// Returns the generation as an integer.
+pub static GENERATION: Command = internal(
+    403,
+    "libraries-generation",
+    READ,
+    Handler::Read(|keyspace, _, _| Reply::Integer(keyspace.libraries_generation() as i64)),
+);
+
+const READ: Flags = Flags::READONLY.with(Flags::FAST);
+
+pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
+    [&ADVANCE, &ADOPT, &STATE, &GENERATION]
+        .into_iter()
+        .find(|command| command.id == id)
+}
+
+fn state(keyspace: &Keyspace) -> Reply<'static> {
+    let mut out = Vec::new();
+    put_u64(&mut out, keyspace.libraries_generation());
+    for (name, source) in keyspace.libraries() {
+        put_record(&mut out, |out| out.extend_from_slice(name));
+        put_record(&mut out, |out| out.extend_from_slice(source));
+    }
+    Reply::Bulk(out.into())
+}
+
+fn advance(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let floor = args
+        .get(1)
+        .map_or(Ok(0), |floor| Fields(floor).u64("floor"))
+        .map_err(|_| SYNTAX)?;
+    // With the time in it, a generation that was lost in a power failure is not used again.
+    let next = keyspace
+        .libraries_generation()
+        .max(floor)
+        .max(context.stamp.millis())
+        .saturating_add(1);
+    keyspace.adopt_libraries(next, keyspace.libraries().clone());
+    Ok(state(keyspace))
+}
+
+fn adopt(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
+    let decode = |mut fields: Fields<'_>| -> Result<_, DecodeError> {
+        let (generation, mut libraries) = (fields.u64("generation")?, BTreeMap::new());
+        while !fields.rest().is_empty() {
+            let name = fields.record("name")?.rest().to_vec();
+            libraries.insert(name, fields.record("source")?.rest().into());
+        }
+        Ok((generation, libraries))
+    };
+    let (generation, libraries) = decode(Fields(args.get(1).ok_or(SYNTAX)?)).map_err(|_| SYNTAX)?;
+    keyspace.adopt_libraries(generation, libraries);
+    Ok(Reply::Ok)
+}

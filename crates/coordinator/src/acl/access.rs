@@ -1,0 +1,141 @@
+//! The user of one connection, and the check of each of its commands.
+
+use std::sync::Arc;
+
+use commands::permission::{Denied, refused_option};
+use commands::{Command, Flags, Reply, Spec};
+
+use super::{User, Users};
+use crate::refusals::text;
+
+/// See the module.
+pub struct Access {
+    user: Arc<User>,
+    /// The [`Users::version`] at which `user` was looked up.
+    version: u64,
+    authenticated: bool,
+    unrestricted: bool,
+    denial: Option<Box<Denial>>,
+}
+
+/// A failed check, for `ACL LOG`.
+pub struct Denial {
+    /// `command`, `key` or `channel`.
+    pub reason: &'static str,
+    /// Its name.
+    pub object: Vec<u8>,
+}
+
+impl Access {
+    pub(crate) fn new(users: &Users) -> Access {
+        let version = users.version();
+        let user = users.default_user();
+        Access {
+            authenticated: user.is_open(),
+            unrestricted: user.is_unrestricted(),
+            user,
+            version,
+            denial: None,
+        }
+    }
+
+    /// The user.
+    pub fn user(&self) -> &User {
+        &self.user
+    }
+
+    /// Whether the client has authenticated, or need not.
+    #[inline]
+    pub fn is_authenticated(&self) -> bool {
+        self.authenticated
+    }
+
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.unrestricted
+    }
+
+    /// Switches to a user. Wrong credentials return false and change nothing.
+    pub fn authenticate(&mut self, users: &Users, name: &str, password: &[u8]) -> bool {
+        let Some(user) = users.get(name).filter(|user| user.accepts(password)) else {
+            return false;
+        };
+        self.authenticated = true;
+        self.set_user(user);
+        true
+    }
+
+    /// Picks up changes of the user; call it before each round. Returns false if the user was deleted.
+    #[inline]
+    pub fn refresh(&mut self, users: &Users) -> bool {
+        // Read before the lookup, so that no change in between is missed.
+        let version = users.version();
+        if version != self.version {
+            let Some(user) = users.get(self.user.name()) else {
+                return false;
+            };
+            self.version = version;
+            self.set_user(user);
+        }
+        true
+    }
+
+    fn set_user(&mut self, user: Arc<User>) {
+        self.authenticated |= user.is_open();
+        self.unrestricted = user.is_unrestricted();
+        self.user = user;
+    }
+
+    /// Checks a call; `spec` is the result of [`Spec::check`].
+    ///
+    /// # Errors
+    /// `NOAUTH` or `NOPERM`; see also [`Access::take_denial`].
+    #[inline]
+    pub fn check(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply<'static>> {
+        if !self.authenticated && !spec.flags.contains(Flags::NO_AUTH) {
+            return Err(text("NOAUTH Authentication required."));
+        }
+        if self.unrestricted {
+            Ok(())
+        } else {
+            self.check_rules(spec, args)
+        }
+    }
+
+    #[cold]
+    fn check_rules(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply<'static>> {
+        let (reason, object) = match self.user.check(spec, args) {
+            Ok(()) => return Ok(()),
+            Err(Denied::Command) => ("command", spec.name.as_bytes()),
+            Err(Denied::Key(position)) => ("key", args[position]),
+            Err(Denied::Channel(position)) => ("channel", args[position]),
+            Err(Denied::Pattern(option)) => {
+                return Err(Reply::Error(refused_option(option).into()));
+            }
+        };
+        self.denial = Some(Box::new(Denial {
+            reason,
+            object: object.to_vec(),
+        }));
+        let action = match reason {
+            "command" => format!("run the '{}' command", spec.name),
+            _ => format!("access one of the {reason}s used as arguments"),
+        };
+        Err(Reply::error(format_args!(
+            "NOPERM this user has no permissions to {action}"
+        )))
+    }
+
+    /// The last denial, once.
+    pub fn take_denial(&mut self) -> Option<Box<Denial>> {
+        self.denial.take()
+    }
+
+    /// For a restricted user's script: the command that wraps it, and the permissions by which every replica checks its calls.
+    #[inline]
+    pub(crate) fn guard(&self, command: &Command) -> Option<(&'static Command, Vec<u8>)> {
+        if self.unrestricted {
+            return None;
+        }
+        Some((commands::guard_of(command)?, self.user.encode_permissions()))
+    }
+}

@@ -1,0 +1,110 @@
+//! The coordinator's interfaces to its node.
+
+use std::future::poll_fn;
+use std::ops::Deref;
+use std::task::Poll;
+
+use base::{Clock, Db, Format, ShardId};
+use commands::{Command, Reply};
+use keyspace::{Keyspace, Settings};
+use node::ReadView;
+use shard::{Commands, Response};
+
+use crate::refusals;
+
+/// The shard whose log orders cluster-wide state.
+pub(crate) const META: ShardId = ShardId(0);
+
+/// The guarantee that a local read needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// The replica holds the lease.
+    Linearizable,
+    /// The replica may lag, but its data may be served (`READONLY`).
+    Stale,
+    /// None: the result is never shown to a client.
+    Estimate,
+}
+
+/// A local keyspace, borrowed for reads.
+pub type View<'r, R> = ReadView<'r, <R as Replicas>::Guard<'r>, <R as Replicas>::Clock>;
+
+/// The state of this node that is available without waiting.
+pub trait Replicas {
+    /// Keeps writes away from a keyspace.
+    type Guard<'r>: Deref<Target = Keyspace>
+    where
+        Self: 'r;
+    /// The clock of leases and expiry.
+    type Clock: Clock;
+
+    /// The number of shards; 0 until the node has joined a cluster.
+    fn shards(&self) -> u32;
+    /// The reason why there are no shards.
+    fn unavailable(&self) -> String;
+    /// The format in use.
+    fn format(&self) -> Format;
+    /// Whether this node leads the shard.
+    fn leads(&self, shard: ShardId) -> bool;
+    /// Whether this node knows a leader of the shard.
+    fn has_leader(&self, shard: ShardId) -> bool;
+    /// The shard's keyspace, if the local replica can give that guarantee now.
+    fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>>;
+    /// A seed for a read that picks at random.
+    fn random(&self) -> u64;
+}
+
+/// Carries requests to shards and messages to other nodes.
+pub trait Host {
+    /// Runs the commands at the shard's leader.
+    fn submit(&self, shard: ShardId, commands: Commands) -> impl Future<Output = Response>;
+
+    /// Runs one blocking command until it is served or `timeout` resolves; in the second case the response has no reply.
+    /// Dropping the future cancels the command.
+    fn wait(
+        &self,
+        shard: ShardId,
+        commands: Commands,
+        timeout: impl Future<Output = ()>,
+    ) -> impl Future<Output = Response>;
+
+    /// Sends an encoded [`Message`](crate::message::Message) to all connected nodes at once. Resolves to the answers that arrived.
+    fn broadcast(&self, message: &[u8]) -> impl Future<Output = Vec<Vec<u8>>>;
+
+    /// Puts settings in force on this node, unless it has newer ones.
+    fn adopt_settings(&self, settings: Settings);
+}
+
+/// Runs one internal command. `args` lacks its name. A refusal becomes an error reply.
+pub(crate) async fn call(
+    host: &impl Host,
+    shard: ShardId,
+    command: &Command,
+    args: &[&[u8]],
+) -> Reply<'static> {
+    let args = [&[command.spec.name.as_bytes()], args].concat();
+    let commands = Commands::at_once(command, Db::default(), &args);
+    match host.submit(shard, commands).await.outcome {
+        Ok(mut replies) => replies.pop().unwrap_or(Reply::Null),
+        Err(refusal) => refusals::reply(refusal),
+    }
+}
+
+/// Runs futures concurrently; the outputs are in the order of completion.
+pub(crate) async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
+    let mut pending: Vec<_> = futures.map(Box::pin).collect();
+    let mut outputs = Vec::new();
+    poll_fn(|context| {
+        pending.retain_mut(|future| {
+            let polled = future.as_mut().poll(context);
+            polled.map(|output| outputs.push(output)).is_pending()
+        });
+        if pending.is_empty() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    })
+    .await;
+    outputs
+}

@@ -1,0 +1,32 @@
+//! The request path between front ends and shards: access checks, routing, order per connection, transactions, local reads,
+//! multi-shard commands and cluster-wide changes.
+//!
+//! A front end keeps one [`Session`] per connection and repeats these steps:
+//! 1. Start a [`Round`] and pass it the commands that have arrived, each after [`acl::Access::check`]. Reads under a lease
+//!    return their reply at once; everything else is added to the round's [`Batch`].
+//! 2. [`Batch::submit`] sends each shard its part and waits. A connection has at most one batch in flight, which keeps its
+//!    commands in order.
+//! 3. [`Session::complete`] yields the replies in order. If a shard refused its part, the [`Fence`] refuses the rest of the
+//!    pipeline.
+//!
+//! This crate does no I/O and reads no clock. It reaches its node through [`Replicas`] and [`Host`], which the runtime and the
+//! simulator implement, and its futures wait for nothing else.
+
+pub mod acl;
+mod batch;
+mod fence;
+mod host;
+pub mod libraries;
+pub mod message;
+pub mod refusals;
+mod round;
+mod session;
+pub mod settings;
+mod transaction;
+
+pub use batch::{Batch, Pool};
+pub use fence::{Fence, Hold};
+pub use host::{Freshness, Host, Replicas, View};
+pub use round::{Round, Taken};
+pub use session::{Replies, Session};
+pub use transaction::LocalCall;

@@ -1,0 +1,90 @@
+//! Keeps function libraries equal on all shards.
+//!
+//! A change runs on shard 0 alone, and the same log entry starts a new generation. Every other shard then adopts the complete
+//! set of that generation, unless it has a later one. So concurrent changes end in shard 0's order everywhere. [`Repair`]
+//! finishes the work of a node that died halfway, or that could not reach a shard.
+
+use std::time::Duration;
+
+use base::{Format, ShardId};
+use commands::Reply;
+use commands::libraries::{ADOPT, ADVANCE, GENERATION, STATE};
+
+use crate::host::{META, call, join_all};
+use crate::{Freshness, Host, Replicas};
+
+/// Sends shard 0's reply to [`ADVANCE`] or [`STATE`] to these shards. Returns whether all adopted it.
+pub(crate) async fn distribute(
+    host: &impl Host,
+    state: &Reply<'_>,
+    shards: impl Iterator<Item = ShardId>,
+) -> bool {
+    let Reply::Bulk(state) = state else {
+        return false;
+    };
+    let args = [&state[..]];
+    let replies = join_all(shards.map(|shard| call(host, shard, &ADOPT, &args))).await;
+    replies.iter().all(|reply| *reply == Reply::Ok)
+}
+
+/// A comparison of the shards that this node leads with shard 0.
+pub struct Repair {
+    generations: Vec<(ShardId, u64)>,
+    has_libraries: bool,
+}
+
+impl Repair {
+    /// The pause between two runs.
+    pub const INTERVAL: Duration = Duration::from_secs(1);
+
+    /// `None` if there is nothing to compare.
+    pub fn prepare(replicas: &impl Replicas) -> Option<Repair> {
+        if replicas.shards() < 2 || replicas.format() == Format::V1 {
+            return None;
+        }
+        let mut repair = Repair {
+            generations: Vec::new(),
+            has_libraries: false,
+        };
+        for shard in (0..replicas.shards())
+            .map(ShardId)
+            .filter(|shard| replicas.leads(*shard))
+        {
+            if let Some(view) = replicas.read(shard, Freshness::Estimate) {
+                repair
+                    .generations
+                    .push((shard, view.libraries_generation()));
+                repair.has_libraries |= !view.libraries().is_empty();
+            }
+        }
+        (!repair.generations.is_empty()).then_some(repair)
+    }
+
+    /// Updates the shards that differ. After a failure the next run tries again.
+    pub async fn run(mut self, host: &impl Host) {
+        let Reply::Integer(current) = call(host, META, &GENERATION, &[]).await else {
+            return;
+        };
+        let current = current as u64;
+        let highest = self
+            .generations
+            .iter()
+            .map(|(_, generation)| *generation)
+            .max()
+            .unwrap_or(0);
+        // Libraries of format 1 have no generation and may differ between shards. A shard is ahead only if shard 0 has lost
+        // entries, when a majority lost power without `fsync = always`.
+        let state = if highest > current || current == 0 && self.has_libraries {
+            call(host, META, &ADVANCE, &[&highest.to_le_bytes()]).await
+        } else {
+            self.generations
+                .retain(|(_, generation)| *generation < current);
+            if self.generations.is_empty() {
+                return;
+            }
+            call(host, META, &STATE, &[]).await
+        };
+        let shards = self.generations.iter().map(|(shard, _)| *shard);
+        distribute(host, &state, shards.filter(|shard| *shard != META)).await;
+    }
+}

@@ -1,0 +1,253 @@
+//! Messages between nodes that concern clients and are in no log.
+//!
+//! A message starts with its kind. Integers are little-endian, and a string has its length as a u32 before it. An unknown
+//! message gets an empty answer.
+//!
+//! | kind | fields | answer |
+//! | --- | --- | --- |
+//! | 1 publish | per message: sharded u8, channel, payload | receivers, u32 each |
+//! | 2 names | topic kind u8, then 1 and a pattern, or 0 | the names |
+//! | 3 counts | topic kind u8, names | subscribers, u32 each |
+//! | 64 settings | [`keyspace::Settings::encode`] | empty |
+//! | 65 client | action u8, client id u64 | 1 if it was done, or 0 |
+
+use std::collections::BTreeSet;
+
+use base::field::{Fields, put_record, put_u32, put_u64};
+
+const PUBLISH: u8 = 1;
+const NAMES: u8 = 2;
+const COUNTS: u8 = 3;
+const SETTINGS: u8 = 64;
+const CLIENT: u8 = 65;
+
+/// See the module.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Message<'m> {
+    /// Deliver these in order.
+    Publish(Vec<Published<'m>>),
+    /// List the topics that have subscribers and match the pattern, if there is one.
+    Names(TopicKind, Option<&'m [u8]>),
+    /// Count the subscribers of these topics.
+    Counts(TopicKind, Vec<&'m [u8]>),
+    /// Adopt these encoded settings.
+    Settings(&'m [u8]),
+    /// Act on the client with this id.
+    Client(ClientAction, u64),
+}
+
+/// A Pub/Sub message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Published<'m> {
+    /// Whether it is for SSUBSCRIBE.
+    pub sharded: bool,
+    /// The channel.
+    pub channel: &'m [u8],
+    /// The payload.
+    pub text: &'m [u8],
+}
+
+/// A namespace of subscriptions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TopicKind {
+    /// SUBSCRIBE.
+    Channel,
+    /// PSUBSCRIBE.
+    Pattern,
+    /// SSUBSCRIBE.
+    Shard,
+}
+
+impl TopicKind {
+    /// In the order of their numbers.
+    pub const ALL: [TopicKind; 3] = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard];
+}
+
+/// An action on a client of another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientAction {
+    /// End its blocking command as if by timeout.
+    EndWait,
+    /// End its blocking command with an error.
+    Unblock,
+    /// Close its connection.
+    Kill,
+}
+
+impl<'m> Message<'m> {
+    /// The bytes to broadcast.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        match self {
+            Message::Publish(messages) => {
+                out.push(PUBLISH);
+                for message in messages {
+                    out.push(u8::from(message.sharded));
+                    put_strings([message.channel, message.text], &mut out);
+                }
+            }
+            Message::Names(kind, pattern) => {
+                out.extend([NAMES, *kind as u8, u8::from(pattern.is_some())]);
+                put_strings(pattern, &mut out);
+            }
+            Message::Counts(kind, names) => {
+                out.extend([COUNTS, *kind as u8]);
+                put_strings(names, &mut out);
+            }
+            Message::Settings(settings) => out = [&[SETTINGS], *settings].concat(),
+            Message::Client(action, id) => {
+                out.extend([CLIENT, *action as u8]);
+                put_u64(&mut out, *id);
+            }
+        }
+        out
+    }
+
+    /// `None` if the bytes are malformed or of a later version.
+    pub fn decode(bytes: &'m [u8]) -> Option<Message<'m>> {
+        let topic = |kind: &u8| TopicKind::ALL.get(usize::from(*kind)).copied();
+        Some(match bytes {
+            [PUBLISH, rest @ ..] => {
+                let (mut fields, mut messages) = (Fields(rest), Vec::new());
+                while let Ok(sharded) = fields.u8("flag") {
+                    let (channel, text) = (string(&mut fields)?, string(&mut fields)?);
+                    messages.push(Published {
+                        sharded: sharded != 0,
+                        channel,
+                        text,
+                    });
+                }
+                Message::Publish(messages)
+            }
+            [NAMES, kind, 0, ..] => Message::Names(topic(kind)?, None),
+            [NAMES, kind, _, rest @ ..] => {
+                Message::Names(topic(kind)?, Some(strings(rest).next()?))
+            }
+            [COUNTS, kind, rest @ ..] => Message::Counts(topic(kind)?, strings(rest).collect()),
+            [SETTINGS, settings @ ..] => Message::Settings(settings),
+            [CLIENT, action, id @ ..] => {
+                let actions = [
+                    ClientAction::EndWait,
+                    ClientAction::Unblock,
+                    ClientAction::Kill,
+                ];
+                Message::Client(
+                    *actions.get(usize::from(*action))?,
+                    u64::from_le_bytes(id.try_into().ok()?),
+                )
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// The answer to [`Message::Publish`] and [`Message::Counts`].
+pub fn encode_counts(counts: impl Iterator<Item = usize>) -> Vec<u8> {
+    let mut out = Vec::new();
+    counts.for_each(|count| put_u32(&mut out, u32::try_from(count).unwrap_or(u32::MAX)));
+    out
+}
+
+/// Adds such an answer to `sums`.
+pub fn add_counts(answer: &[u8], sums: &mut [i64]) {
+    for (sum, count) in sums.iter_mut().zip(answer.as_chunks::<4>().0) {
+        *sum += i64::from(u32::from_le_bytes(*count));
+    }
+}
+
+/// The answer to [`Message::Names`].
+pub fn encode_names(names: &BTreeSet<Vec<u8>>) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_strings(names, &mut out);
+    out
+}
+
+/// Adds such an answer to `names`.
+pub fn add_names(answer: &[u8], names: &mut BTreeSet<Vec<u8>>) {
+    names.extend(strings(answer).map(<[u8]>::to_vec));
+}
+
+/// The answer to [`Message::Client`].
+pub fn encode_done(is_done: bool) -> Vec<u8> {
+    vec![u8::from(is_done)]
+}
+
+fn put_strings(strings: impl IntoIterator<Item = impl AsRef<[u8]>>, out: &mut Vec<u8>) {
+    for string in strings {
+        put_record(out, |out| out.extend_from_slice(string.as_ref()));
+    }
+}
+
+fn string<'b>(fields: &mut Fields<'b>) -> Option<&'b [u8]> {
+    Some(fields.record("string").ok()?.rest())
+}
+
+fn strings(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut fields = Fields(bytes);
+    std::iter::from_fn(move || string(&mut fields))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_have_the_bytes_of_format_1() {
+        let published = Published {
+            sharded: true,
+            channel: b"c",
+            text: b"tx",
+        };
+        let cases: [(Message<'_>, &[u8]); 6] = [
+            (
+                Message::Publish(vec![published]),
+                b"\x01\x01\x01\0\0\0c\x02\0\0\0tx",
+            ),
+            (Message::Names(TopicKind::Pattern, None), b"\x02\x01\0"),
+            (
+                Message::Names(TopicKind::Shard, Some(b"*")),
+                b"\x02\x02\x01\x01\0\0\0*",
+            ),
+            (
+                Message::Counts(TopicKind::Channel, vec![b"a", b""]),
+                b"\x03\0\x01\0\0\0a\0\0\0\0",
+            ),
+            (Message::Settings(b"xy"), b"\x40xy"),
+            (
+                Message::Client(ClientAction::Kill, 7),
+                b"\x41\x02\x07\0\0\0\0\0\0\0",
+            ),
+        ];
+        for (message, bytes) in cases {
+            assert_eq!(message.encode(), bytes);
+            assert_eq!(Message::decode(bytes), Some(message));
+        }
+    }
+
+    #[test]
+    fn unknown_and_truncated_messages_are_rejected() {
+        let cases: [&[u8]; 5] = [
+            b"",
+            b"\x4d\x01",
+            b"\x02\x09\0",
+            b"\x41\x09\0\0\0\0\0\0\0\0",
+            b"\x01\0\x01\0\0\0c\x02\0\0\0t",
+        ];
+        for bytes in cases {
+            assert_eq!(Message::decode(bytes), None, "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn answers_are_added_up() {
+        let mut sums = [1, 2];
+        add_counts(&encode_counts([1, usize::MAX].into_iter()), &mut sums);
+        add_counts(&[5, 0, 0, 0, 1], &mut sums);
+        assert_eq!(sums, [7, 2 + i64::from(u32::MAX)]);
+        let (sent, mut names) = ([b"".to_vec(), b"one".to_vec()].into(), BTreeSet::new());
+        let answer = encode_names(&sent);
+        add_names(&answer, &mut names);
+        add_names(&answer[..9], &mut names);
+        assert_eq!(names, sent);
+    }
+}

@@ -1,0 +1,567 @@
+//! One pass over the commands that have arrived on a connection: each is answered locally or added to the batch.
+//!
+//! A read runs locally if the replica holds the lease and no earlier command waits. Consecutive reads of a shard share one
+//! view, whose lease is checked again before any of their replies may be sent. If it has ended, the front end rewinds to the
+//! first of them, and they are batched instead. No two views are held at once: each shard may have a writer that waits for the
+//! other's reader.
+
+use base::{Db, Format, ShardId};
+use commands::blocking::Wait;
+use commands::split::{self, Gather, Part, Route};
+use commands::transaction::{EXEC, WATCH};
+use commands::{
+    Command, Flags, Handler, ReadContext, Reply, SHORT_BYTES, Spec, effort, hangs_on_clock,
+};
+use keyspace::{Keyspace, NoTouch};
+
+use crate::batch::Kind;
+use crate::host::META;
+use crate::refusals::{self, text};
+use crate::transaction::Transaction;
+use crate::{Batch, Freshness, LocalCall, Pool, Replicas, Session, View};
+
+/// The limit of one command or transaction, which must fit into one log entry: the largest value and its key.
+pub(crate) const COMMAND_BYTES: usize = (512 << 20) + (1 << 20);
+/// A batch of this size takes no further commands.
+const BATCH_BYTES: usize = 1 << 20;
+
+type Read = for<'k> fn(&'k Keyspace, &[&[u8]], ReadContext) -> Reply<'k>;
+
+/// The result of passing a command to a round.
+#[derive(Debug)]
+pub enum Taken<'r> {
+    /// Its reply. It must not be sent before [`Round::rewind`] has returned `None`.
+    Reply(Reply<'r>),
+    /// Its reply comes from [`Session::complete`].
+    Batched,
+    /// It was not taken. Stop here, and pass it again after a rewind or in the next round.
+    Later,
+}
+
+/// See the module. `M` marks a position in the front end's input and output.
+pub struct Round<'h, R: Replicas, M> {
+    replicas: &'h R,
+    pool: &'h Pool,
+    shards: u32,
+    batch: Batch,
+    /// The batch takes no further commands.
+    sealed: bool,
+    /// The batch has a command for this shard, which has no leader. Commands for other shards must not overtake it.
+    stalled: Option<ShardId>,
+    reading: Option<Reading<'h, R, M>>,
+    rewind: Option<M>,
+    may_read: bool,
+    /// The estimated cost of the local reads so far.
+    effort: usize,
+    validate: fn(&View<'h, R>) -> bool,
+}
+
+struct Reading<'h, R: Replicas + 'h, M> {
+    shard: ShardId,
+    view: View<'h, R>,
+    stale: bool,
+    since: M,
+}
+
+impl<'h, R: Replicas, M> Round<'h, R, M> {
+    /// `validate` checks the lease after reads: [`node::ReadView::still_valid`].
+    #[inline]
+    pub fn new(replicas: &'h R, pool: &'h Pool, validate: fn(&View<'h, R>) -> bool) -> Self {
+        let shards = replicas.shards();
+        Round {
+            replicas,
+            pool,
+            shards,
+            batch: pool.take_batch(shards),
+            sealed: false,
+            stalled: None,
+            reading: None,
+            rewind: None,
+            may_read: true,
+            effort: 0,
+            validate,
+        }
+    }
+
+    /// Whether the round is over; no further command may be passed then.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.sealed || self.batch.size_bytes() >= BATCH_BYTES
+    }
+
+    /// Whether earlier commands wait for their replies.
+    #[inline]
+    pub fn has_batch(&self) -> bool {
+        !self.batch.is_empty()
+    }
+
+    /// The keyspace that is being read, if all keys are in it: for prefetching.
+    #[inline]
+    pub fn sole_keyspace(&self) -> Option<&Keyspace> {
+        let reading = self.reading.as_ref().filter(|_| self.shards == 1)?;
+        Some(&reading.view)
+    }
+
+    /// Whether all earlier commands have their final replies. Only then may the front end run a command of its own that looks
+    /// at data or changes the session; otherwise that is [`Taken::Later`].
+    pub fn settle(&mut self) -> bool {
+        self.batch.is_empty() && self.end_reading()
+    }
+
+    /// Call this after the last command. If it returns a mark, drop the replies since then and pass those commands again.
+    #[inline]
+    pub fn rewind(&mut self) -> Option<M> {
+        self.end_reading();
+        self.rewind.take()
+    }
+
+    /// The batch to submit, if there is one.
+    #[inline]
+    pub fn finish(mut self, session: &mut Session) -> Option<Batch> {
+        if self.batch.is_empty() {
+            self.pool.give_batch(self.batch);
+            return None;
+        }
+        let no_touch = session.no_touch && self.replicas.format() > Format::V1;
+        self.batch.seal(&session.hang_up, no_touch);
+        if self.shards > 1 {
+            session.written.extend(self.batch.written());
+        }
+        Some(self.batch)
+    }
+
+    /// Puts a reply of the front end in order with the others.
+    pub fn reply(&mut self, reply: Reply<'static>) -> Taken<'static> {
+        if self.batch.is_empty() {
+            return Taken::Reply(reply);
+        }
+        self.batch.push_known(reply);
+        Taken::Batched
+    }
+
+    /// Takes an authorized data command; inside MULTI it is queued. `mark` is the position before it.
+    #[inline]
+    pub fn execute(
+        &mut self,
+        session: &mut Session,
+        command: &'static Command,
+        args: &[&[u8]],
+        mark: M,
+    ) -> Taken<'_> {
+        if let Some(refusal) = self.refusal(session, command.handler.is_write()) {
+            session.abort();
+            return self.reply(refusal);
+        }
+        if let Some(transaction) = &mut session.transaction {
+            let queued = transaction.queue(command, args, self.shards);
+            return self.queued(session, queued);
+        }
+        let (permissions, guarded);
+        let (command, args) = match session.access.guard(command) {
+            None => (command, args),
+            Some((guard, encoded)) => {
+                permissions = encoded;
+                guarded = [&[guard.spec.name.as_bytes(), &permissions], args].concat();
+                (guard, &guarded[..])
+            }
+        };
+        let shard = match (self.shards > 1).then(|| split::route(&command.spec, args, self.shards))
+        {
+            None => META,
+            Some(Route::One(shard)) => shard,
+            Some(Route::Walk(shard)) => return self.scan(session, shard, command, args),
+            Some(Route::Several(parts, gather)) => {
+                return self.split(session, parts, gather, command, args);
+            }
+            Some(Route::Refused(refusal)) => return self.reply(refusal),
+        };
+        if command.spec.flags.contains(Flags::BLOCKING)
+            && let Some(wait) = Wait::of(command, args)
+        {
+            return self.push(
+                shard,
+                command,
+                session.db,
+                args,
+                Some(Kind::Blocking(wait.timeout)),
+            );
+        }
+        if let Some(read) = self.local_read(command)
+            && let Some(context) = self.begin_read(session, shard, command, args, mark)
+        {
+            let reading = self.reading.as_ref().expect("the read has begun");
+            let _no_touch = no_touch(session, command);
+            return Taken::Reply(read(&reading.view, args, context));
+        }
+        if !self.end_reading() {
+            return Taken::Later;
+        }
+        let alone = self.is_long_read(shard, command, session.db, args);
+        self.push(
+            shard,
+            command,
+            session.db,
+            args,
+            alone.then_some(Kind::Plain),
+        )
+    }
+
+    /// `MULTI`.
+    pub fn multi(&mut self, session: &mut Session) -> Taken<'static> {
+        if session.transaction.is_some() {
+            return self.reply(text("ERR MULTI calls can not be nested"));
+        }
+        // A rewind would queue commands twice.
+        if !self.end_reading() {
+            return Taken::Later;
+        }
+        session.transaction = Some(Transaction::new(session.db, &session.watch));
+        self.reply(Reply::Ok)
+    }
+
+    /// Queues a command of the front end, which may select a database for the commands behind it.
+    ///
+    /// # Panics
+    /// Outside MULTI.
+    pub fn queue_local(
+        &mut self,
+        session: &mut Session,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        selects: Option<Db>,
+    ) -> Taken<'static> {
+        let transaction = session.transaction.as_mut().expect("MULTI is open");
+        transaction.db = selects.unwrap_or(transaction.db);
+        let queued = transaction.queue_local(spec, args);
+        self.queued(session, queued)
+    }
+
+    /// `EXEC`. Unless it is refused, also returns the front end's commands. The front end runs them if the reply is an array,
+    /// and inserts their replies; if there are any, the transaction is alone in its batch.
+    pub fn exec(&mut self, session: &mut Session) -> (Taken<'static>, Option<Vec<LocalCall>>) {
+        let Some(transaction) = session.transaction.take() else {
+            return (self.reply(text("ERR EXEC without MULTI")), None);
+        };
+        let (shard, alone) = (
+            transaction.shard.unwrap_or(META),
+            !transaction.calls.is_empty(),
+        );
+        if alone && self.has_batch() || self.stalled.is_some_and(|stalled| stalled != shard) {
+            session.transaction = Some(transaction);
+            return (Taken::Later, None);
+        }
+        let watched = std::mem::take(&mut session.watch).keys;
+        let commands = match transaction.authorized(&mut session.access) {
+            Err(refusal) => return (self.reply(refusals::exec_aborted(&refusal)), None),
+            Ok(_) if transaction.aborted => {
+                let aborted = text("EXECABORT Transaction discarded because of previous errors.");
+                return (self.reply(aborted), None);
+            }
+            Ok(commands) => commands,
+        };
+        if session.fence.is_raised()
+            && let Some(refusal) = session.fence.refusal(true)
+        {
+            return (self.reply(refusal), None);
+        }
+        if commands.is_empty() && watched.is_empty() {
+            return (
+                self.reply(Reply::Array(Vec::new())),
+                Some(transaction.calls),
+            );
+        }
+        self.enter(shard);
+        self.sealed = alone;
+        let args = [EXEC.spec.name.as_bytes(), watched.bytes(), &commands];
+        self.batch.push(shard, &EXEC, session.db, &args, self.pool);
+        (Taken::Batched, Some(transaction.calls))
+    }
+
+    /// `WATCH`.
+    pub fn watch(&mut self, session: &mut Session, args: &[&[u8]]) -> Taken<'static> {
+        if session.transaction.is_some() {
+            return self.reply(text("ERR WATCH inside MULTI is not allowed"));
+        }
+        if !self.settle() {
+            return Taken::Later;
+        }
+        if let Some(refusal) = self.refusal(session, false) {
+            return self.reply(refusal);
+        }
+        match session.watch.begin(session.db, args, self.shards) {
+            Ok(shard) => self.push(shard, &WATCH, session.db, args, Some(Kind::Plain)),
+            Err(refusal) => self.reply(refusal),
+        }
+    }
+
+    fn queued(
+        &mut self,
+        session: &mut Session,
+        queued: Result<(), Reply<'static>>,
+    ) -> Taken<'static> {
+        if queued.is_err() {
+            session.abort();
+        }
+        self.reply(queued.err().unwrap_or(Reply::Queued))
+    }
+
+    /// The reply to a data command that no shard may take now.
+    #[inline]
+    fn refusal(&self, session: &mut Session, is_write: bool) -> Option<Reply<'static>> {
+        if session.fence.is_raised() {
+            return session.fence.refusal(is_write);
+        }
+        (self.shards == 0).then(|| {
+            let refusal = refusals::no_shards(&self.replicas.unavailable());
+            session.fence.raise(refusal.clone());
+            refusal
+        })
+    }
+
+    /// Adds a command for one shard to the batch; with `alone`, to a batch of its own.
+    #[inline]
+    fn push(
+        &mut self,
+        shard: ShardId,
+        command: &Command,
+        db: Db,
+        args: &[&[u8]],
+        alone: Option<Kind>,
+    ) -> Taken<'static> {
+        self.admit(Some(shard), args, alone).unwrap_or_else(|| {
+            self.batch.push(shard, command, db, args, self.pool);
+            Taken::Batched
+        })
+    }
+
+    /// `None` if a command for this shard, or for several, joins the batch.
+    #[inline]
+    fn admit(
+        &mut self,
+        shard: Option<ShardId>,
+        args: &[&[u8]],
+        alone: Option<Kind>,
+    ) -> Option<Taken<'static>> {
+        let overtakes = self.stalled.is_some() && self.stalled != shard;
+        if !self.end_reading() || overtakes || alone.is_some() && self.has_batch() {
+            return Some(Taken::Later);
+        }
+        if size_bytes(args) > COMMAND_BYTES {
+            return Some(self.reply(refusals::TOO_LARGE));
+        }
+        if let Some(kind) = alone {
+            self.sealed = true;
+            self.batch.kind = kind;
+        }
+        if let Some(shard) = shard {
+            self.enter(shard);
+        }
+        None
+    }
+
+    #[inline]
+    fn enter(&mut self, shard: ShardId) {
+        if self.shards > 1 && !self.batch.has_part(shard) && !self.replicas.has_leader(shard) {
+            self.stalled = Some(shard);
+        }
+    }
+
+    /// A SCAN whose cursor points into `shard`.
+    fn scan(
+        &mut self,
+        session: &Session,
+        shard: ShardId,
+        command: &'static Command,
+        args: &[&[u8]],
+    ) -> Taken<'static> {
+        if self.end_reading()
+            && let Some(reply) = self.read_once(session, shard, command, args)
+        {
+            return Taken::Reply(split::next_cursor(reply, shard, self.shards));
+        }
+        self.admit(Some(shard), args, None).unwrap_or_else(|| {
+            self.batch
+                .push_scan(shard, command, session.db, args, self.pool);
+            Taken::Batched
+        })
+    }
+
+    /// A command for several shards.
+    fn split(
+        &mut self,
+        session: &Session,
+        parts: Vec<Part<'_>>,
+        gather: Gather,
+        command: &'static Command,
+        args: &[&[u8]],
+    ) -> Taken<'static> {
+        if command.spec.name == "function" && self.replicas.format() > Format::V1 {
+            let spec = command.spec.subcommand(args[1]);
+            let changes = spec.is_some_and(|spec| spec.flags.contains(Flags::WRITE));
+            return self.push(
+                META,
+                command,
+                session.db,
+                args,
+                changes.then_some(Kind::Libraries),
+            );
+        }
+        if !self.end_reading() {
+            return Taken::Later;
+        }
+        let random = self.replicas.random();
+        // Checking all leases first is cheaper than reads that are thrown away.
+        let readable = |part: &Part<'_>| self.view(session, part.shard).is_some();
+        let read = |part: &Part<'_>| {
+            let reply = self.read_once(session, part.shard, command, &part.args)?;
+            Some((part.places.clone(), reply))
+        };
+        if self.local_read(command).is_some()
+            && parts.iter().all(readable)
+            && let Some(replies) = parts.iter().map(read).collect()
+        {
+            return Taken::Reply(gather.gather(replies, random));
+        }
+        let alone = parts.iter().any(|part| {
+            !self.replicas.has_leader(part.shard)
+                || self.is_long_read(part.shard, command, session.db, &part.args)
+        });
+        self.admit(None, args, alone.then_some(Kind::Plain))
+            .unwrap_or_else(|| {
+                self.batch
+                    .push_several(parts, gather, command, session.db, random, self.pool);
+                Taken::Batched
+            })
+    }
+
+    /// Such a read goes alone: batched with a write, it would run while that is applied and hold up the shard.
+    #[inline]
+    fn is_long_read(&self, shard: ShardId, command: &Command, db: Db, args: &[&[u8]]) -> bool {
+        if command.handler.is_write() || command.spec.flags.contains(Flags::FAST) {
+            return false;
+        }
+        let view = self.replicas.read(shard, Freshness::Estimate);
+        view.is_some_and(|view| effort(&command.spec, args, &view, db) > SHORT_BYTES)
+    }
+
+    /// The command's handler, if it is a read that need not wait for earlier commands.
+    #[inline]
+    fn local_read(&self, command: &Command) -> Option<Read> {
+        match command.handler {
+            Handler::Read(read) if self.may_read && self.batch.is_empty() => Some(read),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    fn view(&self, session: &Session, shard: ShardId) -> Option<View<'h, R>> {
+        let freshness = if session.stale {
+            Freshness::Stale
+        } else {
+            Freshness::Linearizable
+        };
+        self.replicas.read(shard, freshness)
+    }
+
+    /// Opens or keeps the shard's view; `None` if the read cannot run locally.
+    #[inline]
+    fn begin_read(
+        &mut self,
+        session: &Session,
+        shard: ShardId,
+        command: &Command,
+        args: &[&[u8]],
+        since: M,
+    ) -> Option<ReadContext> {
+        if self
+            .reading
+            .as_ref()
+            .is_none_or(|reading| reading.shard != shard)
+        {
+            if !self.end_reading() {
+                return None;
+            }
+            let view = self.view(session, shard)?;
+            self.reading = Some(Reading {
+                shard,
+                view,
+                stale: session.stale,
+                since,
+            });
+        }
+        let view = &self.reading.as_ref()?.view;
+        let context = self.context(session, view);
+        if !session.stale {
+            self.effort = add_effort(self.effort, command, args, view, context)?;
+        }
+        Some(context)
+    }
+
+    /// Runs one read with a view of its own; `None` if it cannot run locally.
+    fn read_once(
+        &self,
+        session: &Session,
+        shard: ShardId,
+        command: &Command,
+        args: &[&[u8]],
+    ) -> Option<Reply<'static>> {
+        let read = self.local_read(command)?;
+        let view = self.view(session, shard)?;
+        let context = self.context(session, &view);
+        if !session.stale {
+            add_effort(0, command, args, &view, context)?;
+        }
+        let _no_touch = no_touch(session, command);
+        let reply = read(&view, args, context).into_owned();
+        (session.stale || (self.validate)(&view)).then_some(reply)
+    }
+
+    #[inline]
+    fn context(&self, session: &Session, view: &View<'h, R>) -> ReadContext {
+        ReadContext {
+            db: session.db,
+            now: view.now(),
+            random: self.replicas.random(),
+        }
+    }
+
+    /// Closes the view. Returns false while a rewind is due.
+    #[inline]
+    fn end_reading(&mut self) -> bool {
+        if let Some(reading) = self.reading.take()
+            && !reading.stale
+            && !(self.validate)(&reading.view)
+        {
+            self.rewind = Some(reading.since);
+            self.may_read = false;
+        }
+        self.rewind.is_none()
+    }
+}
+
+/// Adds the cost of a read. `None` if the total is too much for the connection's thread, or if only a log entry can decide
+/// whether one of its keys has expired.
+#[inline]
+fn add_effort(
+    before: usize,
+    command: &Command,
+    args: &[&[u8]],
+    keyspace: &Keyspace,
+    context: ReadContext,
+) -> Option<usize> {
+    if hangs_on_clock(&command.spec, args, keyspace, context.db, context.now) {
+        return None;
+    }
+    let total = before.checked_add(effort(&command.spec, args, keyspace, context.db))?;
+    (total <= SHORT_BYTES).then_some(total)
+}
+
+#[inline]
+fn no_touch(session: &Session, command: &Command) -> Option<NoTouch> {
+    (session.no_touch && command.spec.name != "touch").then(NoTouch::begin)
+}
+
+#[inline]
+pub(crate) fn size_bytes(args: &[&[u8]]) -> usize {
+    args.iter().map(|arg| arg.len()).sum()
+}

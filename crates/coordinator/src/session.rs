@@ -1,0 +1,111 @@
+//! The state of one connection that outlives a round.
+
+use std::collections::BTreeSet;
+
+use base::{Db, ShardId};
+use commands::Reply;
+use shard::HangUp;
+
+use crate::acl::{Access, Users};
+use crate::transaction::{Transaction, Watch};
+use crate::{Batch, Fence, Pool};
+
+/// One client connection.
+pub struct Session {
+    /// The selected database.
+    pub db: Db,
+    /// Any replica may serve reads (`READONLY`).
+    pub stale: bool,
+    /// Reads do not count as uses of their keys (`CLIENT NO-TOUCH`).
+    pub no_touch: bool,
+    /// The shards written to, for `WAIT`; empty while there is only one.
+    pub written: BTreeSet<ShardId>,
+    /// The user and their permissions.
+    pub access: Access,
+    /// Raised while the rest of a pipeline is refused.
+    pub fence: Fence,
+    /// The front end sets it when the client closes the connection, also while a batch is in flight.
+    pub hang_up: HangUp,
+    pub(crate) transaction: Option<Box<Transaction>>,
+    pub(crate) watch: Watch,
+}
+
+impl Session {
+    /// A new connection of the default user.
+    pub fn new(users: &Users) -> Session {
+        Session {
+            db: Db::default(),
+            stale: false,
+            no_touch: false,
+            written: BTreeSet::new(),
+            access: Access::new(users),
+            fence: Fence::default(),
+            hang_up: HangUp::default(),
+            transaction: None,
+            watch: Watch::default(),
+        }
+    }
+
+    /// `RESET`.
+    pub fn reset(&mut self, users: &Users) {
+        (self.db, self.stale, self.no_touch) = (Db::default(), false, false);
+        self.access = Access::new(users);
+        self.discard();
+    }
+
+    /// The number of queued commands; `None` outside `MULTI`.
+    #[inline]
+    pub fn queued(&self) -> Option<usize> {
+        self.transaction.as_ref().map(|transaction| transaction.len)
+    }
+
+    /// Whether `EXEC` would write.
+    pub fn will_write(&self) -> bool {
+        self.transaction
+            .as_ref()
+            .is_some_and(|transaction| transaction.writes)
+    }
+
+    /// A command was refused. If a transaction is open, its `EXEC` will fail.
+    pub fn abort(&mut self) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.aborted = true;
+        }
+    }
+
+    /// `DISCARD`.
+    pub fn discard(&mut self) {
+        self.unwatch();
+        self.transaction = None;
+    }
+
+    /// `UNWATCH`.
+    pub fn unwatch(&mut self) {
+        self.watch = Watch::default();
+    }
+
+    /// Takes note of the outcome of a submitted batch.
+    pub fn complete(&mut self, mut batch: Batch) -> Replies {
+        if let Some(refusal) = batch.refusal() {
+            self.fence.raise_for(refusal, batch.len());
+        }
+        if let Some(pending) = self.watch.pending.take()
+            && let Some(reply) = batch.only_reply()
+        {
+            self.watch.add(&pending, reply);
+        }
+        Replies(batch)
+    }
+}
+
+/// The replies to a batch.
+#[must_use]
+pub struct Replies(Batch);
+
+impl Replies {
+    /// Yields them in order. `None` means that they grew too large: all writes took effect, and the connection must be closed.
+    pub fn for_each(mut self, pool: &Pool, visit: impl FnMut(Option<&Reply<'_>>)) {
+        self.0.take_replies(pool, visit);
+        pool.give_batch(self.0);
+    }
+}

@@ -1,0 +1,198 @@
+//! The state of MULTI and WATCH.
+//!
+//! Data commands are queued in their log encoding ([`commands::transaction`]), each with the database that the SELECTs before
+//! it chose; the shard runs all or none. The front end runs its own commands once the shard has answered, so a transaction that
+//! did not run leaves the connection unchanged.
+//!
+//! WATCH records the version of each key, and EXEC carries these along. No shard knows of a watcher, so a lost connection
+//! leaves nothing behind.
+
+use std::borrow::Cow;
+
+use base::{Db, ShardId};
+use commands::split::{self, Route};
+use commands::transaction::{WATCH, Watched};
+use commands::{Command, Reply, Spec};
+
+use crate::acl::Access;
+use crate::refusals::text;
+use crate::round::{COMMAND_BYTES, size_bytes};
+
+const QUEUED_MAX: usize = 1 << 20;
+/// The initial capacity of a queue.
+const USUAL_BYTES: usize = 256;
+const WATCHED_MAX: usize = 1 << 16;
+const WATCHED_BYTES_MAX: usize = 64 << 20;
+
+const QUEUE_FULL: Reply<'static> =
+    text("ERR the transaction is larger than 513 MiB or 1048576 commands; split it up");
+const WATCHED_FULL: Reply<'static> =
+    text("ERR too many watched keys: the limit is 65536 keys or 64 MiB");
+const CROSSSLOT: Reply<'static> = text(
+    "CROSSSLOT Keys in request don't hash to the same slot, and their slots are in different shards: \
+     all keys of a transaction must be in one; give related keys the same {tag}, \
+     or bootstrap the cluster with cluster.shards = 1",
+);
+
+/// A queued command that the front end runs itself.
+pub struct LocalCall {
+    /// Its position among all queued commands.
+    pub position: usize,
+    /// The command or subcommand.
+    pub spec: &'static Spec,
+    /// Its arguments, starting with the name.
+    pub args: Vec<Vec<u8>>,
+}
+
+/// The commands queued since MULTI.
+pub(crate) struct Transaction {
+    commands: Vec<u8>,
+    pub(crate) calls: Vec<LocalCall>,
+    pub(crate) len: usize,
+    call_bytes: usize,
+    /// The database at the end of the queue.
+    pub(crate) db: Db,
+    /// `None` until a command names a key.
+    pub(crate) shard: Option<ShardId>,
+    pub(crate) aborted: bool,
+    pub(crate) writes: bool,
+}
+
+impl Transaction {
+    pub(crate) fn new(db: Db, watch: &Watch) -> Box<Transaction> {
+        Box::new(Transaction {
+            commands: Vec::with_capacity(USUAL_BYTES),
+            calls: Vec::new(),
+            len: 0,
+            call_bytes: 0,
+            db,
+            shard: watch.shard,
+            aborted: false,
+            writes: false,
+        })
+    }
+
+    pub(crate) fn queue(
+        &mut self,
+        command: &'static Command,
+        args: &[&[u8]],
+        shards: u32,
+    ) -> Result<(), Reply<'static>> {
+        let shard = match (shards > 1).then(|| split::route(&command.spec, args, shards)) {
+            None => None,
+            Some(Route::One(shard)) => command.spec.key_positions(args).next().map(|_| shard),
+            Some(Route::Refused(refusal)) => return Err(refusal),
+            Some(Route::Walk(_) | Route::Several(..)) => return Err(CROSSSLOT),
+        };
+        if shard.is_some() && self.shard.is_some() && shard != self.shard {
+            return Err(CROSSSLOT);
+        }
+        self.reserve(args)?;
+        self.shard = self.shard.or(shard);
+        if !self.aborted {
+            commands::log::encode(&mut self.commands, command.id, self.db, &args[1..]);
+            self.writes |= command.handler.is_write();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn queue_local(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+    ) -> Result<(), Reply<'static>> {
+        let position = self.len;
+        self.reserve(args)?;
+        self.call_bytes += size_bytes(args);
+        let args = args.iter().map(|arg| arg.to_vec()).collect();
+        self.calls.push(LocalCall {
+            position,
+            spec,
+            args,
+        });
+        Ok(())
+    }
+
+    fn reserve(&mut self, args: &[&[u8]]) -> Result<(), Reply<'static>> {
+        if self.len >= QUEUED_MAX
+            || self.commands.len() + self.call_bytes + size_bytes(args) > COMMAND_BYTES
+        {
+            return Err(QUEUE_FULL);
+        }
+        self.len += 1;
+        Ok(())
+    }
+
+    /// The encoded data commands. Permissions are checked again because they may have changed since the commands were queued.
+    pub(crate) fn authorized(&self, access: &mut Access) -> Result<Cow<'_, [u8]>, Reply<'static>> {
+        if access.is_unrestricted() {
+            return Ok(Cow::Borrowed(&self.commands));
+        }
+        for call in &self.calls {
+            let args: Vec<&[u8]> = call.args.iter().map(Vec::as_slice).collect();
+            access.check(call.spec, &args)?;
+        }
+        let (mut queued, mut args) = (&self.commands[..], Vec::new());
+        let mut guarded = Vec::with_capacity(queued.len());
+        while let Ok((command, db)) = commands::log::decode(&mut queued, &mut args) {
+            access.check(command.spec.check(&args)?, &args)?;
+            match access.guard(command) {
+                Some((guard, permissions)) => {
+                    let args = [&[permissions.as_slice()], &*args].concat();
+                    commands::log::encode(&mut guarded, guard.id, db, &args);
+                }
+                None => commands::log::encode(&mut guarded, command.id, db, &args[1..]),
+            }
+        }
+        Ok(Cow::Owned(guarded))
+    }
+}
+
+/// The watched keys, which are all in one shard.
+#[derive(Default)]
+pub(crate) struct Watch {
+    pub(crate) keys: Watched,
+    shard: Option<ShardId>,
+    pub(crate) pending: Option<Box<PendingWatch>>,
+}
+
+/// A WATCH that waits for the versions of its keys.
+pub(crate) struct PendingWatch {
+    db: Db,
+    shard: ShardId,
+    keys: Vec<Vec<u8>>,
+}
+
+impl Watch {
+    /// Returns the shard to ask for the versions.
+    pub(crate) fn begin(
+        &mut self,
+        db: Db,
+        args: &[&[u8]],
+        shards: u32,
+    ) -> Result<ShardId, Reply<'static>> {
+        let shard = match split::route(&WATCH.spec, args, shards) {
+            Route::One(shard) if self.shard.is_none_or(|watched| watched == shard) => shard,
+            _ => return Err(CROSSSLOT),
+        };
+        let keys = &args[1..];
+        if self.keys.len() + keys.len() > WATCHED_MAX
+            || self.keys.size_bytes() + size_bytes(keys) > WATCHED_BYTES_MAX
+        {
+            return Err(WATCHED_FULL);
+        }
+        let keys = keys.iter().map(|key| key.to_vec()).collect();
+        self.pending = Some(Box::new(PendingWatch { db, shard, keys }));
+        Ok(shard)
+    }
+
+    /// Records the versions in the shard's reply, and replaces it with the client's.
+    pub(crate) fn add(&mut self, pending: &PendingWatch, reply: &mut Reply<'static>) {
+        if self.keys.push(pending.db, &pending.keys, reply) {
+            self.shard = Some(pending.shard);
+            *reply = Reply::Ok;
+        } else if !reply.is_error() {
+            *reply = text("ERR the shard did not return the versions of the keys");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! A core as the coordinator's interface to its node.
+
+use std::rc::Rc;
+
+use base::{Format, ShardId};
+use coordinator::libraries::Repair;
+use coordinator::{Freshness, Host, Replicas};
+use keyspace::Settings;
+use shard::{Commands, Response};
+
+use crate::shared_keyspace::KeyspaceGuard;
+use crate::{Core, ReadGuard, SystemClock};
+
+impl Replicas for Core {
+    type Guard<'r> = KeyspaceGuard<'r>;
+    type Clock = SystemClock;
+
+    #[inline]
+    fn shards(&self) -> u32 {
+        self.store().shards() as u32
+    }
+
+    fn unavailable(&self) -> String {
+        self.store().why_not()
+    }
+
+    fn format(&self) -> Format {
+        self.store().format()
+    }
+
+    fn leads(&self, shard: ShardId) -> bool {
+        self.store().cell(shard.0 as usize).status().led
+    }
+
+    fn has_leader(&self, shard: ShardId) -> bool {
+        self.store()
+            .cell(shard.0 as usize)
+            .status()
+            .leader
+            .is_some()
+    }
+
+    #[inline]
+    fn read(&self, shard: ShardId, freshness: Freshness) -> Option<ReadGuard<'_>> {
+        let (store, shard) = (self.store(), shard.0 as usize);
+        match freshness {
+            Freshness::Linearizable => store.read(shard),
+            Freshness::Stale => store.read_stale(shard),
+            Freshness::Estimate => store.read_for_status(shard),
+        }
+    }
+
+    #[inline]
+    fn random(&self) -> u64 {
+        self.rng.borrow_mut().draw()
+    }
+}
+
+impl Host for Core {
+    fn submit(&self, shard: ShardId, commands: Commands) -> impl Future<Output = Response> {
+        Core::submit(self, shard.0 as usize, commands)
+    }
+
+    fn wait(
+        &self,
+        shard: ShardId,
+        commands: Commands,
+        timeout: impl Future<Output = ()>,
+    ) -> impl Future<Output = Response> {
+        Core::wait(self, shard.0 as usize, commands, timeout)
+    }
+
+    fn broadcast(&self, message: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
+        self.store().ask_others(message)
+    }
+
+    fn adopt_settings(&self, settings: Settings) {
+        self.store().hear_settings(settings);
+    }
+}
+
+/// Runs [`Repair`] for ever, on one core of the node.
+pub async fn repair_libraries(core: Rc<Core>) {
+    loop {
+        tokio::time::sleep(Repair::INTERVAL).await;
+        if let Some(repair) = Repair::prepare(&*core) {
+            repair.run(&*core).await;
+        }
+    }
+}
