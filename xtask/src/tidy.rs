@@ -3,6 +3,7 @@
 //! - [`arrows`]: the table of `ARCHITECTURE.md` is what cargo builds.
 //! - [`lengths`]: a file holds one subject; those that grew too long may only shrink.
 //! - [`words`]: what must not be left in the sources.
+//! - [`vocabulary`]: messages and documents use standard terms.
 //! - [`links`]: documents point at files that are there.
 //! - [`test_modules`]: every test file is compiled.
 
@@ -11,6 +12,7 @@ mod files;
 mod lengths;
 mod links;
 mod test_modules;
+mod vocabulary;
 mod words;
 
 use std::fmt;
@@ -58,6 +60,10 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report) {
     report.check("tidy: words", || {
         let texts = files::texts(&workspace.root, &["rs", "py", "md", "toml", "sh", "txt"])?;
         Ok(told(&words::check(&texts)))
+    });
+    report.check("tidy: vocabulary", || {
+        let texts = files::texts(&workspace.root, &["rs", "md"])?;
+        Ok(told(&vocabulary::check(&texts)))
     });
     report.check("tidy: test modules", || {
         Ok(told(&test_modules::check(&files::texts(

@@ -122,7 +122,7 @@ fn check_text(text: &Text) -> Vec<Violation> {
 }
 
 /// Tests of a module stand at its end, in a file `tests.rs`, or in a folder `tests`.
-fn is_test_file(path: &str) -> bool {
+pub(super) fn is_test_file(path: &str) -> bool {
     path.ends_with("/tests.rs") || path.split('/').any(|folder| folder == "tests")
 }
 
