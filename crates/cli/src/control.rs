@@ -249,7 +249,7 @@ impl Control {
         request(&mut bytes, args);
         // As an `io::Error`, a broken pipe would be taken for one of standard output, which is no failure.
         let sent = self.stream.write_all(&bytes);
-        sent.map_err(|error| anyhow!("the connection broke: {error}"))?;
+        sent.map_err(|error| anyhow!("connection lost: {error}"))?;
         let mut answer = Vec::new();
         let mut piece = [0; 16 * 1024];
         loop {

@@ -21,8 +21,8 @@ pub(crate) const fn text(text: &'static str) -> Reply<'static> {
 
 /// What became of a part of a call that several shards were to take, others having taken theirs.
 const PARTLY: Reply<'static> = text(
-    "UNCERTAIN a part of the command took effect and another may not have: its keys lie in several \
-     shards, and not all of these answered; look before trying again",
+    "UNCERTAIN part of the command took effect and the rest may not have: its keys are in several shards, and not \
+     all of them replied; check the keys before retrying",
 );
 
 /// A command behind one whose outcome is unknown.
@@ -56,23 +56,21 @@ pub fn exec_aborted(refusal: &Reply<'_>) -> Reply<'static> {
 pub const fn reply(refusal: Refusal) -> Reply<'static> {
     match refusal {
         Refusal::DiskFull => text(
-            "MISCONF the disk of the shard's leader is full, or those of most of its replicas are: nothing was written, and \
-             writes are refused until there is room for a log segment; reads go on, and deletions while the room kept for them \
-             lasts; PICCOLO STATUS tells which disks are full",
+            "MISCONF the disk is full on the shard's leader or on a majority of its replicas: nothing was \
+             written. Writes are refused until there is space for a log segment; reads still work, and so do \
+             deletions while their reserved space lasts; PICCOLO STATUS shows which disks are full",
         ),
         Refusal::NotLeader { .. } => {
-            text("TRYAGAIN the shard has another leader now; nothing was done; try again")
+            text("TRYAGAIN the shard's leader changed; nothing was done; try again")
         }
         Refusal::Unreachable => text(
-            "CLUSTERDOWN the shard's leader cannot be reached, or none has been elected, for \
-             cluster.patience_ms; nothing was done; PICCOLO STATUS tells which nodes are missing",
+            "CLUSTERDOWN the shard had no reachable leader within cluster.patience_ms; nothing was done; PICCOLO \
+             STATUS shows which nodes are down",
         ),
-        Refusal::Busy => text(
-            "TRYAGAIN too much waits for the shard already; nothing was done; try again more slowly",
-        ),
+        Refusal::Busy => text("TRYAGAIN shard queue is full; nothing was done; retry with backoff"),
         Refusal::Uncertain => text(
-            "UNCERTAIN the leader went away after it had taken the command: the command may or may \
-             not have taken effect; look before trying again",
+            "UNCERTAIN the leader was lost while the command was in flight: the command may or may not have taken \
+             effect; check before retrying",
         ),
     }
 }
@@ -99,7 +97,7 @@ pub(crate) fn reply_to_parts(refusals: &[Refusal], taken: bool) -> Result<Reply<
 
 /// The command cannot be written in one entry of the log.
 pub const TOO_LARGE: Reply<'static> =
-    text("ERR the command is larger than 513 MiB in all; nothing was written; send it in parts");
+    text("ERR the command is larger than 513 MiB; nothing was written; send it in parts");
 
 /// There is nothing that could take a command on data.
 pub fn no_shards(why: &str) -> Reply<'static> {

@@ -76,8 +76,8 @@ pub(crate) enum BindError {
         address: SocketAddr,
     },
     #[error(
-        "cannot bind {address}: no permission; set {key} to 1024 or above, or give this \
-         program the capability CAP_NET_BIND_SERVICE"
+        "cannot bind {address}: permission denied; set {key} to 1024 or above, or grant this program \
+         CAP_NET_BIND_SERVICE"
     )]
     NoPermission {
         key: &'static str,

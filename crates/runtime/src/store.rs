@@ -297,7 +297,7 @@ impl Store {
         self.traffic.set_snapshots(threads);
         assert!(
             self.running.set(running).is_ok(),
-            "a node is founded or recovered once"
+            "a node is bootstrapped or recovered once"
         );
         self.order_notices();
         self.known.order_shards(&mut self.driver());

@@ -201,8 +201,7 @@ impl Client {
                     client = self.id,
                     address = %self.address,
                     limit_bytes,
-                    "hanging up on a subscriber: the messages that wait for it exceed \
-                     redis.pubsub_buffer_limit"
+                    "disconnecting a subscriber: its pending messages exceed redis.pubsub_buffer_limit"
                 );
                 self.kill();
             }

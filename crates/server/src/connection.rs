@@ -131,10 +131,10 @@ impl Connection {
                         input,
                     });
                 }
-                Err(error) => debug!(client = client.id(), %error, "the connection broke"),
+                Err(error) => debug!(client = client.id(), %error, "connection lost"),
             },
             Ok((End::Closed(why), ..)) => debug!(client = client.id(), why, "the connection ended"),
-            Err(error) => debug!(client = client.id(), %error, "the connection broke"),
+            Err(error) => debug!(client = client.id(), %error, "connection lost"),
         }
         None
     }
@@ -184,7 +184,7 @@ impl Serving<'_, '_, '_> {
                     Filled::Pushes => {
                         session.client().take_pushes(&mut output);
                         if !self.send(&output).await? {
-                            return Ok(End::Closed("it was hung up on"));
+                            return Ok(End::Closed("closed by the server"));
                         }
                         output.clear();
                         if output.capacity() > KEPT_BYTES {
@@ -194,7 +194,7 @@ impl Serving<'_, '_, '_> {
                         continue;
                     }
                     Filled::End => {
-                        return Ok(End::Closed("the client hung up, or was hung up on"));
+                        return Ok(End::Closed("closed by the client or the server"));
                     }
                 }
             }
@@ -228,7 +228,7 @@ impl Serving<'_, '_, '_> {
                 }
                 Step::Wait { mut batch, timeout } => {
                     if !output.is_empty() && !self.send(&output).await? {
-                        return Ok(End::Closed("it was hung up on"));
+                        return Ok(End::Closed("closed by the server"));
                     }
                     // Thousands may wait for long: they hold no buffers meanwhile.
                     buffers.give(std::mem::take(&mut output));
@@ -236,7 +236,7 @@ impl Serving<'_, '_, '_> {
                     buffers.give(taken);
                     if !self.wait(&mut batch, timeout, session).await? {
                         return Ok(End::Closed(
-                            "the connection ended while it waited for a key",
+                            "the connection ended while the client was blocked",
                         ));
                     }
                     session.has_waited();
@@ -278,7 +278,7 @@ impl Serving<'_, '_, '_> {
                 Step::Flush => true,
                 Step::Pause => {
                     if !self.send(&output).await? || !self.pause().await? {
-                        return Ok(End::Closed("it was hung up on"));
+                        return Ok(End::Closed("closed by the server"));
                     }
                     output.clear();
                     true
@@ -301,7 +301,7 @@ impl Serving<'_, '_, '_> {
             // Replies wait for those to come, so that all go out in one write, up to a bound.
             if !more || output.len() >= session.flush_at() {
                 if !output.is_empty() && !self.send(&output).await? {
-                    return Ok(End::Closed("it was hung up on"));
+                    return Ok(End::Closed("closed by the server"));
                 }
                 buffers.give(std::mem::take(&mut output));
             }

@@ -111,7 +111,7 @@ impl Listener {
             {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Ok(()),
-                Err(error) => warn!(%error, "a client was lost between two cores"),
+                Err(error) => warn!(%error, "lost a client while moving it to another thread"),
             }
             number = number.wrapping_add(1);
         }
@@ -141,7 +141,7 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
                     .and_then(|()| TcpStream::from_std(stream));
                 match adopted {
                     Ok(stream) => core.start(stream, number, &server),
-                    Err(error) => debug!(%error, "a client was gone before it was served"),
+                    Err(error) => debug!(%error, "a client disconnected before it was served"),
                 }
             }
             Arrival::Moved(moving) => core.take_over(*moving),

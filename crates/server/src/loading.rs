@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 /// Client libraries know the first word, and try again.
 pub(crate) const LOADING: Reply<'static> = Reply::Error(Cow::Borrowed(
-    "LOADING the node is reading its data, try again soon",
+    "LOADING the node is loading its data, try again soon",
 ));
 
 /// Whether the node is loading.

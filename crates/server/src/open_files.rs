@@ -28,7 +28,7 @@ pub fn allow_clients(max_clients: u32, cores: usize) -> u32 {
         Ok(()) => raised,
         Err(_) => current,
     };
-    debug!(from = current, to = reached, "limit of open files");
+    debug!(from = current, to = reached, "open file limit");
     within(reached, max_clients, cores)
 }
 

@@ -358,8 +358,8 @@ impl Shared {
             }
             if settings.overrules_file() && !overruled {
                 tracing::warn!(
-                    "the password of this node's configuration is not in force: the cluster has \
-                     another, or none, by CONFIG SET requirepass"
+                    "redis.password in this node's configuration is ignored: CONFIG SET requirepass overrides it \
+                     for the cluster"
                 );
             }
             let Some(store) = store.upgrade() else { return };
@@ -581,7 +581,7 @@ impl CoreServer {
         match moving.arrive(Arc::clone(&self.stats)) {
             Ok(connection) => self.serve(connection),
             Err(error) => {
-                tracing::warn!(client = id, %error, "a client was lost between two cores");
+                tracing::warn!(client = id, %error, "lost a client while moving it to another thread");
                 self.shared.clients.remove(id);
             }
         }
@@ -614,9 +614,8 @@ impl CoreServer {
 /// Whoever attacks must not fill the log as well.
 const ATTACK_TOLD_EVERY_MS: u64 = 60_000;
 
-const DENIED: &[u8] = b"-DENIED Piccolo listens on an address that other machines reach, and no \
-password is set, so it only serves clients of this machine. Set redis.password, or bind \
-redis.bind_host to 127.0.0.1.\r\n";
+const DENIED: &[u8] = b"-DENIED Piccolo is in protected mode: it listens on a non-loopback address without a password, so it accepts \
+    only local clients. Set redis.password, or set redis.bind_host to 127.0.0.1.\r\n";
 
 /// Tells the client as much as its socket takes at once.
 fn refuse(stream: TcpStream, why: &[u8]) {
@@ -625,6 +624,6 @@ fn refuse(stream: TcpStream, why: &[u8]) {
         .into_std()
         .and_then(|mut stream| stream.write_all(why));
     if let Err(error) = told {
-        tracing::debug!(%error, "a refused client did not take the reason");
+        tracing::debug!(%error, "cannot send the error to a refused client");
     }
 }

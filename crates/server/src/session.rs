@@ -738,7 +738,7 @@ impl Session {
                 client = self.client.id(),
                 address = %self.client.address(),
                 limit_bytes = self.shared.config.output_limit_bytes,
-                "hanging up on a client: its replies exceed redis.output_buffer_limit"
+                "disconnecting a client: its replies exceed redis.output_buffer_limit"
             );
             self.closing = Some("its replies exceed redis.output_buffer_limit");
         }
@@ -766,7 +766,7 @@ impl Session {
         let text = format!("ERR {error}");
         self.stats.note_error(&text);
         resp::encode::error(taking.output, &text);
-        Step::Close("the client broke the protocol")
+        Step::Close("client protocol error")
     }
 }
 

@@ -112,7 +112,7 @@ impl Delivery {
             let there = Arc::clone(self);
             let thread = std::thread::Builder::new().name("messages".into());
             if let Err(error) = thread.spawn(move || there.run()) {
-                warn!(%error, "a thread that hands out messages could not be started; the core does it");
+                warn!(%error, "cannot start a Pub/Sub delivery thread; delivering on the worker thread");
                 backlog.has_thread = false;
                 drop(backlog);
                 while self.next(false).is_some_and(|next| self.hand_out(&next)) {}
