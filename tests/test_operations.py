@@ -99,10 +99,10 @@ def test_writes_do_not_need_the_standby_and_a_third_node_promotes_it(make_cluste
 
 
 def test_the_standby_keeps_and_reports_writes_that_the_voter_lost(make_cluster, tmp_path):
-    cluster = make_cluster(2, founders=1, storage__fsync="everysec")
+    cluster = make_cluster(2, founders=1)
     first, second = map(start, cluster.nodes)
     fill(first)
-    # The copy stands for the state of the disk after a power cut.
+    # The copy stands for a disk image that is restored later.
     first.pause()
     shutil.copytree(first.data, tmp_path / "synced")
     first.resume()

@@ -79,6 +79,7 @@ mod proposal;
 mod readiness;
 mod report;
 mod spread;
+mod stalls;
 #[cfg(test)]
 mod tests;
 
@@ -164,6 +165,7 @@ pub struct Control {
     balancer: Balancer,
     asked: Asked,
     checks: BTreeMap<ShardId, Checks>,
+    stalls: stalls::Stalls,
     readiness: Readiness,
     conflicts: Conflicts,
     /// As told.
@@ -225,6 +227,7 @@ impl Control {
             balancer: Balancer::default(),
             asked: Asked::default(),
             checks: BTreeMap::new(),
+            stalls: BTreeMap::new(),
             readiness: Readiness::default(),
             conflicts: Conflicts::default(),
             forming: None,
@@ -403,6 +406,7 @@ impl Control {
         self.rejoin(now, actions);
         self.balance(now, actions);
         self.start_due_checks(actions);
+        self.watch_stalls();
         self.give_up_on_answers(now, actions);
     }
 

@@ -5,6 +5,7 @@ mod calls;
 mod control;
 pub mod dispatch;
 mod lease;
+mod log;
 mod memory;
 mod replication;
 mod settings;
@@ -22,6 +23,7 @@ pub use control::{
     HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder,
 };
 pub use lease::{Lease, ReadView};
+pub use log::{Fsync, LogCursor, LogLimits, LogStep, LogSync, NodeLog, Woken};
 pub use memory::NodeMemory;
 pub use replication::{Copies, Position, Tally};
 pub use settings::KnownSettings;

@@ -17,6 +17,7 @@ mod found;
 mod load;
 mod recover;
 mod shards;
+mod unclean;
 
 use std::path::{Path, PathBuf};
 
@@ -25,6 +26,7 @@ pub use found::{found, join};
 pub use load::LoadError;
 pub(crate) use load::Loading;
 pub use recover::{Progress, Recovered, RecoveredReplica, recover};
+pub use unclean::UnsyncedMarker;
 
 /// Where a node's log and snapshots are.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -566,7 +566,12 @@ impl Turn {
             }
             if !effects.records.is_empty() && (self.log_state == LogState::Takes || retries) {
                 match outside.append(&mut effects.records) {
-                    Ok((number, is_durable)) => {
+                    Ok((mut number, mut is_durable)) => {
+                        if std::mem::take(&mut effects.must_sync) {
+                            (number, is_durable) = (outside.request_sync(), false);
+                        }
+                        // Records count as persisted in order, so these wait for an earlier sync.
+                        is_durable &= self.unpersisted.is_empty();
                         self.log_state = LogState::Takes;
                         let unpersisted = Unpersisted {
                             number,

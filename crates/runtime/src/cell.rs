@@ -105,16 +105,11 @@ impl Share {
 #[derive(Default)]
 struct Inbox {
     inputs: Inputs,
-    /// What that takes that came from peers.
-    peer_bytes: usize,
     /// The result of a job, and the keyspace that it had.
     job: Option<(JobDone, Arc<Keyspace>)>,
     /// Callers of [`Cell::position`].
     probes: Vec<oneshot::Sender<Position>>,
 }
-
-/// What peers sent and no turn has taken yet takes no more than so much: more than a leader has on its way to a replica.
-const PEER_BYTES: usize = 80 << 20;
 
 /// How often a snapshot checks whether a job has ended.
 const JOB_POLL: Duration = Duration::from_millis(1);
@@ -368,24 +363,14 @@ impl Cell {
         self.note_work();
     }
 
-    /// Takes what came from a peer, unless too much waits already. Then a message between replicas may
-    /// get lost, and commands are to be refused.
-    pub(crate) fn hear(&self, news: FromPeer) -> Result<(), FromPeer> {
-        let bytes = match &news {
-            FromPeer::Raft { bytes, .. } => bytes.len(),
-            FromPeer::Forward { commands, .. } => commands.size_bytes(),
-            // Those answer what this node has asked for, and say what must not be missed.
-            _ => 0,
-        };
-        let mut inbox = self.inbox();
-        if bytes > 0 && inbox.peer_bytes > PEER_BYTES {
-            return Err(news);
-        }
-        inbox.peer_bytes += bytes;
-        inbox.inputs.from_peers.push(news);
-        drop(inbox);
+    /// Queues a peer's message, and returns the refusal to send if there is one.
+    pub(crate) fn hear(&self, news: FromPeer) -> Option<node::wire::Parcel> {
+        let refusal = self
+            .inbox()
+            .inputs
+            .admit(self.shard, news, Inputs::PEER_BYTES);
         self.note_work();
-        Ok(())
+        refusal
     }
 
     pub(crate) fn tick(&self) {
@@ -478,7 +463,6 @@ impl Cell {
         take(&mut came.leaves, &mut inputs.leaves);
         take(&mut came.from_peers, &mut inputs.from_peers);
         take(&mut came.orders, &mut inputs.orders);
-        inbox.peer_bytes = 0;
         let (job, probes) = (inbox.job.take(), std::mem::take(&mut inbox.probes));
         // A reader of the keyspace may want the inbox.
         drop(inbox);
@@ -574,6 +558,10 @@ impl Outside for Surroundings<'_> {
 
     fn append(&mut self, records: &mut Vec<u8>) -> Result<(LogNumber, bool), WalError> {
         self.log.append(records)
+    }
+
+    fn request_sync(&mut self) -> LogNumber {
+        self.log.request_sync()
     }
 
     fn durable(&self) -> LogNumber {

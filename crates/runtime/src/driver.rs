@@ -6,9 +6,9 @@ use base::{ReplicaId, ShardId};
 use keyspace::Keyspace;
 use node::dispatch::{Driver, Storage};
 use node::transfer::Input;
-use node::wire::{Outbox, Parcel};
+use node::wire::Parcel;
 use node::{ControlInput, FromPeer, Order, ReplayCost};
-use shard::{Refusal, Shard};
+use shard::Shard;
 use tracing::debug;
 use wal::{RealDisk, Wal, WalError};
 
@@ -61,13 +61,8 @@ impl Driver for StoreDriver<'_> {
         if let Some(last) = self.turn_due.replace(shard).filter(|last| *last != shard) {
             self.store.post_turn(last.0 as usize);
         }
-        // A full inbox may drop a Raft message, but forwarded commands need an answer.
-        if let Err(FromPeer::Forward { from, id, .. }) = cell.hear(message) {
-            let mut outbox = Outbox::default();
-            outbox.put_forwarded(from, shard, id, &Err(Refusal::Busy));
-            for parcel in outbox.drain() {
-                self.send(parcel);
-            }
+        if let Some(refusal) = cell.hear(message) {
+            self.send(refusal);
         }
     }
 

@@ -49,7 +49,7 @@ pub use memory_limit::MemoryLimit;
 pub use meta::{ClusterMap, Founder};
 pub use node::startup::{Dirs, OpenError as DataError};
 pub use node::transfer::Settings as TransferSettings;
-pub use node::{AdminCommand, ClusterState, ControlConfig, Order};
+pub use node::{AdminCommand, ClusterState, ControlConfig, Fsync, Order};
 pub use node::{ClusterView, Copies, SnapshotFailure};
 pub use notices::Heard;
 pub use replication::Replication;
@@ -63,24 +63,3 @@ pub use store::{Config, ReadGuard, Store};
 /// The newest formats that this version reads, as nodes tell each other: one number for all that replicas must
 /// understand alike. The map of the cluster has those that are in use.
 pub const FORMATS: u32 = base::Format::LATEST.number() as u32;
-
-/// When the log is synced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fsync {
-    /// Before each acknowledgement.
-    Always,
-    /// Once a second.
-    EverySec,
-    /// When the operating system likes.
-    Never,
-}
-
-impl std::fmt::Display for Fsync {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Fsync::Always => "always",
-            Fsync::EverySec => "everysec",
-            Fsync::Never => "never",
-        })
-    }
-}

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use base::{Clock, NodeId, Rng};
 use meta::ClusterMap;
-use node::startup::{self, Dirs, Progress, Recovered};
-use node::{NodeMemory, SnapshotPolicy};
+use node::startup::{self, Dirs, Progress, Recovered, UnsyncedMarker};
+use node::{LogLimits, NodeLog, NodeMemory, SnapshotPolicy};
 use shard::Shard;
 use thiserror::Error;
 use tracing::{info, warn};
@@ -36,6 +36,7 @@ pub enum OpenError {
 /// What a node holds, read from its disk.
 pub struct Opened {
     recovered: Recovered<RealDisk>,
+    marker: UnsyncedMarker<RealDisk>,
     random: Rng,
     /// How long the replay of the log took, all shards together.
     replay: Duration,
@@ -96,7 +97,7 @@ impl Store {
         let mut told = started;
         // Snapshots load in the middle of the replay, and their time is not part of its cost.
         let (mut loading, mut last_step) = (Duration::ZERO, None);
-        let recovered = startup::recover(
+        let mut recovered = startup::recover(
             &Arc::new(RealDisk),
             dirs,
             wal::Options {
@@ -126,9 +127,18 @@ impl Store {
                 }
             },
         )?;
+        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+        let marker = UnsyncedMarker::place(
+            &Arc::new(RealDisk),
+            dirs,
+            &mut recovered.replicas,
+            self.fsync(),
+            boot_id.as_deref().map(str::trim),
+        )?;
         tell_found(&recovered, started);
         Ok(Opened {
             recovered,
+            marker,
             random,
             replay: started.elapsed().saturating_sub(loading),
         })
@@ -151,6 +161,7 @@ impl Store {
     ) -> Result<(), OpenError> {
         let Opened {
             mut recovered,
+            marker,
             mut random,
             replay,
         } = opened;
@@ -175,8 +186,7 @@ impl Store {
         }
         let store = Arc::downgrade(self);
         let log = LogWriter::start(
-            recovered.wal,
-            self.fsync(),
+            NodeLog::new(recovered.wal, marker, self.fsync(), LogLimits::default()),
             move |woken| {
                 if let Some(store) = store.upgrade() {
                     store.wake(woken);
@@ -230,6 +240,16 @@ fn tell_found(recovered: &Recovered<RealDisk>, started: Instant) {
             offset = torn.offset,
             bytes = torn.lost_bytes,
             "truncated a torn tail of the log left by a crash; with storage.fsync = always it held no acknowledged write"
+        );
+    }
+    if recovered
+        .replicas
+        .iter()
+        .any(|replica| replica.shard.suspicion().is_some())
+    {
+        warn!(
+            "unclean stop without storage.fsync = always: the end of the log may be lost, so elections that \
+             need this node's vote wait for the other voters; see docs/persistence.md"
         );
     }
     for (shard, replica) in &recovered.left_behind {

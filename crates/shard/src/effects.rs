@@ -16,6 +16,8 @@ pub struct Mark(pub(crate) u64);
 pub struct Effects {
     /// Encoded [`wal::Record`]s, to be made durable together and in this order.
     pub records: Vec<u8>,
+    /// The records count as durable only after a sync, whatever `storage.fsync` says.
+    pub must_sync: bool,
     /// To be handed to [`Shard::persisted`](crate::Shard::persisted) once all records so far are
     /// durable. Set whenever `records` has grown.
     pub mark: Option<Mark>,

@@ -158,6 +158,20 @@ pub(crate) fn is_of_members(entry: &Entry) -> bool {
     payload(entry).first() == Some(&MEMBERS)
 }
 
+/// Whether it may change the cluster map. The map holds the settings, and a change of those begins its entry.
+pub(crate) fn changes_map(entry: &Entry) -> bool {
+    match batch_of(payload(entry)) {
+        Some(mut batch) => BatchHeader::decode(&mut batch).is_ok() && configures(batch),
+        None => payload(entry).first() == Some(&META),
+    }
+}
+
+/// Whether the first of these encoded commands changes the settings.
+pub(crate) fn configures(mut writes: &[u8]) -> bool {
+    base::varint::take(&mut writes)
+        .is_ok_and(|id| id == u64::from(commands::settings::CONFIGURE.id.0))
+}
+
 /// An entry as it stands on disk and on the wire.
 pub(crate) fn payload(entry: &Entry) -> &[u8] {
     match entry.get_entry_type() {

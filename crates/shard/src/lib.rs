@@ -19,6 +19,7 @@
 //! - A request gets one response: its replies, or the reason why it was not taken.
 
 mod apply;
+mod ballot;
 mod check;
 mod config;
 mod effects;
@@ -37,6 +38,7 @@ mod request;
 mod shard;
 mod snapshot;
 
+pub use ballot::{Outage, Suspicion};
 pub use check::CheckRequest;
 pub use config::Config;
 pub use effects::{ChangeOutcome, Effects, Mark};

@@ -13,6 +13,10 @@
 //! | entries | count, then for each: term, index, length, payload (see `entry`) |
 //! | snapshot | in a message of that type alone: term, index, size of its file in bytes, length, members |
 //!
+//! Format 2 uses fields that format 1 ignores. The reject hint is 1 in a vote request whose sender weighs suspicions, and in
+//! entries or a snapshot if a forked learner is to be replaced. The context of a vote or of an answer to entries is the
+//! sender's [`Suspicion`](crate::Suspicion).
+//!
 //! What follows is of newer minor versions and is ignored.
 
 use base::varint::{VarintError, put, put_bytes, take, take_bytes};

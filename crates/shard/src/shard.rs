@@ -2,6 +2,7 @@
 
 mod disks;
 mod filling;
+mod lost_tail;
 mod members;
 mod messages;
 mod reading;
@@ -66,8 +67,7 @@ pub struct Shard {
     check: Check,
     /// See [`Shard::quarantine`].
     is_quarantined: bool,
-    /// See [`Shard::has_forked`].
-    has_forked: bool,
+    tail: lost_tail::LostTail,
     /// What was last handed out to be persisted, and what of it is.
     handed_out: Mark,
     persisted: Mark,
@@ -157,7 +157,7 @@ impl Shard {
             format: Format::V1,
             check: Check::default(),
             is_quarantined: false,
-            has_forked: false,
+            tail: lost_tail::LostTail::default(),
             handed_out: Mark(0),
             persisted: Mark(0),
             commit_unrecorded: false,
@@ -284,6 +284,7 @@ impl Shard {
             self.offer_snapshots_again();
             self.watch_filling();
         } else if self.election.is_due(now) && self.is_voter() && self.may_campaign() {
+            self.tail.ballot.clear();
             // Raft refuses while a change of members that is committed is yet to be applied.
             drop(self.raft.campaign());
         }
@@ -364,6 +365,25 @@ impl Shard {
 
     /// As [`Shard::propose`], with memory limits. A format 1 entry cannot carry them.
     pub fn propose_within(
+        &mut self,
+        budget: Budget,
+        now: Moment,
+        mut seed: u64,
+        mut requests: Vec<Request>,
+        origin: impl Fn(Ticket) -> Option<Origin>,
+        effects: &mut Effects,
+    ) {
+        // A change of settings begins an entry, so that replicas see without a scan that it must be synced.
+        let configures = |request: &Request| entry::configures(&request.commands.writes);
+        while let Some(last) = requests.iter().skip(1).position(configures) {
+            let before = requests.drain(..=last).collect();
+            self.propose_batch(budget, now, seed, before, &origin, effects);
+            seed = base::Rng::new(seed).draw();
+        }
+        self.propose_batch(budget, now, seed, requests, &origin, effects);
+    }
+
+    fn propose_batch(
         &mut self,
         budget: Budget,
         now: Moment,
@@ -473,9 +493,11 @@ impl Shard {
     /// Gathers what is to be persisted and sent, and what became committed.
     pub fn advance(&mut self, effects: &mut Effects) {
         self.note_role(effects);
+        self.repair_tail(effects);
         self.tell_untold(effects);
         while self.raft.has_ready() {
             let mut ready = self.raft.ready();
+            effects.must_sync |= self.must_sync(&ready);
             let recorded_before = effects.records.len();
             self.outgoing.extend(ready.take_messages());
             let installs = !ready.snapshot().is_empty();

@@ -12,6 +12,7 @@ mod leases;
 mod log_matching;
 mod monotonic;
 mod one_cluster;
+mod power_loss;
 mod queues;
 mod replica_identity;
 pub mod stable_leader;
@@ -136,6 +137,7 @@ pub struct Witness {
     identities: replica_identity::ReplicaIdentity,
     leases: leases::Leases,
     clusters: one_cluster::OneCluster,
+    power: power_loss::PowerLoss,
 }
 
 /// Where a replica lives: which disk of which machine, and which process.
@@ -201,6 +203,17 @@ impl Witness {
         self.monotonic.durable(records);
     }
 
+    /// A replica loses power without `fsync = always`.
+    pub fn lost_power(&mut self, shard: &Shard) {
+        self.power.cut(shard);
+    }
+
+    /// Whether this run may have lost acknowledged writes: a majority lost power, and a leader then lacked a committed
+    /// entry. Checks of what clients saw do not apply to such a run.
+    pub fn may_have_lost_writes(&self) -> bool {
+        self.machine.has_lost
+    }
+
     /// A replica comes up: the records that were not durable may be gone.
     ///
     /// # Errors
@@ -245,10 +258,19 @@ impl Witness {
         if shard.is_leader() {
             let is_new = self.election.leads(key, shard.term())?;
             if is_new {
+                if self.power.excuses(shard) {
+                    let first = leader_completeness::first_missing(
+                        shard,
+                        self.logs.get(&key),
+                        &self.machine,
+                    );
+                    self.machine.give_up(shard, first.map(|(index, _)| index));
+                }
                 leader_completeness::check(shard, self.logs.get(&key), &self.machine)?;
             }
         }
         if shard.applied() != before.applied {
+            self.power.applied(shard);
             let log = self.logs.entry(key).or_default();
             self.machine
                 .applied(key, log, before.applied, shard, keyspace)?;
@@ -302,6 +324,9 @@ impl Witness {
         clocks: Clocks,
         quiet: Duration,
     ) -> Result<Finished, Violation> {
+        if self.may_have_lost_writes() {
+            return Ok(Finished::default());
+        }
         acknowledged::check(history, &self.machine, shards)?;
         queues::check(history, &self.machine, shards, quiet)?;
         let mut finished = Finished::default();

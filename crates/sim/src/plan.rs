@@ -14,6 +14,9 @@ use crate::process::Settings;
 mod faults;
 pub mod file;
 mod queues;
+mod storage;
+
+pub use storage::{Storage, SyncMode};
 
 /// Everything about a run that is decided beforehand.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +45,9 @@ pub struct Plan {
     pub patient: Machines,
     /// How large the disks of machines are, where a log could fill them.
     pub disk_bytes: Option<u64>,
+    /// The fsync modes and the limits of backpressure.
+    #[serde(default)]
+    pub storage: Storage,
     /// How many keys clients use.
     pub keys: u8,
     /// How long the least delay of a packet is, and the most.
@@ -105,6 +111,7 @@ impl Plan {
             newer: newer(seed),
             patient: patient(seed),
             disk_bytes: disk_bytes(seed, shards),
+            storage: Storage::default(),
             keys: *chance.pick(&[1, 2, 4]),
             delay: (Duration::from_micros(50), Duration::from_millis(most)),
             wall_offsets: (0..machines)
@@ -116,6 +123,7 @@ impl Plan {
             requests: Vec::new(),
         };
         plan.faults = faults::of(&plan);
+        storage::add_to(&mut plan);
         if plan.is_tight() {
             plan.keys = 1;
         }

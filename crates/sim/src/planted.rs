@@ -6,7 +6,7 @@
 //! them.
 
 use crate::fault::{Death, Fault};
-use crate::plan::Plan;
+use crate::plan::{Plan, SyncMode};
 
 /// A bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +47,10 @@ pub enum Planted {
     LostPieces,
     /// The file that tells a node who it is was put in place and the folder was not synced.
     UnsyncedIdentity,
+    /// A node that lost power without `fsync = always` votes as if its log were complete.
+    VotesWithLostTail,
+    /// Truncations are not synced, and a follower that lost its tail commits whatever its log ends with.
+    ClampedCommit,
     /// Nobody hears that a key has something for a client of another node.
     LostCall,
     /// A client that waits and is called takes twice.
@@ -59,7 +63,7 @@ pub enum Planted {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 20] = [
+    pub const ALL: [Planted; 22] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -77,6 +81,8 @@ impl Planted {
         Planted::LostTail,
         Planted::LostPieces,
         Planted::UnsyncedIdentity,
+        Planted::VotesWithLostTail,
+        Planted::ClampedCommit,
         Planted::LostCall,
         Planted::RetriedTake,
         Planted::HangUpUnnoticed,
@@ -113,6 +119,9 @@ impl Planted {
             }
             Planted::LostVotes | Planted::SwappedEntries | Planted::LostTail => has(crashes),
             Planted::VotesAtOnce => several && plan.lease && plan.strikes_leader(is_link),
+            Planted::VotesWithLostTail | Planted::ClampedCommit => {
+                several && plan.storage.mode != SyncMode::Always && has(cuts_power)
+            }
             Planted::RetriedForward => several,
             Planted::ReusedIdentity => several && has(|fault| fault.takes_a_disk()),
             Planted::ReadWithoutLease => {
@@ -137,4 +146,19 @@ impl Planted {
             Planted::HangUpUnnoticed => plan.has_queues(),
         }
     }
+}
+
+/// [`Planted::ClampedCommit`]: lowers the commit index of an encoded heartbeat to the end of the receiver's log.
+pub(crate) fn clamp_commit(message: &mut Vec<u8>, last_index: u64) {
+    const HEARTBEAT: [u8; 2] = [1, 5];
+    const COMMIT_FIELD: usize = 5;
+    let Some(mut rest) = message.strip_prefix(&HEARTBEAT) else {
+        return;
+    };
+    let mut clamped = HEARTBEAT.to_vec();
+    for limit in [u64::MAX; COMMIT_FIELD].into_iter().chain([last_index]) {
+        let field = base::varint::take(&mut rest).expect("a node encoded it");
+        base::varint::put(&mut clamped, field.min(limit));
+    }
+    *message = [&clamped, rest].concat();
 }

@@ -28,7 +28,7 @@ use shard::{Job, Ticket};
 use wal::Identity;
 use wal::testing::MemDisk;
 
-use self::log::{NodeLog, Written};
+use self::log::NodeLog;
 use self::peers::Peers;
 use self::snapshots::Tasks;
 use crate::clock::MachineClock;
@@ -63,6 +63,8 @@ pub struct Settings {
     pub replicas: u32,
     /// The founders.
     pub hosts: Vec<peer::HostAddr>,
+    /// The fsync modes and the limits of backpressure.
+    pub storage: crate::plan::Storage,
 }
 
 impl Settings {
@@ -118,8 +120,10 @@ pub struct Process {
     next_second: Duration,
     /// Control gets every other one.
     ticks: u64,
-    idle_since: Option<Duration>,
-    retry_log: Option<Duration>,
+    /// The setting of this start.
+    pub fsync: node::Fsync,
+    /// How often the machine had lost power at this start.
+    boot: u32,
     alarm: Option<(Duration, u64)>,
     alarms: u64,
     /// Since when it is to stop, if it is.
@@ -147,10 +151,7 @@ pub struct Doom {
     pub why: String,
 }
 
-/// After so long without writes the log notes that all is durable.
-const IDLE: Duration = Duration::from_millis(20);
 const SECOND: Duration = Duration::from_secs(1);
-const RETRY_LOG: Duration = Duration::from_millis(100);
 /// A node that is to stop waits so long for others to lead.
 const STOP_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -259,16 +260,17 @@ impl Process {
     /// A sync has taken its time.
     pub fn synced(&mut self, clock: &MachineClock, scene: &mut Scene) {
         let Some(log) = &mut self.log else { return };
-        let records = log.sync();
-        if let Some(records) = records {
-            if let Some(crash) = scene.reach(self.home.machine, Effect::Synced) {
+        if let Some(woken) = log.finish_sync() {
+            while let Some(records) = log.pop_durable() {
                 scene.witness.durable(&records);
+            }
+            if let Some(crash) = scene.reach(self.home.machine, Effect::Synced) {
                 return self.die_at(crash);
             }
-            scene.witness.durable(&records);
             for host in self.shards.values_mut() {
                 let awaited = host.turn.awaited_of_log();
-                host.is_due |= awaited.is_some_and(|number| number <= log.durable());
+                host.is_due |= woken == node::Woken::All
+                    || awaited.is_some_and(|number| number <= log.durable());
             }
         }
         self.work(clock, scene);
@@ -310,7 +312,7 @@ impl Process {
     pub fn say_goodbye(&mut self, clock: &MachineClock, scene: &mut Scene) {
         self.peers.stop(clock.moment(scene.now()), scene);
         if let Some(log) = self.log.take() {
-            log.close();
+            log.close(clock.monotonic(scene.now()));
         }
     }
 
@@ -474,39 +476,25 @@ impl Process {
             });
             return;
         }
-        let waits = self.retry_log.is_some_and(|at| now.monotonic < at);
-        if !log.is_due() || waits {
-            if log.is_settled() || log.is_due() {
-                self.idle_since = None;
-            } else {
-                let since = *self.idle_since.get_or_insert(now.monotonic);
-                if now.monotonic >= since + IDLE {
-                    log.mark();
-                    self.idle_since = None;
-                }
-            }
-            return;
+        while let Some(records) = log.pop_durable() {
+            scene.witness.durable(&records);
         }
-        self.idle_since = None;
-        self.retry_log = None;
-        if let Some(crash) = scene.reach(machine, Effect::Handed) {
+        if log.is_due()
+            && let Some(crash) = scene.reach(machine, Effect::Handed)
+        {
             return self.die_at(crash);
         }
-        match log.write() {
-            Written::Nothing => {}
-            Written::NoRoom => self.retry_log = Some(now.monotonic + RETRY_LOG),
-            Written::Yes => {
-                if let Some(crash) = scene.reach(machine, Effect::Written) {
-                    return self.die_at(crash);
-                }
-                let slow = scene.slow_disks.get(&machine).copied();
-                let takes = slow.unwrap_or_else(|| {
-                    let (least, most) = (Duration::from_micros(200), Duration::from_millis(4));
-                    scene.chance.between(least, most)
-                });
-                let process = self.home.process;
-                scene.after(takes, Event::Synced { machine, process });
+        if log.write(now.monotonic) {
+            if let Some(crash) = scene.reach(machine, Effect::Written) {
+                return self.die_at(crash);
             }
+            let slow = scene.slow_disks.get(&machine).copied();
+            let takes = slow.unwrap_or_else(|| {
+                let (least, most) = (Duration::from_micros(200), Duration::from_millis(4));
+                scene.chance.between(least, most)
+            });
+            let process = self.home.process;
+            scene.after(takes, Event::Synced { machine, process });
         }
     }
 
@@ -514,8 +502,7 @@ impl Process {
         let mut at = self.next_tick.min(self.next_second);
         let others = [
             Some(self.peers.deadline()),
-            self.idle_since.map(|since| since + IDLE),
-            self.retry_log,
+            self.log.as_ref().and_then(|log| log.alarm),
             self.shards.values().filter_map(|host| host.next_turn).min(),
             self.tasks.as_deref().map(Tasks::due),
         ];

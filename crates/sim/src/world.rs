@@ -40,6 +40,8 @@ struct Site {
     disk: Arc<MemDisk>,
     /// How many disks there were before.
     disks: u32,
+    /// How often it has lost power.
+    boot: u32,
     process: Option<Process>,
     /// The node that ran here last.
     node: Option<NodeId>,
@@ -90,6 +92,8 @@ pub struct Report {
     pub calls: Calls,
     /// How many histories of keys were judged.
     pub finished: Finished,
+    /// See [`Witness::may_have_lost_writes`].
+    pub lost_writes: bool,
     /// A number that two equal runs share.
     pub fingerprint: u64,
 }
@@ -144,6 +148,7 @@ impl World {
             apply_stall: health::apply_stall(&plan),
             shards: plan.shards,
             replicas: plan.replicas,
+            storage: plan.storage,
             hosts: (0..plan.founders)
                 .map(|number| address(Machine(number)))
                 .collect(),
@@ -156,6 +161,7 @@ impl World {
                 clock: MachineClock::new(booted, plan.wall_offsets[usize::from(number)]),
                 disk: new_disk(plan.disk_bytes),
                 disks: 0,
+                boot: 0,
                 process: None,
                 node: None,
                 paused: None,
@@ -236,6 +242,7 @@ impl World {
             committed: self.scene.witness.committed(),
             calls,
             finished,
+            lost_writes: self.scene.witness.may_have_lost_writes(),
             fingerprint: self.scene.chance.draw() ^ self.events,
         })
     }

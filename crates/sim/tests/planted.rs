@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::thread;
 
+use sim::invariants::Invariant;
 use sim::plan::Plan;
 use sim::planted::Planted;
 use sim::run::run;
@@ -35,6 +36,8 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::LostTail => &[4, 8, 10],
         Planted::LostPieces => &[2, 4, 7],
         Planted::UnsyncedIdentity => &[4, 8, 10],
+        Planted::VotesWithLostTail => &[],
+        Planted::ClampedCommit => &[],
         Planted::LostCall => &[10, 40, 41],
         Planted::RetriedTake => &[1, 2, 4],
         Planted::HangUpUnnoticed => &[2, 16, 33],
@@ -53,6 +56,13 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 return None;
             }
             let violation = run(&plan, Some(bug), false).result.err()?;
+            // These two also break other promises, and must show the damage that they are named for.
+            let wanted = match bug {
+                Planted::VotesWithLostTail => Invariant::LeaderCompleteness,
+                Planted::ClampedCommit => Invariant::StateMachineSafety,
+                _ => violation.invariant,
+            };
+            (violation.invariant == wanted).then_some(())?;
             run(&plan, None, false).result.ok()?;
             Some((seed, violation.to_string()))
         })

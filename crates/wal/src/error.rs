@@ -94,7 +94,8 @@ pub enum WalError {
 }
 
 impl WalError {
-    pub(crate) fn io(operation: &'static str, path: &Path, source: io::Error) -> WalError {
+    /// A failed operation on a file.
+    pub fn io(operation: &'static str, path: &Path, source: io::Error) -> WalError {
         WalError::Io {
             operation,
             path: path.to_owned(),

@@ -31,6 +31,8 @@ impl KeptFile {
     pub const FOUNDING: KeptFile = KeptFile { name: "founding" };
     /// The cluster's map as it was last known: whom to ask after a restart. It can be done without.
     pub const MAP: KeptFile = KeptFile { name: "map" };
+    /// The replicas that may have lost the end of their log.
+    pub const SUSPECTS: KeptFile = KeptFile { name: "suspects" };
 
     /// Replaces the content, atomically and durably.
     ///

@@ -76,6 +76,8 @@ pub(super) struct Replica {
     pub(super) lag: Option<u64>,
     /// It has entries that its leader has lost.
     pub(super) forked: bool,
+    /// It is connected, behind, and not advancing.
+    pub(super) stuck: bool,
     pub(super) alive: Option<bool>,
 }
 
@@ -92,6 +94,7 @@ impl Status {
             node: name_or_id(value, "name", "node").unwrap_or_else(|| "?".to_owned()),
             lag: value["lag"].as_u64(),
             forked: value["forked"] == true,
+            stuck: value["stuck"] == true,
             alive: value["alive"].as_bool(),
         };
         let shard = |value: &Value| Shard {

@@ -28,6 +28,13 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     for node in status.nodes.iter().filter(|node| node.refuses_writes) {
         writeln!(out, "  {} rejects writes: its disk is full", node.name)?;
     }
+    let mut voters = status.shards.iter().flat_map(|shard| &shard.voters);
+    if let Some(Replica { node, .. }) = voters.find(|voter| voter.stuck) {
+        writeln!(
+            out,
+            "  {node} is behind and not advancing: unless it is receiving a snapshot, check its disk and its log"
+        )?;
+    }
     let mut learners = status.shards.iter().flat_map(|shard| &shard.learners);
     if let Some(Replica { node, .. }) = learners.find(|learner| learner.forked) {
         writeln!(

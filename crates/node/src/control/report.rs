@@ -10,7 +10,7 @@
 //!  "shards": [{"shard", "leader", "leader_name", "term", "last", "commit", "applied", "change_pending",
 //!              "members_from", "voters": [replica], "learners": [replica], "last_check", "last_mismatch"}]}
 //! side: {"id", "age_seconds", "keys", "keys_complete"}
-//! replica: {"replica", "node", "name", "alive", "applied", "lag", "quarantined", "forked"}
+//! replica: {"replica", "node", "name", "alive", "applied", "lag", "quarantined", "forked", "stuck"}
 //! ```
 //!
 //! Ids of nodes and of the cluster are texts. What is not known is null: most of a shard without a leader, the
@@ -194,6 +194,7 @@ impl Control {
             "lag": lag,
             "quarantined": own.map(|status| status.quarantined),
             "forked": own.map(|status| status.forked),
+            "stuck": self.is_stuck(shard, member.replica),
         })
     }
 }

@@ -239,6 +239,16 @@ impl Control {
                         `piccolo status` shows the remedy";
             self.log(true, text.into(), actions);
         }
+        for replica in status.replicas.iter().filter(|it| it.quarantined) {
+            let before = self.replica_on(self.node(), replica.shard, replica.replica);
+            if before.is_none_or(|before| !before.quarantined) {
+                let shard = replica.shard.0;
+                let text = format!(
+                    "this node's replica of shard {shard} has diverged and will be replaced"
+                );
+                self.log(true, text, actions);
+            }
+        }
         self.own = Some(status);
         self.reconcile(actions);
         self.refresh_leaders(actions);
@@ -431,7 +441,9 @@ impl Control {
                 return ClusterState::NoQuorum;
             };
             let is_whole = membership.voters().count() >= wanted
-                && membership.voters().all(|voter| self.is_up(voter.node));
+                && membership
+                    .voters()
+                    .all(|voter| self.is_up(voter.node) && !self.is_stuck(shard, voter.replica));
             if !is_whole || self.has_mismatch(shard, membership) {
                 state = ClusterState::Degraded;
             }

@@ -19,6 +19,9 @@ pub enum OpenError {
         /// How many there are.
         shards: u32,
     },
+    /// A small file of the data directory cannot be used.
+    #[error(transparent)]
+    DataDir(#[from] wal::DataDirError),
     /// The log cannot be opened.
     #[error("cannot open the log: {0}")]
     Log(#[from] WalError),

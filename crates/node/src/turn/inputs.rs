@@ -3,14 +3,16 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use base::{Format, NodeId, ReplicaId};
+use base::{Format, NodeId, ReplicaId, ShardId};
 use keyspace::{Keyspace, Settings};
 use meta::Change;
-use shard::{CheckRequest, Commands, JobDone, MemberChange, Request, SnapshotMeta, Ticket};
+use shard::{
+    CheckRequest, Commands, JobDone, MemberChange, Refusal, Request, SnapshotMeta, Ticket,
+};
 use wal::StoredEntry;
 
 use crate::control::ShardOrder;
-use crate::wire::{Outcome, WaitNews};
+use crate::wire::{Outbox, Outcome, Parcel, WaitNews};
 
 /// What has come in for a shard since its last turn. The turn takes out what it deals with.
 #[derive(Default)]
@@ -23,10 +25,45 @@ pub struct Inputs {
     pub leaves: Vec<Leave>,
     /// In the order in which it came.
     pub from_peers: Vec<FromPeer>,
+    /// The bytes that [`Inputs::admit`] has taken since `from_peers` was last empty.
+    peer_bytes: usize,
     /// What control, the transfer of snapshots and whoever stops the node want.
     pub orders: Vec<Order>,
     /// What became of [`Outputs::job`](crate::Outputs::job).
     pub job: Option<JobDone>,
+}
+
+impl Inputs {
+    /// The limit of [`Inputs::admit`] on a real node: more than a leader has in flight to one replica.
+    pub const PEER_BYTES: usize = 80 << 20;
+
+    /// Queues a peer's message for `shard`. With more than `limit_bytes` queued, a Raft message is dropped, and
+    /// forwarded commands get the returned refusal.
+    pub fn admit(
+        &mut self,
+        shard: ShardId,
+        message: FromPeer,
+        limit_bytes: usize,
+    ) -> Option<Parcel> {
+        if self.from_peers.is_empty() {
+            self.peer_bytes = 0;
+        }
+        let is_full = self.peer_bytes > limit_bytes;
+        self.peer_bytes += match &message {
+            FromPeer::Raft { .. } if is_full => return None,
+            FromPeer::Forward { from, id, .. } if is_full => {
+                let mut outbox = Outbox::default();
+                outbox.put_forwarded(*from, shard, *id, &Err(Refusal::Busy));
+                return outbox.drain().next();
+            }
+            FromPeer::Raft { bytes, .. } => bytes.len(),
+            FromPeer::Forward { commands, .. } => commands.size_bytes(),
+            // Replies and connection events must not be lost.
+            _ => 0,
+        };
+        self.from_peers.push(message);
+        None
+    }
 }
 
 /// A session is done with waiting for a key: its time is over, or it has gone.

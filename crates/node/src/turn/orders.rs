@@ -197,6 +197,7 @@ impl Turn {
             body: Body::Forget,
         };
         record.encode(&mut self.effects.records);
+        self.effects.must_sync = true;
         self.forgotten.push(replica);
         let mut state = Keyspace::new(self.config.hash_seed);
         outside.write_keyspace(|keyspace| std::mem::swap(keyspace, &mut state));

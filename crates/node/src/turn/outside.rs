@@ -72,6 +72,8 @@ pub trait Outside {
     /// With [`WalError::NoRoom`] nothing was taken and the same may be tried again. After any other
     /// error, [`Outside::fail`] is told.
     fn append(&mut self, records: &mut Vec<u8>) -> Result<(LogNumber, bool), WalError>;
+    /// Asks for a sync of all records so far, whatever the setting. Returns the number that is durable after it.
+    fn request_sync(&mut self) -> LogNumber;
     /// All records up to here are durable.
     fn durable(&self) -> LogNumber;
     /// Whether so many bytes of commands may be appended.

@@ -34,7 +34,7 @@ impl Shard {
         if self.routes.len() < ROUTES_LIMIT || self.routes.contains_key(&message.from) {
             self.routes.insert(message.from, from);
         }
-        if self.detect_fork(&message, offer.as_ref()) {
+        if self.intercept(&message, offer.as_ref()) {
             return Ok(());
         }
         match message.get_msg_type() {
@@ -55,8 +55,6 @@ impl Shard {
             }
             // The leader will give up, or ask again.
             MessageType::MsgTimeoutNow if !self.may_campaign() => return Ok(()),
-            // After a power cut under `fsync = never` the log may be shorter than its leader knows.
-            MessageType::MsgHeartbeat => message.commit = message.commit.min(self.last_index()),
             MessageType::MsgHeartbeatResponse => {
                 let told = Duration::from_millis(std::mem::take(&mut message.reject_hint));
                 if !told.is_zero() && self.membership().get(ReplicaId(message.from)).is_some() {
@@ -74,8 +72,21 @@ impl Shard {
         let is_full = answers && std::mem::take(&mut message.commit_term) != 0;
         // Nor of this one, but in a rejection; who rejects is not spared either.
         let is_watched = message.reject || message.log_term != 0;
+        let last_sent = match kind {
+            MessageType::MsgAppend => Some(
+                message
+                    .entries
+                    .last()
+                    .map_or(message.index, |last| last.index),
+            ),
+            MessageType::MsgSnapshot => Some(message.get_snapshot().get_metadata().index),
+            _ => None,
+        };
         // Raft refuses what comes from one that is no member; such is dropped.
         drop(self.raft.step(message));
+        if let Some(last_sent) = last_sent.filter(|_| term == self.term()) {
+            self.limit_acknowledgement(last_sent);
+        }
         let from_leader = matches!(
             kind,
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
@@ -123,6 +134,7 @@ impl Shard {
         let mut outgoing = std::mem::take(&mut self.outgoing);
         self.hold_back(&mut outgoing);
         for message in &mut outgoing {
+            self.annotate(message);
             match message.get_msg_type() {
                 MessageType::MsgHeartbeatResponse => {
                     message.reject_hint = self.config.election.as_millis() as u64;

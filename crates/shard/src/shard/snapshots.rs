@@ -48,6 +48,8 @@ pub(super) struct Snapshots {
     /// Whom this leader has offered one, and when.
     offered: BTreeMap<u64, Duration>,
     incoming: Option<Incoming>,
+    /// The term of the last leader that offered one, and the snapshot's last index.
+    last_offer: (u64, u64),
     /// What raft is being told of, or was told of and the keyspace does not hold yet.
     installing: Option<Installing>,
     /// Raft has gone on from it, which is durable with this mark.
@@ -121,6 +123,8 @@ impl Shard {
         }
         let snapshot = log_store::to_raft(&meta.offer(bytes));
         let (term, leader) = (self.term(), self.raft.raft.leader_id);
+        // Another leader may have lost what the snapshot holds, and must not get an acknowledgement of it.
+        let is_leaders = meta.term == term || self.snapshots.last_offer == (term, meta.index);
         self.snapshots.installing = Some(Installing {
             meta,
             bytes,
@@ -128,7 +132,7 @@ impl Shard {
         });
         if self.is_leader() {
             // Another one leads if somebody else is ahead.
-        } else if leader != 0 {
+        } else if leader != 0 && is_leaders {
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgSnapshot);
             (message.from, message.to) = (leader, self.config.replica.0);
@@ -159,6 +163,7 @@ impl Shard {
             return;
         }
         for body in std::mem::take(&mut self.snapshots.untold) {
+            effects.must_sync |= matches!(body, Body::Truncate { .. });
             self.record(body, effects);
         }
         effects.mark = Some(self.handed_out);
@@ -194,7 +199,9 @@ impl Shard {
     pub(super) fn may_campaign(&self) -> bool {
         let next = self.raft.raft.raft_log.applied + 1;
         let first = self.raft.store().first_index();
-        !self.is_quarantined && first.is_ok_and(|first| first <= next)
+        // A sole voter wins without waiting for its log.
+        let waits = self.membership().voter_count() == 1 && !self.is_persisted();
+        !waits && !self.is_quarantined && first.is_ok_and(|first| first <= next)
     }
 
     /// The keyspace follows.
@@ -232,6 +239,7 @@ impl Shard {
             message.set_snapshot(log_store::to_raft(offer));
             return;
         }
+        self.snapshots.last_offer = (message.term, offer.index);
         self.snapshots.incoming = Some(Incoming {
             from,
             from_replica: ReplicaId(message.from),

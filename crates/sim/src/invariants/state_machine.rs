@@ -12,6 +12,8 @@ use super::{Entry, Invariant, ReplicaKey, ReplicaLog, Violation, violated};
 #[derive(Debug, Default)]
 pub(crate) struct StateMachine {
     shards: BTreeMap<ShardId, Committed>,
+    /// An entry that was given up had been applied somewhere.
+    pub(super) has_lost: bool,
 }
 
 #[derive(Debug, Default)]
@@ -20,6 +22,8 @@ struct Committed {
     digests: BTreeMap<u64, u64>,
     /// The results of the replicas' own consistency checks, by the index at which they ended.
     checks: BTreeMap<u64, u64>,
+    /// After a majority lost power: entries from this index on and below this term are not compared.
+    given_up: Vec<(u64, u64)>,
 }
 
 #[derive(Debug)]
@@ -30,6 +34,27 @@ struct Applied {
 }
 
 impl StateMachine {
+    /// A new leader is excused for the entries from `first_missing` on, or for those that an old leader may still commit.
+    pub(super) fn give_up(&mut self, leader: &Shard, first_missing: Option<u64>) {
+        let committed = self.shards.entry(leader.id()).or_default();
+        if let Some(first) = first_missing {
+            self.has_lost = true;
+            committed.entries.split_off(&first);
+            committed.digests.split_off(&first);
+        }
+        let is_own = |index: &u64| {
+            leader
+                .entry(*index)
+                .is_some_and(|(term, _)| term == leader.term())
+        };
+        let first_own = (1..=leader.last_index()).rev().take_while(is_own).last();
+        committed.given_up.extend(
+            first_missing
+                .or(first_own)
+                .map(|first| (first, leader.term())),
+        );
+    }
+
     /// A replica has applied more.
     pub(super) fn applied(
         &mut self,
@@ -41,7 +66,17 @@ impl StateMachine {
     ) -> Result<(), Violation> {
         let committed = self.shards.entry(key.shard).or_default();
         let upto = shard.applied();
+        let is_given_up = |index, term| {
+            committed
+                .given_up
+                .iter()
+                .any(|&(first, below)| index >= first && term < below)
+        };
         for (&index, entry) in log.entries.range(before + 1..=upto) {
+            if is_given_up(index, entry.term) {
+                self.has_lost = true;
+                continue;
+            }
             let applied = committed.entries.entry(index).or_insert_with(|| Applied {
                 entry: entry.clone(),
                 by_term: shard.term(),
@@ -63,12 +98,15 @@ impl StateMachine {
             // The keyspace already holds a part of the next entry.
             return Ok(());
         }
+        if self.has_lost && is_given_up(upto, shard.applied_term()) {
+            return Ok(());
+        }
         let digest = digest(keyspace);
         let known = *committed.digests.entry(upto).or_insert(digest);
         let check_differs = shard
             .digest()
             .is_some_and(|own| *committed.checks.entry(own.end).or_insert(own.value) != own.value);
-        if known != digest || check_differs {
+        if known != digest || (check_differs && !self.has_lost) {
             return violated(
                 Invariant::StateMachineSafety,
                 format!(

@@ -54,8 +54,24 @@ impl Driver for SimDriver<'_> {
         self.process.shards.keys().copied().collect()
     }
 
-    fn deliver(&mut self, shard: ShardId, message: FromPeer) {
-        self.process.hear(shard, message);
+    fn deliver(&mut self, shard: ShardId, mut message: FromPeer) {
+        let limit = self
+            .process
+            .settings
+            .storage
+            .inbox_bytes(self.scene.now() < self.scene.faults_end);
+        let Some(host) = self.process.shards.get_mut(&shard) else {
+            return;
+        };
+        if self.scene.has(Planted::ClampedCommit)
+            && let (FromPeer::Raft { bytes, .. }, Some(replica)) = (&mut message, host.turn.shard())
+        {
+            crate::planted::clamp_commit(bytes, replica.last_index());
+        }
+        host.is_due = true;
+        if let Some(refusal) = host.inputs.admit(shard, message, limit) {
+            self.send(refusal);
+        }
     }
 
     fn order(&mut self, shard: ShardId, mut order: Order) {
@@ -161,8 +177,7 @@ impl Storage for SimDriver<'_> {
         check(self.process.host(shard).turn.shard()?).then(|| {
             let judged = self.scene.witness.records(&records);
             self.scene.judge(judged);
-            self.log().append(&mut records);
-            Ok(())
+            self.log().append(&mut records).map(drop)
         })
     }
 
@@ -171,11 +186,11 @@ impl Storage for SimDriver<'_> {
     }
 
     fn sync_log(&mut self) -> Result<(), WalError> {
-        self.with_wal(|wal| wal.sync().map(drop))
+        self.log().sync()
     }
 
     fn is_disk_full(&self) -> bool {
-        self.process.log.as_ref().is_some_and(NodeLog::is_full)
+        self.process.log.as_ref().is_some_and(|log| log.is_full())
     }
 
     fn fail(&mut self, failure: &WalError) {

@@ -1,33 +1,27 @@
-//! The log of a node, as the simulated disk and time have it: the part of `runtime`'s log that decides.
+//! Drives [`node::NodeLog`] in simulated time, and plants bugs around it.
 
+use std::collections::VecDeque;
+use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::{ReplicaId, Rng, ShardId};
-use node::LogNumber;
+use node::{LogCursor, LogNumber, LogStep, LogSync, Woken};
 use wal::testing::MemDisk;
-use wal::{Body, Record, Wal, WalError};
+use wal::{Body, Record, WalError};
 
 use crate::newer;
 use crate::planted::Planted;
 
-/// So much stays free for the log's own records.
-const RESERVED_BYTES: u64 = 4 << 10;
-
-/// What was handed to the log, and how much of it is durable.
+/// The production log, with the state that its threads have on a real node.
 pub struct NodeLog {
-    wal: Wal<MemDisk>,
-    pending: Vec<u8>,
-    /// The same as it was handed over: planted bugs change what is pending.
-    handed: Vec<u8>,
-    /// How many appends were handed over.
-    number: u64,
-    durable: u64,
-    /// The number up to which the sync that runs makes durable, and its records.
-    syncing: Option<(u64, Vec<u8>)>,
-    full: bool,
-    room: u64,
-    /// Whether the log notes on disk that all of it is durable.
-    marked: bool,
+    log: node::NodeLog<MemDisk>,
+    cursor: LogCursor,
+    syncing: Option<LogSync<MemDisk>>,
+    /// When the writer wants its next step.
+    pub alarm: Option<Duration>,
+    /// Records as they were handed over, until they count as durable.
+    handed: VecDeque<(LogNumber, Vec<u8>)>,
     /// The process must end.
     failed: Option<String>,
     planted: Option<Planted>,
@@ -36,42 +30,33 @@ pub struct NodeLog {
     chance: Rng,
 }
 
-/// What the log did.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Written {
-    /// There was nothing to write, or a sync runs already.
-    Nothing,
-    /// It was written; a sync is to follow.
-    Yes,
-    /// There is no room; to be tried again.
-    NoRoom,
+impl Deref for NodeLog {
+    type Target = node::NodeLog<MemDisk>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.log
+    }
 }
 
 impl NodeLog {
     /// Takes over a log that was opened.
     pub fn new(
-        wal: Wal<MemDisk>,
+        log: node::NodeLog<MemDisk>,
         planted: Option<Planted>,
         is_newer: bool,
         chance: Rng,
     ) -> NodeLog {
-        let mut log = NodeLog {
-            room: wal.room(),
-            wal,
-            pending: Vec::new(),
-            handed: Vec::new(),
-            number: 0,
-            durable: 0,
+        NodeLog {
+            log,
+            cursor: LogCursor::default(),
             syncing: None,
-            full: false,
-            marked: true,
+            alarm: None,
+            handed: VecDeque::new(),
             failed: None,
             planted,
             is_newer,
             chance,
-        };
-        log.keep_up();
-        log
+        }
     }
 
     /// Why the process must end, if it must.
@@ -79,24 +64,49 @@ impl NodeLog {
         self.failed.as_deref()
     }
 
-    /// The log can no longer be written.
+    /// Ends the process, unless the disk is only full.
     pub fn fail(&mut self, failure: &WalError) {
-        self.failed.get_or_insert_with(|| failure.to_string());
+        if !matches!(failure, WalError::NoRoom { .. }) {
+            self.failed.get_or_insert_with(|| failure.to_string());
+        }
     }
 
-    /// Takes records.
-    pub fn append(&mut self, records: &mut Vec<u8>) -> (LogNumber, bool) {
-        self.number += 1;
-        self.handed.extend_from_slice(records);
+    fn check<T>(&mut self, outcome: Result<T, WalError>) -> Option<T> {
+        outcome.inspect_err(|failure| self.fail(failure)).ok()
+    }
+
+    /// See [`node::Outside::append`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn append(&mut self, records: &mut Vec<u8>) -> Result<(LogNumber, bool), WalError> {
+        let mut written = records.clone();
         if self.planted.is_some() {
-            self.misplace(records);
+            self.misplace(&mut written);
         }
         if self.is_newer {
-            newer::records(records);
+            newer::records(&mut written);
         }
-        self.pending.append(records);
-        let is_durable = self.planted == Some(Planted::DurableTooSoon);
-        (LogNumber(self.number), is_durable)
+        let (number, is_durable) = self.log.append(&mut written)?;
+        self.handed.push_back((number, std::mem::take(records)));
+        Ok((
+            number,
+            is_durable || self.planted == Some(Planted::DurableTooSoon),
+        ))
+    }
+
+    /// See [`node::Outside::request_sync`].
+    pub fn request_sync(&mut self) -> LogNumber {
+        if self.planted == Some(Planted::ClampedCommit)
+            && let Some((number, _)) = self.handed.back()
+        {
+            return *number;
+        }
+        let number = self.log.request_sync();
+        if let Some(last) = self.handed.back_mut() {
+            last.0 = number;
+        }
+        number
     }
 
     /// What planted bugs do to records.
@@ -140,133 +150,71 @@ impl NodeLog {
         *records = out;
     }
 
-    /// All up to here is durable.
-    pub fn durable(&self) -> LogNumber {
-        LogNumber(self.durable)
-    }
-
-    /// Whether so many bytes of commands may be appended.
-    pub fn has_room(&self, bytes: usize) -> bool {
-        !self.full || self.room >= self.pending.len() as u64 + bytes as u64 + RESERVED_BYTES
-    }
-
-    /// Whether the disk is known to be full.
-    pub fn is_full(&self) -> bool {
-        self.full
-    }
-
-    /// Whether something waits to be written and nothing is being synced.
-    pub fn is_due(&self) -> bool {
-        self.syncing.is_none() && !self.pending.is_empty()
-    }
-
-    /// Whether all that was handed over is durable, and the disk says so.
-    pub fn is_settled(&self) -> bool {
-        self.syncing.is_none() && self.pending.is_empty() && self.marked
-    }
-
-    /// Writes what waits as one block.
-    pub fn write(&mut self) -> Written {
-        if !self.is_due() || self.failed.is_some() {
-            return Written::Nothing;
+    /// The next records that shards count as persisted.
+    pub fn pop_durable(&mut self) -> Option<Vec<u8>> {
+        let durable = self.log.durable();
+        let (_, mut records) = self.handed.pop_front_if(|(number, _)| *number <= durable)?;
+        if self.planted == Some(Planted::ClampedCommit) {
+            // The witness would report a forgotten term before the wrong entry is applied.
+            records.clear();
         }
-        match self.wal.append([self.pending.as_slice()]) {
-            Ok(_) => {
-                self.pending.clear();
-                self.syncing = Some((self.number, std::mem::take(&mut self.handed)));
-                self.marked = false;
-                self.keep_up();
-                Written::Yes
-            }
-            Err(WalError::NoRoom { .. }) => {
-                self.full = true;
-                self.room = 0;
-                Written::NoRoom
-            }
-            Err(failure) => {
-                self.fail(&failure);
-                Written::Nothing
-            }
-        }
-    }
-
-    /// Syncs; the records that are durable now.
-    pub fn sync(&mut self) -> Option<Vec<u8>> {
-        if let Err(failure) = self.wal.sync() {
-            self.fail(&failure);
-            return None;
-        }
-        let (number, records) = self.syncing.take()?;
-        self.durable = number;
-        self.keep_up();
         Some(records)
     }
 
-    /// Notes on disk that all is durable, if nothing happened for a while.
-    pub fn mark(&mut self) {
-        if self.syncing.is_none() && self.pending.is_empty() && !self.marked {
-            match self.wal.mark_synced() {
-                Ok(()) => self.marked = true,
-                Err(failure) => self.fail(&failure),
-            }
-        }
+    /// Whether records wait for the writer and no sync runs.
+    pub fn is_due(&self) -> bool {
+        self.syncing.is_none() && self.has_work()
     }
 
-    /// Makes the next segment, and disposes of those that nobody needs.
+    /// Whether the writer has nothing left to do.
+    pub fn is_settled(&self) -> bool {
+        self.syncing.is_none() && !self.has_work() && self.alarm.is_none()
+    }
+
+    /// Runs the writer and upkeep. True if a sync has begun.
+    pub fn write(&mut self, now: Duration) -> bool {
+        let was_idle = self.syncing.is_none();
+        if was_idle {
+            let step = self.log.step(&mut self.cursor, now);
+            (self.syncing, self.alarm) = match self.check(step) {
+                Some(LogStep::Sync(sync)) => (Some(sync), None),
+                Some(LogStep::Idle(until)) => (None, until),
+                Some(LogStep::Blocked(until)) => (None, Some(until)),
+                None => (None, None),
+            };
+        }
+        if self.needs_upkeep() {
+            self.keep_up();
+        }
+        was_idle && self.syncing.is_some()
+    }
+
+    /// Ends the sync that runs.
+    pub fn finish_sync(&mut self) -> Option<Woken> {
+        let outcome = self.log.finish(self.syncing.take()?);
+        self.check(outcome)
+    }
+
+    /// Runs upkeep, which takes no simulated time.
     pub fn keep_up(&mut self) {
-        let mut outcome = self.run_upkeep();
-        if matches!(outcome, Err(WalError::NoRoom { .. }))
-            && self.carry_over().is_ok_and(|done| done)
-        {
-            outcome = self.run_upkeep();
-        }
-        self.room = self.wal.room();
-        match outcome {
-            Ok(()) => self.full = false,
-            Err(WalError::NoRoom { .. }) => self.full = true,
-            Err(failure) => self.fail(&failure),
-        }
-    }
-
-    fn run_upkeep(&mut self) -> Result<(), WalError> {
-        self.wal.upkeep().map_or(Ok(()), |upkeep| upkeep.run())
-    }
-
-    /// What keeps the oldest segment is written again, if it is little.
-    fn carry_over(&mut self) -> Result<bool, WalError> {
-        let Some(mut carry) = self.wal.carry() else {
-            return Ok(false);
-        };
-        carry.read()?;
-        let carried = self.wal.carry_over(carry)?;
-        self.wal.sync()?;
-        Ok(carried)
+        self.check(self.log.keep_up(Duration::default, drop));
     }
 
     /// The log need not keep what the replica has up to that entry.
     pub fn purge(&mut self, shard: ShardId, (replica, index): (ReplicaId, u64)) {
-        if self.failed.is_none() {
-            self.wal.purge(shard, replica, index);
-            self.keep_up();
-        }
+        self.check(self.log.purge(shard, replica, index));
+        self.keep_up();
     }
 
-    /// Runs `work` with the log.
-    pub fn with_wal<R>(&mut self, work: impl FnOnce(&mut Wal<MemDisk>) -> R) -> R {
-        work(&mut self.wal)
+    /// A clean stop.
+    pub fn close(mut self, now: Duration) {
+        while self.finish_sync().is_some() || self.write(now) {}
+        self.check(self.log.close());
     }
 
-    /// The end of a process that stops in good order: all is made durable.
-    pub fn close(mut self) {
-        if self.failed.is_none() && self.wal.append([self.pending.as_slice()]).is_ok() {
-            // What fails here is found at the next start.
-            drop(self.wal.sync().and_then(|_| self.wal.mark_synced()));
-        }
-    }
-
-    /// What was written and is not known to be durable, for planted bugs.
+    /// The first records that were written and are not known to be durable, for planted bugs.
     pub fn unsynced(&self) -> Option<&[u8]> {
-        self.syncing.as_ref().map(|(_, records)| records.as_slice())
+        Some(&self.syncing.as_ref().and(self.handed.front())?.1)
     }
 }
 

@@ -39,8 +39,14 @@ impl Outside for SimOutside<'_> {
     }
 
     fn append(&mut self, records: &mut Vec<u8>) -> Result<(LogNumber, bool), WalError> {
-        self.records.extend_from_slice(records);
-        Ok(self.log.append(records))
+        let handed = records.clone();
+        self.log
+            .append(records)
+            .inspect(|_| self.records.extend(handed))
+    }
+
+    fn request_sync(&mut self) -> LogNumber {
+        self.log.request_sync()
     }
 
     fn durable(&self) -> LogNumber {
@@ -60,7 +66,7 @@ impl Outside for SimOutside<'_> {
     }
 
     fn is_congested(&self) -> bool {
-        false
+        self.log.is_congested()
     }
 
     fn fail(&mut self, failure: &WalError) {

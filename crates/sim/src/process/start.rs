@@ -8,7 +8,7 @@ use std::time::Duration;
 use base::{Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId};
 use commands::log::BatchHeader;
 use node::dispatch::Driver;
-use node::startup::{Dirs, OpenError, recover};
+use node::startup::{Dirs, OpenError, UnsyncedMarker, recover};
 use node::{ControlConfig, NodeMemory, Order, SnapshotPolicy, Supervisor};
 use wal::testing::MemDisk;
 use wal::{Body, Identity, Record, RunId, Wal};
@@ -81,6 +81,8 @@ pub struct Starting<'s> {
     pub settings: &'s Settings,
     /// What a planted bug lets it remember of another disk.
     pub former: Option<Former>,
+    /// How often the machine has lost power.
+    pub boot: u32,
 }
 
 /// What a node with another disk was, for a planted bug.
@@ -107,6 +109,7 @@ impl Process {
             disk,
             settings,
             former,
+            boot,
         } = starting;
         let mut settings = settings.clone();
         if scene.patient.has(home.machine) {
@@ -208,8 +211,8 @@ impl Process {
             next_tick: now.monotonic + chance.between(Duration::ZERO, settings.heartbeat / 2),
             next_second: now.monotonic,
             ticks: 0,
-            idle_since: None,
-            retry_log: None,
+            fsync: settings.storage.draw_fsync(&mut chance),
+            boot,
             alarm: None,
             alarms: 0,
             stopping: None,
@@ -265,6 +268,12 @@ impl Process {
         };
         let judged = scene.witness.belongs(self.home.machine, map.cluster);
         scene.judge(judged);
+        let boot = self.boot.to_string();
+        let suspects = match scene.planted {
+            Some(Planted::VotesWithLostTail | Planted::ClampedCommit) => &mut [],
+            _ => &mut recovered.replicas[..],
+        };
+        let marker = UnsyncedMarker::place(&self.disk, &dirs(), suspects, self.fsync, Some(&boot))?;
         let every_bytes = Settings::LOG_BYTES - Settings::SEGMENT_BYTES;
         let mut policy = SnapshotPolicy::new(Some(every_bytes), Settings::SEGMENT_BYTES);
         let memory = Arc::new(NodeMemory::new(map.shards as usize));
@@ -272,7 +281,7 @@ impl Process {
         let shards = recovered.take_shards(&map, &memory, &mut policy, config)?;
         let log_chance = Rng::new(self.chance.draw());
         self.log = Some(NodeLog::new(
-            recovered.wal,
+            node::NodeLog::new(recovered.wal, marker, self.fsync, settings.storage.limits()),
             scene.planted,
             scene.newer.has(self.home.machine),
             log_chance,

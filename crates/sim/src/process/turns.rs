@@ -23,7 +23,7 @@ impl Process {
             disk_total_bytes: 1 << 31,
             memory_bytes: 1 << 20,
             memory_limit_bytes: 0,
-            refuses_writes: self.log.as_ref().is_some_and(super::NodeLog::is_full),
+            refuses_writes: self.log.as_ref().is_some_and(|log| log.is_full()),
             replicas: replicas.collect(),
         }
     }

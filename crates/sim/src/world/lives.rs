@@ -38,6 +38,7 @@ impl World {
             disk: &site.disk,
             settings: &self.settings,
             former: site.former.take(),
+            boot: site.boot,
         };
         let (disks, number) = (site.disks, self.scene.processes);
         self.scene
@@ -137,6 +138,12 @@ impl World {
             Death::PowerCut => {
                 let unsynced = process.unsynced().map(<[u8]>::to_vec);
                 site.disk.crash(seed);
+                site.boot += 1;
+                if process.fsync != node::Fsync::Always {
+                    for (replica, _) in process.replicas() {
+                        self.scene.witness.lost_power(replica);
+                    }
+                }
                 site.is_dark = true;
                 if self.scene.has(Planted::TornRecord)
                     && let Some(unsynced) = unsynced

@@ -105,6 +105,10 @@ impl Outside for FakeOutside {
         Ok((LogNumber(self.appended), false))
     }
 
+    fn request_sync(&mut self) -> LogNumber {
+        LogNumber(self.appended)
+    }
+
     fn durable(&self) -> LogNumber {
         LogNumber(self.durable)
     }

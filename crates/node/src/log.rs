@@ -1,0 +1,497 @@
+//! The node's log as its shards share it: admission, backpressure, the sync policy and segment upkeep.
+//!
+//! It starts no thread, reads no clock and reaches files only through [`Disk`]. A driver runs two loops on it:
+//! - the writer: [`NodeLog::step`], then [`NodeLog::finish`] for each sync that it returns;
+//! - upkeep: [`NodeLog::keep_up`] when [`NodeLog::needs_upkeep`], after a purge, and periodically while the disk is full.
+//!
+//! With [`Fsync::Always`], records queue for the writer, which commits them as a group. Otherwise the caller writes them
+//! itself, so that the operating system has them before the reply is sent, and the writer only syncs.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use base::{ReplicaId, ShardId};
+use wal::{Disk, RoomOnDisk, SyncJob, Wal, WalError};
+
+use crate::LogNumber;
+use crate::startup::UnsyncedMarker;
+
+/// Record buffers keep at most this capacity.
+const KEPT_BYTES: usize = 8 << 20;
+/// While the disk is full, queued records are retried this often.
+const RETRY_EVERY: Duration = Duration::from_millis(100);
+/// After this long without a write, the log records on disk that it is synced.
+const IDLE: Duration = Duration::from_millis(20);
+const SECOND: Duration = Duration::from_secs(1);
+/// Relocating entries may read the whole log while purges wait, so attempts are this many times their duration apart.
+const CARRY_SPACING: u32 = 10;
+/// Each unsynced segment is an open file, so with this many the log is synced whatever the setting.
+const UNSYNCED_SEGMENTS: usize = 32;
+
+/// When client writes are synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fsync {
+    /// Before each acknowledgement.
+    Always,
+    /// Once a second.
+    EverySec,
+    /// When the operating system chooses.
+    Never,
+}
+
+impl fmt::Display for Fsync {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Fsync::Always => "always",
+            Fsync::EverySec => "everysec",
+            Fsync::Never => "never",
+        })
+    }
+}
+
+/// The thresholds of admission and backpressure.
+#[derive(Clone, Copy, Debug)]
+pub struct LogLimits {
+    /// Kept free on a full disk for votes and snapshot markers.
+    pub reserved_bytes: u64,
+    /// The queue is written in parts of this size, since a full disk may have space for one part only. A larger append is
+    /// admitted only if it fits: it would block all that follow.
+    pub part_bytes: usize,
+    /// With more queued, requests wait at their shard. It keeps an append well below [`wal::MAX_APPEND_BYTES`].
+    pub congested_bytes: u64,
+}
+
+impl Default for LogLimits {
+    fn default() -> LogLimits {
+        LogLimits {
+            reserved_bytes: 64 << 10,
+            part_bytes: 4 << 20,
+            congested_bytes: 64 << 20,
+        }
+    }
+}
+
+/// Which shards are to take a turn after a sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Woken {
+    /// Those whose records became durable.
+    Waiting,
+    /// All, because backpressure held them.
+    All,
+}
+
+/// What the writer does next.
+pub enum LogStep<D: Disk> {
+    /// Calls [`NodeLog::finish`].
+    Sync(LogSync<D>),
+    /// Sleeps until [`NodeLog::has_work`] or this time.
+    Idle(Option<Duration>),
+    /// Retries at this time: the disk is full.
+    Blocked(Duration),
+}
+
+/// A sync that has yet to run.
+pub struct LogSync<D: Disk> {
+    job: Option<SyncJob<D>>,
+    number: u64,
+    woken: Woken,
+}
+
+#[derive(Default)]
+struct Queue {
+    records: Vec<u8>,
+    /// Where each unwritten append ends.
+    ends: VecDeque<usize>,
+}
+
+/// The state of the writer loop.
+#[derive(Default)]
+pub struct LogCursor {
+    group: Queue,
+    written_bytes: usize,
+    /// The earliest retry on a full disk, or the next periodic sync.
+    due: Duration,
+    is_unmarked: bool,
+    idle_since: Option<Duration>,
+}
+
+/// See the module. After any error but [`WalError::NoRoom`], nothing may be acknowledged and the process must end.
+pub struct NodeLog<D: Disk> {
+    fsync: Fsync,
+    limits: LogLimits,
+    wal: Mutex<Wal<D>>,
+    marker: UnsyncedMarker<D>,
+    room_on_disk: RoomOnDisk<D>,
+    queue: Mutex<Queue>,
+    queued_bytes: AtomicU64,
+    /// The last [`LogNumber`] issued, and the last one synced.
+    issued: AtomicU64,
+    durable: AtomicU64,
+    /// [`Wal::room`] after the last write.
+    room: AtomicU64,
+    /// The next segment could not be made.
+    full: AtomicBool,
+    needs_upkeep: AtomicBool,
+    next_carry: Mutex<Duration>,
+}
+
+impl<D: Disk> NodeLog<D> {
+    /// Takes over an opened log.
+    pub fn new(wal: Wal<D>, marker: UnsyncedMarker<D>, fsync: Fsync, limits: LogLimits) -> Self {
+        NodeLog {
+            fsync,
+            limits,
+            marker,
+            // Otherwise writes before the first upkeep would use the space that is kept for deletions.
+            full: AtomicBool::new(!wal.has_spare() && !wal.room_on_disk().fits(0)),
+            room: AtomicU64::new(wal.room()),
+            room_on_disk: wal.room_on_disk(),
+            wal: Mutex::new(wal),
+            queue: Mutex::default(),
+            queued_bytes: AtomicU64::new(0),
+            issued: AtomicU64::new(0),
+            durable: AtomicU64::new(0),
+            needs_upkeep: AtomicBool::new(true),
+            next_carry: Mutex::default(),
+        }
+    }
+
+    /// See [`Outside::append`](crate::Outside::append).
+    ///
+    /// # Errors
+    /// With [`WalError::NoRoom`] nothing was taken, and the call may be repeated.
+    pub fn append(&self, records: &mut Vec<u8>) -> Result<(LogNumber, bool), WalError> {
+        if self.fsync != Fsync::Always {
+            self.write(records)?;
+            records.clear();
+            records.shrink_to(KEPT_BYTES);
+            return Ok((LogNumber(0), true));
+        }
+        self.queued_bytes
+            .fetch_add(records.len() as u64, Ordering::Relaxed);
+        let queue = &mut *lock(&self.queue);
+        match queue.records.is_empty() {
+            true => std::mem::swap(&mut queue.records, records),
+            false => queue.records.append(records),
+        }
+        queue.ends.push_back(queue.records.len());
+        Ok((self.issue(), false))
+    }
+
+    /// See [`Outside::request_sync`](crate::Outside::request_sync).
+    pub fn request_sync(&self) -> LogNumber {
+        match self.fsync {
+            Fsync::Always => LogNumber(self.issued.load(Ordering::Acquire)),
+            Fsync::EverySec | Fsync::Never => self.issue(),
+        }
+    }
+
+    fn issue(&self) -> LogNumber {
+        LogNumber(self.issued.fetch_add(1, Ordering::AcqRel) + 1)
+    }
+
+    /// All records up to here are synced.
+    pub fn durable(&self) -> LogNumber {
+        LogNumber(self.durable.load(Ordering::Acquire))
+    }
+
+    /// Whether a shard waits for the writer.
+    pub fn has_work(&self) -> bool {
+        self.issued.load(Ordering::Acquire) > self.durable().0
+    }
+
+    /// Whether the disk is known to be full.
+    pub fn is_full(&self) -> bool {
+        self.full.load(Ordering::Relaxed)
+    }
+
+    /// Whether so much is queued that requests should wait at their shard.
+    pub fn is_congested(&self) -> bool {
+        self.queued_bytes.load(Ordering::Relaxed) > self.limits.congested_bytes
+    }
+
+    /// Whether so many bytes of commands are admitted.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        let fits = |reserve| {
+            self.room.load(Ordering::Relaxed)
+                >= self.queued_bytes.load(Ordering::Relaxed) + bytes as u64 + reserve
+        };
+        match self.is_full() {
+            true => fits(self.limits.reserved_bytes),
+            false => {
+                bytes <= self.limits.part_bytes || fits(0) || self.room_on_disk.fits(bytes as u64)
+            }
+        }
+    }
+
+    /// Runs `work` on the log itself; appends wait meanwhile.
+    pub fn with_wal<R>(&self, work: impl FnOnce(&mut Wal<D>) -> R) -> R {
+        let mut wal = lock(&self.wal);
+        let outcome = work(&mut wal);
+        self.room.store(wal.room(), Ordering::Relaxed);
+        if wal.has_spare() {
+            self.full.store(false, Ordering::Relaxed);
+        } else if !self.is_full() {
+            self.needs_upkeep.store(true, Ordering::Relaxed);
+        }
+        outcome
+    }
+
+    fn write(&self, records: &[u8]) -> Result<(), WalError> {
+        let outcome = self.with_wal(|wal| wal.append([records]));
+        if let Err(WalError::NoRoom { .. }) = outcome {
+            self.full.store(true, Ordering::Relaxed);
+        }
+        outcome.map(drop)
+    }
+
+    /// Writes the next part of the queue, if any, and decides whether to sync.
+    ///
+    /// # Errors
+    /// The log has failed.
+    pub fn step(&self, cursor: &mut LogCursor, now: Duration) -> Result<LogStep<D>, WalError> {
+        let mut number = self.issued.load(Ordering::Acquire);
+        let has_work = number > self.durable().0;
+        let mut woken = Woken::Waiting;
+        if self.fsync == Fsync::Always && has_work {
+            if now < cursor.due {
+                return Ok(LogStep::Blocked(cursor.due));
+            }
+            match self.write_part(cursor) {
+                Ok(written) => (number, woken) = written,
+                Err(WalError::NoRoom { .. }) => {
+                    self.room.store(0, Ordering::Relaxed);
+                    cursor.due = now + RETRY_EVERY;
+                    return Ok(LogStep::Blocked(cursor.due));
+                }
+                Err(failure) => return Err(failure),
+            }
+        } else if self.fsync == Fsync::EverySec && now >= cursor.due {
+            cursor.due = now + SECOND;
+        } else if !has_work {
+            let mark_at = *cursor.idle_since.get_or_insert(now) + IDLE;
+            if now >= mark_at && std::mem::take(&mut cursor.is_unmarked) {
+                lock(&self.wal).mark_synced()?;
+            }
+            let mark_at = cursor.is_unmarked.then_some(mark_at);
+            let sync_at = (self.fsync == Fsync::EverySec).then_some(cursor.due);
+            return Ok(LogStep::Idle(mark_at.into_iter().chain(sync_at).min()));
+        }
+        (cursor.is_unmarked, cursor.idle_since) = (true, None);
+        let job = lock(&self.wal).sync_job()?;
+        Ok(LogStep::Sync(LogSync { job, number, woken }))
+    }
+
+    /// Writes whole appends up to the size of a part, at least one. Returns the number of the last.
+    fn write_part(&self, cursor: &mut LogCursor) -> Result<(u64, Woken), WalError> {
+        let (group, start) = (&mut cursor.group, cursor.written_bytes);
+        if group.ends.is_empty() {
+            std::mem::swap(group, &mut lock(&self.queue));
+        }
+        let limit = start + self.limits.part_bytes;
+        let count = group.ends.partition_point(|end| *end <= limit).max(1);
+        let end = group.ends[count - 1];
+        self.write(&group.records[start..end])?;
+        group.ends.drain(..count);
+        cursor.written_bytes = end;
+        if group.ends.is_empty() {
+            group.records.clear();
+            group.records.shrink_to(KEPT_BYTES);
+            cursor.written_bytes = 0;
+        }
+        let queued = self
+            .queued_bytes
+            .fetch_sub((end - start) as u64, Ordering::Relaxed);
+        let woken = match queued > self.limits.congested_bytes {
+            true => Woken::All,
+            false => Woken::Waiting,
+        };
+        Ok((self.durable().0 + count as u64, woken))
+    }
+
+    /// Runs the sync of the last step. Appends go on meanwhile.
+    ///
+    /// # Errors
+    /// The log has failed.
+    pub fn finish(&self, sync: LogSync<D>) -> Result<Woken, WalError> {
+        self.run(sync.job)?;
+        self.durable.store(sync.number, Ordering::Release);
+        Ok(sync.woken)
+    }
+
+    /// Syncs what was written so far, whatever the setting.
+    ///
+    /// # Errors
+    /// The log has failed.
+    pub fn sync(&self) -> Result<(), WalError> {
+        let job = lock(&self.wal).sync_job()?;
+        self.run(job)
+    }
+
+    fn run(&self, job: Option<SyncJob<D>>) -> Result<(), WalError> {
+        if let Some(job) = job {
+            let position = job.run()?;
+            lock(&self.wal).synced(position);
+        }
+        Ok(())
+    }
+
+    /// Syncs, and records a clean stop. No shard may take a turn afterwards.
+    ///
+    /// # Errors
+    /// The stop does not count as clean.
+    pub fn close(&self) -> Result<(), WalError> {
+        self.sync()?;
+        lock(&self.wal).mark_synced()?;
+        self.marker.remove()
+    }
+
+    /// Releases a replica's entries up to `index`, which a snapshot covers. This bypasses the queue, which may be
+    /// waiting for the space.
+    ///
+    /// # Errors
+    /// The log has failed.
+    pub fn purge(&self, shard: ShardId, replica: ReplicaId, index: u64) -> Result<(), WalError> {
+        // Segments go only if what follows them is durable.
+        self.sync()?;
+        lock(&self.wal).purge(shard, replica, index);
+        Ok(())
+    }
+
+    /// Whether the spare segment is missing.
+    pub fn needs_upkeep(&self) -> bool {
+        self.needs_upkeep.load(Ordering::Relaxed)
+    }
+
+    /// Prepares the next segment and removes those that are no longer needed. On a full disk it relocates the entries
+    /// that pin the oldest one, and passes a failure of that to `warn`.
+    ///
+    /// # Errors
+    /// [`WalError::NoRoom`] while the disk is full.
+    pub fn keep_up(
+        &self,
+        clock: impl Fn() -> Duration,
+        warn: impl FnOnce(WalError),
+    ) -> Result<(), WalError> {
+        self.needs_upkeep.store(false, Ordering::Relaxed);
+        if lock(&self.wal).unsynced_segments() >= UNSYNCED_SEGMENTS {
+            self.sync()?;
+        }
+        let mut outcome = self.run_upkeep();
+        let (began, mut next_carry) = (clock(), lock(&self.next_carry));
+        if matches!(outcome, Err(WalError::NoRoom { .. })) && began >= *next_carry {
+            // A log that is rarely synced holds segments that only a sync releases.
+            self.sync()?;
+            // If the log itself failed, the next append finds out.
+            self.carry_over().unwrap_or_else(warn);
+            *next_carry = began + (clock() - began) * CARRY_SPACING;
+            outcome = self.run_upkeep();
+        }
+        self.room.store(lock(&self.wal).room(), Ordering::Relaxed);
+        self.full.store(outcome.is_err(), Ordering::Relaxed);
+        outcome
+    }
+
+    fn run_upkeep(&self) -> Result<(), WalError> {
+        let upkeep = lock(&self.wal).upkeep();
+        upkeep.map_or(Ok(()), |upkeep| upkeep.run())
+    }
+
+    fn carry_over(&self) -> Result<(), WalError> {
+        let Some(mut carry) = lock(&self.wal).carry() else {
+            return Ok(());
+        };
+        carry.read()?;
+        lock(&self.wal).carry_over(carry)?;
+        self.sync()
+    }
+}
+
+/// The locks here guard plain data that is consistent between any two statements.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use wal::testing::MemDisk;
+    use wal::{Body, Record};
+
+    use super::*;
+    use crate::startup::Dirs;
+
+    fn open(fsync: Fsync) -> (NodeLog<MemDisk>, LogCursor) {
+        let (disk, dirs) = (Arc::new(MemDisk::new()), Dirs::of(Path::new("node")));
+        let marker = UnsyncedMarker::place(&disk, &dirs, &mut [], fsync, None).unwrap();
+        let options = wal::Options {
+            segment_size_bytes: 16 << 10,
+        };
+        let (wal, _) = Wal::open(disk, &dirs.log, options, &mut |_| Ok(()), &mut |_| {}).unwrap();
+        let limits = LogLimits {
+            reserved_bytes: 0,
+            part_bytes: 100,
+            congested_bytes: 200,
+        };
+        (
+            NodeLog::new(wal, marker, fsync, limits),
+            LogCursor::default(),
+        )
+    }
+
+    fn append(log: &NodeLog<MemDisk>, size: usize) -> bool {
+        let body = Body::Other {
+            kind: Record::OPTIONAL_KINDS,
+            bytes: &vec![0; size],
+        };
+        let (shard, replica, mut records) = (ShardId(0), ReplicaId(1), Vec::new());
+        Record {
+            shard,
+            replica,
+            body,
+        }
+        .encode(&mut records);
+        log.append(&mut records).unwrap().1
+    }
+
+    fn sync(log: &NodeLog<MemDisk>, cursor: &mut LogCursor, now: Duration) -> Option<Woken> {
+        match log.step(cursor, now).unwrap() {
+            LogStep::Sync(sync) => Some(log.finish(sync).unwrap()),
+            _ => None,
+        }
+    }
+
+    #[test]
+    fn a_congested_queue_drains_in_parts_of_whole_appends() {
+        let (log, mut cursor) = open(Fsync::Always);
+        assert_eq!([40, 40, 300, 40].map(|size| append(&log, size)), [false; 4]);
+        for (woken, durable) in [(Woken::All, 2), (Woken::All, 3), (Woken::Waiting, 4)] {
+            assert_eq!(log.is_congested(), woken == Woken::All);
+            assert_eq!(sync(&log, &mut cursor, SECOND), Some(woken));
+            assert_eq!(log.durable(), LogNumber(durable));
+        }
+        assert_eq!(sync(&log, &mut cursor, SECOND), None);
+    }
+
+    #[test]
+    fn other_modes_sync_on_request_or_by_the_clock() {
+        for fsync in [Fsync::EverySec, Fsync::Never] {
+            let (log, mut cursor) = open(fsync);
+            let mut is_synced_at = |now| {
+                sync(&log, &mut cursor, now);
+                log.with_wal(|wal| wal.synced_upto() == wal.end())
+            };
+            assert!(append(&log, 1));
+            assert!(log.request_sync() > log.durable());
+            assert!(is_synced_at(Duration::ZERO) && !log.has_work());
+            assert!(append(&log, 1));
+            assert!(!is_synced_at(SECOND / 2));
+            assert_eq!(is_synced_at(SECOND), fsync == Fsync::EverySec);
+        }
+    }
+}
