@@ -99,6 +99,7 @@ struct Found {
     refused: u64,
     committed: u64,
     undecided: u64,
+    lossy: u64,
     runs: u64,
 }
 
@@ -124,7 +125,7 @@ fn main() -> ExitCode {
     let found = search(&options, began);
     println!(
         "{} seeds in {:.1} s: {:.0} simulated seconds, {:.0} per CPU second; {} operations answered, {} \
-         unknown, {} refused; {} entries committed; {} histories undecided",
+         unknown, {} refused; {} entries committed; {} histories undecided; {} runs lost writes to a majority's power cut",
         found.runs,
         began.elapsed().as_secs_f64(),
         found.simulated.as_secs_f64(),
@@ -133,7 +134,8 @@ fn main() -> ExitCode {
         found.unknown,
         found.refused,
         found.committed,
-        found.undecided
+        found.undecided,
+        found.lossy
     );
     let Some((seed, violation)) = found.failures.first() else {
         return ExitCode::SUCCESS;
@@ -199,6 +201,7 @@ fn search(options: &Options, began: Instant) -> Found {
                             found.refused += report.calls.refused;
                             found.committed += report.committed;
                             found.undecided += u64::from(report.finished.undecided);
+                            found.lossy += u64::from(report.lost_writes);
                         }
                         Err(violation) => {
                             println!("seed {seed}: {violation}");
