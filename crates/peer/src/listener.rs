@@ -100,6 +100,7 @@ fn is_of_connection(error: &io::Error) -> bool {
 }
 
 /// So much may wait in the kernel that was not sent yet. What is written there can no longer be overtaken.
+#[cfg(target_os = "linux")]
 const UNSENT_MOST: u32 = 64 * 1024;
 
 /// Sets what all connections between nodes have: nothing waits for more to come, and little waits where it is

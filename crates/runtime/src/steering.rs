@@ -363,7 +363,5 @@ fn disk_space(folder: &Path) -> (u64, u64) {
 
 /// The bytes of memory that this process holds; zero where the system does not tell.
 fn memory() -> u64 {
-    let figures = std::fs::read_to_string("/proc/self/statm").ok();
-    let pages = figures.and_then(|figures| figures.split_whitespace().nth(1)?.parse::<u64>().ok());
-    pages.unwrap_or(0) * rustix::param::page_size() as u64
+    platform::Process::current().resident_bytes().unwrap_or(0)
 }

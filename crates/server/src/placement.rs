@@ -5,9 +5,11 @@
 //! once the first is busy and there is processor time to be had. So connections start out on one
 //! core, spread when it is short of time, and gather again when there is little to do.
 
-use std::fs;
-use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+
+use platform::{MachineTicks, Thread};
 
 /// How often the load is looked at.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -21,12 +23,12 @@ pub(crate) struct Placement {
     /// The first so many cores serve clients.
     active: AtomicUsize,
     /// The thread of each core, once it runs.
-    threads: Vec<AtomicI32>,
+    threads: Vec<OnceLock<Thread>>,
 }
 
 impl Placement {
     pub(crate) fn new(cores: usize) -> Placement {
-        let threads = (0..cores).map(|_| AtomicI32::new(0)).collect();
+        let threads = (0..cores).map(|_| OnceLock::new()).collect();
         Placement {
             active: AtomicUsize::new(1),
             threads,
@@ -45,8 +47,7 @@ impl Placement {
 
     /// The calling thread is that core's.
     pub(crate) fn note_thread(&self, core: usize) {
-        let thread = rustix::thread::gettid().as_raw_nonzero().get();
-        self.threads[core].store(thread, Ordering::Relaxed);
+        self.threads[core].get_or_init(Thread::current);
     }
 
     /// Follows the load, for ever, and tells `changed` how many cores serve. Where the system does not tell
@@ -159,23 +160,15 @@ struct Reading {
 
 impl Meter {
     /// The load since the last time; none is reported the first time.
-    fn read(&mut self, threads: &[AtomicI32]) -> Option<Load> {
-        let mut taken = Duration::ZERO;
-        for thread in threads {
-            let thread = thread.load(Ordering::Relaxed);
-            if thread != 0 {
-                taken += thread_time(
-                    &fs::read_to_string(format!("/proc/self/task/{thread}/schedstat")).ok()?,
-                )?;
-            }
-        }
-        let (idle_ticks, all_ticks, processors) =
-            machine_ticks(&fs::read_to_string("/proc/stat").ok()?)?;
+    fn read(&mut self, threads: &[OnceLock<Thread>]) -> Option<Load> {
+        let threads = threads.iter().filter_map(OnceLock::get);
+        let taken = threads.map(|thread| thread.run_time()).sum::<Option<_>>()?;
+        let machine = MachineTicks::read()?;
         let now = Reading {
             at: Instant::now(),
             taken,
-            idle_ticks,
-            all_ticks,
+            idle_ticks: machine.idle,
+            all_ticks: machine.all,
         };
         let last = self.last.replace(now).unwrap_or(now);
         let wall = now.at.duration_since(last.at).as_secs_f64();
@@ -189,31 +182,9 @@ impl Meter {
         let idle = now.idle_ticks.saturating_sub(last.idle_ticks) as f64;
         Some(Load {
             taken: now.taken.saturating_sub(last.taken).as_secs_f64() / wall,
-            spare: idle / ticks * processors as f64,
+            spare: idle / ticks * machine.processors as f64,
         })
     }
-}
-
-/// The time that a thread ran: the first number of its `schedstat`, in nanoseconds.
-fn thread_time(schedstat: &str) -> Option<Duration> {
-    Some(Duration::from_nanos(
-        schedstat.split(' ').next()?.parse().ok()?,
-    ))
-}
-
-/// Idle ticks, all ticks and the number of processors, from `/proc/stat`.
-fn machine_ticks(stat: &str) -> Option<(u64, u64, usize)> {
-    let mut lines = stat.lines();
-    let ticks: Vec<u64> = lines
-        .next()?
-        .strip_prefix("cpu ")?
-        .split_whitespace()
-        .map_while(|number| number.parse().ok())
-        .collect();
-    // user nice system idle iowait irq softirq steal; what follows is contained in these.
-    let ticks = ticks.get(..8)?;
-    let processors = lines.take_while(|line| line.starts_with("cpu")).count();
-    Some((ticks[3] + ticks[4], ticks.iter().sum(), processors))
 }
 
 #[cfg(test)]
@@ -372,17 +343,6 @@ mod tests {
             .filter(|&number| placement.core_of(number) == two[number])
             .count();
         assert_eq!(stay, 4);
-    }
-
-    #[test]
-    fn the_systems_figures_are_understood() {
-        assert_eq!(
-            thread_time("123456789 42 7\n"),
-            Some(Duration::from_nanos(123_456_789))
-        );
-        let stat = "cpu  10 1 5 80 4 0 1 0 0 0\ncpu0 5 0 2 40 2 0 0 0 0 0\ncpu1 5 1 3 40 2 0 1 0 0 0\nintr 9\n";
-        assert_eq!(machine_ticks(stat), Some((84, 101, 2)));
-        assert_eq!(machine_ticks("nothing of the kind"), None);
     }
 
     #[test]

@@ -95,18 +95,6 @@ impl DataDirError {
     }
 }
 
-/// Whether the system is clearing up after a process that has ended, whose ports and files are free only after its memory.
-fn is_ending(pid: u32) -> bool {
-    /// `PF_EXITING` of the kernel.
-    const EXITING: u64 = 4;
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // Behind the name, which may hold anything: state, ppid, pgrp, session, tty, tpgid, flags.
-    let mut fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
-    let state = fields.next();
-    let flags = fields.nth(5).and_then(|flags| flags.parse::<u64>().ok());
-    matches!(state, Some("Z" | "X")) || flags.is_some_and(|flags| flags & EXITING != 0)
-}
-
 fn owner(pid: Option<u32>) -> String {
     pid.map_or_else(
         || "another process".to_owned(),
@@ -178,7 +166,9 @@ impl DataDir {
             _ => (text.trim(), false),
         };
         match pid.parse() {
-            Ok(pid) if is_stopping || is_ending(pid) => Holder::Stopping { pid },
+            Ok(pid) if is_stopping || platform::Process(pid).is_exiting() => {
+                Holder::Stopping { pid }
+            }
             _ => Holder::Running,
         }
     }

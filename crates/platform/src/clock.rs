@@ -1,0 +1,30 @@
+//! Clocks that the standard library lacks.
+
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// A monotonic time that advances while the machine is suspended, as leases require.
+#[inline]
+pub fn monotonic() -> Duration {
+    cfg_select! {
+        target_os = "linux" => read(ClockId::Boottime),
+        // On macOS this clock counts sleep, unlike the one behind `Instant`.
+        _ => read(ClockId::Monotonic),
+    }
+}
+
+/// The time since the Unix epoch to within a few milliseconds, from the cheapest clock.
+#[inline]
+pub fn coarse_unix_time() -> Duration {
+    cfg_select! {
+        target_os = "linux" => read(ClockId::RealtimeCoarse),
+        _ => read(ClockId::Realtime),
+    }
+}
+
+#[inline]
+fn read(clock: ClockId) -> Duration {
+    let time = clock_gettime(clock);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}

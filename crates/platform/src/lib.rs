@@ -1,0 +1,22 @@
+//! The system calls and `/proc` files that differ between Linux and macOS.
+//!
+//! A measurement is `None` where the system does not offer it, and callers must work without it.
+
+mod clock;
+#[cfg(target_os = "macos")]
+mod macos;
+mod memory;
+mod process;
+mod socket;
+
+pub use clock::{coarse_unix_time, monotonic};
+pub use memory::{cgroup_limit_bytes, ram_bytes};
+pub use process::{CpuTime, MachineTicks, Process, Thread};
+pub use socket::unix_address;
+
+/// The event notification facility that tokio uses here.
+pub const MULTIPLEXING_API: &str = if cfg!(target_os = "linux") {
+    "epoll"
+} else {
+    "kqueue"
+};
