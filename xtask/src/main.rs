@@ -1,10 +1,11 @@
-//! What developers and CI run: `cargo xtask verify`, `lint`, `fix`, `test`, `tidy`, `bench`, `sim`, `chaos`,
+//! What developers and CI run: `cargo xtask verify`, `lint`, `fix`, `test`, `tidy`, `dist`, `bench`, `sim`, `chaos`,
 //! `conformance` and `check-history`.
 
 mod ask;
 mod bench;
 mod chaos;
 mod conformance;
+mod dist;
 mod lint;
 mod report;
 mod run;
@@ -34,6 +35,9 @@ cargo xtask COMMAND
              --full           at full size, on the release build, with an upgrade from format 1
   tidy     project rules: crate dependencies in ARCHITECTURE.md, file lengths, vocabulary, links
   fix      applies formatting and clippy's automatic fixes
+  dist     build a tarball and, with dpkg-dev, a Debian package
+             --binary PATH    package this binary instead of a new release build
+             --out DIR        where to put them [default: target/dist]
   sim      deterministic cluster simulation with faults; prints the first failing seed and the shortest
            run that reproduces the failure
              --seeds N        number of seeds [default: 1000]
@@ -88,6 +92,13 @@ fn main() -> ExitCode {
             Ok(options) => bench::run(&options).map(|()| true),
             Err(problem) => {
                 eprintln!("xtask bench: {problem}\n\n{USAGE}");
+                return ExitCode::from(2);
+            }
+        },
+        ["dist", ref options @ ..] => match dist::Options::parse(options) {
+            Ok(options) => dist::run(options).map(|()| true),
+            Err(problem) => {
+                eprintln!("xtask dist: {problem}\n\n{USAGE}");
                 return ExitCode::from(2);
             }
         },

@@ -159,6 +159,7 @@ impl Pytest<'_> {
             .env("PYTHONUTF8", "1")
             .env("PICCOLO_BIN", target.join(binary))
             .env("PICCOLO_CHECKER", target.join("debug").join(CHECKER))
+            .env("PICCOLO_XTASK", target.join("debug/xtask"))
             .env("PICCOLO_PLAYER", target.join("debug").join(PLAYER))
             .envs([self.size.variable()])
             .envs(self.tools.variables())

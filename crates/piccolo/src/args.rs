@@ -49,6 +49,16 @@ pub(crate) enum Command {
     Export(ExportArgs),
     /// Benchmark a server
     Bench(BenchArgs),
+    /// Print a shell completion script
+    Completions {
+        /// The shell to complete for
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages
+    Man {
+        /// Where to write them, such as ~/.local/share/man/man1
+        directory: PathBuf,
+    },
 }
 
 /// What a node is started with.
@@ -108,6 +118,8 @@ Signals:
   SIGHUP            ignored: the node keeps running when its terminal closes.
 
 Environment:
+  PICCOLO_<SECTION>_<KEY>
+                    a configuration key, such as PICCOLO_REDIS_BIND_PORT=7000; overrides the file
   PICCOLO_PASSWORD  password for `status`, `verify`, `node`, `shard`, `import` and `export`
   RUST_LOG          log filter that overrides log.level, such as RUST_LOG=info,peer=debug
   NO_COLOR          if set, disables colours in the log

@@ -10,9 +10,11 @@ mod http;
 mod links;
 mod loading;
 mod logging;
+mod manual;
 mod node;
 mod security;
 mod signals;
+mod systemd;
 
 use std::fmt::Display;
 use std::io;
@@ -20,7 +22,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use cli::admin::{self, Ended};
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use crate::args::{Arguments, Command, StartArguments};
 
@@ -42,6 +44,12 @@ fn main() -> ExitCode {
         Some(Command::Shard(arguments)) => ask(admin::shard(&arguments)),
         Some(Command::Export(arguments)) => transfer(cli::export::export(&arguments)),
         Some(Command::Import(arguments)) => transfer(cli::import::import(&arguments)),
+        Some(Command::Completions { shell }) => {
+            ask(manual::print_completions(shell).map(|()| Ended::Well))
+        }
+        Some(Command::Man { directory }) => {
+            ask(manual::write_man_pages(&directory).map(|()| Ended::Well))
+        }
         Some(Command::Bench(arguments)) => ask(cli::bench::run(&arguments).map(|()| Ended::Well)),
     }
 }
@@ -66,6 +74,9 @@ fn start(arguments: &StartArguments) -> ExitCode {
         Err(error) => return refuse(error),
     };
     if arguments.check {
+        for warning in &loaded.warnings {
+            eprintln!("warning: {warning}");
+        }
         match &loaded.path {
             Some(path) => println!("{}: the configuration is valid", path.display()),
             None => println!("the configuration is valid (no file, using the defaults)"),
@@ -87,6 +98,9 @@ fn start(arguments: &StartArguments) -> ExitCode {
         version = env!("CARGO_PKG_VERSION"),
         configuration, "starting piccolo"
     );
+    for warning in &loaded.warnings {
+        warn!("{warning}");
+    }
     let ended = signals::listen()
         .map_err(anyhow::Error::from)
         .and_then(|stop| {

@@ -42,6 +42,7 @@ use crate::links;
 use crate::loading::Admission;
 use crate::security::{self, Warnings};
 use crate::signals::Stop;
+use crate::systemd::{self, State};
 
 /// So long clients of a node without a cluster wait at the port, in case it founds one, before they are
 /// told that there is none.
@@ -155,6 +156,7 @@ pub(crate) fn run(
         let on_failure = move |failure: &str| drop(failed.send_replace(Some(failure.to_owned())));
         move || Steering::start(store, folder, identity, control, on_failure)
     };
+    systemd::notify(State::Loading);
     let (steering, helm) = runtime.block_on(admission.load(stop.clone(), load))??;
     let peers = {
         let _entered = runtime.enter();
@@ -223,6 +225,7 @@ async fn live(
     admission: &Admission,
     mut stop: Stop,
 ) -> anyhow::Result<()> {
+    systemd::notify(State::Joining);
     let mut patience = pin!(tokio::time::sleep(PATIENCE));
     let mut view = helm.view();
     let ready = async {
@@ -243,6 +246,7 @@ async fn live(
                 outcome?;
                 is_ready = true;
                 admission.open();
+                systemd::notify(State::Ready);
                 info!(
                     "ready to serve: redis-cli{} -p {}",
                     host_option(redis_address),
@@ -259,6 +263,7 @@ async fn live(
             }
         }
     }
+    systemd::notify(State::Stopping);
     if tokio::time::timeout(HAND_OVER, store.hand_over())
         .await
         .is_err()
