@@ -73,6 +73,7 @@ def test_required_refuses_plaintext_and_certificates_of_clients(make_cluster, ca
     for node in cluster.nodes:
         node.spawn(RUST_LOG="info,peer=debug")
     plain.wait_for_text("and the other has no TLS")
+    plain.wait_for_text("the peer tried TLS")
     strict.wait_for_text("is discovery.tls off on that node?")
     assert strict.peers() == plain.peers() == []
     for identity, reason in [

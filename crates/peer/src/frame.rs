@@ -99,6 +99,9 @@ pub enum FrameError {
     /// A layout that this crate does not know: another program, most likely.
     #[error("not the Piccolo peer protocol")]
     Layout,
+    /// The start of a TLS handshake.
+    #[error("the peer tried TLS, but discovery.tls is off on this node")]
+    Tls,
     /// A reserved byte is not 0.
     #[error("a reserved byte of a frame is not 0")]
     Reserved,
@@ -209,6 +212,9 @@ impl Decoder {
     /// Where the payload of the next frame lies, if all of it came.
     fn payload_range(&self, limit: usize) -> Result<Option<Range<usize>>, FrameError> {
         let bytes = &self.buffer[self.start..];
+        if limit <= UNGREETED_PAYLOAD_LIMIT && tls::is_handshake(bytes) {
+            return Err(FrameError::Tls);
+        }
         if bytes.get(5).is_some_and(|&layout| layout != LAYOUT) {
             return Err(FrameError::Layout);
         }
