@@ -9,7 +9,7 @@ use tracing::{error, info};
 use crate::config::Host;
 
 /// How many connections may wait to be accepted.
-const BACKLOG: i32 = 1024;
+pub(crate) const BACKLOG: i32 = 1024;
 
 /// What a listener is for; it names the keys that an error speaks of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

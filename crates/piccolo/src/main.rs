@@ -4,6 +4,7 @@
 mod allocator;
 mod args;
 mod bind;
+mod client_ports;
 mod config;
 mod folder;
 mod http;

@@ -17,7 +17,7 @@
 //! To stop, it hands over what it leads, then ends the cores, the log and the peers.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::num::NonZeroUsize;
 use std::pin::pin;
 use std::sync::Arc;
@@ -35,6 +35,7 @@ use tracing::{error, info, warn};
 use wal::{DataDir, Identity};
 
 use crate::bind::{self, Listener};
+use crate::client_ports::ClientPorts;
 use crate::config::{Config, Fsync, Reads};
 use crate::folder::{self, Folder};
 use crate::http;
@@ -110,12 +111,8 @@ pub(crate) fn run(
         "this node"
     );
 
-    let (redis_listener, redis_address) = bind::bind(
-        Listener::Redis,
-        &config.redis.bind_host,
-        &mut config.redis.bind_port,
-        config.node.strict_ports,
-    )?;
+    let (client_ports, ports) = ClientPorts::bind(&mut config, certificates)?;
+    let redis_address = client_ports.address;
     let (http_listener, http_address) = http::bind(&mut config)?.unzip();
     let (failed, failure) = watch::channel(None);
     let store = Store::new(store_config(&config, identity.node, threads));
@@ -133,6 +130,8 @@ pub(crate) fn run(
         run_id: identity.run.to_string(),
         peer_address: advertised.to_string(),
         redis_address,
+        tls_address: client_ports.tls_address,
+        unix_socket: client_ports.unix_socket.clone(),
         http_address,
         config_file,
         started,
@@ -146,7 +145,7 @@ pub(crate) fn run(
     if let Some(listener) = http_listener {
         http::start(listener, &config, &server, threads.get())?;
     }
-    let (first_core, cores) = start_cores(&store, &server, redis_listener, &opened, &end)?;
+    let (first_core, cores) = start_cores(&store, &server, ports, &opened, &end)?;
 
     let runtime = new_runtime()?;
     let serving = runtime.spawn_local(first_core.serve());
@@ -179,7 +178,7 @@ pub(crate) fn run(
         let ticks = tokio::spawn(tick(Arc::clone(&store), config.cluster.heartbeat / 2));
         let steered = steering.run(peers.clone(), config.cluster.heartbeat);
         let outcome = tokio::select! {
-            outcome = live(&store, &helm, redis_address, &admission, stop) => outcome,
+            outcome = live(&store, &helm, &client_ports, &admission, stop) => outcome,
             reason = steered => Err(match reason {
                 SteeringError::Stopped(reason) => anyhow!("shutting down: {reason}"),
                 other => other.into(),
@@ -221,7 +220,7 @@ async fn note_stopping(mut stop: Stop, folder: Arc<DataDir>) {
 async fn live(
     store: &Store,
     helm: &Helm,
-    redis_address: SocketAddr,
+    ports: &ClientPorts,
     admission: &Admission,
     mut stop: Stop,
 ) -> anyhow::Result<()> {
@@ -247,11 +246,7 @@ async fn live(
                 is_ready = true;
                 admission.open();
                 systemd::notify(State::Ready);
-                info!(
-                    "ready to serve: redis-cli{} -p {}",
-                    host_option(redis_address),
-                    redis_address.port()
-                );
+                info!("ready to serve: {}", ports.redis_cli());
             }
             () = &mut patience, if !has_waited => {
                 has_waited = true;
@@ -271,16 +266,6 @@ async fn live(
         warn!("leadership transfer timed out; the remaining shards will elect new leaders");
     }
     Ok(())
-}
-
-/// How a client is told the host, where it is not the one that clients take by themselves.
-fn host_option(address: SocketAddr) -> String {
-    let ip = address.ip();
-    if ip == Ipv4Addr::LOCALHOST || ip.is_unspecified() {
-        String::new()
-    } else {
-        format!(" -h {ip}")
-    }
 }
 
 async fn failure_of(mut failure: watch::Receiver<Option<String>>) -> String {
@@ -458,11 +443,11 @@ fn new_runtime() -> std::io::Result<LocalRuntime> {
 fn start_cores(
     store: &Arc<Store>,
     server: &Server,
-    listener: TcpListener,
+    ports: Vec<server::Port>,
     opened: &watch::Receiver<bool>,
     end: &watch::Receiver<bool>,
 ) -> anyhow::Result<(ServingCore, Vec<JoinHandle<anyhow::Result<()>>>)> {
-    let (listener, arrivals) = server::Listener::new(listener, store.cores());
+    let (listener, arrivals) = server::Listener::new(ports, store.cores());
     let mut listener = Some(listener);
     let cores = arrivals.into_iter().enumerate();
     let mut cores = cores.map(|(index, arrivals)| ServingCore {

@@ -13,8 +13,6 @@ use std::task::Poll;
 
 use commands::Reply;
 use coordinator::Hold;
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 use tokio::sync::futures::Notified;
 use tracing::debug;
 
@@ -23,10 +21,11 @@ use crate::clients::Client;
 use crate::server::CoreServer;
 use crate::session::{Asked, Session, Step};
 use crate::stats::Stats;
+use crate::stream::{Detached, Stream};
 
 /// A connection that a core serves.
 pub(crate) struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     /// Decides which core serves it.
     number: usize,
     session: Session,
@@ -45,7 +44,7 @@ const TAKEN_KEPT_BYTES: usize = 64 << 10;
 
 /// A connection on its way from one core to another.
 pub(crate) struct Moving {
-    stream: std::net::TcpStream,
+    stream: Detached,
     number: usize,
     session: Session,
     input: Vec<u8>,
@@ -70,7 +69,7 @@ impl Moving {
         } = self;
         session.move_to(stats);
         Ok(Connection {
-            stream: TcpStream::from_std(stream)?,
+            stream: stream.attach()?,
             number,
             session,
             input,
@@ -85,7 +84,7 @@ enum End {
 }
 
 impl Connection {
-    pub(crate) fn new(stream: TcpStream, number: usize, session: Session) -> Connection {
+    pub(crate) fn new(stream: Stream, number: usize, session: Session) -> Connection {
         Connection {
             stream,
             number,
@@ -119,10 +118,13 @@ impl Connection {
                 server,
             };
             let ended = serving.run(&mut session).await;
+            if !matches!(ended, Ok(End::Moved)) {
+                serving.stream.close();
+            }
             ended.map(|end| (end, serving.stream, serving.input))
         };
         match ended {
-            Ok((End::Moved, stream, input)) => match stream.into_std() {
+            Ok((End::Moved, stream, input)) => match stream.detach() {
                 Ok(stream) => {
                     return Some(Moving {
                         stream,
@@ -151,7 +153,7 @@ enum Filled {
 }
 
 struct Serving<'k, 'c, 's> {
-    stream: TcpStream,
+    stream: Stream,
     client: &'c Client,
     killed: Pin<&'k mut Notified<'c>>,
     /// What was read; the first `taken` bytes of it are done with.
@@ -396,12 +398,7 @@ impl Serving<'_, '_, '_> {
             if input.len() == input.capacity() {
                 input.reserve(needed);
             }
-            let mut reading = pin!(stream.read_buf(input));
-            let read = poll_fn(|context| match reading.as_mut().poll(context) {
-                Poll::Ready(read) => Poll::Ready(read.map(Some)),
-                // The readiness was of an earlier moment.
-                Poll::Pending => Poll::Ready(Ok(None)),
-            });
+            let read = poll_fn(|context| Poll::Ready(stream.read_now(context, input)));
             if let Some(mut bytes) = read.await? {
                 // Commands that are read together are committed together, as many as a buffer holds that is kept.
                 while bytes > 0 && input.len() == input.capacity() && input.capacity() < KEPT_BYTES

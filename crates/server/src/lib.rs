@@ -10,6 +10,7 @@
 
 mod acl;
 mod admin;
+mod audit;
 mod buffers;
 mod clients;
 mod connection;
@@ -22,6 +23,7 @@ mod monitors;
 mod open_files;
 mod pause;
 mod placement;
+mod port;
 mod pubsub;
 mod rate;
 mod redacted;
@@ -32,9 +34,11 @@ mod session_commands;
 mod settings;
 mod slowlog;
 mod stats;
+mod stream;
 mod tracking;
 
 pub use admin::{Admin, AdminAnswer, AdminRequest};
 pub use listener::{Arrivals, Listener, serve};
 pub use open_files::allow_clients;
+pub use port::Port;
 pub use server::{ClusterFacts, Config, Links, NodeFacts, PeerFacts, Server};

@@ -1,23 +1,24 @@
 //! Accepting clients and spreading them over the cores.
 
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use runtime::Core;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, info, warn};
 
 use crate::connection::Moving;
+use crate::port::{Accepted, Port};
 use crate::server::{CoreServer, Server};
 
 /// The listener of clients.
 #[derive(Debug)]
 pub struct Listener {
-    listener: std::net::TcpListener,
+    ports: Vec<Port>,
     cores: Cores,
 }
 
@@ -27,7 +28,7 @@ pub(crate) type Cores = Vec<UnboundedSender<Arrival>>;
 /// A connection that a core is to serve from now on.
 pub(crate) enum Arrival {
     /// It was just accepted, as the connection of that number.
-    New(std::net::TcpStream, usize, OwnedSemaphorePermit),
+    New(Accepted, usize, OwnedSemaphorePermit),
     /// Another core served it before.
     Moved(Box<Moving>),
 }
@@ -37,13 +38,6 @@ const UNCOUNTED: usize = 32;
 
 /// After an error that time may heal, such as too many open files.
 const PAUSE: Duration = Duration::from_millis(100);
-
-/// A client is probed after so long a silence, as Redis does it, and hung up on when three probes stay without an answer: one that
-/// listens or waits for a key may be silent for ever.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(300))
-    .with_interval(Duration::from_secs(100))
-    .with_retries(3);
 
 /// So often the node looks at its clients and takes figures that nobody has asked for.
 const LOOK_AFTER_EVERY: Duration = Duration::from_secs(1);
@@ -56,9 +50,9 @@ pub struct Arrivals {
 }
 
 impl Listener {
-    /// Takes a bound listener over, which must not block. Gives what each core is to [`serve`], in the
+    /// Takes the ports over. Gives what each core is to [`serve`], in the
     /// cores' order.
-    pub fn new(listener: std::net::TcpListener, cores: usize) -> (Listener, Vec<Arrivals>) {
+    pub fn new(ports: Vec<Port>, cores: usize) -> (Listener, Vec<Arrivals>) {
         let (cores, receivers): (Cores, Vec<_>) = (0..cores).map(|_| unbounded_channel()).unzip();
         let arrivals = receivers
             .into_iter()
@@ -67,7 +61,7 @@ impl Listener {
                 cores: cores.clone(),
             })
             .collect();
-        (Listener { listener, cores }, arrivals)
+        (Listener { ports, cores }, arrivals)
     }
 
     /// Accepts connections and hands them to the cores that serve clients, until the cores are gone.
@@ -76,7 +70,11 @@ impl Listener {
     /// # Errors
     /// When the runtime does not take the listener.
     pub async fn run(self, server: &Server) -> std::io::Result<()> {
-        let listener = TcpListener::from_std(self.listener)?;
+        let mut ports = self
+            .ports
+            .into_iter()
+            .map(Port::open)
+            .collect::<Result<Vec<_>, _>>()?;
         let mut number = 0;
         // How often accepting has failed in a row.
         let mut failures = 0_u64;
@@ -84,14 +82,20 @@ impl Listener {
         loop {
             let permit = Arc::clone(&uncounted).acquire_owned().await;
             let permit = permit.expect("the semaphore is never closed");
-            let stream = match listener.accept().await {
-                Ok((stream, address)) => {
+            // So that a busy port does not starve the others.
+            ports.rotate_left(1);
+            let accepted = poll_fn(|context| {
+                let mut polls = ports.iter().map(|port| port.poll_accept(context));
+                polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+            });
+            let accepted = match accepted.await {
+                Ok(None) => continue,
+                Ok(Some(accepted)) => {
                     if failures > 0 {
                         info!(failures, "accepting clients again");
                         failures = 0;
                     }
-                    debug!(%address, "accepted a client");
-                    stream
+                    accepted
                 }
                 Err(error) => {
                     if failures == 0 {
@@ -105,13 +109,8 @@ impl Listener {
                 }
             };
             let core = &self.cores[server.placement().core_of(number)];
-            match stream
-                .into_std()
-                .map(|stream| core.send(Arrival::New(stream, number, permit)))
-            {
-                Ok(Ok(())) => {}
-                Ok(Err(_)) => return Ok(()),
-                Err(error) => warn!(%error, "lost a client while moving it to another thread"),
+            if core.send(Arrival::New(accepted, number, permit)).is_err() {
+                return Ok(());
             }
             number = number.wrapping_add(1);
         }
@@ -134,16 +133,7 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
     let core = CoreServer::new(core, &server, cores);
     while let Some(arrival) = arrivals.recv().await {
         match arrival {
-            Arrival::New(stream, number, _permit) => {
-                let adopted = stream
-                    .set_nodelay(true)
-                    .and_then(|()| SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE))
-                    .and_then(|()| TcpStream::from_std(stream));
-                match adopted {
-                    Ok(stream) => core.start(stream, number, &server),
-                    Err(error) => debug!(%error, "a client disconnected before it was served"),
-                }
-            }
+            Arrival::New(accepted, number, permit) => core.start(accepted, number, permit),
             Arrival::Moved(moving) => core.take_over(*moving),
         }
     }

@@ -1,6 +1,6 @@
-//! Calls without the secrets in them, for SLOWLOG and MONITOR.
+//! Calls without the secrets in them, for SLOWLOG, MONITOR and the log.
 
-const REDACTED: &[u8] = b"(redacted)";
+pub(crate) const REDACTED: &[u8] = b"(redacted)";
 
 /// The arguments, of which those that are or may be a secret are replaced.
 pub(crate) fn redacted<'a>(args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {

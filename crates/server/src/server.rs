@@ -1,9 +1,8 @@
 //! What the sessions of a node share, and what those of one core share.
 
 use std::fmt;
-use std::io::Write;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,10 +16,11 @@ use keyspace::Keyspace;
 use resp::Limits;
 use runtime::{Core, Store, SystemClock};
 use rustix::time::{ClockId, clock_gettime};
-use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::acl::{self, AclLog, CATALOG};
 use crate::admin::Admin;
+use crate::audit::Audit;
 use crate::buffers::Buffers;
 use crate::clients::Clients;
 use crate::connection::{Connection, Moving};
@@ -31,12 +31,14 @@ use crate::loading::Loading;
 use crate::monitors::Monitors;
 use crate::pause::Pause;
 use crate::placement::Placement;
+use crate::port::Accepted;
 use crate::pubsub::{PubSub, Publication};
 use crate::rate::Rate;
 use crate::session::{Asked, Session};
 use crate::settings::{Number, Settings};
 use crate::slowlog::SlowLog;
 use crate::stats::{Stats, Totals};
+use crate::stream::Stream;
 use crate::tracking::Tracking;
 
 /// What a server is told at its start.
@@ -84,6 +86,10 @@ pub struct NodeFacts {
     pub peer_address: String,
     /// Where clients connect.
     pub redis_address: SocketAddr,
+    /// The TLS port. It equals `redis_address` if plaintext is off.
+    pub tls_address: Option<SocketAddr>,
+    /// The path of the Unix socket.
+    pub unix_socket: Option<PathBuf>,
     /// The HTTP listener, unless it is disabled.
     pub http_address: Option<SocketAddr>,
     /// The configuration file, if there is one.
@@ -148,6 +154,8 @@ pub(crate) struct Shared {
     pub(crate) settings: Arc<Settings>,
     pub(crate) users: Arc<Users>,
     acl_log: Mutex<AclLog>,
+    pub(crate) audit: Audit,
+    tls_refusals: Arc<Semaphore>,
     max_clients: AtomicUsize,
     pub(crate) facts: NodeFacts,
     links: Links,
@@ -181,6 +189,8 @@ pub(crate) struct CoreServer {
     pub(crate) stats: Arc<Stats>,
     shared: Arc<Shared>,
     cores: Cores,
+    /// See [`Stream::handshake`].
+    handshake_turn: Semaphore,
     pub(crate) pool: Pool,
 }
 
@@ -206,6 +216,8 @@ impl Server {
             settings: Arc::new(Settings::new(config.password.as_deref())),
             users: Arc::new(Users::new(&CATALOG)),
             acl_log: Mutex::default(),
+            audit: Audit::default(),
+            tls_refusals: Arc::new(Semaphore::new(TLS_REFUSALS_MAX)),
             max_clients: AtomicUsize::new(config.max_clients),
             config,
             facts,
@@ -462,6 +474,7 @@ impl Shared {
 
     /// What is due every second.
     pub(crate) fn look_after(&self) {
+        self.audit.renew();
         self.memory_used();
         self.rates();
         self.end_idle(self.about_now());
@@ -494,6 +507,7 @@ impl CoreServer {
             stats,
             shared: Arc::clone(&server.shared),
             cores,
+            handshake_turn: Semaphore::new(1),
             pool: Pool::default(),
         })
     }
@@ -543,36 +557,80 @@ impl CoreServer {
     }
 
     /// Serves a connection that was accepted, or tells its client why not.
-    pub(crate) fn start(self: &Rc<Self>, stream: TcpStream, number: usize, server: &Server) {
+    pub(crate) fn start(
+        self: &Rc<Self>,
+        accepted: Accepted,
+        number: usize,
+        permit: OwnedSemaphorePermit,
+    ) {
         self.stats.note_connection();
-        let shared = Arc::clone(server.shared());
-        let addresses = stream
-            .peer_addr()
-            .and_then(|peer| Ok((peer, stream.local_addr()?)));
-        // The client may be gone already.
-        let Ok((address, local_address)) = addresses else {
-            return;
+        let shared = &self.shared;
+        let Accepted {
+            stream,
+            address,
+            local_address,
+            descriptor,
+        } = accepted;
+        let stream = match stream.attach() {
+            Ok(stream) => stream,
+            Err(error) => return tracing::debug!(%error, "cannot register a client's socket"),
         };
         let is_local =
             address.ip().to_canonical().is_loopback() || address.ip() == local_address.ip();
         if shared.config.protected && !is_local && !shared.needs_password() {
-            self.stats.note_rejected();
-            refuse(stream, DENIED);
-            return;
+            return self.refuse(stream, DENIED, permit);
         }
         let most = shared.max_clients();
-        let descriptor = stream.as_raw_fd();
         let Some(client) =
             shared
                 .clients
                 .add(address, local_address, descriptor, shared.now(), most)
         else {
-            self.stats.note_rejected();
-            refuse(stream, b"-ERR max number of clients reached\r\n");
-            return;
+            return self.refuse(stream, b"-ERR max number of clients reached\r\n", permit);
         };
-        let session = Session::new(shared, client, Arc::clone(&self.stats));
-        self.serve(Connection::new(stream, number, session));
+        let session = Session::new(Arc::clone(shared), client, Arc::clone(&self.stats));
+        if stream.is_encrypted() {
+            tokio::task::spawn_local(Rc::clone(self).serve_tls(stream, number, session));
+        } else {
+            self.serve(Connection::new(stream, number, session));
+        }
+    }
+
+    /// During its handshake, the client already counts against `maxclients` and can be killed.
+    async fn serve_tls(self: Rc<Self>, mut stream: Stream, number: usize, session: Session) {
+        let client = session.client();
+        tokio::select! {
+            biased;
+            () = client.killed() => {}
+            outcome = stream.handshake(&self.handshake_turn) => match outcome {
+                Ok(()) => return self.serve(Connection::new(stream, number, session)),
+                Err(error) => self.shared.audit.handshake_failed(client.address(), &error),
+            },
+        }
+        self.shared.clients.remove(client.id());
+    }
+
+    /// `permit` accounts for the open file. A TLS client may stall, so it must not hold one of the listener's.
+    fn refuse(
+        self: &Rc<Self>,
+        stream: Stream,
+        why: &'static [u8],
+        mut permit: OwnedSemaphorePermit,
+    ) {
+        self.stats.note_rejected();
+        if stream.is_encrypted() {
+            let Ok(own) = Arc::clone(&self.shared.tls_refusals).try_acquire_owned() else {
+                return;
+            };
+            permit = own;
+        }
+        let core = Rc::clone(self);
+        tokio::task::spawn_local(async move {
+            if let Err(error) = stream.refuse(why, &core.handshake_turn).await {
+                tracing::debug!(%error, "cannot send a refused client the reason");
+            }
+            drop(permit);
+        });
     }
 
     /// Serves a connection that another core served before.
@@ -617,13 +675,5 @@ const ATTACK_TOLD_EVERY_MS: u64 = 60_000;
 const DENIED: &[u8] = b"-DENIED Piccolo is in protected mode: it listens on a non-loopback address without a password, so it accepts \
     only local clients. Set redis.password, or set redis.bind_host to 127.0.0.1.\r\n";
 
-/// Tells the client as much as its socket takes at once.
-fn refuse(stream: TcpStream, why: &[u8]) {
-    // The runtime does not know yet that the socket takes something.
-    let told = stream
-        .into_std()
-        .and_then(|mut stream| stream.write_all(why));
-    if let Err(error) = told {
-        tracing::debug!(%error, "cannot send the error to a refused client");
-    }
-}
+/// So many TLS clients at a time get a handshake only to learn why they are refused. Further ones are disconnected.
+const TLS_REFUSALS_MAX: usize = 8;

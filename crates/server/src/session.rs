@@ -18,6 +18,7 @@ use resp::{Limits, Parser, Protocol, ProtocolError};
 use runtime::{Core, ReadGuard, SystemClock};
 
 use crate::admin::AdminRequest;
+use crate::audit;
 use crate::clients::Client;
 use crate::export::Export;
 use crate::loading;
@@ -144,8 +145,8 @@ pub(crate) struct Session {
     unanswered_from: usize,
     /// Whether the command at hand was answered with an error.
     failed: bool,
-    /// Whether it was found fit to run.
-    accepted: bool,
+    /// Its record, if it was found fit to run.
+    accepted: Option<&'static Spec>,
     /// It sees the calls of all clients.
     pub(crate) monitoring: Option<Monitoring>,
     /// How it is told of changes, if it is.
@@ -234,7 +235,7 @@ impl Session {
             unanswered: Calls::default(),
             unanswered_from: 0,
             failed: false,
-            accepted: false,
+            accepted: None,
             monitoring: None,
             tracked: None,
             told: None,
@@ -476,8 +477,15 @@ impl Session {
         }
         let outcome = self.take(args, taking);
         self.count(&outcome, taking);
-        if taking.monitored && self.accepted && !matches!(outcome, Outcome::Later) {
-            self.show(args);
+        if let Some(spec) = self.accepted
+            && !matches!(outcome, Outcome::Later)
+        {
+            if taking.monitored {
+                self.show(args);
+            }
+            if audit::may_concern(spec) {
+                self.audit(spec, args);
+            }
         }
         outcome
     }
@@ -487,7 +495,7 @@ impl Session {
     fn take(&mut self, args: &[&[u8]], taking: &mut Taking<'_>) -> Outcome {
         taking.current = None;
         self.failed = false;
-        self.accepted = false;
+        self.accepted = None;
         taking.silence = self.silence;
         self.silent = self.silence != Silence::None;
         if self.silence == Silence::Next {
@@ -523,7 +531,7 @@ impl Session {
             taking.last = Some(spec.name);
             Ok(spec)
         });
-        self.accepted = checked.is_ok();
+        self.accepted = checked.as_ref().ok().copied();
         if checked.is_err() {
             self.log_denial(self.in_transaction());
             self.count_rejected(spec, args);

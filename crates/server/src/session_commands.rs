@@ -35,7 +35,7 @@ use crate::session::Session;
 
 pub(crate) use argument::parse_integer;
 pub(crate) use client::{Tracked, line as client_line};
-pub(crate) use config::Configure;
+pub(crate) use config::{Configure, is_parameter};
 pub(crate) use connection::selected;
 pub(crate) use persistence::{Shutdown, save};
 pub(crate) use replicas::ReplicaWait;

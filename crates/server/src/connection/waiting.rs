@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use commands::Reply;
 use coordinator::Batch;
-use tokio::io::{AsyncReadExt, Interest};
 
 use super::Serving;
 use crate::clients::Client;
@@ -59,12 +58,7 @@ impl Serving<'_, '_, '_> {
     }
 
     async fn hung_up(&mut self) {
-        while self
-            .stream
-            .ready(Interest::READABLE)
-            .await
-            .is_ok_and(|ready| !ready.is_read_closed())
-        {
+        while matches!(self.stream.is_read_closed().await, Ok(false)) {
             tokio::time::sleep(HANG_UP_POLL).await;
             // The end of the stream may be behind more than the socket's buffer holds.
             if !matches!(self.read_behind().await, Ok(true)) {
@@ -180,8 +174,7 @@ impl Serving<'_, '_, '_> {
     /// Reads what the client has sent behind its command; false if it has hung up.
     async fn read_behind(&mut self) -> io::Result<bool> {
         if self.input.len() - self.taken >= BEHIND_BYTES {
-            let ready = self.stream.ready(Interest::READABLE).await?;
-            return Ok(!ready.is_read_closed());
+            return Ok(!self.stream.is_read_closed().await?);
         }
         self.compact();
         let Serving {
@@ -193,11 +186,7 @@ impl Serving<'_, '_, '_> {
         if input.capacity() == 0 {
             *input = server.buffers.take();
         }
-        let mut reading = pin!(stream.read_buf(input));
-        let read = poll_fn(|context| match reading.as_mut().poll(context) {
-            Poll::Ready(read) => Poll::Ready(read.map(Some)),
-            Poll::Pending => Poll::Ready(Ok(None)),
-        });
+        let read = poll_fn(|context| Poll::Ready(stream.read_now(context, input)));
         let read = read.await?;
         server.stats.note_input(read.unwrap_or(0));
         self.client.note_activity(server.shared().about_now());

@@ -101,6 +101,15 @@ impl Session {
         }
     }
 
+    /// Logs the call if it is an administrative action.
+    #[cold]
+    pub(super) fn audit(&self, spec: &Spec, args: &[&[u8]]) {
+        let (user, address) = (self.state.access.user().name(), self.client.address());
+        self.shared
+            .audit
+            .command(spec, args, user, address, self.in_transaction());
+    }
+
     /// Adds an entry to `ACL LOG`.
     pub(crate) fn note_denied(
         &self,

@@ -150,6 +150,10 @@ fn authenticate(session: &mut Session, name: &[u8], password: &[u8], args: &[&[u
     if is_right {
         session.note_user();
     } else {
+        session
+            .shared
+            .audit
+            .login_failed(&name, session.client().address());
         session.note_denied("auth", args[0], &name, session.in_transaction());
     }
     is_right

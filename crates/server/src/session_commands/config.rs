@@ -106,6 +106,11 @@ enum Known {
     Cluster(&'static Setting),
 }
 
+/// Whether CONFIG knows the name.
+pub(crate) fn is_parameter(name: &[u8]) -> bool {
+    Known::of(name).is_some()
+}
+
 impl Known {
     fn of(name: &[u8]) -> Option<Known> {
         let of_node = PARAMETERS

@@ -80,6 +80,8 @@ impl Node {
             run_id: RUN_ID.into(),
             peer_address: "127.0.0.1:19919".into(),
             redis_address: address(6379),
+            tls_address: None,
+            unix_socket: None,
             http_address: Some(address(8379)),
             config_file: String::new(),
             started: Timestamp::ZERO,

@@ -127,7 +127,10 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     },
     Parameter {
         name: "port",
-        get: |shared| shared.facts.redis_address.port().to_string(),
+        get: |shared| match shared.facts.redis_address {
+            address if shared.facts.tls_address == Some(address) => "0".into(),
+            address => address.port().to_string(),
+        },
         set: Set::AtStart("redis.bind_port"),
     },
     Parameter {
@@ -165,13 +168,27 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     },
     Parameter {
         name: "tls-port",
-        get: |_| "0".into(),
-        set: Set::Never("a node speaks no TLS"),
+        get: |shared| {
+            shared
+                .facts
+                .tls_address
+                .map_or(0, |address| address.port())
+                .to_string()
+        },
+        set: Set::AtStart("redis.tls_port"),
     },
     Parameter {
         name: "unixsocket",
-        get: |_| String::new(),
-        set: Set::Never("Unix sockets are not supported"),
+        get: |shared| {
+            shared
+                .facts
+                .unix_socket
+                .clone()
+                .unwrap_or_default()
+                .display()
+                .to_string()
+        },
+        set: Set::AtStart("redis.unix_socket"),
     },
 ];
 

@@ -1,0 +1,117 @@
+//! Binds everything that Redis clients connect to: the plaintext port, the TLS port and the Unix socket.
+
+use std::fs::{self, Permissions};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use server::Port;
+use socket2::{Domain, SockAddr, Socket, Type};
+use tls::Certificates;
+use tracing::{info, warn};
+
+use crate::bind::{BACKLOG, Listener, bind};
+use crate::config::Config;
+use crate::security;
+
+/// The node's user and group may connect.
+const SOCKET_MODE: u32 = 0o660;
+
+/// Where clients connect. Dropping it removes the file of the Unix socket.
+pub(crate) struct ClientPorts {
+    /// The plaintext port, or the TLS port if there is none.
+    pub(crate) address: SocketAddr,
+    pub(crate) tls_address: Option<SocketAddr>,
+    pub(crate) unix_socket: Option<PathBuf>,
+}
+
+impl ClientPorts {
+    /// Writes the ports that were taken back to `config`.
+    pub(crate) fn bind(
+        config: &mut Config,
+        certificates: Option<&Certificates>,
+    ) -> anyhow::Result<(ClientPorts, Vec<Port>)> {
+        let (redis, strict) = (&mut config.redis, config.node.strict_ports);
+        let (mut ports, mut plain_address, mut tls_address) = (Vec::new(), None, None);
+        if redis.plaintext {
+            let (listener, address) = bind(
+                Listener::Redis,
+                &redis.bind_host,
+                &mut redis.bind_port,
+                strict,
+            )?;
+            ports.push(Port::tcp(listener, None));
+            plain_address = Some(address);
+        }
+        if let Some(port) = &mut redis.tls_port {
+            let (listener, address) = bind(Listener::RedisTls, &redis.bind_host, port, strict)?;
+            ports.push(Port::tcp(listener, Some(security::needed(certificates))));
+            tls_address = Some(address);
+        }
+        if let Some(path) = &redis.unix_socket {
+            let listener = bind_unix(path)
+                .with_context(|| format!("cannot bind redis.unix_socket {}", path.display()))?;
+            info!(listener = "unix", address = %path.display(), "bound");
+            ports.push(Port::unix(listener));
+        }
+        let bound = ClientPorts {
+            address: plain_address
+                .or(tls_address)
+                .context("redis.plaintext = false needs redis.tls_port")?,
+            tls_address,
+            unix_socket: redis.unix_socket.clone(),
+        };
+        Ok((bound, ports))
+    }
+
+    /// The command that connects to this node.
+    pub(crate) fn redis_cli(&self) -> String {
+        let ip = self.address.ip();
+        let host = match ip == Ipv4Addr::LOCALHOST || ip.is_unspecified() {
+            true => String::new(),
+            false => format!(" -h {ip}"),
+        };
+        let tls = if self.tls_address == Some(self.address) {
+            " --tls"
+        } else {
+            ""
+        };
+        format!("redis-cli{tls}{host} -p {}", self.address.port())
+    }
+}
+
+impl Drop for ClientPorts {
+    fn drop(&mut self) {
+        if let Some(path) = &self.unix_socket
+            && let Err(error) = fs::remove_file(path)
+        {
+            warn!(%error, path = %path.display(), "cannot remove the Unix socket");
+        }
+    }
+}
+
+/// Replaces the socket that a crashed node left behind, and nothing else.
+fn bind_unix(path: &Path) -> anyhow::Result<UnixListener> {
+    let address = SockAddr::unix(path).context("the path is too long; keep it under 100 bytes")?;
+    if let Ok(existing) = fs::symlink_metadata(path) {
+        ensure!(
+            existing.file_type().is_socket(),
+            "the path exists and is not a socket"
+        );
+        match UnixStream::connect(path) {
+            Ok(_) => bail!("another process is listening there; give each node its own path"),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => fs::remove_file(path)?,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.bind(&address)?;
+    // Nobody can connect before `listen`.
+    fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
+    socket.listen(BACKLOG)?;
+    socket.set_nonblocking(true)?;
+    Ok(socket.into())
+}

@@ -1,0 +1,62 @@
+"""Administrative commands and failed logins in the log."""
+
+import json
+
+from support.node import free_port
+from support.resp import Connection, command
+from support.waiting import wait_until
+
+
+def events(node, message):
+    return [event for event in node.log() if event["message"] == message]
+
+
+def pipeline(connection, lines):
+    connection.send(b"".join(command(*line.split(" ")) for line in lines))
+    return [connection.reply() for _ in lines]
+
+
+def test_actions_and_failed_logins_have_user_and_address_and_no_secret(make_node):
+    node = make_node(node__name="n1").start()
+    with node.connect() as connection:
+        address = "{}:{}".format(*connection.socket.getsockname())
+        script = """ACL SETUSER ops on >hunter2 ~* +@all; AUTH ops hunter3; HELLO 2 AUTH eve hunter2; AUTH ops hunter2;
+            SET a b; CONFIG SET timeout 900 requirepass hunter2; CONFIG SET requirepas hunter2; PICCOLO NODE UNDRAIN n1;
+            INFO; CONFIG GET port; CLIENT LIST; SLOWLOG GET; PICCOLO STATUS; KEYS *; FLUSHALL; MULTI; FLUSHDB; EXEC"""
+        pipeline(connection, [line.strip() for line in script.split(";")])
+    actions, logins = events(node, "admin command"), events(node, "login failed")
+    assert [(event["user"], event["command"]) for event in actions] == [
+        ("default", "ACL SETUSER ops" + " (redacted)" * 4),
+        ("ops", "CONFIG SET timeout 900 requirepass (redacted)"),
+        ("ops", "CONFIG SET (redacted) (redacted)"),
+        ("ops", "PICCOLO NODE UNDRAIN n1"),
+        ("ops", "FLUSHALL"),
+        ("ops", "FLUSHDB"),
+    ]
+    assert [event["command"] for event in actions if event.get("queued")] == ["FLUSHDB"]
+    assert [event["user"] for event in logins] == ["ops", "eve"]
+    assert {event["address"] for event in actions + logins} == {address}
+    assert "hunter" not in json.dumps(node.log())
+
+
+def test_a_flood_of_failed_logins_is_counted_and_hides_no_action(node):
+    with node.connect() as connection:
+        pipeline(connection, ["AUTH eve wrong"] * 2000 + ["CONFIG RESETSTAT"])
+    logged = len(events(node, "login failed"))
+    assert 10 <= logged < 1000 and len(events(node, "admin command")) == 1
+
+    def counted():
+        return sum(event["count"] for event in events(node, "too many events to log each"))
+
+    wait_until(lambda: logged + counted() == 2000, "the others are counted")
+
+
+def test_a_name_stays_on_its_line_of_a_text_log(make_node):
+    node = make_node(log__format="text", redis__bind_port=free_port()).spawn()
+    node.wait_for_text("ready to serve")
+    name = 'a\n\x1b[2J"' + "x" * 5000
+    with Connection(("127.0.0.1", node.settings["redis.bind_port"])) as connection:
+        pipeline(connection, [f"AUTH {name} wrong", f"ACL DELUSER {name}"])
+    lines = [line for line in node.log_text().splitlines() if "xxx" in line]
+    assert len(lines) == 2
+    assert all(r'a\n\u{1b}[2J\"xxx' in line and len(line) < 400 for line in lines)
