@@ -82,7 +82,7 @@ def test_all_masters_of_a_redis_cluster_are_read(make_redis, node, imports):
         client.mset({f"{tag}{n}": n for n in range(1000)})
         client.function_load(LIBRARY)
 
-    imports(url(servers[0]), 0, "imported 3,000 keys and a library")
+    imports(url(servers[0]), 0, "imported 3,000 keys and 1 function library")
     assert node.client().mget("{a}1", "{b}2", "{c}3") == ["1", "2", "3"]
     node.client().flushall()
     clients[1].execute_command("CLUSTER", "SETSLOT", 6000, "MIGRATING", clients[2].execute_command("CLUSTER", "MYID"))
