@@ -87,7 +87,7 @@ impl OpenPort {
         };
         match &accepted {
             Ok(Accepted { address, .. }) => debug!(%address, "accepted a client"),
-            Err(error) => debug!(%error, "a client was gone before it was served"),
+            Err(error) => debug!(%error, "a client disconnected before it was served"),
         }
         Poll::Ready(Ok(accepted.ok()))
     }
