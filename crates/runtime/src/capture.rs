@@ -8,7 +8,7 @@
 //!
 //! This file is the calling side, and blocks. `service` answers, for this node and for others alike.
 
-mod message;
+pub(crate) mod message;
 mod service;
 
 use std::collections::{BTreeMap, VecDeque};

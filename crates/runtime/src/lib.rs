@@ -36,6 +36,8 @@ mod snapshots;
 mod startup;
 mod steering;
 mod store;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 mod traffic;
 mod transfers;
 mod worker;

@@ -161,7 +161,7 @@ impl<'n> Heard<'n> {
 }
 
 /// What [`Heard::encode`] wrote, as far as it can be read.
-fn decode(mut bytes: &[u8]) -> Vec<Heard<'_>> {
+pub(crate) fn decode(mut bytes: &[u8]) -> Vec<Heard<'_>> {
     std::iter::from_fn(|| {
         let (&[low, high, db, event], rest) = bytes.split_first_chunk()?;
         let (key, rest) = rest.split_first_chunk()?;

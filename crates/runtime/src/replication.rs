@@ -110,13 +110,7 @@ impl Store {
 
     /// Answers a request; `None` if it is malformed or the log failed.
     pub(crate) async fn answer_positions(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let mut fields = Fields::of_record(request, "request").ok()?;
-        let (sync, mut shards) = (fields.bool("sync").ok()?, BTreeSet::new());
-        let read = fields.list("shards", |fields| {
-            shards.insert(ShardId(fields.u32("shard")?));
-            Ok(())
-        });
-        read.ok()?;
+        let (sync, shards) = read_request(request).ok()?;
         let mut probes = Vec::new();
         for cell in shards.into_iter().filter_map(|shard| self.cell_of(shard)) {
             probes.push((cell.shard(), cell.position()));
@@ -140,7 +134,18 @@ impl Store {
     }
 }
 
-fn note_positions(
+/// Whether to sync the log, and the shards to report.
+pub(crate) fn read_request(request: &[u8]) -> Result<(bool, BTreeSet<ShardId>), DecodeError> {
+    let mut fields = Fields::of_record(request, "request")?;
+    let (sync, mut shards) = (fields.bool("sync")?, BTreeSet::new());
+    fields.list("shards", |fields| {
+        shards.insert(ShardId(fields.u32("shard")?));
+        Ok(())
+    })?;
+    Ok((sync, shards))
+}
+
+pub(crate) fn note_positions(
     node: NodeId,
     answer: &[u8],
     tallies: &mut BTreeMap<ShardId, Tally>,

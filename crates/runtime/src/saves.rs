@@ -160,8 +160,20 @@ impl Running {
     }
 }
 
+/// The log index that each shard's snapshot must reach.
+pub(crate) fn read_request(request: &[u8]) -> Result<Vec<u64>, DecodeError> {
+    let mut targets = Vec::new();
+    Fields::of_record(request, "request")?.list("indexes", |it| {
+        it.u64("index").map(|index| targets.push(index))
+    })?;
+    Ok(targets)
+}
+
 /// Adds the shards that a node has saved, and returns its error, which is empty for none.
-fn read_answer(answer: &[u8], saved: &mut BTreeSet<ShardId>) -> Result<String, DecodeError> {
+pub(crate) fn read_answer(
+    answer: &[u8],
+    saved: &mut BTreeSet<ShardId>,
+) -> Result<String, DecodeError> {
     let mut fields = Fields::of_record(answer, "save reply")?;
     let error = fields.text("error")?;
     fields.list("shards", |fields| {
@@ -278,12 +290,7 @@ impl Store {
 
     /// Answers another node's request; `None` if it is malformed.
     pub(crate) async fn answer_save(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let mut targets = Vec::new();
-        let mut fields = Fields::of_record(request, "request").ok()?;
-        let read = fields.list("indexes", |it| {
-            it.u64("index").map(|index| targets.push(index))
-        });
-        read.ok()?;
+        let targets = read_request(request).ok()?;
         let outcome = match self.running() {
             Some(running) => {
                 running

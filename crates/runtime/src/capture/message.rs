@@ -1,18 +1,19 @@
 //! The requests and replies of a capture.
 
+use base::field::take;
 use base::{NodeId, ShardId};
 
 /// Layout: kind u8, id u64, shard u32, two u64 arguments, then bytes to the end. Little-endian.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Message {
+pub(crate) struct Message {
     /// Chosen by the requester, and repeated in the reply.
-    pub(super) id: u64,
-    pub(super) shard: ShardId,
-    pub(super) body: Body,
+    pub(crate) id: u64,
+    pub(crate) shard: ShardId,
+    pub(crate) body: Body,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Body {
+pub(crate) enum Body {
     /// Answered by `Index` at the leader, by `Redirect` elsewhere.
     ReadIndex,
     /// Opens a snapshot at or after that index. Answered by `Index`.
@@ -34,7 +35,7 @@ pub(super) enum Body {
 }
 
 impl Message {
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let (kind, first, second, bytes): (u8, u64, u64, &[u8]) = match &self.body {
             Body::ReadIndex => (1, 0, 0, &[]),
             Body::Open { index } => (2, *index, 0, &[]),
@@ -55,13 +56,10 @@ impl Message {
     }
 
     /// None if it is truncated, or of an unknown kind.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Message> {
-        let (kind, bytes) = bytes.split_first()?;
-        let (id, bytes) = bytes.split_first_chunk()?;
-        let (shard, bytes) = bytes.split_first_chunk()?;
-        let (first, bytes) = bytes.split_first_chunk()?;
-        let (second, bytes) = bytes.split_first_chunk()?;
-        let [id, first, second] = [*id, *first, *second].map(u64::from_le_bytes);
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Message> {
+        let ([kind], id, shard) = (take(&mut bytes)?, take(&mut bytes)?, take(&mut bytes)?);
+        let [id, first, second] =
+            [id, take(&mut bytes)?, take(&mut bytes)?].map(u64::from_le_bytes);
         let text = || String::from_utf8_lossy(bytes).into_owned();
         let body = match kind {
             1 => Body::ReadIndex,
@@ -78,7 +76,7 @@ impl Message {
             9 => Body::Disk(text()),
             _ => return None,
         };
-        let shard = ShardId(u32::from_le_bytes(*shard));
+        let shard = ShardId(u32::from_le_bytes(shard));
         Some(Message { id, shard, body })
     }
 }

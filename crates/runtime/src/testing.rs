@@ -1,0 +1,70 @@
+//! The checks of the fuzz target `peer_messages`.
+
+use std::collections::BTreeSet;
+
+use base::{NodeId, ShardId};
+use node::transfer::{Chunk, Fetch};
+use node::{Tally, wire};
+
+use crate::capture::message::Message;
+use crate::{notices, replication, saves};
+
+/// Decodes `bytes` as a payload, and as each message of transfers, captures, saves, `WAIT` and notifications.
+///
+/// # Panics
+/// If a decoder panics, returns more elements than the bytes can hold, or disagrees with its encoder.
+pub fn check_peer_message(bytes: &[u8]) {
+    let from = NodeId(1);
+    for item in wire::items(bytes).into_iter().flatten().flatten() {
+        drop(item.for_shard(from));
+    }
+    let mut again = Vec::new();
+    if let Some(message) = Message::decode(bytes) {
+        message.encode(&mut again);
+        assert_eq!(Message::decode(&again), Some(message));
+    }
+    if let Ok(fetch) = Fetch::decode(bytes) {
+        again.clear();
+        fetch.encode(&mut again);
+        assert!(bytes.starts_with(&again));
+    }
+    if let Ok(chunk) = Chunk::decode(bytes) {
+        again.clear();
+        chunk.encode(&mut again);
+        assert!(bytes.starts_with(&again));
+    }
+    let mut saved = BTreeSet::new();
+    drop(saves::read_answer(bytes, &mut saved));
+    let counts = [
+        saved.len(),
+        saves::read_request(bytes).map_or(0, |targets| targets.len()),
+        replication::read_request(bytes).map_or(0, |(_, shards)| shards.len()),
+        notices::decode(bytes).len(),
+    ];
+    assert!(counts.iter().all(|count| count * 8 <= bytes.len()));
+    let mut tallies = [(ShardId(0), Tally::default())].into();
+    drop(replication::note_positions(from, bytes, &mut tallies));
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Rng;
+    use base::field::{put_list, put_record};
+
+    #[test]
+    fn random_lists_of_records_pass_the_checks() {
+        let mut rng = Rng::new(1);
+        let mut noise = |out: &mut Vec<u8>, most| {
+            out.extend((0..rng.below(most)).map(|_| *rng.pick(&[0, 0, 0, 0, 0, 1, 2, 255])));
+        };
+        for count in (0..4).cycle().take(5000) {
+            let mut bytes = Vec::new();
+            put_record(&mut bytes, |out| {
+                noise(out, 5);
+                put_list(out, 0..count, |out, _| noise(out, 80));
+            });
+            super::check_peer_message(&bytes);
+            super::check_peer_message(&bytes[4..]);
+        }
+    }
+}
