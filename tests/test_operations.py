@@ -121,6 +121,12 @@ def test_the_standby_keeps_and_reports_writes_that_the_voter_lost(make_cluster, 
     assert copy.call("MGET", "lost", "after") == [b"20", None]
     assert second.client().mget("lost", "after") == [None, "1"]
     second.kill()
+    # With the voter down, the standby cannot detect the fork a second time.
+    first.kill()
+    second.spawn()
+    second.wait_for_text("has writes that the voter has lost")
+    second.kill()
+    start(first)
     second.wipe()
     start(second)
     cluster.wait_until_caught_up()

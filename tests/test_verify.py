@@ -98,6 +98,17 @@ def test_without_a_majority_nothing_is_destroyed(make_cluster):
     assert replica_ids(cluster.status(first)) == before
     assert [local_value(node) for node in cluster.nodes] == [VALUE, changed(1), changed(2)]
 
+    # Periodic checks are off and digests are only in memory, so only the stored result can tell.
+    for node in cluster.nodes:
+        node.kill()
+    for node in cluster.nodes:
+        node.spawn()
+    for node in cluster.nodes:
+        node.wait_until_ready(60)
+    status = cluster.wait_for(lambda now: now["cluster"]["state"] == "degraded", "the mismatch is known", node=first)
+    after = status["shards"][0]["last_check"]
+    assert (after["result"], len({replica["digest"] for replica in after["replicas"]})) == ("no_majority", 3)
+
 
 def test_a_replica_that_is_down_does_not_count_as_verified(make_cluster):
     cluster = start(make_cluster, cluster__shards=2)

@@ -71,6 +71,7 @@ mod comparison;
 mod conflict;
 mod consistency;
 mod founding;
+pub(crate) mod holds;
 mod input;
 mod join;
 mod message;

@@ -13,7 +13,8 @@ use thiserror::Error;
 use tracing::{info, warn};
 use wal::{DataDirError, Disk, Identity, KeptFile};
 
-use crate::startup::{self, Dirs, OpenError};
+use crate::control::holds::Holds;
+use crate::startup::{self, Dirs, OpenError, Recovered};
 use crate::{
     Action, ClusterState, Control, ControlConfig, ControlInput, HostView, KnownSettings,
     RestoreError, Restored, ShardOrder,
@@ -57,7 +58,7 @@ pub struct ClusterView {
 pub enum Io {
     /// A write to the disk, which should not block a thread that serves.
     Write(Box<dyn FnOnce() + Send>),
-    /// Recover the replicas, and start the shards if [`Supervisor::map_for_start`] returns a map.
+    /// Recover the replicas, and start the shards if [`Supervisor::prepare_start`] returns a map.
     StartShards,
     /// [`KnownSettings::order_shards`].
     OrderSettings,
@@ -95,6 +96,8 @@ pub struct Supervisor<D> {
     /// The rest of the action in progress.
     io: VecDeque<Io>,
     has_shards: bool,
+    /// As stored.
+    holds: Holds,
     /// As last passed to control.
     hosts: Vec<HostView>,
     summaries: Vec<ShardSummary>,
@@ -136,7 +139,18 @@ impl<D: Disk> Supervisor<D> {
             founding: KeptFile::FOUNDING.load(&*disk, &dir)?,
             map,
         };
-        let control = Control::new(config, restored, now)?;
+        let mut control = Control::new(config, restored, now)?;
+        let load_holds = || -> Result<Holds, Box<dyn std::error::Error>> {
+            match KeptFile::HOLDS.load(&*disk, &dir)? {
+                Some(bytes) => Ok(Holds::decode(&bytes, now.monotonic)?),
+                None => Ok(Holds::default()),
+            }
+        };
+        let holds = load_holds().unwrap_or_else(|error| {
+warn!(%error, "cannot read the file `holds`: forked standbys and paused consistency checks are forgotten");
+Holds::default()
+});
+        control.restore_checks(&holds);
         // Clients authenticate while the data loads, and the replica of shard 0 may be behind the stored map.
         if let Some(map) = control.map() {
             settings.adopt_map(map);
@@ -159,6 +173,7 @@ impl<D: Disk> Supervisor<D> {
             actions: VecDeque::new(),
             io: VecDeque::new(),
             has_shards: false,
+            holds,
             hosts: Vec::new(),
             summaries: Vec::new(),
             next_status: Duration::ZERO,
@@ -180,10 +195,16 @@ impl<D: Disk> Supervisor<D> {
         &self.view
     }
 
-    /// The map with which the shards start, given that of the recovered replica of shard 0. Without any map the number of
+    /// Restores the replicas' fork flags, and returns the map with which the shards start. Without any map the number of
     /// shards is unknown, and [`Io::StartShards`] comes again when another node has sent it.
-    pub fn map_for_start(&mut self, recovered: Option<&ClusterMap>) -> Option<ClusterMap> {
-        let Some(map) = recovered.or(self.control.map()) else {
+    pub fn prepare_start(&mut self, recovered: &mut Recovered<D>) -> Option<ClusterMap> {
+        for replica in &mut recovered.replicas {
+            let shard = &mut replica.shard;
+            if self.holds.forks.contains(&(shard.id(), shard.replica())) {
+                shard.restore_fork();
+            }
+        }
+        let Some(map) = recovered.map().or(self.control.map()) else {
             warn!("no local cluster map; shards will start once another node sends it");
             return None;
         };
@@ -210,10 +231,27 @@ impl<D: Disk> Supervisor<D> {
             return &self.actions;
         }
         let mut actions = Vec::new();
+        // Holds are stored before a status or an answer reports them.
+        let reports = matches!(input, ControlInput::Status(_) | ControlInput::Admin { .. });
         self.control.handle(now, input, &mut actions);
+        if reports {
+            self.store_holds();
+        }
         self.view.is_caught_up = self.control.is_caught_up();
         self.actions.extend(actions);
         &self.actions
+    }
+
+    fn store_holds(&mut self) {
+        let holds = self.holds.updated(&self.control);
+        if holds != self.holds {
+            match KeptFile::HOLDS.store(&*self.disk, &self.dir, &holds.encode()) {
+                Ok(()) => self.holds = holds,
+                Err(error) => {
+                    warn!(%error, "cannot store a fork or a paused consistency check; retrying")
+                }
+            }
+        }
     }
 
     /// Carries out actions until one needs the driver.

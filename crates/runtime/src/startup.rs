@@ -35,7 +35,7 @@ pub enum OpenError {
 
 /// What a node holds, read from its disk.
 pub struct Opened {
-    recovered: Recovered<RealDisk>,
+    pub(crate) recovered: Recovered<RealDisk>,
     marker: UnsyncedMarker<RealDisk>,
     random: Rng,
     /// How long the replay of the log took, all shards together.

@@ -312,8 +312,8 @@ impl Steering {
     }
 
     fn start_shards(&mut self) -> Result<(), OpenError> {
-        let opened = self.store.open(&Dirs::of(self.folder.path()))?;
-        let Some(map) = self.supervisor.map_for_start(opened.map()) else {
+        let mut opened = self.store.open(&Dirs::of(self.folder.path()))?;
+        let Some(map) = self.supervisor.prepare_start(&mut opened.recovered) else {
             return Ok(());
         };
         let on_failure = Arc::clone(&self.on_failure);

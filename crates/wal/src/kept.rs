@@ -29,6 +29,8 @@ const SIZE_MAX: u64 = 64 << 20;
 impl KeptFile {
     /// What a node proposed or agreed to when its cluster was to be founded, until it is.
     pub const FOUNDING: KeptFile = KeptFile { name: "founding" };
+    /// Findings that keep a copy of the data from being replaced until the operator decides.
+    pub const HOLDS: KeptFile = KeptFile { name: "holds" };
     /// The cluster's map as it was last known: whom to ask after a restart. It can be done without.
     pub const MAP: KeptFile = KeptFile { name: "map" };
     /// The replicas that may have lost the end of their log.

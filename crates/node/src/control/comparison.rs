@@ -7,7 +7,7 @@ use meta::{ClusterMap, Member, Role};
 use serde_json::{Value, json};
 
 /// One consistency check of one shard.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Comparison {
     pub(super) shard: ShardId,
     /// The log indexes at which it began and ended.

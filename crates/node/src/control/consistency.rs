@@ -15,6 +15,7 @@ use shard::CheckRequest;
 use super::Control;
 use super::action::{Action, ShardOrder};
 use super::comparison::{Comparison, Verdict};
+use super::holds::Holds;
 
 /// What all shards together hash per tick in periodic checks, and in those that an operator waits for.
 const PERIODIC_STEP_BYTES: u32 = 1 << 20;
@@ -38,6 +39,23 @@ pub(super) struct Checks {
 }
 
 impl Control {
+    /// The last checks that found no majority.
+    pub(super) fn undecided_checks(&self) -> Vec<Comparison> {
+        let last = self.checks.values().flat_map(|checks| &checks.last);
+        last.filter(|last| last.verdict() == Verdict::NoMajority)
+            .cloned()
+            .collect()
+    }
+
+    /// Takes them back after a restart, so that periodic checks stay paused.
+    pub(crate) fn restore_checks(&mut self, holds: &Holds) {
+        for check in &holds.checks {
+            let checks = self.checks.entry(check.shard).or_default();
+            [checks.current, checks.last, checks.last_mismatch] =
+                [check; 3].map(|check| Some(check.clone()));
+        }
+    }
+
     /// Takes the digests out of the latest statuses.
     pub(super) fn compare_digests(&mut self, actions: &mut Vec<Action>) {
         let Some(map) = &self.map else { return };

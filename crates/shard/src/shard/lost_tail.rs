@@ -74,6 +74,11 @@ impl Shard {
         self.tail.fork == Some(Fork::KeepForRescue)
     }
 
+    /// Restores [`Shard::has_forked`] after a restart, before the first message.
+    pub fn restore_fork(&mut self) {
+        self.tail.fork = Some(Fork::KeepForRescue);
+    }
+
     /// Whether the records of `ready` must be synced in every mode. To be called before the store takes them.
     pub(super) fn must_sync(&self, ready: &Ready) -> bool {
         let store = self.raft.store();

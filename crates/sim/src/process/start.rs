@@ -263,7 +263,7 @@ impl Process {
             let (machine, bytes) = (self.home.machine, torn.lost_bytes);
             scene.note(|| format!("m{} cut a torn tail of {bytes} bytes", machine.0));
         }
-        let Some(map) = self.supervisor.map_for_start(recovered.map()) else {
+        let Some(map) = self.supervisor.prepare_start(&mut recovered) else {
             return Ok(());
         };
         let judged = scene.witness.belongs(self.home.machine, map.cluster);
