@@ -248,7 +248,7 @@ Holds::default()
             match KeptFile::HOLDS.store(&*self.disk, &self.dir, &holds.encode()) {
                 Ok(()) => self.holds = holds,
                 Err(error) => {
-                    warn!(%error, "cannot store a fork or a paused consistency check; retrying")
+                    warn!(%error, "cannot store a fork or a paused consistency check; retrying");
                 }
             }
         }

@@ -151,7 +151,7 @@ fn run(
             }
             // The keyspace's lock is not fair: a pause lets the cores go first, and leaves them at least half of the time.
             SnapshotStep::Working => {
-                std::thread::sleep(PAUSE_MOST.min(SystemClock.monotonic() - began))
+                std::thread::sleep(PAUSE_MOST.min(SystemClock.monotonic() - began));
             }
             SnapshotStep::Done(_, Err(SnapshotFailure::Stopping)) => demands.stop(),
             SnapshotStep::Done(shard, outcome) => {

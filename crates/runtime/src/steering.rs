@@ -283,7 +283,7 @@ impl Steering {
                 Io::OrderSettings => self.store.known.order_shards(&mut self.store.driver()),
                 Io::Order(shard, order) => self.store.order(shard, order.into()),
                 Io::Send(to, body) => {
-                    dispatch::send(&mut self.store.driver(), to, Kind::Control, &body)
+                    dispatch::send(&mut self.store.driver(), to, Kind::Control, &body);
                 }
                 Io::SetCluster(cluster) => peers.set_cluster_id(cluster),
                 Io::Dial(node, address) => match address.parse() {

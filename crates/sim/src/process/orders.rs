@@ -65,7 +65,7 @@ impl Process {
                 Io::OrderSettings => self.known.clone().order_shards(&mut self.driver(scene)),
                 Io::Order(shard, order) => self.driver(scene).order(shard, order.into()),
                 Io::Send(to, body) => {
-                    dispatch::send(&mut self.driver(scene), to, Kind::Control, &body)
+                    dispatch::send(&mut self.driver(scene), to, Kind::Control, &body);
                 }
                 Io::SetCluster(cluster) => self.peers.set_cluster_id(cluster, now, scene),
                 Io::Dial(node, address) => self.peers.dial(node, &address),
