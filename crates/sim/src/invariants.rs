@@ -12,6 +12,7 @@ mod leases;
 mod log_matching;
 mod monotonic;
 mod one_cluster;
+mod pipelines;
 mod power_loss;
 mod queues;
 mod replica_identity;
@@ -33,6 +34,8 @@ use wal::{Body, Record};
 use crate::history::History;
 use crate::linearizability::{self, Verdict};
 use crate::network::Machine;
+use crate::pipeline;
+use crate::plan::Plan;
 use crate::register::Clocks;
 
 /// A promise that was broken.
@@ -67,6 +70,8 @@ pub enum Invariant {
     Acknowledged,
     /// What was pushed to a queue goes to one who waits for it, once, and nobody waits while it lies there.
     Queues,
+    /// Pipelines have no holes and no ghost writes, and their transactions, scripts and reads are consistent.
+    Pipelines,
     /// No key expires early, and what was gone is not seen again.
     Expiry,
     /// Clients cannot tell the cluster from one copy that does one thing at a time.
@@ -320,15 +325,17 @@ impl Witness {
     pub fn finished(
         &self,
         history: &History,
-        shards: u32,
+        plan: &Plan,
+        records: &[pipeline::Record],
         clocks: Clocks,
         quiet: Duration,
     ) -> Result<Finished, Violation> {
         if self.may_have_lost_writes() {
             return Ok(Finished::default());
         }
-        acknowledged::check(history, &self.machine, shards)?;
-        queues::check(history, &self.machine, shards, quiet)?;
+        acknowledged::check(history, &self.machine, plan.shards)?;
+        pipelines::check(plan, records, &self.machine)?;
+        queues::check(history, &self.machine, plan.shards, quiet)?;
         let mut finished = Finished::default();
         for key in history.keys() {
             let calls = history.of_key(key);

@@ -1,6 +1,6 @@
 //! A whole cluster in one thread, from one seed.
 //!
-//! The parts of a node that decide ([`node`], [`shard`], [`wal`], [`peer`]'s sessions and hub) run as they
+//! The parts of a node that decide ([`coordinator`], [`node`], [`shard`], [`wal`], [`peer`]'s sessions and hub) run as they
 //! ship. What lies around them is simulated: [`clock`], [`network`], the disk ([`wal::testing`]), and in
 //! [`process`] what threads and sockets do. [`world`] puts processes on machines, lets clients ask and faults
 //! happen, and takes one event after the other. So a run is a function of its [`plan`], and a plan of its
@@ -34,6 +34,7 @@ pub mod linearizability;
 pub mod network;
 pub mod newer;
 pub mod op;
+pub mod pipeline;
 pub mod plan;
 pub mod planted;
 pub mod process;

@@ -2,10 +2,34 @@
 
 use std::time::Duration;
 
-use base::Db;
-use commands::{Reply, by_name};
+use commands::Reply;
 use serde::{Deserialize, Serialize};
-use shard::Commands;
+
+/// A command with its arguments.
+pub type Words = Vec<Vec<u8>>;
+
+/// An error of the cluster, as opposed to one of the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The command had no effect.
+    Refused,
+    /// It may have had one.
+    Uncertain,
+}
+
+impl Failure {
+    /// By the error code, as a client tells them apart.
+    pub fn of(reply: &Reply<'_>) -> Option<Failure> {
+        let Reply::Error(text) = reply else {
+            return None;
+        };
+        match text.split(' ').next()? {
+            "CLUSTERDOWN" | "TRYAGAIN" | "MISCONF" | "EXECABORT" => Some(Failure::Refused),
+            "UNCERTAIN" => Some(Failure::Uncertain),
+            _ => None,
+        }
+    }
+}
 
 /// One command on one key. Values are numbers that no two operations of a run share, so that a value
 /// that is read tells who wrote it, and so that a counter can be set.
@@ -133,16 +157,9 @@ impl Op {
         }
     }
 
-    /// Adds it as the command that it is.
-    ///
-    /// # Panics
-    /// If there is no such command.
-    pub fn push(self, key: u8, commands: &mut Commands) {
-        let (key, args) = (key_name(key), self.args());
-        let command = by_name(self.name().as_bytes()).expect("clients use commands that there are");
-        let mut all: Vec<&[u8]> = vec![self.name().as_bytes(), &key];
-        all.extend(args.iter().map(Vec::as_slice));
-        commands.push(command, Db::default(), &all);
+    /// The command on that key.
+    pub fn words(self, key: u8) -> Words {
+        [vec![self.name().into(), key_name(key)], self.args()].concat()
     }
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::fault::{Fault, Machines};
 use crate::network::Machine;
 use crate::op::{Op, QUEUES};
+use crate::pipeline::{self, Pipeline};
 use crate::process::Settings;
 
 mod faults;
@@ -64,6 +65,9 @@ pub struct Plan {
     /// What clients ask for, in the order of time.
     #[serde(skip)]
     pub requests: Vec<PlannedRequest>,
+    /// Clients that send more than single commands.
+    #[serde(skip)]
+    pub pipelines: Vec<Pipeline>,
 }
 
 /// Something that a client will ask for, as soon as the time has come and its request before was answered.
@@ -121,6 +125,7 @@ impl Plan {
             turmoil: (begins, SETTLED + lasts),
             faults: Vec::new(),
             requests: Vec::new(),
+            pipelines: Vec::new(),
         };
         plan.faults = faults::of(&plan);
         storage::add_to(&mut plan);
@@ -128,6 +133,7 @@ impl Plan {
             plan.keys = 1;
         }
         plan.requests = plan.requests();
+        plan.pipelines = pipeline::generate(&plan);
         if let Some(mut queued) = queues::of(&plan) {
             plan.requests.append(&mut queued);
             plan.requests

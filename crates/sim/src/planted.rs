@@ -57,13 +57,19 @@ pub enum Planted {
     RetriedTake,
     /// Values go to a client that waited for them and has hung up.
     HangUpUnnoticed,
+    /// A pipeline continues behind a refused command.
+    PipelineHole,
+    /// A write waits on for a leader after its client has hung up.
+    GhostWrite,
+    /// FUNCTION goes to all shards at once, as in format 1.
+    UnorderedLibraries,
     /// A slow command is applied on the thread that sends the heartbeats.
     ApplyBlocksConsensus,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 22] = [
+    pub const ALL: [Planted; 25] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -86,6 +92,9 @@ impl Planted {
         Planted::LostCall,
         Planted::RetriedTake,
         Planted::HangUpUnnoticed,
+        Planted::PipelineHole,
+        Planted::GhostWrite,
+        Planted::UnorderedLibraries,
     ];
 
     /// Whether a run of that plan could show the bug at all; others need not be tried.
@@ -143,6 +152,8 @@ impl Planted {
             Planted::ApplyBlocksConsensus => several && plan.apply_allowance.is_some(),
             Planted::FoundsAlone => plan.founders > 1,
             Planted::LostCall | Planted::RetriedTake => several && plan.has_queues(),
+            Planted::PipelineHole | Planted::GhostWrite => several && !plan.pipelines.is_empty(),
+            Planted::UnorderedLibraries => plan.shards > 1 && !plan.pipelines.is_empty(),
             Planted::HangUpUnnoticed => plan.has_queues(),
         }
     }

@@ -1,7 +1,9 @@
 //! One run of a node: the parts that ship, driven by the simulated world instead of threads, sockets and
 //! clocks. What `runtime` does with threads and locks is done here one after the other.
 
+mod connection;
 mod driver;
+mod host;
 mod jobs;
 pub mod log;
 mod mail;
@@ -36,6 +38,7 @@ use crate::fault::{Death, Effect};
 use crate::invariants::Home;
 use crate::scene::{CrashAt, Event, Scene};
 
+pub use self::requests::{Caller, FrontEnd};
 pub use self::start::{Former, StartError, Starting, files, forget_identity, take_torn_record};
 
 /// Settings that all nodes of a run share.
@@ -130,8 +133,8 @@ pub struct Process {
     stopping: Option<Duration>,
     /// How it dies, once it is to die.
     pub doom: Option<Doom>,
-    /// Calls of clients that wait here.
-    pub waiting: BTreeSet<usize>,
+    /// Its client connections.
+    pub front: FrontEnd,
     /// How long it was stopped in the middle of what it did last.
     pub paused: Duration,
     /// What came of the turn in the middle of which it was stopped: nobody hears of it before it goes on.
@@ -413,6 +416,7 @@ impl Process {
                     return;
                 }
             }
+            is_busy |= self.serve_clients(clock, scene);
             self.run_tasks(now.monotonic, scene);
             if self.doom.is_some() {
                 return;
@@ -502,6 +506,7 @@ impl Process {
         let mut at = self.next_tick.min(self.next_second);
         let others = [
             Some(self.peers.deadline()),
+            self.front.deadline(),
             self.log.as_ref().and_then(|log| log.alarm),
             self.shards.values().filter_map(|host| host.next_turn).min(),
             self.tasks.as_deref().map(Tasks::due),

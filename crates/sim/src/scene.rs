@@ -9,6 +9,7 @@ use crate::fault::{Death, Effect, Machines};
 use crate::history::Outcome;
 use crate::invariants::{Violation, Witness};
 use crate::network::{Due, EndId, Machine, Network};
+use crate::pipeline::Record;
 use crate::planted::Planted;
 use crate::queue::EventQueue;
 
@@ -106,6 +107,12 @@ pub enum Event {
     },
     /// A client waits no longer.
     GiveUp(usize),
+    /// The client of a pipeline sends commands.
+    Packet(usize),
+    /// It hangs up.
+    HangUp(usize),
+    /// A process finds input on a client connection.
+    Readable(Machine),
     /// A fault begins.
     Fault(usize),
     /// It ends.
@@ -179,6 +186,8 @@ pub struct Scene {
     pub trace: Option<Vec<String>>,
     /// Counts processes.
     pub processes: u64,
+    /// One for each pipeline of the plan.
+    pub pipelines: Vec<Record>,
 }
 
 impl Scene {

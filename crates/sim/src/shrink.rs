@@ -25,7 +25,11 @@ pub fn shrink(
     };
     let mut least = plan.clone();
     loop {
-        let before = (least.faults.len(), least.requests.len());
+        let before = (
+            least.faults.len(),
+            least.requests.len(),
+            least.pipelines.len(),
+        );
         let faults = least.faults.clone();
         least.faults = fewer(faults, |faults| {
             fails(&Plan {
@@ -40,7 +44,19 @@ pub fn shrink(
                 ..least.clone()
             })
         });
-        if before == (least.faults.len(), least.requests.len()) {
+        least.pipelines = fewer(least.pipelines.clone(), |pipelines| {
+            fails(&Plan {
+                pipelines: pipelines.to_vec(),
+                ..least.clone()
+            })
+        });
+        if before
+            == (
+                least.faults.len(),
+                least.requests.len(),
+                least.pipelines.len(),
+            )
+        {
             return least;
         }
     }

@@ -9,6 +9,7 @@ mod clients;
 mod faults;
 mod health;
 mod lives;
+mod pipelines;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::clock::MachineClock;
 use crate::history::{History, Outcome};
 use crate::invariants::{Finished, Violation, Witness};
 use crate::network::{Delay, EndId, Machine, Network};
+use crate::pipeline::Record;
 use crate::plan::Plan;
 use crate::planted::Planted;
 use crate::process::log::new_disk;
@@ -133,6 +135,7 @@ impl World {
             faults_end: plan.turmoil.1,
             trace: traced.then(Vec::new),
             processes: 0,
+            pipelines: plan.pipelines.iter().enumerate().map(Record::of).collect(),
         };
         let settings = Settings {
             heartbeat: Duration::from_millis(100),
@@ -194,6 +197,15 @@ impl World {
         for (number, (at, _)) in world.plan.faults.iter().enumerate() {
             world.scene.queue.put(*at, Event::Fault(number));
         }
+        for (number, pipeline) in world.plan.pipelines.iter().enumerate() {
+            world.scene.queue.put(pipeline.at, Event::Packet(number));
+            if let Some(timeout) = pipeline.timeout {
+                world
+                    .scene
+                    .queue
+                    .put(pipeline.at + timeout, Event::HangUp(number));
+            }
+        }
         world.clients.begin(&mut world.scene);
         world.scene.queue.put(world.plan.turmoil.1, Event::Look);
         world
@@ -224,7 +236,8 @@ impl World {
         };
         let finished = self.scene.witness.finished(
             &self.history,
-            self.plan.shards,
+            &self.plan,
+            &self.scene.pipelines,
             clocks,
             self.settings.apply_stall.end,
         )?;
@@ -270,6 +283,7 @@ impl World {
             | Event::Alarm { machine, .. }
             | Event::Synced { machine, .. }
             | Event::Job { machine, .. }
+            | Event::Readable(machine)
             | Event::Leave { machine, .. }
             | Event::Late { machine, .. } => self.at(machine, event),
             Event::Request { machine, call } => {
@@ -283,6 +297,8 @@ impl World {
                 .clients
                 .next(client, &mut self.history, &mut self.scene),
             Event::Answer { call, outcome } => self.answered(call, outcome),
+            Event::Packet(number) => self.send_packet(number),
+            Event::HangUp(number) => self.hang_up(number),
             Event::GiveUp(call) => self.give_up(call),
             Event::Fault(number) => self.begin_fault(number),
             Event::FaultEnds(number) => self.end_fault(number),
@@ -342,6 +358,7 @@ impl World {
                 bytes,
                 ..
             } if is_this(number) => process.late(shard, from, bytes, clock, scene),
+            Event::Readable(_) => process.wake(clock, scene),
             Event::Request { call, .. } => {
                 let asked = &self.history.calls[call];
                 process.request(call, asked.key, asked.op, clock, scene);

@@ -40,6 +40,9 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::ClampedCommit => &[],
         Planted::LostCall => &[10, 40, 41],
         Planted::RetriedTake => &[1, 2, 4],
+        Planted::PipelineHole => &[],
+        Planted::GhostWrite => &[],
+        Planted::UnorderedLibraries => &[],
         Planted::HangUpUnnoticed => &[2, 16, 33],
     }
 }

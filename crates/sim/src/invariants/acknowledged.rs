@@ -13,6 +13,7 @@ use super::state_machine::StateMachine;
 use super::{Invariant, Violation, violated};
 use crate::history::{Call, History, Outcome};
 use crate::op::key_name;
+use crate::pipeline::find_tag;
 
 /// How often commands stand in the committed logs, by shard and their words.
 type Counts = BTreeMap<(ShardId, Vec<Vec<u8>>), u64>;
@@ -24,11 +25,16 @@ pub(super) fn check(
     shards: u32,
 ) -> Result<(), Violation> {
     let mut counts = Counts::new();
-    for shard in (0..shards).map(ShardId) {
-        for (index, entry) in machine.entries_of(shard) {
-            count(shard, index, &entry.payload, &mut counts)?;
+    for_each_command(machine, shards, |shard, args| {
+        // Pipelines have a check of their own.
+        let is_pipelined = args[0] == b"fcall"
+            || args[0].starts_with(b"libraries-")
+            || args.iter().any(|arg| find_tag(arg).is_some());
+        if !is_pipelined {
+            let words = args.iter().map(|word| word.to_vec()).collect();
+            *counts.entry((shard, words)).or_default() += 1;
         }
-    }
+    })?;
     let mut groups: BTreeMap<(ShardId, Vec<Vec<u8>>), Vec<&Call>> = BTreeMap::new();
     // One call that waits may be tried any number of times; settings are changed by no client of the history.
     let is_call = |name: &[u8]| !matches!(name, b"blpop" | b"take" | b"configure" | b"adopt");
@@ -36,7 +42,10 @@ pub(super) fn check(
     let calls = history.calls.iter();
     for call in calls.filter(|call| !call.op.is_read() && call.op.waits().is_none()) {
         let shard = Slot::of_key(&key_name(call.key)).shard(shards);
-        groups.entry((shard, words(call))).or_default().push(call);
+        groups
+            .entry((shard, call.op.words(call.key)))
+            .or_default()
+            .push(call);
     }
     for (group, calls) in &groups {
         let found = counts.remove(group).unwrap_or(0);
@@ -70,27 +79,28 @@ pub(super) fn check(
     Ok(())
 }
 
-fn count(shard: ShardId, index: u64, payload: &[u8], counts: &mut Counts) -> Result<(), Violation> {
-    let Some(mut batch) = batch_of(payload) else {
-        return Ok(());
-    };
-    let unreadable = |_| Violation {
-        invariant: Invariant::Acknowledged,
-        text: format!("entry {index} of shard {} cannot be read", shard.0),
-    };
-    BatchHeader::decode(&mut batch).map_err(unreadable)?;
-    let mut args = Vec::new();
-    while !batch.is_empty() {
-        decode(&mut batch, &mut args).map_err(unreadable)?;
-        let words = args.iter().map(|word| word.to_vec()).collect();
-        *counts.entry((shard, words)).or_default() += 1;
+/// Visits the committed commands of each shard in order.
+pub(super) fn for_each_command(
+    machine: &StateMachine,
+    shards: u32,
+    mut visit: impl FnMut(ShardId, &[&[u8]]),
+) -> Result<(), Violation> {
+    for shard in (0..shards).map(ShardId) {
+        for (index, entry) in machine.entries_of(shard) {
+            let Some(mut batch) = batch_of(&entry.payload) else {
+                continue;
+            };
+            let unreadable = |_| Violation {
+                invariant: Invariant::Acknowledged,
+                text: format!("entry {index} of shard {} cannot be read", shard.0),
+            };
+            BatchHeader::decode(&mut batch).map_err(unreadable)?;
+            let mut args = Vec::new();
+            while !batch.is_empty() {
+                decode(&mut batch, &mut args).map_err(unreadable)?;
+                visit(shard, &args);
+            }
+        }
     }
     Ok(())
-}
-
-/// The words of a call, as they stand in the log.
-fn words(call: &Call) -> Vec<Vec<u8>> {
-    let mut words = vec![call.op.name().as_bytes().to_vec(), key_name(call.key)];
-    words.extend(call.op.args());
-    words
 }

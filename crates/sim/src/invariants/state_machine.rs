@@ -154,6 +154,11 @@ pub fn digest(keyspace: &Keyspace) -> u64 {
     let mut settings = Vec::new();
     keyspace.settings().encode(&mut settings);
     mix(fingerprint(&settings));
+    mix(keyspace.libraries_generation());
+    keyspace
+        .libraries()
+        .values()
+        .for_each(|source| mix(fingerprint(source)));
     mix(u64::from(keyspace.is_full()));
     for db in Db::all() {
         if keyspace.len(db) == 0 {

@@ -6,6 +6,7 @@
 //! ```text
 //! [time, fault]
 //! [time, client, machine, key, operation]
+//! {pipeline}
 //! ```
 
 use std::time::Duration;
@@ -16,15 +17,17 @@ use super::{Plan, PlannedRequest};
 use crate::fault::Fault;
 use crate::network::Machine;
 use crate::op::Op;
+use crate::pipeline::Pipeline;
 
 #[derive(Serialize, Deserialize)]
 #[serde(
     untagged,
-    expecting = "expected [time, fault] or [time, client, machine, key, operation]"
+    expecting = "expected [time, fault], [time, client, machine, key, operation] or a pipeline"
 )]
 enum Event {
     Fault(u64, Fault),
     Request(u64, u32, Machine, u8, Op),
+    Pipeline(Pipeline),
 }
 
 /// A line that is not part of a plan.
@@ -60,6 +63,7 @@ pub fn encode(plan: &Plan) -> String {
             op,
         ));
     }
+    text.extend(plan.pipelines.iter().map(line));
     text
 }
 
@@ -76,6 +80,7 @@ pub fn decode(text: &str) -> Result<Plan, DecodeError> {
         serde_json::from_str(json).map_err(|source| DecodeError { line, source })?;
     for (line, json) in lines {
         match serde_json::from_str(json).map_err(|source| DecodeError { line, source })? {
+            Event::Pipeline(pipeline) => plan.pipelines.push(pipeline),
             Event::Fault(at, fault) => plan.faults.push((Duration::from_nanos(at), fault)),
             Event::Request(at, client, machine, key, op) => {
                 plan.requests.push(PlannedRequest {

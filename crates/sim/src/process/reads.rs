@@ -1,11 +1,11 @@
 //! Direct reads of a replica's keyspace, during which the process may be paused.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use base::{Clock, ShardId, Timestamp};
+use base::{Clock, Format, ShardId, Timestamp};
+use coordinator::{Freshness, Replicas, View};
 use keyspace::Keyspace;
-use node::ReadView;
 
 use super::Process;
 use crate::clock::MachineClock;
@@ -29,6 +29,93 @@ impl Clock for ReadClock {
     }
 }
 
+/// A process as the coordinator sees it.
+pub(super) struct Local<'p> {
+    process: &'p Process,
+    clock: &'p MachineClock,
+    pub(super) scene: &'p Scene,
+    /// The shards that were read under a lease, for [`Process::end_read`].
+    pub(super) leased: RefCell<Vec<ShardId>>,
+}
+
+impl<'p> Local<'p> {
+    pub(super) fn new(
+        process: &'p Process,
+        clock: &'p MachineClock,
+        scene: &'p Scene,
+    ) -> Local<'p> {
+        Local {
+            process,
+            clock,
+            scene,
+            leased: RefCell::default(),
+        }
+    }
+}
+
+impl Replicas for Local<'_> {
+    type Guard<'r>
+        = &'r Keyspace
+    where
+        Self: 'r;
+    type Clock = ReadClock;
+
+    fn shards(&self) -> u32 {
+        self.process
+            .shard_count()
+            .filter(|_| self.process.is_serving())
+            .unwrap_or(0)
+    }
+
+    fn unavailable(&self) -> String {
+        "the node is starting".into()
+    }
+
+    fn format(&self) -> Format {
+        match self.scene.has(Planted::UnorderedLibraries) {
+            true => Format::V1,
+            false => self.process.known.format(),
+        }
+    }
+
+    fn leads(&self, shard: ShardId) -> bool {
+        self.process
+            .shard(shard)
+            .is_some_and(|(turn, _)| turn.leads())
+    }
+
+    fn has_leader(&self, shard: ShardId) -> bool {
+        self.process
+            .shard(shard)
+            .is_some_and(|(turn, _)| turn.leader().is_some())
+    }
+
+    fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>> {
+        let Local { process, scene, .. } = self;
+        let moment = self.clock.moment(scene.now());
+        let pause = scene
+            .pause_in_read(process.home.machine)
+            .unwrap_or_default();
+        let clock = ReadClock {
+            wall: moment.wall,
+            monotonic: Cell::new(moment.monotonic),
+            after_pause: self.clock.monotonic(scene.now() + pause),
+        };
+        let (keyspace, lease) = (process.keyspace(shard)?, &process.shards[&shard].lease);
+        match freshness {
+            Freshness::Linearizable if process.settings.short_read_bytes == 0 => None,
+            Freshness::Linearizable => lease
+                .read(keyspace, clock)
+                .inspect(|_| self.leased.borrow_mut().push(shard)),
+            Freshness::Stale | Freshness::Estimate => Some(lease.read_stale(keyspace, clock)),
+        }
+    }
+
+    fn random(&self) -> u64 {
+        self.scene.now().as_nanos() as u64
+    }
+}
+
 impl Process {
     /// The keyspace of a shard, unless a worker is applying entries to it.
     pub(super) fn keyspace(&self, shard: ShardId) -> Option<&Keyspace> {
@@ -36,34 +123,14 @@ impl Process {
         (!host.turn.is_applying()).then_some(&host.keyspace)
     }
 
-    /// The keyspace for linearizable reads, if the lease holds. Call [`Process::end_read`] after them.
-    pub(super) fn read(
-        &self,
-        shard: ShardId,
-        clock: &MachineClock,
-        scene: &Scene,
-    ) -> Option<ReadView<'_, &Keyspace, ReadClock>> {
-        if self.settings.short_read_bytes == 0 {
-            return None;
-        }
-        let moment = clock.moment(scene.now());
-        let pause = scene.pause_in_read(self.home.machine).unwrap_or_default();
-        let ahead_ms = 1_000 * u64::from(scene.has(Planted::ExpiryByOtherClock));
-        let clock = ReadClock {
-            wall: Timestamp::from_millis(moment.wall.millis() + ahead_ms),
-            monotonic: Cell::new(moment.monotonic),
-            after_pause: clock.monotonic(scene.now() + pause),
-        };
-        let keyspace = self.keyspace(shard)?;
-        self.shards[&shard].lease.read(keyspace, clock)
-    }
-
-    /// Takes the pause that struck during a read, and shows a read that was served to the witness.
-    pub(super) fn end_read(&mut self, shard: ShardId, was_served: bool, scene: &mut Scene) {
+    /// Takes the pause that struck during a read, and shows the replica to the witness.
+    pub(super) fn end_read(&mut self, shard: ShardId, scene: &mut Scene) {
         let machine = self.home.machine;
-        self.paused = scene.pause_in_read(machine).unwrap_or_default();
+        self.paused = self
+            .paused
+            .max(scene.pause_in_read(machine).unwrap_or_default());
         scene.pauses_in_read.remove(&machine);
-        if was_served && let Some(replica) = self.shards[&shard].turn.shard() {
+        if let Some(replica) = self.shards[&shard].turn.shard() {
             let judged = scene.witness.read(replica);
             scene.judge(judged);
         }

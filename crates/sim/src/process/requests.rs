@@ -1,21 +1,91 @@
-//! Requests of clients on a node: read under a lease at once, or left to the shard's turn.
+//! The client connections of a process, and the coordinator's background tasks.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{ShardId, Slot};
-use commands::settings::{CONFIGURE, text};
+use base::{Db, ShardId, Slot, Timestamp};
+use commands::Reply;
+use coordinator::libraries::Repair;
+use coordinator::{Freshness, Hold, Pool, Replicas};
 use node::Leave;
-use shard::{Commands, Refusal, Request, Response, Ticket};
+use shard::{Refusal, Response, Ticket};
 
 use super::Process;
+use super::connection::{Connection, Task, poll};
+use super::host::Port;
+use super::reads::Local;
 use crate::clock::MachineClock;
 use crate::history::Outcome;
-use crate::op::{Answer, Op, key_name};
+use crate::op::{Answer, Failure, Op, Words, key_name};
 use crate::planted::Planted;
 use crate::scene::{Event, Scene};
 
+/// The other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Caller {
+    /// One call of the history.
+    Call(usize),
+    /// One pipeline of the plan.
+    Pipeline(usize),
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct FrontEnd {
+    connections: BTreeMap<Caller, Connection>,
+    port: Port,
+    pool: Pool,
+    changes: Vec<Task<Reply<'static>>>,
+    repair: Option<Task<()>>,
+    next_repair: Duration,
+    /// Input or a response has arrived.
+    is_due: bool,
+}
+
+impl FrontEnd {
+    /// Accepts a connection.
+    pub fn connect(&mut self, caller: Caller) {
+        let mut port = self.port.clone();
+        if let Caller::Call(call) = caller {
+            port.blocking = call as u64;
+        }
+        self.connections.insert(caller, Connection::new(port));
+    }
+
+    /// Commands arrive in a socket, even while the process is paused.
+    pub fn receive(&mut self, caller: Caller, commands: &[Words]) {
+        if let Some(connection) = self.connections.get_mut(&caller) {
+            connection.input.extend_from_slice(commands);
+            self.is_due = true;
+        }
+    }
+
+    /// A client closes its connection.
+    pub fn hang_up(&self, caller: Caller) {
+        if let Some(connection) = self.connections.get(&caller) {
+            connection.session.hang_up.set();
+        }
+    }
+
+    /// The calls that have no answer yet.
+    pub fn calls(&self) -> Vec<usize> {
+        let call = |caller: &Caller| match caller {
+            Caller::Call(call) => Some(*call),
+            Caller::Pipeline(_) => None,
+        };
+        self.connections.keys().filter_map(call).collect()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.connections
+            .values()
+            .filter_map(|connection| connection.held_until)
+            .min()
+    }
+}
+
 impl Process {
-    /// A client asks.
+    /// A call arrives.
     pub fn request(
         &mut self,
         call: usize,
@@ -24,39 +94,45 @@ impl Process {
         clock: &MachineClock,
         scene: &mut Scene,
     ) {
-        let Some(count) = self.shard_count.filter(|_| self.log.is_some()) else {
-            return answer(scene, call, Outcome::NotTaken);
-        };
-        let shard = Slot::of_key(&key_name(key)).shard(count);
-        if op.is_read()
-            && let Some(value) = self.read_at_once(shard, key, clock, scene)
-        {
-            let at = scene.now() + self.paused;
-            return answer(scene, call, Outcome::Answered(at, value));
+        let shard = Slot::of_key(&key_name(key)).shard(self.settings.shards);
+        if scene.has(Planted::ExpiryByOtherClock) && op.is_read() {
+            let local = Local::new(self, clock, scene);
+            let is_expired = local
+                .read(shard, Freshness::Linearizable)
+                .is_some_and(|view| {
+                    let ahead = Timestamp::from_millis(view.now().millis() + 1_000);
+                    view.get(Db::default(), &key_name(key), ahead).is_none()
+                });
+            if is_expired {
+                return self.answer(call, &Reply::Null, scene);
+            }
         }
-        if let Some((patience, hangs_up)) = op.waits() {
-            let event = Event::Leave {
-                machine: self.home.machine,
-                process: self.home.process,
-                shard,
-                call,
-                hangs_up,
-            };
-            scene.after(patience, event);
+        if let Some((timeout, hangs_up)) = op.waits() {
+            let (machine, process) = (self.home.machine, self.home.process);
+            scene.after(
+                timeout,
+                Event::Leave {
+                    machine,
+                    process,
+                    shard,
+                    call,
+                    hangs_up,
+                },
+            );
         }
-        let mut commands = Commands::default();
-        op.push(key, &mut commands);
-        self.waiting.insert(call);
-        let host = self.host(shard);
-        host.inputs.requests.push(Request {
-            ticket: Ticket(call as u64),
-            commands,
-        });
-        host.is_due = true;
-        self.work(clock, scene);
+        self.front.connect(Caller::Call(call));
+        self.front.receive(Caller::Call(call), &[op.words(key)]);
+        self.wake(clock, scene);
     }
 
-    /// A session wants to wait no longer.
+    /// Input has arrived. Sessions run before the process looks at its timers.
+    pub fn wake(&mut self, clock: &MachineClock, scene: &mut Scene) {
+        if self.serve_clients(clock, scene) || self.front.deadline().is_some() {
+            self.work(clock, scene);
+        }
+    }
+
+    /// A blocking command times out, or its client hangs up.
     pub fn leave(
         &mut self,
         shard: ShardId,
@@ -65,7 +141,7 @@ impl Process {
         clock: &MachineClock,
         scene: &mut Scene,
     ) {
-        if !self.waiting.contains(&call) {
+        if !self.front.connections.contains_key(&Caller::Call(call)) {
             return;
         }
         if hangs_up {
@@ -86,82 +162,116 @@ impl Process {
 
     /// A client changes a setting.
     pub fn configure(&mut self, number: u64, clock: &MachineClock, scene: &mut Scene) {
-        if self.log.is_none() || self.shard_count.is_none() {
-            return;
+        let (shards, port) = (
+            Local::new(self, clock, scene).shards(),
+            self.front.port.clone(),
+        );
+        if shards > 0 {
+            let changes = vec![(
+                "set-max-intset-entries".into(),
+                Some(number.to_string().into()),
+            )];
+            let change =
+                async move { coordinator::settings::change(&port, shards, &changes).await };
+            self.front.changes.push(Box::pin(change));
+            self.front.is_due = true;
+            self.wake(clock, scene);
         }
-        let text = text(number.to_string().as_bytes());
-        let args: [&[u8]; 3] = [b"configure", b"set-max-intset-entries", &text];
-        let mut commands = Commands::default();
-        commands.push(&CONFIGURE, base::Db::default(), &args);
-        // No call has this number, so that nobody is answered.
-        let ticket = Ticket(self.chance.draw() >> 1 | 1 << 62);
-        let host = self.host(ShardId(0));
-        host.inputs.requests.push(Request { ticket, commands });
-        host.is_due = true;
-        self.work(clock, scene);
     }
 
-    /// As a session does that finds a lease: it reads on its own thread and looks at the lease again.
-    fn read_at_once(
+    pub(super) fn respond(&mut self, mut response: Response, scene: &mut Scene) {
+        match &mut response.outcome {
+            Err(Refusal::DiskFull | Refusal::Busy) => scene.note_no_room(),
+            Err(refusal) if scene.has(Planted::UncertainToldAsRefused) => {
+                *refusal = Refusal::Unreachable
+            }
+            _ => {}
+        }
+        let mut queues = self.front.port.queues.borrow_mut();
+        queues.responses.insert(response.ticket.0, response);
+        self.front.is_due = true;
+    }
+
+    /// Runs connections and tasks. Returns whether shards have new requests.
+    pub(super) fn serve_clients(&mut self, clock: &MachineClock, scene: &mut Scene) -> bool {
+        let now = clock.monotonic(scene.now());
+        if self.front.repair.is_none() && self.front.next_repair <= now {
+            self.front.next_repair = now + Repair::INTERVAL;
+            if let Some(repair) = Repair::prepare(&Local::new(self, clock, scene)) {
+                let port = self.front.port.clone();
+                self.front.repair = Some(Box::pin(async move { repair.run(&port).await }));
+                self.front.is_due = true;
+            }
+        }
+        if !std::mem::take(&mut self.front.is_due)
+            && self.front.deadline().is_none_or(|at| at > now)
+        {
+            return false;
+        }
+        self.front.repair.take_if(|repair| poll(repair).is_ready());
+        self.front
+            .changes
+            .retain_mut(|change| poll(change).is_pending());
+        let mut connections = std::mem::take(&mut self.front.connections);
+        connections.retain(|caller, connection| self.serve(*caller, connection, clock, scene));
+        self.front.connections = connections;
+        let port = self.front.port.clone();
+        let mut queues = port.queues.borrow_mut();
+        for settings in queues.settings.drain(..) {
+            if self.known.adopt(settings) {
+                self.known.clone().order_shards(&mut self.driver(scene));
+            }
+        }
+        let has_requests = !queues.requests.is_empty();
+        for (shard, request) in queues.requests.drain(..) {
+            let host = self.host(shard);
+            host.inputs.requests.push(request);
+            host.is_due = true;
+        }
+        has_requests
+    }
+
+    /// Returns whether the connection stays open.
+    fn serve(
         &mut self,
-        shard: ShardId,
-        key: u8,
+        caller: Caller,
+        connection: &mut Connection,
         clock: &MachineClock,
         scene: &mut Scene,
-    ) -> Option<Answer> {
-        let keyspace = self.read(shard, clock, scene)?;
-        let wall = keyspace.now();
-        let by_clock = scene.has(Planted::ExpiryByOtherClock);
-        let (db, name) = (base::Db::default(), key_name(key));
-        if !by_clock && !keyspace.is_key_settled(db, &name, wall) {
-            return None;
+    ) -> bool {
+        let local = Local::new(self, clock, scene);
+        let hold = connection.run(&local, &self.front.pool, clock.monotonic(scene.now()));
+        for shard in local.leased.into_inner() {
+            self.end_read(shard, scene);
         }
-        let entry = keyspace.get(db, &name, wall);
-        let value = entry.map_or(Answer::Nil, |entry| {
-            Answer::Value(entry.string().unwrap_or_default().to_vec())
-        });
-        let holds = keyspace.still_valid();
-        self.end_read(shard, holds, scene);
-        holds.then_some(value)
+        match (caller, hold) {
+            (Caller::Call(call), Some(_)) => {
+                self.answer(call, &connection.output[0], scene);
+                false
+            }
+            (Caller::Pipeline(number), Some(hold @ (Hold::Release | Hold::Close))) => {
+                let at = scene.now() + self.paused;
+                let record = &mut scene.pipelines[number];
+                let new = connection.output[record.replies.len()..].iter();
+                record.replies.extend(new.map(|reply| (at, reply.clone())));
+                hold == Hold::Release && record.replies.len() < record.commands.len()
+            }
+            _ => true,
+        }
     }
 
-    pub(super) fn respond(&mut self, response: Response, scene: &mut Scene) {
-        let call = response.ticket.0 as usize;
-        if !self.waiting.remove(&call) {
-            return;
-        }
-        let outcome = match response.outcome {
-            // It waited in vain.
-            Ok(replies) if replies.is_empty() => Outcome::Answered(scene.now(), Answer::Nil),
-            Ok(replies) => match replies.first().and_then(Answer::of) {
-                Some(value) => Outcome::Answered(scene.now(), value),
-                None => Outcome::Unknown,
-            },
-            Err(Refusal::Uncertain) if !scene.has(Planted::UncertainToldAsRefused) => {
-                Outcome::Unknown
-            }
-            Err(refusal) => {
-                let machine = self.home.machine.0;
-                scene.note(|| format!("m{machine} refuses call {call}: {refusal:?}"));
-                if matches!(refusal, Refusal::DiskFull | Refusal::Busy) {
-                    scene.note_no_room();
-                }
+    fn answer(&self, call: usize, reply: &Reply<'_>, scene: &mut Scene) {
+        let outcome = match (Failure::of(reply), Answer::of(reply)) {
+            (None, Some(answer)) => Outcome::Answered(scene.now(), answer),
+            (Some(Failure::Refused), _) => {
+                scene.note(|| format!("m{} refuses call {call}: {reply:?}", self.home.machine.0));
                 Outcome::NotTaken
             }
+            _ => Outcome::Unknown,
         };
-        let paused = self.paused;
-        answer_after(scene, paused, call, outcome);
+        let latency = scene
+            .chance
+            .between(Duration::from_micros(20), Duration::from_millis(1));
+        scene.after(self.paused + latency, Event::Answer { call, outcome });
     }
-}
-
-/// How long an answer takes to its client.
-fn answer(scene: &mut Scene, call: usize, outcome: Outcome) {
-    answer_after(scene, Duration::ZERO, call, outcome);
-}
-
-fn answer_after(scene: &mut Scene, wait: Duration, call: usize, outcome: Outcome) {
-    let way = scene
-        .chance
-        .between(Duration::from_micros(20), Duration::from_millis(1));
-    scene.after(wait + way, Event::Answer { call, outcome });
 }

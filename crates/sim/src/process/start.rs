@@ -217,7 +217,7 @@ impl Process {
             alarms: 0,
             stopping: None,
             doom: None,
-            waiting: BTreeSet::new(),
+            front: super::FrontEnd::default(),
             paused: Duration::ZERO,
             halted: None,
             chance,

@@ -10,6 +10,7 @@ use crate::history::{History, Outcome};
 use crate::network::Machine;
 use crate::op::{Op, key_name};
 use crate::plan::{Plan, PlannedRequest};
+use crate::process::Caller;
 use crate::scene::{Event, Scene};
 
 /// A client waits no longer than this for an answer.
@@ -155,6 +156,8 @@ impl World {
                 hangs_up: true,
             };
             self.scene.after(Duration::ZERO, gone);
+        } else if let Some(process) = process {
+            process.front.hang_up(Caller::Call(call));
         }
         self.answered(call, Outcome::Unknown);
     }

@@ -99,7 +99,7 @@ impl World {
     /// Why the replicas are not what they should be, if they are not.
     fn differs(&self) -> Option<String> {
         let processes = || self.sites.iter().filter_map(|site| site.process.as_ref());
-        let mut settings = None;
+        let (mut settings, mut libraries) = (None, None);
         for shard in (0..self.plan.shards).map(ShardId) {
             let replicas = || {
                 processes().filter_map(move |process| {
@@ -115,6 +115,12 @@ impl World {
             let version = state.settings().data_version();
             if *settings.get_or_insert(version) != version {
                 return Some(format!("shard {} lacks settings", shard.0));
+            }
+            if *libraries.get_or_insert(state.libraries()) != state.libraries() {
+                return Some(format!(
+                    "shard {} has other function libraries than shard 0",
+                    shard.0
+                ));
             }
             let (applied, digest) = (leader.applied(), state_digest(state));
             if applied != leader.last_index() {

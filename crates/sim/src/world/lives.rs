@@ -101,9 +101,9 @@ impl World {
         self.scene.note(|| format!("m{} goes on", machine.0));
         // Threads wake up in any order: that of a client may be the first, before clocks are looked at.
         let clients_first = self.scene.chance.per_mille(500);
-        let (requests, others): (Vec<Event>, Vec<Event>) = stalled
-            .into_iter()
-            .partition(|event| clients_first && matches!(event, Event::Request { .. }));
+        let (requests, others): (Vec<Event>, Vec<Event>) = stalled.into_iter().partition(|event| {
+            clients_first && matches!(event, Event::Request { .. } | Event::Readable(_))
+        });
         for event in requests.into_iter().chain(others) {
             self.scene.after(Duration::ZERO, event);
         }
@@ -132,7 +132,7 @@ impl World {
         let Some(mut process) = site.process.take() else {
             return;
         };
-        let waiting = std::mem::take(&mut process.waiting);
+        let waiting = process.front.calls();
         match death {
             Death::Kill => site.disk.kill(),
             Death::PowerCut => {

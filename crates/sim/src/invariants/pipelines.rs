@@ -1,0 +1,223 @@
+//! Compares the replies to [pipelines](crate::pipeline) with the committed logs.
+//!
+//! - An acknowledged step is committed once, a refused one never, and a connection's steps are committed in order.
+//! - No step behind a refusal is committed, and none whose client hung up while it waited for a leader.
+//! - Transactions and scripts are atomic, and WATCH notices every change.
+//! - A read sees every write acknowledged before it, and those before it on its own connection.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base::ShardId;
+use commands::Reply;
+
+use super::acknowledged::for_each_command;
+use super::state_machine::StateMachine;
+use super::{Invariant, Violation};
+use crate::op::Failure;
+use crate::pipeline::{PAIRS, Record, Step, Tag, find_tag, shard_of};
+use crate::plan::Plan;
+
+/// One step with its outcome.
+struct Observed<'r> {
+    step: Step,
+    pair: usize,
+    /// The replies that arrived.
+    replies: &'r [(Duration, Reply<'static>)],
+    /// That of its last command.
+    last: Option<&'r (Duration, Reply<'static>)>,
+    /// Its positions in the logs.
+    committed: Vec<(ShardId, usize)>,
+}
+
+/// The state that a step reads or writes.
+#[derive(Clone, Copy, PartialEq)]
+enum Object {
+    Pair(usize),
+    Library,
+}
+
+struct Checker<'r> {
+    plan: &'r Plan,
+    steps: BTreeMap<Tag, Observed<'r>>,
+}
+
+pub(super) fn check(
+    plan: &Plan,
+    records: &[Record],
+    machine: &StateMachine,
+) -> Result<(), Violation> {
+    let mut steps = BTreeMap::new();
+    for (number, (pipeline, record)) in plan.pipelines.iter().zip(records).enumerate() {
+        let mut rest = &record.replies[..];
+        for (index, &(step, pair)) in pipeline.steps.iter().enumerate() {
+            let count = step.commands(pair, (number, index)).len();
+            let replies;
+            (replies, rest) = rest.split_at(count.min(rest.len()));
+            let observed = Observed {
+                step,
+                pair,
+                replies,
+                last: replies.get(count - 1),
+                committed: Vec::new(),
+            };
+            steps.insert((number, index), observed);
+        }
+    }
+    let mut position = 0;
+    for_each_command(machine, plan.shards, |shard, args| {
+        position += 1;
+        if args[0] != b"libraries-adopt"
+            && let Some(tag) = args.iter().find_map(|arg| find_tag(arg))
+            && let Some(observed) = steps.get_mut(&tag)
+        {
+            observed.committed.push((shard, position));
+        }
+    })?;
+    let checker = Checker { plan, steps };
+    checker.steps.iter().try_for_each(|(&tag, observed)| {
+        let checked = checker
+            .effect(tag, &records[tag.0])
+            .and_then(|()| checker.reply(tag));
+        checked.map_err(|problem| Violation {
+            invariant: Invariant::Pipelines,
+            text: format!(
+                "{:?} {tag:?} {problem}: {:?}, {:?}",
+                observed.step, plan.pipelines[tag.0], records[tag.0].replies
+            ),
+        })
+    })
+}
+
+fn require(holds: bool, problem: &'static str) -> Result<(), &'static str> {
+    if holds { Ok(()) } else { Err(problem) }
+}
+
+impl Observed<'_> {
+    fn has(&self, failure: Failure) -> bool {
+        self.replies
+            .iter()
+            .any(|(_, reply)| Failure::of(reply) == Some(failure))
+    }
+
+    fn acknowledged_at(&self) -> Option<Duration> {
+        self.last
+            .filter(|(_, reply)| !reply.is_error())
+            .map(|(at, _)| *at)
+    }
+
+    /// Its position in the log, if it changed that object or may have.
+    fn wrote(&self, object: Object) -> Option<usize> {
+        let is_aborted = matches!(self.last, Some((_, Reply::NullArray)));
+        let writes = match object {
+            Object::Pair(pair) => self.step.writes_pair() && self.pair == pair && !is_aborted,
+            Object::Library => self.step == Step::Load,
+        };
+        self.committed
+            .first()
+            .filter(|_| writes)
+            .map(|(_, position)| *position)
+    }
+}
+
+impl Checker<'_> {
+    fn effect(&self, tag: Tag, record: &Record) -> Result<(), &'static str> {
+        let (observed, shards) = (&self.steps[&tag], self.plan.shards);
+        let found: BTreeSet<_> = observed.committed.iter().map(|(shard, _)| *shard).collect();
+        require(
+            found.len() == observed.committed.len(),
+            "was committed twice",
+        )?;
+        let expected: BTreeSet<_> = match observed.step {
+            Step::ReadAll | Step::Call => [].into(),
+            Step::Load => [ShardId(0)].into(),
+            Step::DeleteAll => (0..PAIRS.len())
+                .map(|pair| shard_of(pair, shards))
+                .collect(),
+            _ => [shard_of(observed.pair, shards)].into(),
+        };
+        require(
+            observed.acknowledged_at().is_none() || expected.is_subset(&found),
+            "was acknowledged and lost",
+        )?;
+        if found.is_empty() {
+            return Ok(());
+        }
+        require(!observed.has(Failure::Refused), "was refused and committed")?;
+        let is_ghost =
+            record.is_abandoned && tag.1 == 0 && matches!(observed.step, Step::Set | Step::Script);
+        require(!is_ghost, "was committed after its client had hung up")?;
+        for (_, earlier) in self.steps.range((tag.0, 0)..tag) {
+            require(
+                !earlier.has(Failure::Refused),
+                "was committed behind a refusal",
+            )?;
+            let is_missing = earlier.step.writes_pair() && earlier.committed.is_empty();
+            let shares_shard = found.contains(&shard_of(earlier.pair, shards));
+            require(!(is_missing && shares_shard), "was committed behind a hole")?;
+            let overtook = |own: &(ShardId, usize)| {
+                earlier
+                    .committed
+                    .iter()
+                    .any(|other| other.0 == own.0 && other > own)
+            };
+            require(
+                !observed.committed.iter().any(overtook),
+                "overtook an earlier step",
+            )?;
+        }
+        Ok(())
+    }
+
+    fn reply(&self, tag: Tag) -> Result<(), &'static str> {
+        let observed = &self.steps[&tag];
+        let Some((_, reply)) = observed
+            .last
+            .filter(|(_, reply)| Failure::of(reply).is_none())
+        else {
+            return Ok(());
+        };
+        match (observed.step, reply) {
+            (Step::ReadAll, Reply::Array(values)) => (0..PAIRS.len()).try_for_each(|pair| {
+                require(
+                    values[2 * pair] == values[2 * pair + 1],
+                    "saw half of a write",
+                )?;
+                self.read(tag, Object::Pair(pair), &values[2 * pair])
+            }),
+            (Step::Multi | Step::Watch, Reply::Array(replies)) => {
+                let is_unchanged =
+                    observed.step == Step::Multi || replies[0] == observed.replies[1].1;
+                require(is_unchanged, "ran although its watched key had changed")?;
+                self.read(tag, Object::Pair(observed.pair), &replies[0])
+            }
+            (Step::Call, _) => self.read(tag, Object::Library, reply),
+            (Step::Set, Reply::Ok)
+            | (Step::Script, Reply::Null)
+            | (Step::Watch, Reply::NullArray)
+            | (Step::DeleteAll, Reply::Integer(0))
+            | (Step::Load, Reply::Bulk(_)) => Ok(()),
+            _ => Err("got an unexpected reply"),
+        }
+    }
+
+    fn read(&self, reader: Tag, object: Object, value: &Reply<'_>) -> Result<(), &'static str> {
+        let seen = match value {
+            Reply::Bulk(bytes) => {
+                let written = find_tag(bytes).and_then(|tag| self.steps.get(&tag)?.wrote(object));
+                Some(written.ok_or("read a value that was never committed")?)
+            }
+            _ => None,
+        };
+        let began = self.plan.pipelines[reader.0].at;
+        let before = self.steps.iter().filter(|(tag, writer)| {
+            writer
+                .acknowledged_at()
+                .is_some_and(|at| at < began || tag.0 == reader.0 && tag.1 < reader.1)
+        });
+        require(
+            seen >= before.filter_map(|(_, writer)| writer.wrote(object)).max(),
+            "read a stale value",
+        )
+    }
+}

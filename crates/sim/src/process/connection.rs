@@ -1,0 +1,131 @@
+//! The simulator's front end: like a RESP session, it passes one client's commands to the coordinator.
+
+use std::future::pending;
+use std::pin::Pin;
+use std::sync::LazyLock;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use commands::Reply;
+use coordinator::acl::{Catalog, Users};
+use coordinator::{Batch, Hold, Pool, Round, Session, Taken};
+
+use super::host::Port;
+use super::reads::Local;
+use crate::op::Words;
+use crate::planted::Planted;
+
+static CATALOG: LazyLock<Catalog> = LazyLock::new(|| Catalog::new(std::iter::empty()));
+static USERS: LazyLock<Users> = LazyLock::new(|| Users::new(&CATALOG));
+
+/// A future of the coordinator. The process polls it whenever a response has arrived.
+pub(super) type Task<T> = Pin<Box<dyn Future<Output = T>>>;
+
+pub(super) fn poll<T>(task: &mut Task<T>) -> Poll<T> {
+    task.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+}
+
+pub(super) struct Connection {
+    pub(super) session: Session,
+    port: Port,
+    /// All commands received, and how many of them were taken.
+    pub(super) input: Vec<Words>,
+    taken: usize,
+    taken_at: Duration,
+    /// The replies so far.
+    pub(super) output: Vec<Reply<'static>>,
+    in_flight: Option<Task<Batch>>,
+    /// When the fence is lowered unless more input arrives.
+    pub(super) held_until: Option<Duration>,
+}
+
+impl Connection {
+    pub(super) fn new(port: Port) -> Connection {
+        Connection {
+            session: Session::new(&USERS),
+            port,
+            input: Vec::new(),
+            taken: 0,
+            taken_at: Duration::ZERO,
+            output: Vec::new(),
+            in_flight: None,
+            held_until: None,
+        }
+    }
+
+    /// Makes all the progress that it can. Once every command has its reply, returns what to do with them.
+    pub(super) fn run(&mut self, local: &Local<'_>, pool: &Pool, now: Duration) -> Option<Hold> {
+        loop {
+            if let Some(task) = &mut self.in_flight {
+                let Poll::Ready(batch) = poll(task) else {
+                    return None;
+                };
+                self.in_flight = None;
+                self.session.complete(batch).for_each(pool, |reply| {
+                    self.output
+                        .push(reply.expect("replies are small").clone().into_owned());
+                });
+            }
+            let is_silent = self.taken == self.input.len();
+            if local.scene.has(Planted::PipelineHole)
+                || is_silent && self.held_until.is_some_and(|until| until <= now)
+            {
+                self.session.fence.lower();
+            }
+            self.held_until = None;
+            if is_silent {
+                let hold = self.session.fence.hold(now, now - self.taken_at, false);
+                if let Hold::For(time) = hold {
+                    self.held_until = Some(now + time);
+                }
+                return Some(hold);
+            }
+            self.taken_at = now;
+            if let Some(mut batch) = self.round(local, pool) {
+                let port = self.port.clone();
+                self.in_flight = Some(Box::pin(async move {
+                    match batch.blocks() {
+                        Some(_) => batch.wait(&port, pending()).await,
+                        None => batch.submit(&port).await,
+                    }
+                    batch
+                }));
+            }
+        }
+    }
+
+    fn round(&mut self, local: &Local<'_>, pool: &Pool) -> Option<Batch> {
+        let session = &mut self.session;
+        let mut round = Round::new(local, pool, |view| view.still_valid());
+        loop {
+            while let Some(words) = self.input.get(self.taken).filter(|_| !round.is_full()) {
+                let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+                let taken = match args[0] {
+                    b"multi" => round.multi(session),
+                    b"exec" => round.exec(session).0,
+                    b"watch" => round.watch(session, &args),
+                    name => {
+                        let command = commands::by_name(name).expect("clients send known commands");
+                        let checked = command
+                            .spec
+                            .check(&args)
+                            .and_then(|spec| session.access.check(spec, &args));
+                        checked.expect("clients send valid commands");
+                        round.execute(session, command, &args, self.taken)
+                    }
+                };
+                match taken {
+                    Taken::Reply(reply) => self.output.push(reply.into_owned()),
+                    Taken::Batched => {}
+                    Taken::Later => break,
+                }
+                self.taken += 1;
+            }
+            let Some(position) = round.rewind() else {
+                return round.finish(session);
+            };
+            self.taken = position;
+            self.output.truncate(position);
+        }
+    }
+}
