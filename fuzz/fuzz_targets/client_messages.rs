@@ -1,0 +1,13 @@
+//! Messages between nodes about clients: decoding never panics, and what it accepts survives a round trip.
+#![no_main]
+
+use coordinator::message::{Message, add_counts, add_names};
+use libfuzzer_sys::fuzz_target;
+
+fuzz_target!(|bytes: &[u8]| {
+    add_counts(bytes, &mut [0; 4]);
+    add_names(bytes, &mut Default::default());
+    if let Some(message) = Message::decode(bytes) {
+        assert_eq!(Message::decode(&message.encode()), Some(message));
+    }
+});
