@@ -39,15 +39,15 @@ pub const SLICES: usize = 64;
 /// What a payload counts in a queue beyond its bytes, so that empty ones are bounded too.
 const OVERHEAD: usize = 64;
 
-/// What a payload of that length counts in a queue.
+/// What a payload of that length counts in a queue. A very long one leaves space for heartbeats and for the requests of
+/// other clients, but not for a second one.
 pub fn cost(length: usize) -> usize {
-    length + OVERHEAD
+    length.min(SEND_QUEUE_LIMIT / 4 * 3) + OVERHEAD
 }
 
-/// Whether a queue that holds so much by [`cost`] takes one more payload: up to [`SEND_QUEUE_LIMIT`], and one
-/// that is longer when nothing else waits.
+/// Whether a queue that holds so much by [`cost`] takes one more payload: up to [`SEND_QUEUE_LIMIT`].
 pub fn has_room(queued: usize, length: usize) -> bool {
-    queued == 0 || queued.saturating_add(cost(length)) <= SEND_QUEUE_LIMIT
+    queued.saturating_add(cost(length)) <= SEND_QUEUE_LIMIT
 }
 
 /// The same for an urgent payload, which has some room beyond that.
@@ -431,9 +431,11 @@ mod tests {
     }
 
     #[test]
-    fn one_payload_beyond_the_limit_is_taken_when_nothing_waits() {
+    fn one_payload_beyond_the_limit_leaves_space_for_small_ones() {
         assert!(has_room(0, 10 * SEND_QUEUE_LIMIT));
-        assert!(!has_room(1, SEND_QUEUE_LIMIT));
+        let long = cost(10 * SEND_QUEUE_LIMIT);
+        assert!(has_room(long, 1 << 20) && has_urgent_room(long, URGENT_LIMIT));
+        assert!(!has_room(long, SEND_QUEUE_LIMIT));
         assert!(has_room(cost(0), SEND_QUEUE_LIMIT - 2 * cost(0)));
         assert!(!has_room(SEND_QUEUE_LIMIT, 0));
         assert!(has_urgent_room(SEND_QUEUE_LIMIT, URGENT_LIMIT));

@@ -188,5 +188,5 @@ pub enum SendError {
 /// How many bytes a payload may have.
 pub const SEND_LIMIT: usize = 1024 * 1024 * 1024;
 
-/// How many bytes of payloads may wait for one connection, but for a longer one that waits alone.
+/// How many bytes of payloads may wait for one connection. One payload counts as three quarters of this at most.
 pub const SEND_QUEUE_LIMIT: usize = 64 * 1024 * 1024;

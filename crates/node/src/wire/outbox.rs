@@ -126,7 +126,7 @@ impl Outbox {
 
     /// Adds that what that node forwarded takes long.
     pub(crate) fn put_working(&mut self, to: NodeId, shard: ShardId) {
-        self.put(to, Kind::Working, |out| {
+        self.put_in(to, true, Kind::Working, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
         });
     }
