@@ -103,6 +103,7 @@ impl Plan {
         let most = *chance.pick(&[1, 1, 5, 20]);
         let lasts = chance.millis(5_000, 25_000);
         let (apart, begins) = founding(seed);
+        let long_reads = Rng::of(seed, 5).per_mille(150);
         let mut plan = Plan {
             seed,
             founders,
@@ -110,8 +111,8 @@ impl Plan {
             shards,
             replicas,
             lease: chance.per_mille(850),
-            long_reads: Rng::of(seed, 5).per_mille(150),
-            apply_allowance: None,
+            long_reads,
+            apply_allowance: apply_allowance(seed).filter(|_| !long_reads),
             newer: newer(seed),
             patient: patient(seed),
             disk_bytes: disk_bytes(seed, shards),
@@ -242,6 +243,13 @@ fn founding(seed: u64) -> (Duration, Duration) {
         true => (chance.millis(0, 8_000), Duration::ZERO),
         false => (APART, SETTLED),
     }
+}
+
+/// In one run of six. The allowances suspend entries at their start, after a command or two, or inside a script.
+fn apply_allowance(seed: u64) -> Option<usize> {
+    let mut rng = Rng::of(seed, 44);
+    let allowance = *rng.pick(&[0, 0, 80, 200, 2_000]) + rng.below(60) as usize;
+    rng.per_mille(166).then_some(allowance)
 }
 
 /// In one run of ten.

@@ -69,7 +69,7 @@ pub enum Planted {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 25] = [
+    pub const ALL: [Planted; 26] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -95,6 +95,7 @@ impl Planted {
         Planted::PipelineHole,
         Planted::GhostWrite,
         Planted::UnorderedLibraries,
+        Planted::ApplyBlocksConsensus,
     ];
 
     /// Whether a run of that plan could show the bug at all; others need not be tried.
