@@ -21,7 +21,7 @@ FILL = "for i = ARGV[1] + 1, tonumber(ARGV[2]) do redis.call('sadd', KEYS[1], 'm
 
 def start(make_cluster, **settings):
     """Three nodes with one core thread each."""
-    cluster = make_cluster(3, cluster__patience_ms=500, **settings)
+    cluster = make_cluster(3, **{"cluster__patience_ms": 500} | settings)
     for node in cluster.nodes:
         node.spawn("--threads", "1")
     cluster.wait_until_ok()
@@ -128,8 +128,9 @@ def test_commands_on_millions_of_members_only_delay_other_clients(make_cluster):
 
 
 @pytest.mark.skipif(not FULL, reason="needs PICCOLO_FULL=1")
-def test_a_value_of_100_mb_only_delays_other_clients(make_cluster):
-    cluster = start(make_cluster)
+@pytest.mark.parametrize("fsync", ["always", "everysec"])
+def test_a_value_of_100_mb_only_delays_other_clients(make_cluster, fsync):
+    cluster = start(make_cluster, cluster__patience_ms=2000, storage__fsync=fsync)
     assert run_undisturbed(cluster, lambda size: [("SET", "large", b"x" * size)], 100 << 20, 0)[1] == "OK"
 
 
@@ -139,7 +140,7 @@ def test_nodes_and_other_shards_serve_during_an_endless_script(make_cluster, nam
     retry(cluster.nodes[0], "SET", SLOW_TAG, 1)
     for node in cluster.nodes:
         wait_until(lambda node=node: b"db0:keys=1," in retry(node, "INFO", "keyspace"), "the key is replicated")
-    with cluster.leader().connect(SECONDS) as endless:
+    with cluster.others(cluster.leader())[0].connect(SECONDS) as endless:
         endless.call("READONLY")
 
         def is_running():
@@ -159,3 +160,16 @@ def test_nodes_and_other_shards_serve_during_an_endless_script(make_cluster, nam
             assert retry(node, "GET", OTHER_TAG).decode() == cluster.name(node)
             cluster.wait_for(lambda status: all(each["alive"] for each in status["nodes"]), "all are alive", node=node)
         cluster.stop(cluster.nodes[0], 60)
+
+
+def test_a_long_stale_read_needs_no_leader(make_cluster):
+    cluster = start(make_cluster)
+    retry(cluster.nodes[0], "SET", "key", "value")
+    survivor = cluster.others(cluster.leader())[0]
+    wait_until(lambda: b"db0:keys=1," in retry(survivor, "INFO", "keyspace"), "the key is replicated")
+    for node in cluster.others(survivor):
+        node.kill()
+    cluster.wait_for(lambda status: status["shards"][0]["leader"] is None, "there is no leader", node=survivor)
+    with survivor.connect() as connection:
+        connection.call("READONLY")
+        assert connection.call("EVAL_RO", "return redis.call('get', KEYS[1])", 1, "key") == b"value"

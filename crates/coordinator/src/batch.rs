@@ -154,9 +154,12 @@ impl Batch {
     }
 
     /// Attaches the state of the connection to each part.
-    pub(crate) fn seal(&mut self, hang_up: &HangUp, no_touch: bool) {
+    pub(crate) fn seal(&mut self, hang_up: &HangUp, no_touch: bool, stale: bool) {
         for part in &mut self.parts {
             part.commands.set_hang_up(hang_up);
+            if stale {
+                part.commands.allow_stale();
+            }
             if no_touch {
                 part.commands.set_no_touch();
             }

@@ -123,7 +123,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             return None;
         }
         let no_touch = session.no_touch && self.replicas.format() > Format::V1;
-        self.batch.seal(&session.hang_up, no_touch);
+        self.batch.seal(&session.hang_up, no_touch, session.stale);
         if self.shards > 1 {
             session.written.extend(self.batch.written());
         }
@@ -491,9 +491,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         }
         let view = &self.reading.as_ref()?.view;
         let context = self.context(session, view);
-        if !session.stale {
-            self.effort = add_effort(self.effort, command, args, view, context)?;
-        }
+        self.effort = add_effort(self.effort, session, command, args, view, context)?;
         Some(context)
     }
 
@@ -508,9 +506,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         let read = self.local_read(command)?;
         let view = self.view(session, shard)?;
         let context = self.context(session, &view);
-        if !session.stale {
-            add_effort(0, command, args, &view, context)?;
-        }
+        add_effort(0, session, command, args, &view, context)?;
         let _no_touch = no_touch(session, command);
         let reply = read(&view, args, context).into_owned();
         (session.stale || (self.validate)(&view)).then_some(reply)
@@ -544,12 +540,13 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
 #[inline]
 fn add_effort(
     before: usize,
+    session: &Session,
     command: &Command,
     args: &[&[u8]],
     keyspace: &Keyspace,
     context: ReadContext,
 ) -> Option<usize> {
-    if hangs_on_clock(&command.spec, args, keyspace, context.db, context.now) {
+    if !session.stale && hangs_on_clock(&command.spec, args, keyspace, context.db, context.now) {
         return None;
     }
     let total = before.checked_add(effort(&command.spec, args, keyspace, context.db))?;

@@ -71,7 +71,7 @@ impl LongApply {
 pub struct LongReads {
     /// Each with the time by which it judges expiry, or by the last entry if that is later.
     requests: Vec<(Request, Timestamp)>,
-    term: u64,
+    term: Option<u64>,
     random: u64,
 }
 
@@ -79,12 +79,16 @@ pub struct LongReads {
 #[derive(Debug)]
 pub(crate) struct LongReadsDone {
     pub(crate) answers: Vec<(Request, Vec<Reply<'static>>)>,
-    pub(crate) term: u64,
+    pub(crate) term: Option<u64>,
 }
 
 impl LongReads {
-    /// To be run while this replica leads in that term. `random` is what they draw their chance from.
-    pub(crate) fn new(requests: Vec<(Request, Timestamp)>, term: u64, random: u64) -> LongReads {
+    /// To be run while this replica leads in that term; stale reads have none. `random` is what they draw their chance from.
+    pub(crate) fn new(
+        requests: Vec<(Request, Timestamp)>,
+        term: Option<u64>,
+        random: u64,
+    ) -> LongReads {
         LongReads {
             requests,
             term,

@@ -43,6 +43,8 @@ pub(crate) struct Reads {
     /// Those that may run, and take so long that this is to happen elsewhere, with the time by which they are to
     /// judge expiry at least.
     pub(crate) long: Vec<(Request, Timestamp)>,
+    /// Those that a follower runs as a job, with the time at which they judge expiry.
+    pub(crate) stale: Vec<(Request, Timestamp)>,
 }
 
 impl Reads {
@@ -96,7 +98,12 @@ impl Reads {
         let unconfirmed = self.unconfirmed.drain(..).map(|(request, _)| request);
         let mut all: Vec<Request> = unconfirmed.collect();
         all.append(&mut self.unsettled);
-        all.extend(self.long.drain(..).map(|(request, _)| request));
+        all.extend(
+            self.long
+                .drain(..)
+                .chain(self.stale.drain(..))
+                .map(|(request, _)| request),
+        );
         all.append(&mut self.fresh);
         for (_, requests) in self.confirmed.drain(..).chain(self.waiting.drain(..)) {
             all.extend(requests);
@@ -111,5 +118,6 @@ impl Reads {
             && self.unconfirmed.is_empty()
             && self.unsettled.is_empty()
             && self.long.is_empty()
+            && self.stale.is_empty()
     }
 }

@@ -94,6 +94,8 @@ pub struct Commands {
     may_serve: bool,
     /// See [`Commands::set_no_touch`].
     pub(crate) no_touch: bool,
+    /// See [`Commands::allow_stale`].
+    pub(crate) stale: bool,
     hang_up: Option<HangUp>,
 }
 
@@ -188,6 +190,17 @@ impl Commands {
             .is_some_and(|hang_up| hang_up.0.load(Ordering::Relaxed))
     }
 
+    /// Lets this node's replica answer even as a follower, unless a command writes, blocks or watches.
+    pub fn allow_stale(&mut self) {
+        self.stale = !self.has_writes() && !self.waits;
+        let (mut reads, mut args) = (&self.reads[..], Vec::new());
+        while self.stale
+            && let Ok((command, _)) = decode(&mut reads, &mut args)
+        {
+            self.stale = command.id != commands::transaction::WATCH.id;
+        }
+    }
+
     /// The sum of [`growth::predict`] over the writes.
     pub fn growth_bytes(&self, keyspace: &Keyspace) -> usize {
         let mut bytes = 0;
@@ -270,6 +283,7 @@ impl Commands {
             amplifies,
             may_serve: serves,
             no_touch: bytes.contains(&2),
+            stale: false,
             hang_up: None,
         })
     }
@@ -320,6 +334,7 @@ impl Commands {
         self.waits = false;
         self.may_serve = false;
         self.no_touch = false;
+        self.stale = false;
         self.hang_up = None;
     }
 }

@@ -185,6 +185,10 @@ impl Turn {
                         let leader = self.routes.leader();
                         let refusal = Refusal::NotLeader { leader };
                         self.effects.responses.push(refused(request, refusal));
+                    } else if let Some(shard) = &mut self.shard
+                        && shard.may_read_stale(&request)
+                    {
+                        shard.read_stale(request, clock.now(outside).wall);
                     } else {
                         self.routes
                             .add(request, now, self.limit_bytes, &mut out.responses);

@@ -38,6 +38,17 @@ impl Shard {
         }
     }
 
+    /// Whether this replica may answer the request from its own state without leading. One that is behind a long apply
+    /// leaves it to the leader.
+    pub fn may_read_stale(&self, request: &Request) -> bool {
+        request.commands.stale && self.applied > 0 && !self.is_quarantined && !self.is_applying()
+    }
+
+    /// Queues such a request for [`Shard::take_long_reads`]. Short stale reads never come here.
+    pub fn read_stale(&mut self, request: Request, now: Timestamp) {
+        self.reads.stale.push((request, now));
+    }
+
     /// Whether reads wait here.
     pub fn has_reads(&self) -> bool {
         !self.reads.is_empty()
@@ -116,6 +127,10 @@ impl Shard {
         random: u64,
         bytes: usize,
     ) -> Option<LongReads> {
+        if !self.reads.stale.is_empty() {
+            let requests = std::mem::take(&mut self.reads.stale);
+            return Some(LongReads::new(requests, None, random));
+        }
         if self.reads.long.is_empty() {
             return None;
         }
@@ -137,7 +152,7 @@ impl Shard {
             true
         };
         let requests: Vec<_> = self.reads.long.extract_if(.., may_run).collect();
-        (!requests.is_empty()).then(|| LongReads::new(requests, self.term(), random))
+        (!requests.is_empty()).then(|| LongReads::new(requests, Some(self.term()), random))
     }
 
     /// Whether long reads wait for an entry with a later stamp than the last that was proposed.
@@ -150,7 +165,8 @@ impl Shard {
     /// they had come: all that was acknowledged before they came was applied. As long as it leads in that term its
     /// state only goes on from there, so what they saw is right at whatever time they ran.
     pub(super) fn long_reads_done(&mut self, done: LongReadsDone, effects: &mut Effects) {
-        if self.is_leader() && self.term() == done.term {
+        let still_leads = |term| self.is_leader() && self.term() == term;
+        if done.term.map_or(!self.is_quarantined, still_leads) {
             let answers = done.answers.into_iter();
             effects
                 .responses
