@@ -5,7 +5,8 @@
 //! - upkeep: [`NodeLog::keep_up`] when [`NodeLog::needs_upkeep`], after a purge, and periodically while the disk is full.
 //!
 //! With [`Fsync::Always`], records queue for the writer, which commits them as a group. Otherwise the caller writes them
-//! itself, so that the operating system has them before the reply is sent, and the writer only syncs.
+//! itself, so that the operating system has them before the reply is sent, and the writer only syncs. A very large append
+//! would stall its caller, so it queues in every mode, and so do those behind it.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -164,15 +165,16 @@ impl<D: Disk> NodeLog<D> {
     /// # Errors
     /// With [`WalError::NoRoom`] nothing was taken, and the call may be repeated.
     pub fn append(&self, records: &mut Vec<u8>) -> Result<(LogNumber, bool), WalError> {
-        if self.fsync != Fsync::Always {
+        let is_large = records.len() as u64 > self.limits.congested_bytes / 2;
+        if self.fsync != Fsync::Always && !is_large && !self.has_queued() {
             self.write(records)?;
             records.clear();
             records.shrink_to(KEPT_BYTES);
             return Ok((LogNumber(0), true));
         }
+        let queue = &mut *lock(&self.queue);
         self.queued_bytes
             .fetch_add(records.len() as u64, Ordering::Relaxed);
-        let queue = &mut *lock(&self.queue);
         match queue.records.is_empty() {
             true => std::mem::swap(&mut queue.records, records),
             false => queue.records.append(records),
@@ -187,6 +189,10 @@ impl<D: Disk> NodeLog<D> {
             Fsync::Always => LogNumber(self.issued.load(Ordering::Acquire)),
             Fsync::EverySec | Fsync::Never => self.issue(),
         }
+    }
+
+    fn has_queued(&self) -> bool {
+        self.queued_bytes.load(Ordering::Relaxed) > 0
     }
 
     fn issue(&self) -> LogNumber {
@@ -256,6 +262,16 @@ impl<D: Disk> NodeLog<D> {
         let mut number = self.issued.load(Ordering::Acquire);
         let has_work = number > self.durable().0;
         let mut woken = Woken::Waiting;
+        while self.fsync != Fsync::Always && has_work && self.has_queued() {
+            match self.write_part(cursor) {
+                Ok(_) => woken = Woken::All,
+                Err(WalError::NoRoom { .. }) => {
+                    self.room.store(0, Ordering::Relaxed);
+                    return Ok(LogStep::Blocked(now + RETRY_EVERY));
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
         if self.fsync == Fsync::Always && has_work {
             if now < cursor.due {
                 return Ok(LogStep::Blocked(cursor.due));
@@ -476,6 +492,17 @@ mod tests {
             assert_eq!(log.durable(), LogNumber(durable));
         }
         assert_eq!(sync(&log, &mut cursor, SECOND), None);
+    }
+
+    #[test]
+    fn a_large_append_queues_in_every_mode_and_is_not_overtaken() {
+        let (log, mut cursor) = open(Fsync::Never);
+        assert_eq!(
+            [1, 300, 1].map(|size| append(&log, size)),
+            [true, false, false]
+        );
+        assert_eq!(sync(&log, &mut cursor, SECOND), Some(Woken::All));
+        assert!(!log.has_work() && append(&log, 1));
     }
 
     #[test]

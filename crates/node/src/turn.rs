@@ -651,7 +651,7 @@ impl Turn {
     fn hand_out(&mut self, clock: &mut TurnClock, outside: &mut impl Outside, out: &mut Outputs) {
         let shard = self.config.shard;
         for (to, message) in self.effects.messages.drain(..) {
-            out.outbox.put_raft(to, shard, &message);
+            out.outbox.put_raft(to, shard, message);
         }
         if !self.effects.responses.is_empty() {
             let mut responses = std::mem::take(&mut self.effects.responses);

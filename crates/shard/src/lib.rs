@@ -32,6 +32,7 @@ mod log_time;
 mod message;
 mod origins;
 mod outline;
+mod pacing;
 mod reads;
 mod recovery;
 mod request;

@@ -28,7 +28,11 @@ impl Pacing {
     /// Takes the messages that must wait out of `outgoing`, and adds those that are due.
     pub(crate) fn pace(&mut self, outgoing: &mut Vec<Message>) {
         outgoing.retain_mut(|message| {
-            let mut earlier = self.queue.iter().filter(|queued| queued.to == message.to).peekable();
+            let mut earlier = self
+                .queue
+                .iter()
+                .filter(|queued| queued.to == message.to)
+                .peekable();
             let waits = message.get_msg_type() == MessageType::MsgAppend
                 && (earlier.peek().is_some() || is_large(message));
             // Raft repeats a probe after each heartbeat.
@@ -51,7 +55,10 @@ fn span(message: &Message) -> (u64, u64, usize) {
 }
 
 fn is_large(message: &Message) -> bool {
-    message.entries.iter().any(|entry| entry::payload(entry).len() > LARGE_BYTES)
+    message
+        .entries
+        .iter()
+        .any(|entry| entry::payload(entry).len() > LARGE_BYTES)
 }
 
 #[cfg(test)]
@@ -68,12 +75,21 @@ mod tests {
             ..Message::default()
         };
         let large = LARGE_BYTES + 1;
-        let all = [(2, 5, large), (3, 5, large), (3, 5, large), (2, 6, 1), (4, 1, 1)];
+        let all = [
+            (2, 5, large),
+            (3, 5, large),
+            (3, 5, large),
+            (2, 6, 1),
+            (4, 1, 1),
+        ];
         let (mut pacing, mut outgoing) = (Pacing::default(), Vec::from(all.map(append)));
         for expected in [&[(4, 1)][..], &[(2, 5)], &[(3, 5), (2, 6)], &[]] {
             pacing.tick();
             pacing.pace(&mut outgoing);
-            let sent: Vec<_> = outgoing.drain(..).map(|sent| (sent.to, sent.index)).collect();
+            let sent: Vec<_> = outgoing
+                .drain(..)
+                .map(|sent| (sent.to, sent.index))
+                .collect();
             assert_eq!(sent, expected);
         }
     }

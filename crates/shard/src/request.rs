@@ -225,6 +225,7 @@ impl Commands {
     /// they, the length of the reads and they (lengths of 8 bytes, little-endian), and a byte for each
     /// command, 0 for a read, 1 for a write, 2 for a read after [`Commands::set_no_touch`].
     pub fn encode(&self, out: &mut Vec<u8>) {
+        out.reserve(16 + self.size_bytes() + self.len());
         for part in [&self.writes, &self.reads] {
             out.extend_from_slice(&(part.len() as u64).to_le_bytes());
             out.extend_from_slice(part);

@@ -35,6 +35,7 @@ use crate::job::{Done, Job, JobDone, LongApply};
 use crate::log_store::LogStore;
 use crate::log_time::LogTime;
 use crate::origins::{Origin, Origins};
+use crate::pacing::Pacing;
 use crate::reads::Reads;
 use crate::request::{Commands, Refusal, Request, Ticket};
 use crate::snapshot::SnapshotMeta;
@@ -80,6 +81,7 @@ pub struct Shard {
     /// Messages that may leave.
     outgoing: Vec<Message>,
     thrift: thrift::Thrift,
+    pacing: Pacing,
     election: Election,
     /// When a leader sends its next heartbeat.
     next_beat: Duration,
@@ -165,6 +167,7 @@ impl Shard {
             held: VecDeque::new(),
             outgoing: Vec::new(),
             thrift: thrift::Thrift::default(),
+            pacing: Pacing::default(),
             election: Election::new(&config, now),
             next_beat: now,
             now,
@@ -288,6 +291,7 @@ impl Shard {
             // Raft refuses while a change of members that is committed is yet to be applied.
             drop(self.raft.campaign());
         }
+        self.pacing.tick();
         self.record_standby_commit(effects);
         // Entries behind a long apply may well be committed.
         let will_learn = self.is_leader() || self.is_applying();

@@ -77,10 +77,26 @@ impl Outbox {
     }
 
     /// Adds a message between two replicas.
-    pub fn put_raft(&mut self, to: NodeId, shard: ShardId, message: &[u8]) {
-        self.put_in(to, shard::is_urgent(message), Kind::Raft, |out| {
+    pub fn put_raft(&mut self, to: NodeId, shard: ShardId, mut message: Vec<u8>) {
+        if message.len() >= PARCEL_BYTES {
+            // Shifting it within its buffer is several times faster than copying it to fresh pages.
+            let length = u32::try_from(4 + message.len()).expect("an item is below 4 GiB");
+            let head = [
+                &[VERSION, Kind::Raft as u8][..],
+                &length.to_le_bytes(),
+                &shard.0.to_le_bytes(),
+            ];
+            message.splice(..0, head.concat());
+            return self.parcels.push(Parcel {
+                to,
+                payload: message,
+                forwards: 0..0,
+                is_urgent: false,
+            });
+        }
+        self.put_in(to, shard::is_urgent(&message), Kind::Raft, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
-            out.extend_from_slice(message);
+            out.extend_from_slice(&message);
         });
     }
 

@@ -34,7 +34,7 @@ fn outcomes() -> Vec<Outcome> {
 
 fn payload() -> Vec<u8> {
     let mut outbox = Outbox::default();
-    outbox.put_raft(A, SHARD, b"message");
+    outbox.put_raft(A, SHARD, b"message".to_vec());
     outbox.put_forward(A, Kind::Forward, SHARD, 5, 3, &some_commands());
     outbox.put_forward(A, Kind::ForwardAgain, SHARD, 6, 3, &some_commands());
     for (id, outcome) in outcomes().iter().enumerate() {
@@ -122,7 +122,7 @@ fn nodes_get_payloads_of_their_own_with_the_forwards_in_them() {
     for (to, id) in [(A, 3), (B, 4), (A, 7)] {
         outbox.put_forward(to, Kind::Forward, SHARD, id, 3, &some_commands());
     }
-    outbox.put_raft(NodeId(3), SHARD, b"");
+    outbox.put_raft(NodeId(3), SHARD, Vec::new());
     let parcels: Vec<_> = outbox
         .drain()
         .map(|parcel| (parcel.to, parcel.forwards))
@@ -186,4 +186,22 @@ proptest! {
             drop(item.for_shard(A));
         }
     }
+}
+
+#[test]
+fn a_very_large_raft_message_becomes_its_own_payload() {
+    let (mut outbox, sizes) = (Outbox::default(), [1, 64 << 20, 2]);
+    for size in sizes {
+        outbox.put_raft(A, SHARD, vec![0; size]);
+    }
+    let size = |parcel: Parcel| match items(&parcel.payload).unwrap().collect::<Vec<_>>()[..] {
+        [
+            Ok(Item::Raft {
+                shard: SHARD,
+                bytes,
+            }),
+        ] => bytes.len(),
+        _ => 0,
+    };
+    assert_eq!(outbox.drain().map(size).collect::<Vec<_>>(), sizes);
 }

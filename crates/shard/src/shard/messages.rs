@@ -133,6 +133,7 @@ impl Shard {
     pub(super) fn send(&mut self, effects: &mut Effects) {
         let mut outgoing = std::mem::take(&mut self.outgoing);
         self.hold_back(&mut outgoing);
+        self.pacing.pace(&mut outgoing);
         for message in &mut outgoing {
             self.annotate(message);
             match message.get_msg_type() {
