@@ -49,7 +49,7 @@ impl Inputs {
             self.peer_bytes = 0;
         }
         let is_full = self.peer_bytes > limit_bytes;
-        self.peer_bytes += match &message {
+        let bytes = match &message {
             FromPeer::Raft { .. } if is_full => return None,
             FromPeer::Forward { from, id, .. } if is_full => {
                 let mut outbox = Outbox::default();
@@ -61,6 +61,8 @@ impl Inputs {
             // Replies and connection events must not be lost.
             _ => 0,
         };
+        // One very large message leaves space for heartbeats and for other clients.
+        self.peer_bytes += bytes.min(limit_bytes / 4 * 3);
         self.from_peers.push(message);
         None
     }
