@@ -59,4 +59,4 @@ def test_a_name_stays_on_its_line_of_a_text_log(make_node):
         pipeline(connection, [f"AUTH {name} wrong", f"ACL DELUSER {name}"])
     lines = [line for line in node.log_text().splitlines() if "xxx" in line]
     assert len(lines) == 2
-    assert all(r'a\n\u{1b}[2J\"xxx' in line and len(line) < 400 for line in lines)
+    assert all(r"a\n\u{1b}[2J\"xxx" in line and len(line) < 400 for line in lines)

@@ -27,7 +27,9 @@ def serve(make_node, ca):
 
 
 def output(*words, **env):
-    ended = subprocess.run(list(map(str, words)), env=environment(**env), capture_output=True, text=True, timeout=60)
+    ended = subprocess.run(
+        list(map(str, words)), env=environment(**env), capture_output=True, text=True, timeout=60, check=False
+    )
     assert ended.returncode == 0, ended.stderr
     return ended.stdout.strip()
 
@@ -44,7 +46,9 @@ def test_redis_cli_redis_py_and_ioredis_with_plaintext_off(make_node, ca, tool):
     cli = [tool("PICCOLO_REDIS_CLI"), "-p", port, "--tls", "--cacert", ca.cert, "--cert", own.cert, "--key", own.key]
     assert output(*cli, "SET", "clients", "redis-cli") == "OK"
     url = f"rediss://127.0.0.1:{port}"
-    with redis.from_url(url, ssl_ca_certs=ca.cert, ssl_certfile=own.cert, ssl_keyfile=own.key) as client:
+    with redis.from_url(
+        url, ssl_ca_certs=ca.cert, ssl_certfile=own.cert, ssl_keyfile=own.key, socket_timeout=30
+    ) as client:
         assert client.append("clients", " redis-py") == 18
         assert client.config_get("tls-port", "port") == {"tls-port": str(port), "port": "0"}
     program = ["node", Path(__file__).parent / "programs/tls.js", url, ca.cert, own.cert, own.key]
@@ -213,7 +217,11 @@ def test_rotating_certificates_and_their_ca_under_load_loses_nothing(make_cluste
     with ExitStack() as stack:
         stack.callback(load.stopping.set)
         kept = [stack.enter_context(connect(address, context)) for address in addresses]
-        for step in [{files.ca: [ca.cert, new.ca]}, {files.cert: [new.cert], files.key: [new.key]}, {files.ca: [new.ca]}]:
+        for step in [
+            {files.ca: [ca.cert, new.ca]},
+            {files.cert: [new.cert], files.key: [new.key]},
+            {files.ca: [new.ca]},
+        ]:
             marks = [len(node.log()) for node in cluster.nodes]
             for path, parts in step.items():
                 put(path, "".join(part.read_text() for part in parts))
@@ -235,8 +243,8 @@ def test_the_unix_socket_serves_and_never_replaces_what_is_in_use(make_node, mon
     monkeypatch.chdir(node.folder)
     assert stat.S_IMODE(path.stat().st_mode) == 0o660
     with pytest.raises(redis.AuthenticationError):
-        redis.Redis(unix_socket_path=str(path), retry=None).ping()
-    client, value = redis.Redis(unix_socket_path=str(path), password="word"), os.urandom(1 << 20)
+        redis.Redis(unix_socket_path=str(path), retry=None, socket_timeout=30).ping()
+    client, value = redis.Redis(unix_socket_path=str(path), password="word", socket_timeout=30), os.urandom(1 << 20)
     assert client.set("key", value)
     assert client.config_get("unixsocket") == {"unixsocket": str(path)}
     Path("file").write_text("kept")

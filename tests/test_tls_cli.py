@@ -23,7 +23,7 @@ def test_every_subcommand_takes_tls_a_user_and_several_addresses(make_node, ca, 
     node = make_node(redis__tls_port=0, redis__password="other", tls__client_auth="required", node__name="n1")
     node.settings |= ca.issue("node").settings
     client, value = node.start().client(decode_responses=False), os.urandom(1 << 20)
-    client.execute_command(*"ACL SETUSER ops on >p@ss,word ~* &* +@all".split())
+    client.execute_command(*["ACL", "SETUSER", "ops", "on", ">p@ss,word", "~*", "&*", "+@all"])
     client.set("large", value)
     own, address = ca.issue("client", usage="clientAuth"), "{}:{}".format(*node.bound("tls"))
     tls, down = ["--cacert", ca.cert, "--cert", own.cert, "--key", own.key], f"127.0.0.1:{free_port()}"
@@ -33,15 +33,24 @@ def test_every_subcommand_takes_tls_a_user_and_several_addresses(make_node, ca, 
     assert json.loads(piccolo("status", "--json", *flags))["cluster"]["state"] == "ok"
     assert "n1" in piccolo("status", *tls, "-u", f"rediss://ops@{address}", PICCOLO_PASSWORD="p@ss,word")
     assert "n1" in piccolo("status", "-u", "redis://:other@{}:{}".format(*node.redis_address))
-    for words in ["verify", "node undrain n1", "shard lead 0 n1", "export a.rdb", "export b.rdb --no-snapshot", "health"]:
+    for words in [
+        "verify",
+        "node undrain n1",
+        "shard lead 0 n1",
+        "export a.rdb",
+        "export b.rdb --no-snapshot",
+        "health",
+    ]:
         piccolo(*words.split(), *urls)
     for file in ["a.rdb", "b.rdb"]:
         client.flushall()
         piccolo("import", file, *flags)
         assert client.get("large") == value
-    piccolo(*"bench --op fill --keys 3 --value-size 5000000".split(), *urls)
+    piccolo(*["bench", "--op", "fill", "--keys", "3", "--value-size", "5000000"], *urls)
     assert client.strlen("key:000000000002") == 5_000_000
-    result = piccolo(*"bench --json --keys 3 --value-size 100000 --clients 2 --seconds 2".split(), *flags)
+    result = piccolo(
+        *["bench", "--json", "--keys", "3", "--value-size", "100000", "--clients", "2", "--seconds", "2"], *flags
+    )
     assert json.loads(result)["servers"][0]["median"]["misses"] == 0
     assert "requires a client certificate" in piccolo("status", "-u", address, "--cacert", ca.cert, code=1)
 

@@ -78,7 +78,9 @@ class Authority:
         return Identity(self.directory / f"{name}.crt", self.directory / f"{name}.key", self.cert)
 
     def openssl(self, line):
-        ended = subprocess.run(["openssl", *line.split()], cwd=self.directory, capture_output=True, timeout=60)
+        ended = subprocess.run(
+            ["openssl", *line.split()], cwd=self.directory, capture_output=True, timeout=60, check=False
+        )
         assert ended.returncode == 0, ended.stderr
 
     def context(self, identity=None):
