@@ -1,7 +1,6 @@
 """Pipelines, hang-ups and function libraries across outages, on real processes."""
 
 import socket
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
@@ -77,8 +76,8 @@ def test_a_refused_pipeline_that_never_ends_is_disconnected(make_cluster):
 def test_a_healthy_shard_does_not_overtake_one_that_is_down(make_cluster):
     _, node = split_cluster(make_cluster)
     with node.connect() as connection:
-        connection.send(command("INCR", "b") + command("INCR", "a") + command("INCR", "b"))
-        assert codes(connection, 3) == [1, "CLUSTERDOWN", "CLUSTERDOWN"]
+        connection.send(command("INCR", "b") + command("INCR", "a") + command("INCR", "b") + command("GET", "b"))
+        assert codes(connection, 4) == [1, "CLUSTERDOWN", "CLUSTERDOWN", b"1"]
         assert connection.call("INCR", "b") == 2
 
 
@@ -86,18 +85,24 @@ def test_a_default_client_that_times_out_and_retries_counts_once(make_cluster):
     cluster = make_cluster(3, cluster__patience_ms=60_000).start()
     node = cluster.nodes[0]
     lose_quorum(cluster, node)
-    attempts = set()
 
-    def retried():
-        attempts.update(client["id"] for client in observer.client_list() if client["cmd"] == "incrby")
-        return len(attempts) > 1
+    class Retrying(redis.Connection):
+        """Has the default settings. The outage ends between its timeout and its retry."""
 
-    with ThreadPoolExecutor() as pool, node.client() as observer, redis.Redis(*node.redis_address) as client:
-        counted = pool.submit(client.incr, "n")
-        wait_until(retried, "the client has timed out and retried", 30, interval=0.1)
-        cluster.nodes[1].spawn()
-        assert counted.result() == 1
-        assert client.get("n") == b"1"
+        has_timed_out = False
+
+        def read_response(self, *args, **options):
+            try:
+                return super().read_response(*args, **options)
+            except redis.TimeoutError:
+                Retrying.has_timed_out = True
+                restart_all(cluster)
+                raise
+
+    with redis.Redis(*node.redis_address) as client:
+        client.connection_pool.connection_class = Retrying
+        assert client.incr("n") == 1
+        assert Retrying.has_timed_out
 
 
 def test_a_hang_up_drops_a_whole_pipeline_that_waits_for_a_leader(make_cluster):

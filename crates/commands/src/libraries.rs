@@ -25,7 +25,7 @@ const fn internal(id: u16, name: &'static str, flags: Flags, handler: Handler) -
     }
 }
 
-/// Starts a new generation on shard 0, above the u64 in its argument if there is one, and returns its state.
+/// Raises shard 0's generation above the u64 in its argument, or above 0, and returns the state.
 pub static ADVANCE: Command = internal(400, "libraries-advance", Flags::WRITE, writes!(advance));
 /// Replaces all libraries with the state in its argument, if that has a later generation.
 pub static ADOPT: Command = internal(401, "libraries-adopt", Flags::WRITE, writes!(adopt));
@@ -62,18 +62,12 @@ fn state(keyspace: &Keyspace) -> Reply<'static> {
     Reply::Bulk(out.into())
 }
 
-fn advance(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+fn advance(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let floor = args
         .get(1)
         .map_or(Ok(0), |floor| Fields(floor).u64("floor"))
         .map_err(|_| SYNTAX)?;
-    // With the time in it, a generation that was lost in a power failure is not used again.
-    let next = keyspace
-        .libraries_generation()
-        .max(floor)
-        .max(context.stamp.millis())
-        .saturating_add(1);
-    keyspace.adopt_libraries(next, keyspace.libraries().clone());
+    keyspace.raise_libraries_generation(floor);
     Ok(state(keyspace))
 }
 
@@ -82,7 +76,13 @@ fn adopt(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'s
         let (generation, mut libraries) = (fields.u64("generation")?, BTreeMap::new());
         while !fields.rest().is_empty() {
             let name = fields.record("name")?.rest().to_vec();
-            libraries.insert(name, fields.record("source")?.rest().into());
+            let source = fields.record("source")?.rest();
+            // Compiled libraries are cached by the address of their source.
+            let unchanged = keyspace
+                .libraries()
+                .get(&name)
+                .filter(|kept| ***kept == *source);
+            libraries.insert(name, unchanged.cloned().unwrap_or_else(|| source.into()));
         }
         Ok((generation, libraries))
     };

@@ -130,12 +130,13 @@ impl Batch {
         self.part_of[shard.0 as usize] != 0
     }
 
-    /// Why a shard refused its part, if one did.
+    /// Why a shard refused its part, if one did. A full disk comes last, because its fence is the weakest.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
-        self.parts.iter().find_map(|part| match part.outcome {
+        let refusals = self.parts.iter().filter_map(|part| match part.outcome {
             Ok(_) => part.is_incomplete.then_some(Refusal::Uncertain),
             Err(refusal) => Some(refusal),
-        })
+        });
+        refusals.min_by_key(|refusal| *refusal == Refusal::DiskFull)
     }
 
     /// The shard's reply to a batch of one command.

@@ -1,7 +1,7 @@
 //! Keeps a pipeline from continuing behind a refused command.
 //!
 //! The protocol does not mark the end of a pipeline. But everything that arrives before the refusal is delivered was sent
-//! without knowing of it. So the front end holds the replies back, and refuses further commands, until the client has been
+//! without knowing of it. So the front end holds the replies back, and refuses further writes, until the client has been
 //! silent for a moment. A client that never pauses is disconnected instead.
 
 use std::time::Duration;
@@ -52,10 +52,7 @@ impl Fence {
 
     /// Refuses the rest of the pipeline with `reply`, unless that happens already.
     pub fn raise(&mut self, reply: Reply<'static>) {
-        match &mut self.0 {
-            Some(raised) => raised.is_pipeline = true,
-            None => self.set(reply, false, false),
-        }
+        self.set(reply, false, false);
     }
 
     /// A shard refused its part of a batch of `commands`.
@@ -68,12 +65,17 @@ impl Fence {
     }
 
     fn set(&mut self, reply: Reply<'static>, is_disk_full: bool, is_pipeline: bool) {
-        self.0 = Some(Box::new(Raised {
-            reply,
-            is_disk_full,
-            is_pipeline,
-            held_since: None,
-        }));
+        match &mut self.0 {
+            Some(raised) if is_disk_full || !raised.is_disk_full => raised.is_pipeline = true,
+            _ => {
+                self.0 = Some(Box::new(Raised {
+                    reply,
+                    is_disk_full,
+                    is_pipeline,
+                    held_since: None,
+                }))
+            }
+        }
     }
 
     /// The reply to a command that must not run.

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use base::field::Fields;
 use base::{Format, ShardId};
 use commands::Reply;
 use commands::libraries::{ADOPT, ADVANCE, GENERATION, STATE};
@@ -13,7 +14,7 @@ use commands::libraries::{ADOPT, ADVANCE, GENERATION, STATE};
 use crate::host::{META, call, join_all};
 use crate::{Freshness, Host, Replicas};
 
-/// Sends shard 0's reply to [`ADVANCE`] or [`STATE`] to these shards. Returns whether all adopted it.
+/// Sends shard 0's reply to [`ADVANCE`] or [`STATE`] to those of these shards that lack it. Returns whether all have it.
 pub(crate) async fn distribute(
     host: &impl Host,
     state: &Reply<'_>,
@@ -22,8 +23,13 @@ pub(crate) async fn distribute(
     let Reply::Bulk(state) = state else {
         return false;
     };
-    let args = [&state[..]];
-    let replies = join_all(shards.map(|shard| call(host, shard, &ADOPT, &args))).await;
+    let wanted = Fields(state).u64("generation").unwrap_or(u64::MAX);
+    let update = async |shard| match call(host, shard, &GENERATION, &[]).await {
+        Reply::Integer(generation) if generation as u64 >= wanted => Reply::Ok,
+        Reply::Integer(_) => call(host, shard, &ADOPT, &[state]).await,
+        refusal => refusal,
+    };
+    let replies = join_all(shards.map(&update)).await;
     replies.iter().all(|reply| *reply == Reply::Ok)
 }
 
@@ -72,8 +78,8 @@ impl Repair {
             .map(|(_, generation)| *generation)
             .max()
             .unwrap_or(0);
-        // Libraries of format 1 have no generation and may differ between shards. A shard is ahead only if shard 0 has lost
-        // entries, when a majority lost power without `fsync = always`.
+        // Libraries of format 1 have no generation and may differ between shards. A shard is ahead if a node that still
+        // used format 1 changed it directly, or if shard 0 lost entries in a power failure without `fsync = always`.
         let state = if highest > current || current == 0 && self.has_libraries {
             call(host, META, &ADVANCE, &[&highest.to_le_bytes()]).await
         } else {

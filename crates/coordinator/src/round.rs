@@ -148,7 +148,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         args: &[&[u8]],
         mark: M,
     ) -> Taken<'_> {
-        if let Some(refusal) = self.refusal(session, command.handler.is_write()) {
+        if let Some(refusal) = self.refusal(session, command.handler.is_write())
+            && !self.passes_fence(command, args)
+        {
             session.abort();
             return self.reply(refusal);
         }
@@ -303,6 +305,21 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             session.abort();
         }
         self.reply(queued.err().unwrap_or(Reply::Queued))
+    }
+
+    /// Whether it is a read that will not keep the refusals behind the fence waiting.
+    #[cold]
+    fn passes_fence(&self, command: &'static Command, args: &[&[u8]]) -> bool {
+        self.shards > 0
+            && !command.handler.is_write()
+            && !command.spec.flags.contains(Flags::BLOCKING)
+            && match split::route(&command.spec, args, self.shards) {
+                Route::One(shard) | Route::Walk(shard) => self.replicas.has_leader(shard),
+                Route::Several(parts, _) => parts
+                    .iter()
+                    .all(|part| self.replicas.has_leader(part.shard)),
+                Route::Refused(_) => true,
+            }
     }
 
     /// The reply to a data command that no shard may take now.

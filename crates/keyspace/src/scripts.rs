@@ -237,9 +237,17 @@ impl Keyspace {
         &self.scripts.libraries
     }
 
-    /// Orders the copies of shard 0's libraries; 0 until one was made.
+    /// Orders the copies of shard 0's libraries; 0 until one was made, and raised by every change from then on.
     pub fn libraries_generation(&self) -> u64 {
         self.scripts.generation
+    }
+
+    /// Starts a new generation unless the current one is above `floor`.
+    pub fn raise_libraries_generation(&mut self, floor: u64) {
+        if self.scripts.generation <= floor {
+            // With the time in it, a generation that was lost in a power failure is not used again.
+            self.scripts.generation = floor.max(self.stamp().millis()).saturating_add(1);
+        }
     }
 
     /// Replaces all libraries if `generation` is later. Shard 0 has accepted them, so the size limit cannot refuse them here.
@@ -262,6 +270,9 @@ impl Keyspace {
         if has_room {
             scripts.libraries = libraries;
             scripts.bytes += new;
+            if let generation @ 1.. = scripts.generation {
+                self.raise_libraries_generation(generation);
+            }
         } else {
             scripts.bytes += before;
         }
