@@ -143,12 +143,14 @@ pub fn generate(plan: &Plan) -> Vec<Pipeline> {
     }
     // A later load would hide that an earlier one went wrong.
     let loads_until = rng.between(Duration::ZERO, plan.turmoil.1);
+    // Mixed versions use format 1, which cannot order libraries across shards.
+    let loads = plan.shards == 1 || plan.newer.0 == 0;
     let mut at = Duration::from_secs(1);
     while at < plan.quiet_end() {
         let all = [
             Set, Set, Script, Multi, Watch, Watch, ReadAll, ReadAll, DeleteAll, Call, Load,
         ];
-        let kinds = &all[..all.len() - usize::from(at > loads_until)];
+        let kinds = &all[..all.len() - usize::from(!loads || at > loads_until)];
         let steps: Vec<_> = (0..=rng.below(6))
             .map(|_| (*rng.pick(kinds), rng.index(PAIRS.len())))
             .collect();
