@@ -20,3 +20,9 @@ pub const MULTIPLEXING_API: &str = if cfg!(target_os = "linux") {
 } else {
     "kqueue"
 };
+
+/// An identifier that changes with each reboot.
+pub fn boot_id() -> Option<String> {
+    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    Some(id.trim().to_owned())
+}

@@ -120,6 +120,8 @@ impl Store {
         for (shard, probe) in probes {
             positions.extend(probe.await.ok().map(|position| (shard, position)));
         }
+        // With `always` the positions are synced already, and later records may be blocked by a full disk.
+        let sync = sync && self.fsync() != crate::Fsync::Always;
         if sync && !positions.is_empty() && !self.running()?.log.synced().await {
             return None;
         }

@@ -127,13 +127,12 @@ impl Store {
                 }
             },
         )?;
-        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
         let marker = UnsyncedMarker::place(
             &Arc::new(RealDisk),
             dirs,
             &mut recovered.replicas,
             self.fsync(),
-            boot_id.as_deref().map(str::trim),
+            platform::boot_id().as_deref(),
         )?;
         tell_found(&recovered, started);
         Ok(Opened {
