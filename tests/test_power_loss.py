@@ -122,6 +122,29 @@ def test_a_follower_regains_its_tail_from_the_same_leader(make_cluster):
     converges(cluster, **{key: b"1"})
 
 
+@pytest.mark.skipif(not os.environ.get("PICCOLO_FORMAT1_BIN"), reason="PICCOLO_FORMAT1_BIN is not set")
+def test_a_power_cut_during_an_upgrade_loses_no_write(make_cluster):
+    cluster = make_cluster(3, storage__fsync="everysec", storage__segment_size="1MiB", cluster__patience_ms=2500)
+    for node in cluster.nodes:
+        node.program = os.environ["PICCOLO_FORMAT1_BIN"]
+    a, b, c = cluster.start().nodes
+    cluster.stop(a)
+    a.program = None
+    call(a.start(), "SET", "early", "1")
+    cluster.wait_until_caught_up()
+    cluster.stop(c)
+    key = write_unsynced(cluster, [a])
+    b.pause()
+    cut_power(a)
+    assert_no_leader(cluster, [a.spawn(), c.spawn()])
+    b.resume()
+    converges(cluster, **{key: b"1"})
+    a.kill()
+    a.program = b.program
+    a.spawn()
+    converges(cluster, **{key: b"1"})
+
+
 def test_a_majority_gets_its_writes_back_from_a_reachable_survivor(make_cluster):
     cluster = start(make_cluster, "everysec")
     victims = cluster.others(cluster.others(cluster.leader())[0])
