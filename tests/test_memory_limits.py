@@ -16,8 +16,8 @@ OFFSET = 50_000_000
 BITMAP = 6 * MIB
 ADDRESS_SPACE = 1000 * MIB
 PROCESS_LIMIT = 480 * MIB
-# Filling hundreds of megabytes can take a busy machine longer than the default timeouts.
-SLOW = {"cluster__election_ms": 2000, "cluster__patience_ms": 12_000}
+# Shards take turns at large writes, for half of this timeout at most. A busy machine can need more than the default.
+BURSTS = {"cluster__patience_ms": 12_000}
 FULL = os.environ.get("PICCOLO_FULL") == "1"
 
 
@@ -66,7 +66,7 @@ def local_keys(node):
 
 @pytest.mark.parametrize("shards", [1, 16])
 def test_a_pipeline_stops_at_maxmemory(make_node, shards):
-    node = make_node(cluster__shards=shards, **SLOW).start()
+    node = make_node(cluster__shards=shards, **BURSTS).start()
     client = node.client()
     client.config_set("maxmemory", "100mb")
     assert accepted(client, bitmaps(100)) == 17
@@ -122,7 +122,7 @@ def test_a_transaction_or_script_that_crosses_maxmemory_finishes(make_node):
 
 @pytest.mark.parametrize("shards", [1, 8])
 def test_many_clients_share_one_limit_and_a_cache_keeps_evicting(make_cluster, shards):
-    cluster = make_cluster(3, cluster__shards=shards, **SLOW).start()
+    cluster = make_cluster(3, cluster__shards=shards, **BURSTS).start()
     clients = [node.client() for node in cluster.nodes * 3]
 
     def load(prefix):

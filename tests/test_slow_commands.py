@@ -6,6 +6,7 @@ import time
 from contextlib import ExitStack
 
 import pytest
+
 from support.resp import ReplyError, command
 from support.waiting import wait_until
 
