@@ -5,15 +5,20 @@
 //! much as rebuilding all of its keys.
 
 use base::Db;
-use keyspace::Keyspace;
+use keyspace::{Keyspace, NoTouch};
 
 use crate::argument::{is, parse_integer};
+use crate::sorted_sets::ranges::asked_for;
 use crate::{Categories, Command, Flags, Handler, by_name, effort, growth, log};
 
 /// Looking up or storing one argument, beside its bytes.
 const ARGUMENT: usize = 32;
 /// Removing one element and putting it into the reply.
 const ELEMENT: usize = 128;
+/// Trimming one element from a list or stream, which frees whole nodes.
+const TRIMMED: usize = 2;
+/// A smaller key is not worth a closer estimate.
+const SMALL_BYTES: usize = 16 << 10;
 /// Building a collection takes this many times longer than reading it.
 const REBUILD: usize = 4;
 /// Freeing or scanning data is this many times faster than reading it into a reply.
@@ -76,8 +81,13 @@ fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> us
         "lmpop" | "blmpop" | "zmpop" | "bzmpop" | "xautoclaim" => count().map_or(0, elements),
         "xreadgroup" => count().map_or_else(|| size() / FREE, elements),
         "del" | "unlink" | "evict" | "getdel" | "getset" | "rename" | "renamenx" | "move"
-        | "ltrim" | "lrem" | "linsert" | "xtrim" | "xgroup" | "zremrangebyscore"
-        | "zremrangebyrank" | "zremrangebylex" => size() / FREE,
+        | "lrem" | "linsert" | "xgroup" => size() / FREE,
+        "zremrangebyscore" | "zremrangebyrank" | "zremrangebylex" => match size() {
+            size @ ..SMALL_BYTES => size / FREE,
+            _ => asked_for(spec.name, args, keyspace, db).unwrap_or(0) * ELEMENT,
+        },
+        "ltrim" => trimmed_from_list(args, keyspace, db).unwrap_or(0) * TRIMMED,
+        "xadd" | "xtrim" => trimmed_from_stream(args, keyspace, db).unwrap_or(0) * TRIMMED,
         "setex" | "psetex" | "mset" | "msetnx" | "geoadd" | "lset" | "lmove" | "blmove"
         | "rpoplpush" | "brpoplpush" | "blpop" | "brpop" => 0,
         // Each pattern looks up one key per element.
@@ -87,9 +97,32 @@ fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> us
     }
 }
 
+fn trimmed_from_list(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
+    let _no_touch = NoTouch::begin();
+    let len = keyspace.list(db, args[1], keyspace.stamp()).ok()??.len() as i64;
+    let index = |arg| parse_integer(arg).map(|at| if at < 0 { at + len } else { at }.clamp(0, len));
+    let kept = (index(args[3])? - index(args[2])?).max(0);
+    Some((len - kept) as usize)
+}
+
+/// An upper bound: an exact `MINID` may remove all entries. `None` without trimming, or with `~`, which limits it.
+fn trimmed_from_stream(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
+    let mut options = args[2..]
+        .iter()
+        .filter(|arg| !is(arg, "nomkstream") && !is(arg, "="));
+    let kept = match (options.next()?, options.next()?) {
+        (by, count) if is(by, "maxlen") => usize::try_from(parse_integer(count)?).ok()?,
+        (by, id) if is(by, "minid") && !is(id, "~") => 0,
+        _ => return None,
+    };
+    let _no_touch = NoTouch::begin();
+    let stream = keyspace.stream(db, args[1], keyspace.stamp()).ok()??;
+    stream.len().checked_sub(kept)
+}
+
 /// A transaction cannot be suspended, so it is estimated before its first command has run.
 fn of_transaction(mut commands: &[u8], keyspace: &Keyspace) -> usize {
-    let (mut args, mut total) = (Vec::new(), 0_usize);
+    let (mut args, mut total, mut renamed) = (Vec::new(), 0_usize, 0_usize);
     while let Ok((command, db)) = log::decode_listed(&mut commands, &mut args) {
         if is_script(command) {
             return usize::MAX;
@@ -97,9 +130,15 @@ fn of_transaction(mut commands: &[u8], keyspace: &Keyspace) -> usize {
         // Its sources may be the results of earlier commands.
         let name = command.spec.name;
         if name.ends_with("store") || matches!(name, "sort" | "copy" | "bitop" | "lcs") {
-            total = total.saturating_mul(2);
+            total = total
+                .saturating_mul(2)
+                .saturating_add(renamed.saturating_mul(FREE * REBUILD));
         }
-        total = total.saturating_add(of(command, &args, keyspace, db));
+        let cost = of(command, &args, keyspace, db);
+        if matches!(name, "rename" | "renamenx" | "move") {
+            renamed = renamed.saturating_add(cost);
+        }
+        total = total.saturating_add(cost);
     }
     total
 }
@@ -125,9 +164,11 @@ mod tests {
             seed: 0,
         };
         for member in 0..5_000 {
-            let call = format!("sadd big a-member-of-the-set-{member}");
-            let (command, args) = parse(&call);
-            apply(&mut keyspace, command, &args, context);
+            for add in ["sadd big", "rpush list", "zadd sorted 1", "xadd stream * f"] {
+                let call = format!("{add} a-member-of-the-set-{member}");
+                let (command, args) = parse(&call);
+                apply(&mut keyspace, command, &args, context);
+            }
         }
         for (call, alone, in_transaction) in [
             ("sunionstore to big", true, true),
@@ -142,6 +183,12 @@ mod tests {
             ("fcall name 1 big", false, true),
             ("sunionstore to none", false, false),
             ("spop big 2", false, false),
+            ("ltrim list 1 0", true, true),
+            ("ltrim list 0 4990", false, false),
+            ("zremrangebyscore sorted 0 1", true, true),
+            ("zremrangebyscore sorted 0 0", false, false),
+            ("xadd stream maxlen 0 * f v", true, true),
+            ("xadd stream maxlen 4990 * f v", false, false),
             ("sadd big a", false, false),
             ("set a 1", false, false),
         ] {
