@@ -120,7 +120,7 @@ def test_a_script_of_several_seconds_runs_once_and_the_cluster_recovers(make_clu
     try:
         assert client.eval(f"redis.call('incr', 'begun') {spin} return redis.call('incr', 'ended')", 0, rounds) == 1
     except redis.ResponseError as error:
-        # The script holds up heartbeats, so the reply may be lost with the leader.
+        # An overloaded machine may lose the leader, and the reply with it.
         if "UNCERTAIN" not in str(error):
             raise
     wait_for_replicas(cluster, ["begun", "ended"], ["1", "1"])

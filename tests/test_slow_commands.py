@@ -141,7 +141,8 @@ def test_nodes_and_other_shards_serve_during_an_endless_script(make_cluster, nam
     retry(cluster.nodes[0], "SET", SLOW_TAG, 1)
     for node in cluster.nodes:
         wait_until(lambda node=node: b"db0:keys=1," in retry(node, "INFO", "keyspace"), "the key is replicated")
-    with cluster.others(cluster.leader())[0].connect(SECONDS) as endless:
+    follower = cluster.others(cluster.leader())[0]
+    with follower.connect(SECONDS) as endless:
         endless.call("READONLY")
 
         def is_running():
@@ -160,7 +161,9 @@ def test_nodes_and_other_shards_serve_during_an_endless_script(make_cluster, nam
             assert retry(node, "SET", OTHER_TAG, cluster.name(node)) == "OK"
             assert retry(node, "GET", OTHER_TAG).decode() == cluster.name(node)
             cluster.wait_for(lambda status: all(each["alive"] for each in status["nodes"]), "all are alive", node=node)
-        cluster.stop(cluster.nodes[0], 60)
+        # The snapshot waits for the script, and the node stops all the same.
+        retry(follower, "BGSAVE")
+        cluster.stop(follower, 60)
 
 
 def test_a_long_stale_read_needs_no_leader(make_cluster):

@@ -138,6 +138,16 @@ impl SharedKeyspace {
         }
     }
 
+    /// Whether a job has the keyspace.
+    pub(crate) fn is_lent(&self) -> bool {
+        self.write(|_| (), |()| false).is_none()
+    }
+
+    /// Withdraws the keyspace for good. No turn may follow.
+    pub(crate) fn close(&self) {
+        self.write(|_| (), |()| true);
+    }
+
     /// Takes the keyspace back from a job.
     pub(crate) fn restore(&self, keyspace: Arc<Keyspace>) {
         *self.write_slot() = Slot::Present(keyspace);

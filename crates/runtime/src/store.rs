@@ -265,7 +265,12 @@ impl Store {
 
     /// Ends the log's threads, after all that was acknowledged, and what is pending, is synced.
     pub fn stop(&self) {
-        if let Some(threads) = self.traffic.snapshots() {
+        let cells = self.running().map_or(&[][..], |running| &running.cells);
+        if cells.iter().any(|cell| cell.keyspace.is_lent()) {
+            // No turn will end that job, so the snapshot thread may wait for ever and cannot be joined. Without
+            // keyspaces it appends nothing more to the log.
+            cells.iter().for_each(|cell| cell.keyspace.close());
+        } else if let Some(threads) = self.traffic.snapshots() {
             threads.stop();
         }
         if let Some(running) = self.running.get() {
