@@ -32,7 +32,7 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::UncertainToldAsRefused => &[4, 8, 25],
         Planted::ExpiryByOtherClock => &[7, 11, 15],
         Planted::FoundsAlone => &[1, 2, 3],
-        Planted::ApplyBlocksConsensus => &[],
+        Planted::ApplyBlocksConsensus => &[14, 22, 26],
         Planted::LostTail => &[4, 8, 10],
         Planted::LostPieces => &[2, 4, 7],
         Planted::UnsyncedIdentity => &[4, 8, 10],
