@@ -101,6 +101,13 @@ pub struct LogSync<D: Disk> {
     woken: Woken,
 }
 
+impl<D: Disk> LogSync<D> {
+    /// Whether everything is synced already.
+    pub fn is_empty(&self) -> bool {
+        self.job.is_none()
+    }
+}
+
 #[derive(Default)]
 struct Queue {
     records: Vec<u8>,

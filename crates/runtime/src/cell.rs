@@ -17,6 +17,7 @@ use wal::WalError;
 
 use crate::clock::SystemClock;
 use crate::log::LogWriter;
+use crate::metrics::ShardObserver;
 use crate::shared_keyspace::SharedKeyspace;
 use crate::worker::Worker;
 
@@ -121,6 +122,7 @@ struct Holder {
     /// What the turn left for later.
     inputs: Inputs,
     told: Dispatched,
+    observer: ShardObserver,
 }
 
 /// What became of a wish to take a turn.
@@ -182,6 +184,7 @@ impl Cell {
                 random,
                 inputs: Inputs::default(),
                 told: Dispatched::default(),
+                observer: ShardObserver::default(),
             }),
             worker: Worker::default(),
             wanted: AtomicUsize::new(0),
@@ -436,12 +439,14 @@ impl Cell {
             log,
             random,
         };
+        let started = Instant::now();
         if turn.run(inputs, &mut surroundings, out) {
             self.note_work();
         }
         let awaited = turn.awaited_of_log().map_or(u64::MAX, |number| number.0);
         self.awaited_of_log.store(awaited, Ordering::Relaxed);
         self.waiting.note(turn.waiting_bytes(inputs));
+        holder.observer.after_turn(turn, started);
         self.publish(turn, tick);
         if let Some(shard) = turn.shard() {
             if tick {

@@ -189,7 +189,11 @@ impl LogWriter {
             self.request_upkeep();
             match step {
                 LogStep::Sync(sync) => {
-                    (self.wake)(self.finish(sync)?);
+                    let woken = match sync.is_empty() {
+                        true => self.finish(sync),
+                        false => crate::METRICS.fsync.time(|| self.finish(sync)),
+                    };
+                    (self.wake)(woken?);
                     self.progressed.notify_waiters();
                 }
                 _ if stopping => return Ok(()),

@@ -140,6 +140,7 @@ fn run(
         Ok(reader) => Ok(DurableSnapshot { id, reader }),
         Err(error) => Err(SnapshotFailure::Disk(error.to_string())),
     };
+    let mut writing_since = None;
     while !demands.is_stopping() {
         let began = SystemClock.monotonic();
         match snapshotter.step(began, driver) {
@@ -151,10 +152,15 @@ fn run(
             }
             // The keyspace's lock is not fair: a pause lets the cores go first, and leaves them at least half of the time.
             SnapshotStep::Working => {
+                writing_since.get_or_insert(began);
                 std::thread::sleep(PAUSE_MOST.min(SystemClock.monotonic() - began));
             }
             SnapshotStep::Done(_, Err(SnapshotFailure::Stopping)) => demands.stop(),
             SnapshotStep::Done(shard, outcome) => {
+                let took = writing_since
+                    .take()
+                    .map(|since| SystemClock.monotonic() - since);
+                crate::METRICS.note_snapshot(outcome.as_ref().err(), took);
                 running.note_snapshot(shard, &outcome);
                 for waiter in waiters.remove(&shard).unwrap_or_default() {
                     // The caller may have gone.

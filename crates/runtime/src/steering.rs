@@ -187,6 +187,10 @@ impl Steering {
             }
             Input::Control(input) => *input,
         };
+        if matches!(input, ControlInput::Greeted(_)) && self.store.shards() > 0 {
+            // The peer is sent the last status, and must catch up to its commit indexes before it passes probes.
+            self.hear(ControlInput::Status(self.status()));
+        }
         self.hear(input);
     }
 

@@ -1,0 +1,191 @@
+//! The process's measurements of consensus and storage. Nothing decides by them.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use base::NodeId;
+use node::Turn;
+
+/// Counts since the process started.
+pub static METRICS: Metrics = Metrics {
+    fsync: Histogram::new(),
+    commit: Histogram::new(),
+    snapshot: Histogram::new(),
+    snapshot_failures: AtomicU64::new(0),
+    elections: AtomicU64::new(0),
+    leader_changes: AtomicU64::new(0),
+};
+
+/// See [`METRICS`].
+#[derive(Debug)]
+pub struct Metrics {
+    pub(crate) fsync: Histogram,
+    commit: Histogram,
+    snapshot: Histogram,
+    snapshot_failures: AtomicU64,
+    elections: AtomicU64,
+    leader_changes: AtomicU64,
+}
+
+impl Metrics {
+    /// Each with its name and description.
+    pub fn counters(&self) -> [(&'static str, &'static str, &AtomicU64); 3] {
+        [
+            (
+                "piccolo_elections_total",
+                "New Raft terms that this node's replicas entered.",
+                &self.elections,
+            ),
+            (
+                "piccolo_leader_changes_total",
+                "Changes of a shard's leader that this node saw.",
+                &self.leader_changes,
+            ),
+            (
+                "piccolo_snapshot_failures_total",
+                "Snapshots that could not be written.",
+                &self.snapshot_failures,
+            ),
+        ]
+    }
+
+    /// Each with its name and description.
+    pub fn histograms(&self) -> [(&'static str, &'static str, &Histogram); 3] {
+        [
+            (
+                "piccolo_wal_fsync_duration_seconds",
+                "Time to sync the write-ahead log.",
+                &self.fsync,
+            ),
+            (
+                "piccolo_commit_duration_seconds",
+                "Time from proposal to commit at the leader, sampled.",
+                &self.commit,
+            ),
+            (
+                "piccolo_snapshot_duration_seconds",
+                "Time to write a snapshot.",
+                &self.snapshot,
+            ),
+        ]
+    }
+
+    /// `took` is `None` if no snapshot had to be written.
+    pub(crate) fn note_snapshot(
+        &self,
+        failure: Option<&crate::SnapshotFailure>,
+        took: Option<Duration>,
+    ) {
+        match (failure, took) {
+            (None, Some(took)) => self.snapshot.observe(took),
+            (Some(crate::SnapshotFailure::Disk(_)), _) => increment(&self.snapshot_failures),
+            _ => {}
+        }
+    }
+}
+
+fn increment(counter: &AtomicU64) {
+    counter.fetch_add(1, Ordering::Relaxed);
+}
+
+/// In seconds.
+const BOUNDS: [f64; 19] = [
+    0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
+    5.0, 10.0, 30.0, 60.0, 300.0,
+];
+
+/// Durations, which any thread may record.
+#[derive(Debug)]
+pub struct Histogram {
+    /// The last is for durations beyond all bounds.
+    counts: [AtomicU64; BOUNDS.len() + 1],
+    sum_nanos: AtomicU64,
+}
+
+impl Histogram {
+    const fn new() -> Histogram {
+        Histogram {
+            counts: [const { AtomicU64::new(0) }; _],
+            sum_nanos: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn time<T>(&self, work: impl FnOnce() -> T) -> T {
+        let started = Instant::now();
+        let outcome = work();
+        self.observe(started.elapsed());
+        outcome
+    }
+
+    fn observe(&self, time: Duration) {
+        increment(&self.counts[BOUNDS.partition_point(|bound| *bound < time.as_secs_f64())]);
+        self.sum_nanos
+            .fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
+    }
+
+    /// The upper bounds with their cumulative counts, the total count, and the sum. Times are in seconds.
+    pub fn read(&self) -> (Vec<(f64, u64)>, u64, f64) {
+        let mut total = 0;
+        let cumulative = self.counts.each_ref().map(|count| {
+            total += count.load(Ordering::Relaxed);
+            total
+        });
+        let sum = self.sum_nanos.load(Ordering::Relaxed) as f64 / 1e9;
+        (BOUNDS.into_iter().zip(cumulative).collect(), total, sum)
+    }
+}
+
+/// Derives one shard's metrics from its state after each turn.
+#[derive(Default)]
+pub(crate) struct ShardObserver {
+    term: u64,
+    leader: Option<NodeId>,
+    last_index: u64,
+    /// One entry at a time is timed: its index, and the start of the turn that proposed it.
+    timed: Option<(u64, Instant)>,
+}
+
+impl ShardObserver {
+    pub(crate) fn after_turn(&mut self, turn: &Turn, started: Instant) {
+        if let Some(leader) = turn.leader()
+            && self
+                .leader
+                .replace(leader)
+                .is_some_and(|before| before != leader)
+        {
+            increment(&METRICS.leader_changes);
+        }
+        let Some(shard) = turn.shard() else { return };
+        if (1..shard.term()).contains(&std::mem::replace(&mut self.term, shard.term())) {
+            increment(&METRICS.elections);
+        }
+        let has_appended =
+            std::mem::replace(&mut self.last_index, shard.last_index()) < shard.last_index();
+        self.timed = self
+            .timed
+            .or(has_appended.then_some((self.last_index, started)))
+            .filter(|_| turn.leads());
+        if let Some((_, proposed)) = self.timed.take_if(|(index, _)| *index <= shard.committed()) {
+            METRICS.commit.observe(proposed.elapsed());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounds_are_inclusive_and_counts_cumulative() {
+        let histogram = Histogram::new();
+        for millis in [500, 501, 400_000] {
+            histogram.observe(Duration::from_millis(millis));
+        }
+        let (buckets, count, sum) = histogram.read();
+        assert_eq!(buckets[10..13], [(0.25, 0), (0.5, 1), (1.0, 2)]);
+        assert_eq!(
+            (buckets.last(), count, sum),
+            (Some(&(300.0, 2)), 3, 401.001)
+        );
+    }
+}
