@@ -131,6 +131,14 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
         tokio::task::spawn_local(runtime::repair_libraries(Rc::clone(&core)));
     }
     let core = CoreServer::new(core, &server, cores);
+    // Aborted with this task, when the node stops.
+    let mut accepting = tokio::task::JoinSet::new();
+    if index == 0 {
+        accepting.spawn_local(crate::local::accept(
+            Rc::clone(&core),
+            Arc::clone(server.shared()),
+        ));
+    }
     while let Some(arrival) = arrivals.recv().await {
         match arrival {
             Arrival::New(accepted, number, permit) => core.start(accepted, number, permit),

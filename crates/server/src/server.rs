@@ -28,6 +28,7 @@ use crate::key_events::{KeyEvents, Wanted};
 use crate::latency::Latency;
 use crate::listener::{Arrival, Cores};
 use crate::loading::Loading;
+use crate::local::Logins;
 use crate::monitors::Monitors;
 use crate::pause::Pause;
 use crate::placement::Placement;
@@ -173,6 +174,7 @@ pub(crate) struct Shared {
     pub(crate) slowlog: SlowLog,
     pub(crate) latency: Latency,
     pub(crate) monitors: Arc<Monitors>,
+    pub(crate) logins: Logins,
     pub(crate) pause: Pause,
     pub(crate) loading: Arc<Loading>,
     pub(crate) tracking: Arc<Tracking>,
@@ -233,6 +235,7 @@ impl Server {
             slowlog: SlowLog::default(),
             latency: Latency::default(),
             monitors,
+            logins: Logins::default(),
             pause: Pause::default(),
             loading: Arc::default(),
             tracking,
@@ -277,6 +280,16 @@ impl Server {
     /// Why not, without names or addresses.
     pub fn readiness(&self) -> Result<(), &'static str> {
         self.shared.readiness()
+    }
+
+    /// The JSON of `PICCOLO STATUS`, unless the node is loading or stopping.
+    pub async fn cluster_status(&self) -> Option<String> {
+        if self.shared.loading.is_on() {
+            return None;
+        }
+        (self.shared.links.admin)(crate::AdminRequest::Status)
+            .await
+            .ok()
     }
 
     /// The number of connected clients.

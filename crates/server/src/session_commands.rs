@@ -34,9 +34,11 @@ use crate::server::CoreServer;
 use crate::session::Session;
 
 pub(crate) use argument::parse_integer;
+pub(crate) use authentication::authenticate;
 pub(crate) use client::{Tracked, line as client_line};
 pub(crate) use config::{Configure, is_parameter};
 pub(crate) use connection::selected;
+pub(crate) use info::full_info;
 pub(crate) use persistence::{Shutdown, save};
 pub(crate) use replicas::ReplicaWait;
 pub(crate) use sync::SyncOptions;

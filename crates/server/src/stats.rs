@@ -12,6 +12,7 @@ use keyspace::Lookups;
 
 use calls::Counters;
 pub(crate) use calls::{Calls, CommandTotals, Counted, End, Seen};
+pub use histogram::Latencies;
 
 /// What one core has counted since the start. Aligned so that no two cores write to one cache line.
 #[derive(Debug, Default)]

@@ -141,7 +141,12 @@ fn auth(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
 
 /// Whether user and password are right; then the session is that user's. A failure takes nothing from a session that was
 /// authenticated before.
-fn authenticate(session: &mut Session, name: &[u8], password: &[u8], args: &[&[u8]]) -> bool {
+pub(crate) fn authenticate(
+    session: &mut Session,
+    name: &[u8],
+    password: &[u8],
+    args: &[&[u8]],
+) -> bool {
     let name = String::from_utf8_lossy(name);
     let is_right = session
         .state

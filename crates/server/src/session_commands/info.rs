@@ -8,8 +8,6 @@ mod sections;
 
 pub(super) use process::resident_bytes;
 
-use std::sync::Arc;
-
 use commands::{Categories, Flags, Reply, Spec};
 
 use super::SessionCommand;
@@ -140,7 +138,6 @@ impl Fields {
 }
 
 fn info(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    let shared = Arc::clone(&session.shared);
     let wanted = |section: &&Section| {
         let names = |arg: &&[u8]| {
             is(arg, section.title)
@@ -150,16 +147,25 @@ fn info(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
         };
         args[1..].iter().any(names) || section.default && args.len() == 1
     };
+    Reply::Verbatim {
+        format: *b"txt",
+        text: text(&session.shared, wanted),
+    }
+}
+
+/// The text of all sections.
+pub(crate) fn full_info(shared: &Shared) -> String {
+    text(shared, |_| true)
+}
+
+fn text(shared: &Shared, wanted: impl Fn(&&Section) -> bool) -> String {
     let mut fields = Fields::default();
     for section in SECTIONS.iter().filter(wanted) {
         if !fields.0.is_empty() {
             fields.0.push_str("\r\n");
         }
         fields.0.push_str(&format!("# {}\r\n", section.title));
-        (section.write)(&shared, &mut fields);
+        (section.write)(shared, &mut fields);
     }
-    Reply::Verbatim {
-        format: *b"txt",
-        text: fields.0,
-    }
+    fields.0
 }

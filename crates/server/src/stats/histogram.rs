@@ -47,7 +47,7 @@ impl Histogram {
 
 /// The sum of the histograms of several cores.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Latencies(Vec<u64>);
+pub struct Latencies(Vec<u64>);
 
 impl Default for Latencies {
     fn default() -> Latencies {
@@ -68,13 +68,34 @@ impl Latencies {
         }
     }
 
+    pub(crate) fn merge(&mut self, other: &Latencies) {
+        for (count, other) in self.0.iter_mut().zip(&other.0) {
+            *count += other;
+        }
+    }
+
+    /// The calls since `earlier`; too few if the statistics were reset meanwhile.
+    pub fn since(&self, earlier: &Latencies) -> Latencies {
+        let pairs = self.0.iter().zip(&earlier.0);
+        Latencies(
+            pairs
+                .map(|(now, earlier)| now.saturating_sub(*earlier))
+                .collect(),
+        )
+    }
+
+    /// The calls that took less than `nanos`; exact for a power of two.
+    pub fn calls_below(&self, nanos: u64) -> u64 {
+        self.0[..bucket(nanos)].iter().sum()
+    }
+
     /// The number of calls.
-    pub(crate) fn calls(&self) -> u64 {
+    pub fn calls(&self) -> u64 {
         self.0.iter().sum()
     }
 
     /// So many nanoseconds were enough for that part of the calls, of a hundred.
-    pub(crate) fn percentile(&self, percent: f64) -> u64 {
+    pub fn percentile(&self, percent: f64) -> u64 {
         let calls = self.calls();
         let rank = (percent / 100.0 * calls as f64).ceil().max(1.0) as u64;
         let mut seen = 0;
