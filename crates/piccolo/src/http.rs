@@ -2,8 +2,8 @@
 
 use std::net::{SocketAddr, TcpListener};
 
-use anyhow::Context;
-use server::Server;
+use peer::HostAddr;
+use tokio::sync::watch;
 
 use crate::bind::{self, BindError, Listener};
 use crate::config::Config;
@@ -21,18 +21,33 @@ pub(crate) fn bind(config: &mut Config) -> Result<Option<(TcpListener, SocketAdd
     bind::bind(Listener::Http, &http.bind_host, &mut http.bind_port, strict).map(Some)
 }
 
-/// Serves HTTP with the open files that Redis clients do not need.
-pub(crate) fn start(
-    listener: TcpListener,
+/// HTTP gets the open files that Redis clients do not need, and accepts the names that the configuration gives this node.
+pub(crate) fn settings(
     config: &Config,
-    server: &Server,
+    advertised: &HostAddr,
+    certificates: Option<&tls::Certificates>,
+    accepts_clients: &watch::Receiver<bool>,
     cores: usize,
-) -> anyhow::Result<()> {
-    let clients = config.redis.max_clients;
+) -> web::Config {
+    let (http, clients) = (&config.http, config.redis.max_clients);
     let spare = server::allow_clients(clients.saturating_add(CONNECTIONS_MAX), cores)
         .saturating_sub(clients);
-    let settings = web::Config {
+    let mut allowed_hosts = http.allowed_hosts.clone();
+    allowed_hosts.extend([http.bind_host.to_string(), advertised.host()]);
+    allowed_hosts.extend(
+        config
+            .redis
+            .advertise
+            .iter()
+            .map(|endpoint| endpoint.host.to_string()),
+    );
+    web::Config {
         max_connections: spare.max(CONNECTIONS_MIN) as usize,
-    };
-    web::start(listener, settings, server.clone()).context("cannot start the HTTP server")
+        allowed_hosts,
+        allowed_origins: http.allowed_origins.clone(),
+        metrics_auth: http.metrics_auth,
+        certificates: certificates.cloned(),
+        tls: http.tls,
+        accepts_clients: accepts_clients.clone(),
+    }
 }

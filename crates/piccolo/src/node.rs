@@ -143,7 +143,8 @@ pub(crate) fn run(
     let (end_cores, end) = watch::channel(false);
     let (admission, opened) = Admission::new(server.clone(), Arc::clone(&store));
     if let Some(listener) = http_listener {
-        http::start(listener, &config, &server, threads.get())?;
+        let settings = http::settings(&config, &advertised, certificates, &opened, threads.get());
+        web::start(listener, settings, server.clone()).context("cannot start the HTTP server")?;
     }
     let (first_core, cores) = start_cores(&store, &server, ports, &opened, &end)?;
 

@@ -1,6 +1,21 @@
 //! The HTTP side of a node. It runs on a thread of its own, so that probes are answered however busy the cores are.
+//!
+//! A request for data passes through:
+//! 1. `listener`: TLS, and the limits on connections and headers;
+//! 2. `origin`: the `Host` and `Origin` checks that keep other web pages out;
+//! 3. `login`: the `Authorization` header opens a [`server::LocalClient`];
+//! 4. `api`: JSON becomes RESP, which that client runs like any connection, and the replies become JSON.
+//!
+//! This crate decides no permissions and executes no commands. `probes` and the files of `dashboard` skip steps 2 to 4.
 
+mod api;
+mod dashboard;
+mod failure;
+mod history;
 mod listener;
+mod login;
+mod metrics;
+mod origin;
 mod probes;
 
 use std::io;
@@ -8,34 +23,74 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::routing::get;
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use axum::routing::{any, get};
 use server::Server;
+use tokio::sync::{Semaphore, watch};
 
 /// The settings of the HTTP listener.
 pub struct Config {
     /// Further connections wait in the listen backlog.
     pub max_connections: usize,
+    /// The names that `Host` may carry, besides `localhost` and IP addresses; `*` allows all.
+    pub allowed_hosts: Vec<String>,
+    /// The origins of other web pages that may call the API.
+    pub allowed_origins: Vec<String>,
+    /// Whether `/metrics` needs the permission to run `INFO`.
+    pub metrics_auth: bool,
+    /// The node's certificates, whichever ports use them.
+    pub certificates: Option<tls::Certificates>,
+    /// Whether this port uses them.
+    pub tls: bool,
+    /// Turns true once the node knows its users and passwords. No login succeeds before.
+    pub accepts_clients: watch::Receiver<bool>,
 }
 
 /// What all requests share.
 struct App {
     config: Config,
     server: Server,
+    /// One permit per API request or subscription. There are fewer than connections, so that probes get through.
+    requests: Arc<Semaphore>,
+    /// One permit per byte of the request bodies in memory.
+    body_bytes: Semaphore,
+    responses: metrics::Responses,
+    history: history::History,
 }
 
 /// Serves a bound, non-blocking listener until the process ends.
 ///
 /// # Errors
 /// The thread or its runtime could not be created.
+///
+/// # Panics
+/// If [`Config::tls`] is set without certificates.
 pub fn start(listener: TcpListener, config: Config, server: Server) -> io::Result<()> {
+    assert!(
+        !config.tls || config.certificates.is_some(),
+        "HTTPS needs a certificate"
+    );
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
+        .thread_name("http-metrics")
+        .max_blocking_threads(1)
         .build()?;
     let listener = {
         let _entered = runtime.enter();
         tokio::net::TcpListener::from_std(listener)?
     };
-    let app = Arc::new(App { config, server });
+    let app = Arc::new(App {
+        requests: Arc::new(Semaphore::new(config.max_connections * 3 / 4)),
+        body_bytes: Semaphore::new(api::ALL_BODIES_BYTES),
+        responses: metrics::Responses::default(),
+        history: history::History::default(),
+        config,
+        server,
+    });
+    runtime.spawn(history::record(Arc::clone(&app)));
     let serve = move || runtime.block_on(listener::run(listener, routes(&app), app));
     std::thread::Builder::new()
         .name("http".into())
@@ -44,8 +99,45 @@ pub fn start(listener: TcpListener, config: Config, server: Server) -> io::Resul
 }
 
 fn routes(app: &Arc<App>) -> Router {
+    let check_origin = from_fn_with_state(Arc::clone(app), origin::check);
     Router::new()
+        .route("/metrics", get(metrics::scrape))
+        .route("/dashboard/history", get(history::serve))
+        .route("/", any(api::serve))
+        .fallback(api::serve)
+        .layer(check_origin)
+        .route("/", get(dashboard::index))
+        .route("/dashboard/{*file}", get(dashboard::file))
         .route("/livez", get(probes::live))
         .route("/readyz", get(probes::ready))
+        .layer(from_fn_with_state(Arc::clone(app), finish))
         .with_state(Arc::clone(app))
+}
+
+/// Counts each response, and keeps browsers from caching, sniffing or framing it.
+async fn finish(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+    let mut response = next.run(request).await;
+    app.responses.count(response.status());
+    for (name, value) in [
+        (header::CACHE_CONTROL, "no-store"),
+        (header::CONTENT_SECURITY_POLICY, dashboard::POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ] {
+        response
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+impl App {
+    /// Reads the server's statistics off this thread: they take keyspace locks, which a long write may hold.
+    async fn inspect<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Server) -> T + Send + 'static,
+    ) -> T {
+        let server = self.server.clone();
+        let reading = tokio::task::spawn_blocking(move || read(&server));
+        reading.await.expect("a panic ends the process")
+    }
 }

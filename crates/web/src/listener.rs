@@ -1,13 +1,16 @@
 //! Accepts HTTP/1.1 connections, and limits their number, their headers and their idle time.
 
 use std::error::Error;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_io_timeout::TimeoutWriter;
@@ -22,6 +25,18 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay after a failed accept, such as for too many open files.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
+/// The two ends of a request's connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Addresses {
+    pub(crate) remote: SocketAddr,
+    pub(crate) local: SocketAddr,
+}
+
+/// A connection with or without TLS.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
 pub(crate) async fn run(listener: TcpListener, routes: Router, app: Arc<App>) {
     let slots = Arc::new(Semaphore::new(app.config.max_connections));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
@@ -33,9 +48,9 @@ pub(crate) async fn run(listener: TcpListener, routes: Router, app: Arc<App>) {
                 continue;
             }
         };
-        let routes = routes.clone();
+        let (routes, app) = (routes.clone(), Arc::clone(&app));
         tokio::spawn(async move {
-            if let Err(error) = serve(stream, routes).await {
+            if let Err(error) = serve(stream, routes, &app).await {
                 debug!(%address, %error, "HTTP connection failed");
             }
             drop(slot);
@@ -43,18 +58,36 @@ pub(crate) async fn run(listener: TcpListener, routes: Router, app: Arc<App>) {
     }
 }
 
-async fn serve(stream: TcpStream, routes: Router) -> Result<(), Box<dyn Error + Send + Sync>> {
+async fn serve(
+    stream: TcpStream,
+    routes: Router,
+    app: &App,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
     stream.set_nodelay(true)?;
+    let addresses = Addresses {
+        remote: stream.peer_addr()?,
+        local: stream.local_addr()?,
+    };
     let mut stream = TimeoutWriter::new(stream);
     stream.set_timeout(Some(IDLE_TIMEOUT));
+    let stream = Box::pin(stream);
+    let stream: Box<dyn Stream> = match &app.config.certificates {
+        Some(certificates) if app.config.tls => {
+            let handshake = certificates.http_acceptor().accept(stream);
+            Box::new(tokio::time::timeout(tls::HANDSHAKE_TIMEOUT, handshake).await??)
+        }
+        _ => Box::new(stream),
+    };
+    let routes = TowerToHyperService::new(routes);
+    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(addresses);
+        routes.call(request)
+    });
     http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE_TIMEOUT)
         .max_buf_size(HEAD_BYTES)
-        .serve_connection(
-            TokioIo::new(Box::pin(stream)),
-            TowerToHyperService::new(routes),
-        )
+        .serve_connection(TokioIo::new(stream), service)
         .await?;
     Ok(())
 }

@@ -1,0 +1,134 @@
+//! The data API, in the shape of Upstash's REST API. Each request is a new client that ends with its response.
+
+mod events;
+mod reply;
+mod request;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{Request, State};
+use axum::http::{Method, StatusCode};
+use axum::response::Response;
+use http_body_util::BodyExt;
+use server::{CallLimits, LocalClient};
+use tokio::sync::SemaphorePermit;
+use tokio::time::timeout;
+
+use self::reply::Encoding;
+use self::request::{Commands, Kind};
+use crate::failure::Failure;
+use crate::{App, login};
+
+const BODY_BYTES: usize = 16 << 20;
+pub(crate) const ALL_BODIES_BYTES: usize = 4 * BODY_BYTES;
+/// This much of a refused body is still read, because most clients see no response until they have sent all.
+const DISCARDED_BYTES: usize = 8 * BODY_BYTES;
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(50);
+/// Blocking commands time out well before the call does, so that no popped element is lost.
+const CALL_LIMITS: CallLimits = CallLimits {
+    reply_bytes: 64 << 20,
+    blocking: Duration::from_secs(30),
+};
+
+pub(crate) async fn serve(
+    State(app): State<Arc<App>>,
+    request: Request,
+) -> Result<Response, Failure> {
+    let (head, body) = request.into_parts();
+    let mut client = login::required(&app, &head).await?;
+    if !matches!(head.method, Method::GET | Method::POST | Method::PUT) {
+        return Err(
+            Failure::new("ERR use GET, POST or PUT").with_status(StatusCode::METHOD_NOT_ALLOWED)
+        );
+    }
+    let slot = Arc::clone(&app.requests)
+        .try_acquire_owned()
+        .map_err(|_| overloaded())?;
+    let encoding = Encoding::of(&head.headers)?;
+    let (body, _reserved) = timeout(BODY_TIMEOUT, read_body(&app, body))
+        .await
+        .map_err(|_| {
+            Failure::new(format!(
+                "ERR the request body did not arrive within {BODY_TIMEOUT:?}"
+            ))
+            .with_status(StatusCode::REQUEST_TIMEOUT)
+        })??;
+    let Commands { kind, resp } = Commands::parse(&head.uri, &body)?;
+    drop(body);
+    if let Some(db) = head.headers.get("piccolo-database") {
+        call(&mut client, &[b"SELECT", db.as_bytes()]).await?;
+    }
+    if kind == Kind::Transaction {
+        // On its own: if MULTI is refused, the commands must not run one by one.
+        call(&mut client, &[b"MULTI"]).await?;
+    }
+    let replies = run(&mut client, resp).await?;
+    match kind {
+        Kind::Single => reply::single(replies, encoding),
+        Kind::Pipeline => reply::pipeline(replies, encoding),
+        Kind::Transaction => reply::transaction(&replies, encoding),
+        Kind::Subscription => events::stream(client, &replies, slot),
+    }
+}
+
+/// Runs a command whose reply matters only if it is an error.
+pub(crate) async fn call(client: &mut LocalClient, args: &[&[u8]]) -> Result<(), Failure> {
+    let mut resp = Vec::new();
+    resp::client::request(&mut resp, args);
+    reply::check(&run(client, resp).await?)
+}
+
+async fn run(client: &mut LocalClient, resp: Vec<u8>) -> Result<Vec<u8>, Failure> {
+    let cause = match timeout(CALL_TIMEOUT, client.call(resp, CALL_LIMITS)).await {
+        Ok(Ok(replies)) => return Ok(replies),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("no reply within {CALL_TIMEOUT:?}"),
+    };
+    Err(Failure::new(format!(
+        "UNCERTAIN {cause}; writes of this request may have been applied"
+    )))
+}
+
+/// Returns the body and its share of [`ALL_BODIES_BYTES`].
+async fn read_body(app: &App, mut body: Body) -> Result<(Vec<u8>, SemaphorePermit<'_>), Failure> {
+    let too_large = || {
+        Failure::new(format!(
+            "ERR the request body exceeds {} MiB",
+            BODY_BYTES >> 20
+        ))
+        .with_status(StatusCode::PAYLOAD_TOO_LARGE)
+    };
+    if body.size_hint().lower() > DISCARDED_BYTES as u64 {
+        return Err(too_large());
+    }
+    let reserve = |bytes: usize| {
+        app.body_bytes
+            .try_acquire_many(bytes as u32)
+            .map_err(|_| overloaded())
+    };
+    let (mut kept, mut received) = (Ok((Vec::new(), reserve(0)?)), 0);
+    while received <= DISCARDED_BYTES
+        && let Some(frame) = body.frame().await
+    {
+        let frame = frame
+            .map_err(|error| Failure::new(format!("ERR cannot read the request body: {error}")))?;
+        let data = frame.into_data().unwrap_or_default();
+        received += data.len();
+        if received > BODY_BYTES {
+            kept = Err(too_large());
+        }
+        kept = kept.and_then(|(mut bytes, mut reserved)| {
+            reserved.merge(reserve(data.len())?);
+            bytes.extend_from_slice(&data);
+            Ok((bytes, reserved))
+        });
+    }
+    kept
+}
+
+fn overloaded() -> Failure {
+    Failure::new("TRYAGAIN too many HTTP requests are in flight; nothing was executed")
+}

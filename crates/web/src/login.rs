@@ -1,0 +1,65 @@
+//! Turns a request's `Authorization` header into a client of the server. There are no cookies and no sessions.
+
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, header};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use server::{Credentials, LocalClient};
+
+use crate::failure::Failure;
+use crate::listener::Addresses;
+use crate::{App, api};
+
+const NOAUTH: &str = "NOAUTH send \"Authorization: Bearer PASSWORD\" or Basic credentials; \
+                      if no password is set, any token is accepted";
+
+/// Needs the header even where no password is set.
+pub(crate) async fn required(app: &App, request: &Parts) -> Result<LocalClient, Failure> {
+    if !request.headers.contains_key(header::AUTHORIZATION) {
+        return Err(Failure::new(NOAUTH));
+    }
+    optional(app, request).await
+}
+
+/// Without the header, the client is like a connection that has not sent `AUTH`.
+pub(crate) async fn optional(app: &App, request: &Parts) -> Result<LocalClient, Failure> {
+    let credentials = match request.headers.get(header::AUTHORIZATION) {
+        Some(header) => Some(credentials(header).ok_or_else(|| Failure::new(NOAUTH))?),
+        None => None,
+    };
+    if !*app.config.accepts_clients.borrow() {
+        return Err(Failure::new("LOADING the node is starting; try again soon"));
+    }
+    let addresses: &Addresses = request.extensions.get().expect("the listener adds them");
+    let client = app
+        .server
+        .connect(addresses.remote, addresses.local, credentials);
+    client.await.map_err(Failure::new)
+}
+
+/// Metrics reveal about as much as `INFO`, so they need the same permission.
+pub(crate) async fn check_monitoring(mut client: LocalClient) -> Result<(), Failure> {
+    // The one empty section.
+    api::call(&mut client, &[b"INFO", b"modules"]).await
+}
+
+fn credentials(header: &HeaderValue) -> Option<Credentials> {
+    let (scheme, token) = split(header.as_bytes(), b' ')?;
+    let token = token.trim_ascii_start();
+    match &scheme.to_ascii_lowercase()[..] {
+        b"bearer" => Some(Credentials::Token(token.to_vec())),
+        b"basic" => {
+            let decoded = BASE64_STANDARD.decode(token).ok()?;
+            let (user, password) = split(&decoded, b':')?;
+            Some(Credentials::User {
+                name: user.to_vec(),
+                password: password.to_vec(),
+            })
+        }
+        _ => None,
+    }
+}
+
+fn split(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
+    let mut parts = bytes.splitn(2, |byte| *byte == separator);
+    parts.next().zip(parts.next())
+}

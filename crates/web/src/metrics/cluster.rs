@@ -1,0 +1,142 @@
+//! Replication and storage: the runtime's own measurements, and the cluster as `PICCOLO STATUS` reports it.
+//!
+//! A value that is unknown, such as the lag of a shard without a leader, has no sample.
+
+use std::sync::atomic::Ordering;
+
+use runtime::METRICS;
+use serde_json::Value;
+use server::Server;
+
+use super::exposition::Exposition;
+
+/// A metric, its help, and how to read it from an object of the status.
+type Gauge = (&'static str, &'static str, fn(&Value) -> Option<f64>);
+
+#[rustfmt::skip]
+const OWN_NODE: &[Gauge] = &[
+    ("piccolo_disk_free_bytes", "Free space on the disk of the data directory.", |node| node["disk_free_bytes"].as_f64()),
+    ("piccolo_disk_size_bytes", "The size of that disk.", |node| node["disk_total_bytes"].as_f64()),
+    ("piccolo_disk_full", "1 while writes are refused for lack of space.", |node| flag(&node["refuses_writes"])),
+    ("piccolo_draining", "1 while this node is drained.", |node| Some((node["state"] == "draining").into())),
+];
+
+#[rustfmt::skip]
+const PEER: &[Gauge] = &[
+    ("piccolo_peer_up", "1 if this node is connected to the peer.", |peer| flag(&peer["alive"])),
+    ("piccolo_peer_round_trip_seconds", "Round-trip time to the peer.", |peer| Some(peer["round_trip_us"].as_f64()? / 1e6)),
+];
+
+#[rustfmt::skip]
+const SHARD: &[Gauge] = &[
+    ("piccolo_shard_has_leader", "1 if this node is connected to the shard's leader.", |shard| Some((shard["members_from"] == "leader").into())),
+    ("piccolo_shard_term", "The leader's Raft term.", |shard| shard["term"].as_f64()),
+    ("piccolo_shard_commit_index", "The leader's commit index.", |shard| shard["commit"].as_f64()),
+    ("piccolo_shard_voters", "Voting replicas.", |shard| Some(list(&shard["voters"]).count() as f64)),
+    ("piccolo_shard_voters_up", "Voting replicas on connected nodes.", |shard| list(&shard["voters"]).map(|voter| flag(&voter["alive"])).sum()),
+    ("piccolo_shard_digest_mismatch", "1 if replicas differed in the last consistency check.", |shard| {
+        Some(matches!(shard["last_check"]["result"].as_str(), Some("diverged" | "no_majority")).into())
+    }),
+    ("piccolo_shard_digest_age_seconds", "Time since the last consistency check.", |shard| shard["last_check"]["age_seconds"].as_f64()),
+    ("piccolo_shard_digest_mismatch_age_seconds", "Time since replicas last differed.", |shard| shard["last_mismatch"]["age_seconds"].as_f64()),
+];
+
+#[rustfmt::skip]
+const OWN_REPLICA: &[Gauge] = &[
+    ("piccolo_replica_applied_index", "The last entry that this node applied.", |replica| replica["applied"].as_f64()),
+    ("piccolo_replica_lag_entries", "Entries of the leader's log that this node lacks.", |replica| replica["lag"].as_f64()),
+    ("piccolo_replica_quarantined", "1 if this node's replica differs from the majority.", |replica| flag(&replica["quarantined"])),
+];
+
+pub(super) fn write(out: &mut Exposition, server: &Server, status: Option<&str>) {
+    out.family("piccolo_ready", "1 if /readyz succeeds.");
+    out.sample(&[], u8::from(server.readiness().is_ok()));
+    for (name, help, counter) in METRICS.counters() {
+        out.family(name, help);
+        out.sample(&[], counter.load(Ordering::Relaxed));
+    }
+    for (name, help, histogram) in METRICS.histograms() {
+        let (buckets, count, sum) = histogram.read();
+        out.histogram_family(name, help);
+        out.histogram(&[], buckets, count, sum);
+    }
+    if let Some(status) = status {
+        write_status(
+            out,
+            &serde_json::from_str(status).expect("the status is JSON"),
+        );
+    }
+}
+
+fn write_status(out: &mut Exposition, status: &Value) {
+    out.family(
+        "piccolo_cluster_state",
+        "1 for the state of the cluster as this node sees it.",
+    );
+    for state in ["forming", "ok", "degraded", "no_quorum"] {
+        out.sample(
+            &[("state", state)],
+            u8::from(status["cluster"]["state"] == state),
+        );
+    }
+    let own = &status["node"];
+    let (this, peers): (Vec<_>, Vec<_>) =
+        list(&status["nodes"]).partition(|node| node["id"] == *own);
+    write_gauges(out, OWN_NODE, &this.iter().map(|node| ([], *node)));
+    // A node and its replacement may share a name for a while.
+    let labels = |peer: &Value| {
+        [
+            ("peer", text(&peer["name"])),
+            ("peer_id", text(&peer["id"])),
+        ]
+    };
+    write_gauges(out, PEER, &peers.iter().map(|peer| (labels(peer), *peer)));
+
+    let shards =
+        list(&status["shards"]).map(|shard| ([("shard", shard["shard"].to_string())], shard));
+    write_gauges(out, SHARD, &shards);
+    out.family("piccolo_shard_is_leader", "1 if this node leads the shard.");
+    for ([(label, number)], shard) in shards.clone() {
+        out.sample(&[(label, &number)], u8::from(shard["leader"] == *own));
+    }
+    let replicas = shards.filter_map(|(labels, shard)| {
+        let mut replicas = list(&shard["voters"]).chain(list(&shard["learners"]));
+        Some((labels, replicas.find(|replica| replica["node"] == *own)?))
+    });
+    write_gauges(out, OWN_REPLICA, &replicas);
+}
+
+fn write_gauges<'v, const N: usize>(
+    out: &mut Exposition,
+    gauges: &[Gauge],
+    objects: &(impl Iterator<Item = ([(&'static str, String); N], &'v Value)> + Clone),
+) {
+    for (name, help, read) in gauges {
+        out.family(name, help);
+        for (labels, object) in objects.clone() {
+            if let Some(value) = read(object) {
+                out.sample(
+                    &labels
+                        .each_ref()
+                        .map(|(name, value)| (*name, value.as_str())),
+                    value,
+                );
+            }
+        }
+    }
+}
+
+fn list(value: &Value) -> std::slice::Iter<'_, Value> {
+    value
+        .as_array()
+        .map(|values| values.iter())
+        .unwrap_or_default()
+}
+
+fn flag(value: &Value) -> Option<f64> {
+    value.as_bool().map(f64::from)
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}

@@ -1,0 +1,135 @@
+# Prometheus alert rules. They expect one job per cluster, with "piccolo" in its name.
+groups:
+  - name: piccolo
+    rules:
+      - alert: PiccoloNodeDown
+        expr: up{job=~".*piccolo.*"} == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped. Check its process and its log."
+
+      - alert: PiccoloNoQuorum
+        expr: piccolo_cluster_state{state="no_quorum"} == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a quorum of some shard. Restore nodes or the network."
+
+      - alert: PiccoloClusterDegraded
+        expr: max by (job) (piccolo_cluster_state{state="degraded"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} is degraded. `piccolo status` shows why."
+
+      - alert: PiccoloNodeNotReady
+        expr: piccolo_ready == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is not ready. `piccolo health` shows why."
+
+      - alert: PiccoloFrequentElections
+        expr: max by (job, shard) (delta(piccolo_shard_term[15m])) > 8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Shard {{ $labels.shard }} keeps electing leaders. Check the network, disks and CPU load."
+
+      - alert: PiccoloReplicaLagging
+        expr: piccolo_replica_lag_entries > 10000
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is {{ $value }} entries behind in shard {{ $labels.shard }}."
+
+      - alert: PiccoloReplicasDiffered
+        expr: min by (job, shard) (piccolo_shard_digest_mismatch_age_seconds) < 7200
+        labels:
+          severity: critical
+        annotations:
+          summary: "Replicas of shard {{ $labels.shard }} held different data. Run `piccolo verify`."
+
+      - alert: PiccoloSlowFsync
+        expr: histogram_quantile(0.99, rate(piccolo_wal_fsync_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is slow, which delays writes."
+
+      - alert: PiccoloSlowCommits
+        expr: histogram_quantile(0.99, rate(piccolo_commit_duration_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} commits slowly. Check the disks of all replicas and the network."
+
+      - alert: PiccoloDiskAlmostFull
+        expr: piccolo_disk_free_bytes / piccolo_disk_size_bytes < 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk left."
+
+      - alert: PiccoloDiskFull
+        expr: piccolo_disk_full == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes until disk space is freed."
+
+      - alert: PiccoloSnapshotsFailing
+        expr: redis_rdb_last_bgsave_status == 0 and on (job, instance) piccolo_node_info
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot write snapshots, so its log grows."
+
+      - alert: PiccoloMemoryAlmostFull
+        expr: redis_memory_used_bytes / (piccolo_memory_guard_bytes > 0) > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is close to the memory guard, which refuses writes."
+
+      - alert: PiccoloWritesRefusedForMemory
+        expr: rate(redis_errors_total{err="OOM"}[5m]) > 0 and on (job, instance) piccolo_node_info
+        labels:
+          severity: critical
+        annotations:
+          summary: "Clients of {{ $labels.instance }} get OOM errors."
+
+      - alert: PiccoloTooManyClients
+        expr: redis_connected_clients / redis_max_clients > 0.9 and on (job, instance) piccolo_node_info
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is close to redis.max_clients."
+
+      - alert: PiccoloCertificateExpiring
+        expr: piccolo_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: "tls.{{ $labels.file }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+
+      - alert: PiccoloCertificateReloadFailed
+        expr: piccolo_tls_reload_failed == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} rejected its new TLS files. Its log has the reason."

@@ -1,0 +1,16 @@
+# Scrapes a three-node cluster. The rules and the Grafana dashboard expect one job per cluster.
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files:
+  - alerts.yml
+
+scrape_configs:
+  - job_name: piccolo
+    # ACL SETUSER prometheus on >PASSWORD +info
+    basic_auth:
+      username: prometheus
+      password_file: piccolo-password
+    static_configs:
+      - targets: ["10.0.0.1:8379", "10.0.0.2:8379", "10.0.0.3:8379"]
