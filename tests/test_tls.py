@@ -131,6 +131,26 @@ def test_a_blocked_client_that_hangs_up_takes_nothing(serve, ca, end, behind):
     assert (client.lrange("jobs", 0, -1), client.exists("behind")) == (["job"], 0)
 
 
+def test_close_notify_drops_a_write_that_waits_for_a_leader(make_cluster, ca):
+    cluster = make_cluster(3, cluster__patience_ms=60_000, redis__tls_port=0, **ca.issue("node").settings).start()
+    node, *others = cluster.nodes
+    for other in others:
+        other.kill()
+    cluster.wait_for(lambda status: status["shards"][0]["leader"] is None, "no leader", node=node)
+    with connect(node.bound("tls"), ca.context()) as connection, node.connect() as observer:
+        number = connection.call("CLIENT", "ID")
+        connection.send(command("SET", "key", "value"))
+        # The socket stays open, so only TLS announces the end.
+        connection.socket.setblocking(False)
+        with suppress(ssl.SSLError):
+            connection.socket.unwrap()
+        wait_until(lambda: not observer.call("CLIENT", "LIST", "ID", number), "the connection is gone")
+    for other in others:
+        other.spawn()
+    cluster.wait_until_ok()
+    assert node.client().get("key") is None
+
+
 def test_handshakes_count_as_clients_and_time_out(serve, ca):
     node = serve(redis__max_clients=4)
     address, client = node.bound("tls"), node.client()
