@@ -55,6 +55,12 @@ impl Fence {
         self.set(reply, false, false);
     }
 
+    /// The connection is to be closed. Clients resend a pipeline that was cut short, so it must end first, and without
+    /// further effects.
+    pub fn raise_to_close(&mut self) {
+        self.set(refusals::CUT_OFF, false, true);
+    }
+
     /// A shard refused its part of a batch of `commands`.
     pub(crate) fn raise_for(&mut self, refusal: Refusal, commands: usize) {
         let reply = match refusal {
@@ -132,6 +138,16 @@ mod tests {
         assert_eq!(fence.hold(LIMIT, ZERO, false), Hold::Close);
         fence.lower();
         assert_eq!(fence.refusal(true), None);
+    }
+
+    #[test]
+    fn closing_waits_for_the_end_of_the_pipeline() {
+        let mut fence = Fence::default();
+        fence.raise_to_close();
+        assert_eq!(fence.hold(ZERO, ZERO, false), Hold::For(PIPELINE_GAP));
+        assert_eq!(fence.refusal(true), Some(refusals::CUT_OFF));
+        fence.raise_to_close();
+        assert_eq!(fence.hold(LIMIT, ZERO, false), Hold::Close);
     }
 
     #[test]

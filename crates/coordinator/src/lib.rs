@@ -20,6 +20,7 @@ pub mod libraries;
 pub mod message;
 pub mod refusals;
 mod round;
+pub mod sentinel;
 mod session;
 pub mod settings;
 mod transaction;

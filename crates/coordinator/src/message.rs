@@ -8,16 +8,23 @@
 //! | 1 publish | per message: sharded u8, channel, payload | receivers, u32 each |
 //! | 2 names | topic kind u8, then 1 and a pattern, or 0 | the names |
 //! | 3 counts | topic kind u8, names | subscribers, u32 each |
+//! | 56 announce | [`Announcement`] | empty |
+//! | 57 referral | an IPv6 or IPv4-mapped address, 16 bytes | 1 |
 //! | 64 settings | [`keyspace::Settings::encode`] | empty |
 //! | 65 client | action u8, client id u64 | 1 if it was done, or 0 |
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use base::field::{Fields, put_record, put_u32, put_u64};
+
+use crate::sentinel::Announcement;
 
 const PUBLISH: u8 = 1;
 const NAMES: u8 = 2;
 const COUNTS: u8 = 3;
+const ANNOUNCE: u8 = 56;
+const REFERRAL: u8 = 57;
 const SETTINGS: u8 = 64;
 const CLIENT: u8 = 65;
 
@@ -34,6 +41,10 @@ pub enum Message<'m> {
     Settings(&'m [u8]),
     /// Act on the client with this id.
     Client(ClientAction, u64),
+    /// Record the sender's addresses and health.
+    Announce(Announcement),
+    /// Expect a Sentinel client from this host.
+    Referral(IpAddr),
 }
 
 /// A Pub/Sub message.
@@ -94,6 +105,17 @@ impl<'m> Message<'m> {
                 out.extend([COUNTS, *kind as u8]);
                 put_strings(names, &mut out);
             }
+            Message::Announce(announcement) => {
+                out.push(ANNOUNCE);
+                announcement.encode(&mut out);
+            }
+            Message::Referral(host) => {
+                out.push(REFERRAL);
+                out.extend(match host {
+                    IpAddr::V4(host) => host.to_ipv6_mapped().octets(),
+                    IpAddr::V6(host) => host.octets(),
+                });
+            }
             Message::Settings(settings) => out = [&[SETTINGS], *settings].concat(),
             Message::Client(action, id) => {
                 out.extend([CLIENT, *action as u8]);
@@ -124,6 +146,10 @@ impl<'m> Message<'m> {
                 Message::Names(topic(kind)?, Some(strings(rest).next()?))
             }
             [COUNTS, kind, rest @ ..] => Message::Counts(topic(kind)?, strings(rest).collect()),
+            [ANNOUNCE, rest @ ..] => Message::Announce(Announcement::decode(rest)?),
+            [REFERRAL, host @ ..] => {
+                Message::Referral(IpAddr::from(*host.first_chunk::<16>()?).to_canonical())
+            }
             [SETTINGS, settings @ ..] => Message::Settings(settings),
             [CLIENT, action, id @ ..] => {
                 let actions = [
@@ -167,7 +193,7 @@ pub fn add_names(answer: &[u8], names: &mut BTreeSet<Vec<u8>>) {
     names.extend(strings(answer).map(<[u8]>::to_vec));
 }
 
-/// The answer to [`Message::Client`].
+/// The answer to [`Message::Client`] and [`Message::Referral`].
 pub fn encode_done(is_done: bool) -> Vec<u8> {
     vec![u8::from(is_done)]
 }

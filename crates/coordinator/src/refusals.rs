@@ -29,6 +29,11 @@ const PARTLY: Reply<'static> = text(
 pub(crate) const BEHIND_UNCERTAIN: Reply<'static> =
     text("CLUSTERDOWN not executed: an earlier command of the pipeline has an unknown outcome");
 
+/// A command of a Sentinel client that is about to be disconnected.
+pub const CUT_OFF: Reply<'static> = text(
+    "CLUSTERDOWN not executed: this node is cut off from the cluster; reconnect through Sentinel discovery",
+);
+
 /// One shard refused a command while another took a later write. Resending the pipeline would repeat that write.
 pub(crate) const OVERTAKEN: Reply<'static> = text(
     "UNCERTAIN the shard refused this command, but later writes of the pipeline may have taken effect on other \

@@ -52,6 +52,8 @@ pub struct ClusterView {
     pub forming: Option<String>,
     /// How many voters the shard has that has the fewest.
     pub voters: usize,
+    /// The number of nodes in the cluster map.
+    pub members: usize,
 }
 
 /// Work for the driver, which completes each before it asks for the next.
@@ -163,6 +165,7 @@ Holds::default()
                 is_caught_up: false,
                 forming: None,
                 voters: 0,
+                members: 0,
             },
             disk,
             dir,
@@ -238,6 +241,7 @@ Holds::default()
             self.store_holds();
         }
         self.view.is_caught_up = self.control.is_caught_up();
+        self.view.members = self.control.map().map_or(0, |map| map.nodes.len());
         self.actions.extend(actions);
         &self.actions
     }

@@ -1,4 +1,4 @@
-//! Binds everything that Redis clients connect to: the plaintext port, the TLS port and the Unix socket.
+//! Binds everything that Redis clients connect to: the plaintext port, the TLS port, the Sentinel port and the Unix socket.
 
 use std::fs::{self, Permissions};
 use std::io::ErrorKind;
@@ -8,7 +8,8 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use server::Port;
+use peer::HostAddr;
+use server::{Endpoints, Port, SentinelFacts};
 use socket2::{Domain, SockAddr, Socket, Type};
 use tls::Certificates;
 use tracing::{info, warn};
@@ -25,6 +26,7 @@ pub(crate) struct ClientPorts {
     /// The plaintext port, or the TLS port if there is none.
     pub(crate) address: SocketAddr,
     pub(crate) tls_address: Option<SocketAddr>,
+    sentinel_port: Option<u16>,
     pub(crate) unix_socket: Option<PathBuf>,
 }
 
@@ -51,6 +53,15 @@ impl ClientPorts {
             ports.push(Port::tcp(listener, Some(security::needed(certificates))));
             tls_address = Some(address);
         }
+        let mut sentinel_port = None;
+        if let Some(port) = &mut redis.sentinel_port {
+            let (listener, address) = bind(Listener::Sentinel, &redis.bind_host, port, strict)?;
+            ports.push(Port::tcp(
+                listener,
+                (!redis.plaintext).then(|| security::needed(certificates)),
+            ));
+            sentinel_port = Some(address.port());
+        }
         if let Some(path) = &redis.unix_socket {
             let listener = bind_unix(path)
                 .with_context(|| format!("cannot bind redis.unix_socket {}", path.display()))?;
@@ -62,9 +73,33 @@ impl ClientPorts {
                 .or(tls_address)
                 .context("redis.plaintext = false needs redis.tls_port")?,
             tls_address,
+            sentinel_port,
             unix_socket: redis.unix_socket.clone(),
         };
         Ok((bound, ports))
+    }
+
+    /// The addresses for Sentinel clients. A port in `redis.advertise` replaces that of `self.address` only.
+    pub(crate) fn sentinel_facts(&self, config: &Config, peer: &HostAddr) -> SentinelFacts {
+        let advertised = config.advertise_redis(self.address, peer);
+        let (host, port) = advertised.rsplit_once(':').expect("an address has a port");
+        let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().ok());
+        let (client, sentinel) = match config.redis.plaintext {
+            true => (
+                [port, self.tls_address.map(|tls| tls.port())],
+                [self.sentinel_port, None],
+            ),
+            false => ([None, port], [None, self.sentinel_port]),
+        };
+        SentinelFacts {
+            name: config.redis.sentinel_name.clone(),
+            endpoints: Endpoints {
+                host,
+                client,
+                sentinel,
+            },
+            is_behind_nat: config.redis.advertise.is_some(),
+        }
     }
 
     /// The command that connects to this node.

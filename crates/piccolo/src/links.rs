@@ -32,6 +32,8 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, warnings: Warnings, stop
                 cluster_id: None,
                 state: "forming",
                 voters: 0,
+                members: 0,
+                is_stopping: false,
                 readiness: Err("the node is starting"),
             };
         };
@@ -46,6 +48,8 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, warnings: Warnings, stop
                 ClusterState::NoQuorum => "no_quorum",
             },
             voters: view.voters,
+            members: view.members,
+            is_stopping: stop.borrow().is_some(),
             readiness: match view.state {
                 _ if stop.borrow().is_some() => Err("the node is stopping"),
                 ClusterState::Forming => Err("the node has not joined a cluster yet"),

@@ -131,6 +131,7 @@ pub(crate) fn run(
         peer_address: advertised.to_string(),
         redis_address,
         tls_address: client_ports.tls_address,
+        sentinel: client_ports.sentinel_facts(&config, &advertised),
         unix_socket: client_ports.unix_socket.clone(),
         http_address,
         config_file,

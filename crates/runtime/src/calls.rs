@@ -97,7 +97,7 @@ impl Store {
     }
 
     /// This node and all that it is connected to.
-    pub(crate) fn reachable(&self) -> impl Iterator<Item = NodeId> + use<> {
+    pub fn reachable(&self) -> impl Iterator<Item = NodeId> + use<> {
         self.calls
             .connected()
             .into_iter()
@@ -105,7 +105,7 @@ impl Store {
     }
 
     /// Calls one node, which may be this one. Waits as long as the connection lasts; `None` once it is lost.
-    pub(crate) async fn call(self: Arc<Self>, node: NodeId, request: Vec<u8>) -> Option<Vec<u8>> {
+    pub async fn call(self: Arc<Self>, node: NodeId, request: Vec<u8>) -> Option<Vec<u8>> {
         if node == self.config().node {
             return Some(self.answer_call(&request).await);
         }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use base::{Db, NodeId, Timestamp};
 use coordinator::acl::DEFAULT;
 use coordinator::message::ClientAction;
+use coordinator::sentinel::Transport;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -20,6 +21,9 @@ pub(crate) struct Client {
     address: SocketAddr,
     local_address: SocketAddr,
     descriptor: i32,
+    is_encrypted: AtomicBool,
+    /// Whether it found this node by Sentinel discovery.
+    is_referred: AtomicBool,
     since: Timestamp,
     active: AtomicU64,
     db: AtomicU8,
@@ -103,6 +107,21 @@ impl Client {
     /// The number that the operating system knows its socket by.
     pub(crate) fn descriptor(&self) -> i32 {
         self.descriptor
+    }
+
+    pub(crate) fn note_encrypted(&self) {
+        self.is_encrypted.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_referred(&self) {
+        self.is_referred.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn transport(&self) -> Transport {
+        match self.is_encrypted.load(Ordering::Relaxed) {
+            true => Transport::Tls,
+            false => Transport::Plain,
+        }
     }
 
     pub(crate) fn since(&self) -> Timestamp {
@@ -222,6 +241,13 @@ impl Client {
             std::mem::swap(out, &mut pushes.bytes);
         } else {
             out.append(&mut pushes.bytes);
+        }
+    }
+
+    /// Resolves [`Client::pushed`] without a message.
+    pub(crate) fn wake_if_referred(&self) {
+        if self.is_referred.load(Ordering::Relaxed) {
+            self.pushed.notify_one();
         }
     }
 
@@ -352,6 +378,8 @@ impl Clients {
             address,
             local_address,
             descriptor,
+            is_encrypted: AtomicBool::new(false),
+            is_referred: AtomicBool::new(false),
             since: now,
             active: AtomicU64::new(now.millis()),
             db: AtomicU8::new(0),

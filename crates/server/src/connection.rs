@@ -42,6 +42,8 @@ const TURN_BYTES: usize = 64 << 10;
 /// So much of the commands that wait for their replies is kept as it came.
 const TAKEN_KEPT_BYTES: usize = 64 << 10;
 
+const CUT_OFF: &str = "the node is cut off, and its client uses Sentinel discovery";
+
 /// A connection on its way from one core to another.
 pub(crate) struct Moving {
     stream: Detached,
@@ -193,7 +195,9 @@ impl Serving<'_, '_, '_> {
                             // It goes back to where messages wait, and a burst is seldom followed by another.
                             output = Vec::new();
                         }
-                        continue;
+                        if !session.must_rediscover() {
+                            continue;
+                        }
                     }
                     Filled::End => {
                         return Ok(End::Closed("closed by the client or the server"));
@@ -229,6 +233,7 @@ impl Serving<'_, '_, '_> {
                     !self.input.is_empty()
                 }
                 Step::Wait { mut batch, timeout } => {
+                    let is_alone = !more && output.is_empty();
                     if !output.is_empty() && !self.send(&output).await? {
                         return Ok(End::Closed("closed by the server"));
                     }
@@ -240,6 +245,12 @@ impl Serving<'_, '_, '_> {
                         return Ok(End::Closed(
                             "the connection ended while the client was blocked",
                         ));
+                    }
+                    if session.must_rediscover() {
+                        if is_alone && coordinator::sentinel::may_go_unanswered(&mut batch) {
+                            return self.close_after(&[], CUT_OFF).await;
+                        }
+                        session.state.fence.raise_to_close();
                     }
                     session.has_waited();
                     (taken, output) = (Vec::new(), buffers.take());
@@ -291,13 +302,15 @@ impl Serving<'_, '_, '_> {
                 }
             };
             buffers.give(taken);
+            let is_leaving = !more && session.must_rediscover();
+            if is_leaving {
+                session.state.fence.raise_to_close();
+            }
             if !more && session.state.fence.is_raised() {
                 match Box::pin(self.hold(session, &mut output)).await? {
+                    Some(false) if is_leaving => return self.close_after(&output, CUT_OFF).await,
                     Some(has_input) => more = has_input,
-                    None => {
-                        self.send(&output).await?;
-                        return Ok(End::Closed("its pipeline was refused"));
-                    }
+                    None => return self.close_after(&output, "its pipeline was refused").await,
                 }
             }
             // Replies wait for those to come, so that all go out in one write, up to a bound.
@@ -308,6 +321,15 @@ impl Serving<'_, '_, '_> {
                 buffers.give(std::mem::take(&mut output));
             }
         }
+    }
+
+    /// Sends the last replies to a client that may still be sending. It would resend the commands whose replies it missed.
+    async fn close_after(&mut self, output: &[u8], why: &'static str) -> io::Result<End> {
+        if self.send(output).await? {
+            self.stream.close();
+            Box::pin(self.stream.linger()).await;
+        }
+        Ok(End::Closed(why))
     }
 
     /// Holds replies back until the refused pipeline has ended. Returns whether more of it has arrived, or `None` if the

@@ -128,6 +128,7 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
     if index == 0 {
         tokio::task::spawn_local(follow_load(server.clone()));
         tokio::task::spawn_local(look_after(server.clone()));
+        tokio::task::spawn_local(crate::sentinel::run(Arc::clone(server.shared())));
         tokio::task::spawn_local(runtime::repair_libraries(Rc::clone(&core)));
     }
     let core = CoreServer::new(core, &server, cores);

@@ -67,6 +67,7 @@ pub(crate) fn allows(full_name: &str) -> bool {
                 | "reset"
                 | "role"
                 | "select"
+                | "sentinel"
                 | "shutdown"
                 | "slowlog"
                 | "time"

@@ -84,6 +84,15 @@ impl PubSub {
         self.delivery.deliver(message)
     }
 
+    /// Delivers a rare event to some of its subscribers on this node, ahead of any backlog.
+    pub(crate) fn deliver_if(
+        &self,
+        message: Message<'_>,
+        is_wanted: impl Fn(Kind, &Client) -> bool,
+    ) {
+        self.delivery.deliver_if(message, is_wanted);
+    }
+
     /// The channels of that kind to which somebody listens on this node, those that match if there is a pattern.
     pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> BTreeSet<Vec<u8>> {
         let topics = self.delivery.topics();

@@ -35,6 +35,7 @@ use crate::placement::Placement;
 use crate::port::Accepted;
 use crate::pubsub::{PubSub, Publication};
 use crate::rate::Rate;
+use crate::sentinel::{Sentinel, SentinelFacts};
 use crate::session::{Asked, Session};
 use crate::settings::{Number, Settings};
 use crate::slowlog::SlowLog;
@@ -87,6 +88,8 @@ pub struct NodeFacts {
     pub peer_address: String,
     /// Where clients connect.
     pub redis_address: SocketAddr,
+    /// For Sentinel discovery.
+    pub sentinel: SentinelFacts,
     /// The TLS port. It equals `redis_address` if plaintext is off.
     pub tls_address: Option<SocketAddr>,
     /// The path of the Unix socket.
@@ -123,6 +126,10 @@ pub struct ClusterFacts {
     pub state: &'static str,
     /// The voters of the shard that has the fewest.
     pub voters: usize,
+    /// The number of nodes in the cluster map.
+    pub members: usize,
+    /// Whether this node is shutting down.
+    pub is_stopping: bool,
     /// Whether this node should get traffic, or why not.
     pub readiness: Result<(), &'static str>,
 }
@@ -162,6 +169,7 @@ pub(crate) struct Shared {
     links: Links,
     pub(crate) clients: Arc<Clients>,
     pub(crate) pubsub: Arc<PubSub>,
+    pub(crate) sentinel: Arc<Sentinel>,
     pub(crate) key_events: Arc<KeyEvents>,
     placement: Placement,
     stats: Vec<Arc<Stats>>,
@@ -204,9 +212,13 @@ impl Server {
         let pubsub = Arc::new(PubSub::new(config.pubsub_limit_bytes));
         let clients = Arc::new(Clients::of(facts.node_id));
         let (channels, known, told) = (pubsub.clone(), clients.clone(), Arc::downgrade(&store));
+        let sentinel = Arc::new(Sentinel::new(&facts, &store));
+        let discovery = Arc::clone(&sentinel);
         store.set_answerer(
             move |bytes| match (Message::decode(bytes), told.upgrade()) {
-                (Some(message), Some(store)) => answer(message, &channels, &known, &store),
+                (Some(message), Some(store)) => {
+                    answer(message, &channels, &known, &discovery, &store)
+                }
                 _ => Vec::new(),
             },
         );
@@ -227,6 +239,7 @@ impl Server {
             key_events: KeyEvents::of(&store, &pubsub, called, changes),
             clients,
             pubsub,
+            sentinel,
             placement: Placement::new(store.cores()),
             stats,
             stats_reset: Mutex::default(),
@@ -299,7 +312,13 @@ impl Server {
 }
 
 /// Handles a message of another node.
-fn answer(message: Message<'_>, pubsub: &PubSub, clients: &Clients, store: &Store) -> Vec<u8> {
+fn answer(
+    message: Message<'_>,
+    pubsub: &PubSub,
+    clients: &Clients,
+    sentinel: &Sentinel,
+    store: &Store,
+) -> Vec<u8> {
     match message {
         Message::Publish(all) => {
             message::encode_counts(all.into_iter().map(|one| pubsub.deliver(one)))
@@ -309,6 +328,14 @@ fn answer(message: Message<'_>, pubsub: &PubSub, clients: &Clients, store: &Stor
             message::encode_counts(names.iter().map(|name| pubsub.count(kind, name)))
         }
         Message::Client(action, id) => message::encode_done(clients.act_on(id, action)),
+        Message::Announce(announcement) => {
+            sentinel.discovery().receive(announcement);
+            Vec::new()
+        }
+        Message::Referral(host) => {
+            sentinel.expect_client(host);
+            message::encode_done(true)
+        }
         Message::Settings(encoded) => {
             if let Ok(settings) = keyspace::Settings::decode(encoded) {
                 store.hear_settings(settings);
@@ -539,6 +566,7 @@ impl CoreServer {
             },
             Asked::Export(_) => Reply::error("ERR SYNC needs a connection of its own"),
             Asked::Configure(change) => change.carry_out(self).await,
+            Asked::Sentinel(lookup) => lookup.carry_out(self).await,
             Asked::Save => crate::session_commands::save(self.core.store()).await,
             Asked::Shutdown(shutdown) => shutdown.carry_out(self.core.store()).await,
             Asked::Replicas(wait) => wait.carry_out(self.core.store()).await,
@@ -601,8 +629,10 @@ impl CoreServer {
         else {
             return self.refuse(stream, b"-ERR max number of clients reached\r\n", permit);
         };
-        let session = Session::new(Arc::clone(shared), client, Arc::clone(&self.stats));
+        let mut session = Session::new(Arc::clone(shared), client, Arc::clone(&self.stats));
+        session.detect_origin();
         if stream.is_encrypted() {
+            session.client().note_encrypted();
             tokio::task::spawn_local(Rc::clone(self).serve_tls(stream, number, session));
         } else {
             self.serve(Connection::new(stream, number, session));

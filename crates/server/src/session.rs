@@ -3,6 +3,7 @@
 
 mod counting;
 mod listening;
+mod sentinel;
 mod showing;
 mod transaction;
 
@@ -28,10 +29,12 @@ use crate::pubsub::{Publication, Query, Subscriptions};
 use crate::render::render;
 use crate::server::{CoreServer, Shared};
 use crate::session_commands::{
-    self, Configure, ReplicaWait, SessionCommand, Shutdown, SyncOptions, Tracked,
+    self, Configure, ReplicaWait, SentinelLookup, SessionCommand, Shutdown, SyncOptions, Tracked,
 };
 use crate::stats::{Calls, Counted, End, Seen, Stats};
 use crate::tracking::Told;
+
+use sentinel::Origin;
 
 /// With this much to send, replies go out before further commands are taken.
 const FLUSH_BYTES: usize = 256 << 10;
@@ -79,6 +82,8 @@ pub(crate) enum Asked {
     Configure(Configure),
     /// A replica of each shard. The connection streams the reply itself.
     Export(Export),
+    /// The node that Sentinel discovery names.
+    Sentinel(SentinelLookup),
     /// All nodes, for snapshots.
     Save,
     /// This node, to stop.
@@ -106,6 +111,9 @@ pub(crate) enum Silence {
 pub(crate) struct Session {
     pub(crate) state: coordinator::Session,
     pub(crate) protocol: Protocol,
+    origin: Origin,
+    /// Whether it has sent a data command or published.
+    uses_cluster: bool,
     /// Set by a command after whose reply the connection ends.
     pub(crate) closing: Option<&'static str>,
     /// Set by a command that others are to answer; its own reply is not shown.
@@ -212,6 +220,8 @@ impl Session {
         Session {
             state: coordinator::Session::new(&shared.users),
             protocol: Protocol::Resp2,
+            origin: Origin::InProcess,
+            uses_cluster: false,
             closing: None,
             asked: None,
             several: Vec::new(),
@@ -523,7 +533,10 @@ impl Session {
     ) -> Result<&'static Spec, Reply<'static>> {
         let checked = spec.check(args).and_then(|spec| {
             self.check_listening(spec)?;
-            self.state.access.check(spec, args)?;
+            match self.is_on_sentinel_port() {
+                true => self.check_on_sentinel_port(spec, args)?,
+                false => self.state.access.check(spec, args)?,
+            }
             if self.is_loading && !loading::allows(spec.name) {
                 self.state.fence.raise(loading::LOADING);
                 return Err(loading::LOADING);
@@ -547,6 +560,7 @@ impl Session {
         args: &[&[u8]],
         taking: &mut Taking<'_>,
     ) -> Outcome {
+        self.uses_cluster = true;
         let mark = Mark {
             consumed: taking.consumed,
             replied_bytes: taking.output.len(),

@@ -19,6 +19,7 @@ mod persistence;
 mod piccolo;
 mod pubsub;
 mod replicas;
+mod sentinel;
 mod slowlog;
 mod sync;
 #[cfg(test)]
@@ -41,6 +42,7 @@ pub(crate) use connection::selected;
 pub(crate) use info::full_info;
 pub(crate) use persistence::{Shutdown, save};
 pub(crate) use replicas::ReplicaWait;
+pub(crate) use sentinel::SentinelLookup;
 pub(crate) use sync::SyncOptions;
 
 /// The version of Redis whose behaviour clients may count on; they decide by it what to use.
@@ -72,6 +74,7 @@ const SUBJECTS: &[&[SessionCommand]] = &[
     node::COMMANDS,
     migrate::COMMANDS,
     replicas::COMMANDS,
+    sentinel::COMMANDS,
     sync::COMMANDS,
     operation::COMMANDS,
     persistence::COMMANDS,

@@ -92,7 +92,7 @@ impl Stream {
     }
 
     /// Closing with unread input would reset the connection, and the client might not see the last message.
-    async fn linger(&mut self) {
+    pub(crate) async fn linger(&mut self) {
         let drained = async {
             self.socket.shutdown().await?;
             tokio::io::copy(&mut self.socket, &mut tokio::io::sink()).await

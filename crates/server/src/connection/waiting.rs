@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use commands::Reply;
-use coordinator::Batch;
+use coordinator::{Batch, refusals};
 
 use super::Serving;
 use crate::clients::Client;
@@ -75,7 +75,15 @@ impl Serving<'_, '_, '_> {
         session: &Session,
     ) -> io::Result<bool> {
         let client = session.client();
-        let waiting = pin!(batch.wait(&*self.server.core, over(&client, timeout)));
+        let ended = async {
+            let reply = over(&client, timeout).await;
+            if session.must_rediscover() {
+                refusals::CUT_OFF
+            } else {
+                reply
+            }
+        };
+        let waiting = pin!(batch.wait(&*self.server.core, ended));
         Ok(self.block_on(waiting, session).await?.is_some())
     }
 
@@ -111,6 +119,9 @@ impl Serving<'_, '_, '_> {
                 Event::Answered => return Ok(outcome),
                 Event::Killed => return Ok(None),
                 Event::Pushes => {
+                    if session.must_rediscover() {
+                        client.unblock(false);
+                    }
                     let mut output = Vec::new();
                     client.take_pushes(&mut output);
                     if !self.send(&output).await? {

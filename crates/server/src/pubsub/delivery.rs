@@ -12,6 +12,7 @@ use resp::Protocol;
 use tracing::warn;
 
 use super::{Kind, Message, Topics};
+use crate::clients::Client;
 use crate::render::render;
 
 /// To more than this a message is handed out elsewhere, so many at a time: who begins or ceases to listen waits for
@@ -93,6 +94,22 @@ impl Delivery {
             self.leave(message);
         }
         reached
+    }
+
+    pub(super) fn deliver_if(
+        &self,
+        message: Message<'_>,
+        is_wanted: impl Fn(Kind, &Client) -> bool,
+    ) {
+        let topics = self.topics();
+        for (kind, name) in names_for(&topics, message) {
+            let frames = Frames::new(kind, name, message);
+            for client in topics.listeners_after(kind, name, 0) {
+                if is_wanted(kind, client) {
+                    client.push(|resp3| frames.of(resp3), self.limit_bytes);
+                }
+            }
+        }
     }
 
     /// Leaves a message to the thread.

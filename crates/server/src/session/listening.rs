@@ -26,6 +26,7 @@ impl Session {
 
     /// A message is to be handed out, with those that come right after it.
     pub(crate) fn publish(&mut self, sharded: bool, args: &[&[u8]]) -> Reply<'static> {
+        self.uses_cluster = true;
         self.publishing_bytes += args[1].len() + args[2].len();
         self.publications.push(Publication {
             sharded,

@@ -203,7 +203,9 @@ impl Session {
         !self.subscriptions.is_empty()
             || self.monitoring.is_some()
             || self.tracked.is_some()
-            // Another client may redirect what it is told.
+// It is woken when the node is cut off.
+|| self.origin == super::Origin::Referred
+// Another client may redirect what it is told.
             || self.protocol == Protocol::Resp3
     }
 

@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use base::Format;
 use commands::permission::Denied;
 use commands::{Categories, Flags, Reply, Spec};
 use coordinator::acl::{DEFAULT, Selector, User, setting_of};
@@ -222,11 +223,32 @@ fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
         rules: args[3..].iter().map(|rule| rule.to_vec()).collect(),
         all_channels: session.shared.settings.text_of("acl-pubsub-default") == "allchannels",
     };
+    // A format 1 node disables a user whose rules name a command that it does not know.
+    if session.shared.store().format() == Format::V1
+        && change.rules.iter().any(|rule| names_new_command(rule))
+    {
+        return refusal(
+            "ERR ACL rules cannot name a newer command while the cluster uses format 1; upgrade all nodes first",
+        );
+    }
     if let Err(refusal) = change.resolve(&session.shared.users) {
         return refusal;
     }
     session.asked = Some(Asked::Configure(Configure::of_user(change)));
     Reply::Ok
+}
+
+fn names_new_command(rule: &[u8]) -> bool {
+    const ADDED_IN_FORMAT_2: [&str; 3] = ["piccolo|health", "piccolo|verify", "sentinel"];
+    let rule = String::from_utf8_lossy(rule).to_ascii_lowercase();
+    let mut names = rule
+        .split(' ')
+        .filter_map(|word| word.trim_start_matches('(').strip_prefix(['+', '-']));
+    names.any(|name| {
+        ADDED_IN_FORMAT_2
+            .iter()
+            .any(|added| name.starts_with(added))
+    })
 }
 
 fn delete(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {

@@ -93,7 +93,7 @@ fn hello(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
     {
         return WRONG_PASSWORD;
     }
-    if !session.state.access.is_authenticated() {
+    if !session.state.access.is_authenticated() && !session.is_on_sentinel_port() {
         return refusal(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
              AUTH <user> <pass> option can be used to authenticate the client and select the RESP \
@@ -109,13 +109,17 @@ fn hello(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
         Protocol::Resp3 => 3,
     };
     let id = i64::try_from(session.client().id()).expect("no node sees 2^63 clients");
+    let (mode, role) = match session.is_on_sentinel_port() {
+        true => ("sentinel", "sentinel"),
+        false => ("standalone", "master"),
+    };
     Reply::Map(vec![
         (word("server"), word("redis")),
         (word("version"), word(REDIS_VERSION)),
         (word("proto"), Reply::Integer(version)),
         (word("id"), Reply::Integer(id)),
-        (word("mode"), word("standalone")),
-        (word("role"), word("master")),
+        (word("mode"), word(mode)),
+        (word("role"), word(role)),
         (word("modules"), Reply::Array(Vec::new())),
     ])
 }

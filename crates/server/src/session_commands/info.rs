@@ -5,6 +5,7 @@
 
 mod process;
 mod sections;
+mod sentinel;
 
 pub(super) use process::resident_bytes;
 
@@ -147,20 +148,25 @@ fn info(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
         };
         args[1..].iter().any(names) || section.default && args.len() == 1
     };
+    let sections = if session.is_on_sentinel_port() {
+        sentinel::SECTIONS
+    } else {
+        SECTIONS
+    };
     Reply::Verbatim {
         format: *b"txt",
-        text: text(&session.shared, wanted),
+        text: text(&session.shared, sections.iter().filter(wanted)),
     }
 }
 
 /// The text of all sections.
 pub(crate) fn full_info(shared: &Shared) -> String {
-    text(shared, |_| true)
+    text(shared, SECTIONS.iter())
 }
 
-fn text(shared: &Shared, wanted: impl Fn(&&Section) -> bool) -> String {
+fn text(shared: &Shared, sections: impl Iterator<Item = &'static Section>) -> String {
     let mut fields = Fields::default();
-    for section in SECTIONS.iter().filter(wanted) {
+    for section in sections {
         if !fields.0.is_empty() {
             fields.0.push_str("\r\n");
         }

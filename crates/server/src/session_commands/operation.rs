@@ -2,7 +2,7 @@
 
 use commands::{Categories, Flags, Reply, Spec};
 
-use super::argument::{is, refusal, word};
+use super::argument::{is, refusal};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
 use crate::server::CoreServer;
 use crate::session::Session;
@@ -32,13 +32,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Reports the role master with no replicas: every node accepts writes.",
             ..ADMINISTRATION
         },
-        run: |_, _, _| {
-            Reply::Array(vec![
-                word("master"),
-                Reply::Integer(0),
-                Reply::Array(Vec::new()),
-            ])
-        },
+        run: super::sentinel::role,
     },
     SessionCommand {
         spec: Spec {

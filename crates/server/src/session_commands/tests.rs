@@ -81,6 +81,7 @@ impl Node {
             peer_address: "127.0.0.1:19919".into(),
             redis_address: address(6379),
             tls_address: None,
+            sentinel: crate::SentinelFacts::default(),
             unix_socket: None,
             http_address: Some(address(8379)),
             config_file: String::new(),
@@ -109,6 +110,8 @@ impl Node {
                 cluster_id: (state.shards() > 0).then_some(ClusterId(0xdef)),
                 state: if state.shards() > 0 { "ok" } else { "forming" },
                 voters: 3,
+                members: 3,
+                is_stopping: false,
                 readiness: Ok(()),
             }),
             admin: Box::new(|request| {

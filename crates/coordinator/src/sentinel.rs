@@ -1,0 +1,187 @@
+//! The decisions behind Sentinel discovery: which node is named as master, when `+switch-master` is published, and when a node
+//! makes its clients rediscover (ADR 28).
+//!
+//! Every node accepts writes, so nodes need not agree: a wrong answer costs time, never data.
+
+mod announcement;
+mod referrals;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base::NodeId;
+use shard::Refusal;
+
+use crate::{Batch, refusals};
+
+pub use announcement::{Announcement, Endpoints, Health, Transport};
+pub use referrals::Referrals;
+
+/// A master that is not the leader is published only after this many election timeouts, so that a failover is one switch.
+const SETTLE_ELECTIONS: u32 = 4;
+
+/// What a node sees of its cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    /// It has loaded its data and is not stopping.
+    pub is_running: bool,
+    /// It reaches a quorum of every shard. An ordinary election does not change this.
+    pub has_quorum: bool,
+    /// The leader of each shard, where known.
+    pub leaders: Vec<Option<NodeId>>,
+    /// Itself and the nodes that it is connected to.
+    pub reachable: BTreeSet<NodeId>,
+    /// The number of nodes in the cluster map.
+    pub members: usize,
+}
+
+/// One node's knowledge. Times are monotonic.
+pub struct Discovery {
+    own: NodeId,
+    election: Duration,
+    /// The reachable nodes, this one included.
+    nodes: BTreeMap<NodeId, Announcement>,
+    leader: Option<NodeId>,
+    down_since: Option<Duration>,
+    /// By [`Transport`].
+    published: [Published; 2],
+}
+
+#[derive(Default)]
+struct Published {
+    master: Option<Announcement>,
+    outdated_since: Option<Duration>,
+}
+
+impl Discovery {
+    /// A node that does not serve yet.
+    pub fn new(
+        node: NodeId,
+        run_id: String,
+        endpoints: Endpoints,
+        election: Duration,
+    ) -> Discovery {
+        let own = Announcement {
+            node,
+            run_id,
+            endpoints,
+            health: Health::Down,
+        };
+        Discovery {
+            own: node,
+            election,
+            nodes: [(node, own)].into(),
+            leader: None,
+            down_since: None,
+            published: Default::default(),
+        }
+    }
+
+    /// This node.
+    pub fn own(&self) -> &Announcement {
+        &self.nodes[&self.own]
+    }
+
+    /// This node and the reachable ones that have announced themselves.
+    pub fn nodes(&self) -> impl Iterator<Item = &Announcement> {
+        self.nodes.values()
+    }
+
+    /// Records another node's announcement.
+    pub fn receive(&mut self, announcement: Announcement) {
+        if announcement.node != self.own {
+            self.nodes.insert(announcement.node, announcement);
+        }
+    }
+
+    /// Updates this node's health, and forgets unreachable nodes.
+    pub fn observe(&mut self, now: Duration, seen: &Observation) {
+        self.nodes
+            .retain(|node, _| *node == self.own || seen.reachable.contains(node));
+        self.leader = seen.leaders.first().copied().flatten();
+        let health = self.health(seen);
+        self.nodes
+            .entry(self.own)
+            .and_modify(|own| own.health = health);
+        self.down_since =
+            (seen.is_running && health == Health::Down).then(|| self.down_since.unwrap_or(now));
+    }
+
+    fn health(&self, seen: &Observation) -> Health {
+        let is_better =
+            |other: &Announcement| other.node != self.own && other.health == Health::Serving;
+        if !seen.is_running {
+            Health::Down
+        } else if seen.has_quorum {
+            Health::Serving
+        } else if 2 * seen.reachable.len() > seen.members
+            && seen.leaders.iter().any(Option::is_some)
+            && !self.nodes().any(is_better)
+        {
+            Health::Partial
+        } else {
+            Health::Down
+        }
+    }
+
+    /// Whether Sentinel clients should leave this node.
+    pub fn is_cut_off(&self, now: Duration) -> bool {
+        self.down_since
+            .is_some_and(|since| now >= since + self.election)
+    }
+
+    /// The node to name: among the healthiest, the leader of shard 0, else the last published master, else the lowest id.
+    pub fn master(&self, transport: Transport) -> Option<&Announcement> {
+        let last = self.published[transport as usize]
+            .master
+            .as_ref()
+            .map(|master| master.node);
+        self.nodes()
+            .filter(|it| it.serves(transport))
+            .max_by_key(|it| {
+                (
+                    it.health,
+                    Some(it.node) == self.leader,
+                    Some(it.node) == last,
+                    Reverse(it.node),
+                )
+            })
+    }
+
+    /// The old and the new master, once for each switch.
+    pub fn take_switch(
+        &mut self,
+        now: Duration,
+        transport: Transport,
+    ) -> Option<[Announcement; 2]> {
+        let master = self.master(transport).cloned();
+        let published = &mut self.published[transport as usize];
+        let since = published.outdated_since.take().unwrap_or(now);
+        let new = master?;
+        if published
+            .master
+            .as_ref()
+            .is_some_and(|old| old.endpoints == new.endpoints)
+        {
+            return None;
+        }
+        if Some(new.node) != self.leader && now < since + SETTLE_ELECTIONS * self.election {
+            published.outdated_since = Some(since);
+            return None;
+        }
+        Some([published.master.replace(new.clone())?, new])
+    }
+}
+
+/// Whether a cut-off node may close the connection instead of answering a batch that arrived alone. An error would stop a Celery
+/// worker, and resending a blocking command that had no effect is safe.
+pub fn may_go_unanswered(batch: &mut Batch) -> bool {
+    batch.blocks().is_some()
+        && (batch.refusal() == Some(Refusal::Unreachable)
+            || batch
+                .only_reply()
+                .is_some_and(|reply| *reply == refusals::CUT_OFF))
+}

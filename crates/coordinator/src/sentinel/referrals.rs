@@ -1,0 +1,57 @@
+//! Recognizes Sentinel clients. Their data connections look like any other, but follow a lookup from the same host.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+/// The longest time between a lookup and its connection; it allows for three lost SYNs.
+const WINDOW: Duration = Duration::from_secs(10);
+/// Beyond this, the host with the oldest lookup is forgotten.
+pub(super) const HOSTS_MAX: usize = 4096;
+
+/// The hosts that discovery has sent to this node, each with the monotonic time of its last lookup.
+pub struct Referrals {
+    hosts: BTreeMap<IpAddr, Duration>,
+    is_behind_nat: bool,
+}
+
+impl Referrals {
+    /// Behind NAT, nodes may see different addresses for one client, so all hosts count as one.
+    pub fn new(is_behind_nat: bool) -> Referrals {
+        Referrals {
+            hosts: BTreeMap::new(),
+            is_behind_nat,
+        }
+    }
+
+    /// A client on `host` is being given this node's address.
+    pub fn add(&mut self, host: IpAddr, now: Duration) {
+        self.hosts.insert(self.key(host), now);
+        if self.hosts.len() > HOSTS_MAX
+            && let Some((&oldest, _)) = self.hosts.iter().min_by_key(|(_, at)| **at)
+        {
+            self.hosts.remove(&oldest);
+        }
+    }
+
+    /// Whether a new connection from `host` belongs to a Sentinel client.
+    pub fn is_recent(&self, host: IpAddr, now: Duration) -> bool {
+        self.hosts
+            .get(&self.key(host))
+            .is_some_and(|at| now <= *at + WINDOW)
+    }
+
+    /// The same for a connection that sends `ROLE`, as a client does to verify an address that it has cached.
+    pub fn contains(&self, host: IpAddr) -> bool {
+        self.hosts.contains_key(&self.key(host))
+    }
+
+    fn key(&self, host: IpAddr) -> IpAddr {
+        let host = host.to_canonical();
+        if self.is_behind_nat || host.is_loopback() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            host
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Sessions on the Sentinel port, and those of clients that found this node by Sentinel discovery.
+
+use base::Clock;
+use commands::{Reply, Spec};
+use runtime::SystemClock;
+
+use super::Session;
+use crate::pubsub::Kind;
+
+/// Per connection on the Sentinel port, which needs no password.
+const SUBSCRIPTIONS_MAX: usize = 32;
+
+/// How a client came to this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// Without a connection.
+    InProcess,
+    /// By a configured address.
+    Direct,
+    /// By a Sentinel lookup.
+    Referred,
+    /// To `redis.sentinel_port`.
+    SentinelPort,
+}
+
+impl Session {
+    /// To be called before a connection's first command.
+    pub(crate) fn detect_origin(&mut self) {
+        let sentinel = &self.shared.sentinel;
+        let port = self.client.local_address().port();
+        if self
+            .shared
+            .facts
+            .sentinel
+            .endpoints
+            .sentinel
+            .contains(&Some(port))
+        {
+            self.origin = Origin::SentinelPort;
+            self.subscriptions = sentinel.events.subscriptions(self.client());
+        } else if sentinel
+            .referrals()
+            .is_recent(self.client.address().ip(), SystemClock.monotonic())
+        {
+            self.origin = Origin::Referred;
+            self.client.note_referred();
+        } else {
+            self.origin = Origin::Direct;
+        }
+    }
+
+    /// The client has sent `ROLE`.
+    pub(crate) fn note_role_check(&mut self) {
+        if self.origin == Origin::Direct
+            && self
+                .shared
+                .sentinel
+                .referrals()
+                .contains(self.client.address().ip())
+        {
+            self.origin = Origin::Referred;
+            self.client.note_referred();
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_on_sentinel_port(&self) -> bool {
+        self.origin == Origin::SentinelPort
+    }
+
+    /// Whether the connection is to be closed at the end of its pipeline. One that only monitors the node or accepts stale
+    /// reads stays.
+    #[inline]
+    pub(crate) fn must_rediscover(&self) -> bool {
+        self.origin == Origin::Referred
+            && self.shared.sentinel.is_cut_off()
+            && !self.state.stale
+            && (self.uses_cluster || !self.subscriptions.is_empty())
+    }
+
+    /// Replaces the ACL check on the Sentinel port.
+    #[cold]
+    pub(super) fn check_on_sentinel_port(
+        &self,
+        spec: &Spec,
+        args: &[&[u8]],
+    ) -> Result<(), Reply<'static>> {
+        match spec.name {
+            "subscribe" | "psubscribe"
+                if self.subscriptions.count(Kind::Channel) + args.len() - 1 > SUBSCRIPTIONS_MAX =>
+            {
+                Err(Reply::error(format_args!(
+                    "ERR the Sentinel port allows at most {SUBSCRIPTIONS_MAX} subscriptions per connection"
+                )))
+            }
+            "auth" | "client|getname" | "client|id" | "client|setinfo" | "client|setname"
+            | "hello" | "info" | "ping" | "psubscribe" | "punsubscribe" | "quit" | "role"
+            | "subscribe" | "unsubscribe" => Ok(()),
+            name if name.starts_with("sentinel|") => Ok(()),
+            name => Err(Reply::error(format_args!(
+                "ERR unknown command '{name}' on the Sentinel port; send it to the client port"
+            ))),
+        }
+    }
+}
