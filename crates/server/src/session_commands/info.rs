@@ -3,11 +3,9 @@
 //! Only what is true here is told: a field of Redis that this node has no figure for is left out
 //! rather than made up.
 
-mod process;
 mod sections;
 mod sentinel;
 
-pub(super) use process::resident_bytes;
 
 use commands::{Categories, Flags, Reply, Spec};
 

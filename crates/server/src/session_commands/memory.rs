@@ -109,7 +109,9 @@ fn stats(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
         .keyspace_metrics()
         .map(|keyspace| keyspace.keys.iter().sum::<usize>())
         .sum();
-    let resident = super::info::resident_bytes().unwrap_or(used);
+    let resident = platform::Process::current()
+        .resident_bytes()
+        .unwrap_or(used);
     let number = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let percent = |part: u64, whole: u64| Reply::Double(part as f64 / whole.max(1) as f64 * 100.0);
     Reply::Map(vec![
@@ -144,7 +146,9 @@ const MUCH_BYTES: u64 = 256 << 20;
 
 fn doctor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let (used, peak) = session.shared.memory_used();
-    let resident = super::info::resident_bytes().unwrap_or(used);
+    let resident = platform::Process::current()
+        .resident_bytes()
+        .unwrap_or(used);
     let mut text = String::new();
     if peak > used + used / 2 && peak - used > MUCH_BYTES {
         text.push_str(&format!(

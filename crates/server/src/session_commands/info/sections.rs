@@ -1,10 +1,10 @@
 //! What each section of INFO tells.
 
 use base::Db;
+use platform::Process;
 
 use super::super::REDIS_VERSION;
 use super::Fields;
-use super::process;
 use crate::placement::LOOK_EVERY;
 use crate::pubsub::Kind;
 use crate::server::Shared;
@@ -38,7 +38,7 @@ pub(super) fn server(shared: &Shared, fields: &mut Fields) {
     );
     fields.put("arch_bits", usize::BITS);
     fields.put("monotonic_clock", "POSIX clock_gettime");
-    fields.put("multiplexing_api", "epoll");
+    fields.put("multiplexing_api", platform::MULTIPLEXING_API);
     fields.put("process_id", std::process::id());
     fields.put("process_supervised", "no");
     fields.put("run_id", &facts.run_id);
@@ -72,7 +72,7 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     let (used, peak) = shared.memory_used();
     let startup = shared.memory_at_start();
     let data = used.saturating_sub(startup);
-    let resident = process::resident_bytes();
+    let resident = Process::current().resident_bytes();
     fields.put("used_memory", used);
     fields.put("used_memory_human", human(used));
     if let Some(resident) = resident {
@@ -92,7 +92,7 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
         let beside = i128::from(resident) - i128::from(used);
         fields.put("mem_fragmentation_bytes", beside);
     }
-    if let Some(total) = process::system_memory_bytes() {
+    if let Some(total) = platform::ram_bytes() {
         fields.put("total_system_memory", total);
         fields.put("total_system_memory_human", human(total));
     }
@@ -271,7 +271,7 @@ pub(super) fn replication(shared: &Shared, fields: &mut Fields) {
 }
 
 pub(super) fn cpu(_: &Shared, fields: &mut Fields) {
-    let Some(time) = process::cpu_time() else {
+    let Some(time) = Process::current().cpu_time() else {
         return;
     };
     for (name, seconds) in [
@@ -282,7 +282,7 @@ pub(super) fn cpu(_: &Shared, fields: &mut Fields) {
     ] {
         fields.put(name, format_args!("{seconds:.6}"));
     }
-    if let Some(time) = process::main_thread_time() {
+    if let Some(time) = Process::current().main_thread_time() {
         fields.put(
             "used_cpu_sys_main_thread",
             format_args!("{:.6}", time.system),
