@@ -15,10 +15,12 @@ mod entry;
 mod environment;
 mod files;
 mod keys;
+mod settings;
 mod source;
 mod spelling;
 mod values;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,6 +44,9 @@ pub(crate) struct Config {
     pub(crate) cluster: Cluster,
     pub(crate) transfer: Transfer,
     pub(crate) log: Log,
+    /// Initial values of cluster settings, in their stored form.
+    #[serde(skip)]
+    pub(crate) settings: BTreeMap<&'static str, String>,
 }
 
 /// Who this node is to people, and where its files are.

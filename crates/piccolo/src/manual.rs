@@ -21,5 +21,21 @@ pub(crate) fn print_completions(shell: Shell) -> anyhow::Result<()> {
 pub(crate) fn write_man_pages(directory: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(directory)
         .and_then(|()| clap_mangen::generate_to(Arguments::command(), directory))
+        .and_then(|()| fs::write(directory.join("piccolo.1"), main_page()?))
         .with_context(|| format!("cannot write man pages to {}", directory.display()))
+}
+
+/// The generator would reflow the tables at the end of `--help`, so they become sections here.
+fn main_page() -> io::Result<Vec<u8>> {
+    let command = Arguments::command().disable_help_subcommand(true);
+    let tables = command.get_after_long_help().cloned().unwrap_or_default();
+    let mut page = Vec::new();
+    clap_mangen::Man::new(command.after_help(None).after_long_help(None)).render(&mut page)?;
+    for line in tables.to_string().lines() {
+        match line.strip_suffix(':').filter(|_| !line.starts_with(' ')) {
+            Some(title) => writeln!(page, ".SH {}\n.nf", title.to_uppercase())?,
+            None => writeln!(page, "\\&{}", line.replace('\\', "\\e").replace('-', "\\-"))?,
+        }
+    }
+    Ok(page)
 }

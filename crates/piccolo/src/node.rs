@@ -180,7 +180,7 @@ pub(crate) fn run(
         let ticks = tokio::spawn(tick(Arc::clone(&store), config.cluster.heartbeat / 2));
         let steered = steering.run(peers.clone(), config.cluster.heartbeat);
         let outcome = tokio::select! {
-            outcome = live(&store, &helm, &client_ports, &admission, stop) => outcome,
+            outcome = live(&store, &server, &helm, &client_ports, &admission, stop) => outcome,
             reason = steered => Err(match reason {
                 SteeringError::Stopped(reason) => anyhow!("shutting down: {reason}"),
                 other => other.into(),
@@ -221,6 +221,7 @@ async fn note_stopping(mut stop: Stop, folder: Arc<DataDir>) {
 /// waits for the signal to stop. Then others take over what this node leads.
 async fn live(
     store: &Store,
+    server: &Server,
     helm: &Helm,
     ports: &ClientPorts,
     admission: &Admission,
@@ -237,6 +238,7 @@ async fn live(
         view.wait_for(|view| view.is_ready)
             .await
             .context("the cluster control task has stopped")?;
+        server.settings_initialized().await;
         anyhow::Ok(())
     };
     let mut ready = pin!(ready);
@@ -429,6 +431,7 @@ fn new_server(
         ),
         output_limit_bytes: config.redis.output_buffer_limit.bytes() as usize,
         pubsub_limit_bytes: config.redis.pubsub_buffer_limit.bytes() as usize,
+        initial_settings: server::InitialSettings::new(config.settings.clone()),
     };
     Server::new(settings, facts, Arc::clone(store), links)
 }

@@ -48,5 +48,6 @@ pub use open_files::allow_clients;
 pub use port::Port;
 pub use sentinel::SentinelFacts;
 pub use server::{ClusterFacts, Config, Links, NodeFacts, PeerFacts, Server};
+pub use settings::initial::{ClusterSetting, InitialSettings};
 pub use statistics::{Load, Statistics};
 pub use stats::Latencies;

@@ -130,6 +130,10 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
         tokio::task::spawn_local(look_after(server.clone()));
         tokio::task::spawn_local(crate::sentinel::run(Arc::clone(server.shared())));
         tokio::task::spawn_local(runtime::repair_libraries(Rc::clone(&core)));
+        tokio::task::spawn_local(crate::settings::initial::initialize(
+            Rc::clone(&core),
+            server.clone(),
+        ));
     }
     let core = CoreServer::new(core, &server, cores);
     // Aborted with this task, when the node stops.

@@ -15,7 +15,6 @@ use coordinator::message::{self, Message};
 use keyspace::Keyspace;
 use resp::Limits;
 use runtime::{Core, Store, SystemClock};
-use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::acl::{self, AclLog, CATALOG};
@@ -37,6 +36,7 @@ use crate::pubsub::{PubSub, Publication};
 use crate::rate::Rate;
 use crate::sentinel::{Sentinel, SentinelFacts};
 use crate::session::{Asked, Session};
+use crate::settings::initial::InitialSettings;
 use crate::settings::{Number, Settings};
 use crate::slowlog::SlowLog;
 use crate::stats::{Stats, Totals};
@@ -58,6 +58,8 @@ pub struct Config {
     pub output_limit_bytes: usize,
     /// The most bytes of published messages that wait for a connection; it is hung up on beyond.
     pub pubsub_limit_bytes: usize,
+    /// Values for the cluster settings that have none yet.
+    pub initial_settings: InitialSettings,
 }
 
 impl fmt::Debug for Config {
@@ -305,6 +307,11 @@ impl Server {
             .ok()
     }
 
+    /// Waits until the initial settings are stored, or the first attempt has failed.
+    pub async fn settings_initialized(&self) {
+        self.shared.config.initial_settings.attempted().await;
+    }
+
     /// The number of connected clients.
     pub fn connected(&self) -> usize {
         self.shared.clients.len()
@@ -364,8 +371,8 @@ impl Shared {
 
     /// The time to within some milliseconds, for little.
     pub(crate) fn about_now(&self) -> Timestamp {
-        let now = clock_gettime(ClockId::RealtimeCoarse);
-        Timestamp::from_millis(now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000)
+        let now = platform::coarse_unix_time();
+        Timestamp::from_millis(now.as_secs() * 1000 + u64::from(now.subsec_millis()))
     }
 
     pub(crate) fn peers(&self) -> Vec<PeerFacts> {
@@ -380,7 +387,11 @@ impl Shared {
         if self.loading.is_on() {
             return Err("the node is loading its data");
         }
-        self.cluster().readiness
+        self.cluster().readiness?;
+        match self.config.initial_settings.is_pending() {
+            true => Err("the node is storing its initial settings"),
+            false => Ok(()),
+        }
     }
 
     pub(crate) fn needs_password(&self) -> bool {

@@ -5,6 +5,7 @@
 //! stands ready as a number.
 
 mod form;
+pub(crate) mod initial;
 pub(crate) mod table;
 
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -147,6 +147,7 @@ fn other_format(text: &str) -> Option<String> {
     }
     let first = lines.flat_map(str::split_whitespace).next()?;
     let format = match first {
+        _ if first.starts_with("```") => "Markdown with a code fence",
         _ if first.starts_with('{') => "JSON",
         _ if first.ends_with(':') || first == "---" => "YAML",
         _ if first.starts_with("PICCOLO_") || first == "export" => "an environment file",

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use toml::{Table, Value};
 
 use super::spelling::Kind;
-use super::{Config, PEER_PORT, keys};
+use super::{Config, PEER_PORT, keys, settings};
 
 const NOT_EXPANDED: &str = "variables are not expanded";
 
@@ -74,15 +74,24 @@ impl Entry {
             value,
             place,
         };
-        let mut alone = Table::new();
-        entry.put_into(&mut alone, PEER_PORT);
-        let Err(error) = Config::deserialize(alone) else {
+        let Err(error) = entry.validate() else {
             return Ok(entry);
         };
         Err(match entry.has_variable() {
             true => entry.finding(format!("{NOT_EXPANDED}; set {} instead", variable(key))),
-            false => entry.finding(one_line(&error)),
+            false => entry.finding(error),
         })
+    }
+
+    fn validate(&self) -> Result<(), String> {
+        if let Some(setting) = settings::by_key(&self.key) {
+            return settings::parse(setting, &self.value).map(drop);
+        }
+        let mut alone = Table::new();
+        self.put_into(&mut alone, PEER_PORT);
+        Config::deserialize(alone)
+            .map(drop)
+            .map_err(|error| one_line(&error))
     }
 
     /// Parses the `KEY=VALUE` of `--set`. The value is TOML; if it is not, or has the wrong type, it
@@ -121,6 +130,12 @@ impl Entry {
     /// A warning if the value looks as if its author expected a shell to expand it.
     pub(super) fn unexpanded(&self) -> Option<Finding> {
         self.has_variable().then(|| self.finding(format!("{NOT_EXPANDED}, so the value is used literally; to take it from the environment, set {}", variable(&self.key))))
+    }
+
+    /// A warning if it is a setting that exists only for compatibility.
+    pub(super) fn without_effect(&self) -> Option<Finding> {
+        let reason = settings::by_key(&self.key)?.why_ignored()?;
+        Some(self.finding(format!("has no effect: {reason}")))
     }
 
     fn has_variable(&self) -> bool {

@@ -74,11 +74,11 @@ pub(super) fn read_secret(key: &str, entries: &mut Vec<Entry>) -> Result<Option<
     let bytes = read(Path::new(path), SECRET_BYTES_MAX)
         .map_err(|error| problem(&format!("cannot be read: {error}")))?;
     let text = str::from_utf8(&bytes).map_err(|_| problem("is not valid UTF-8"))?;
-    let secret = text.trim_matches(['\r', '\n']);
-    if secret.trim().is_empty() {
-        return Err(problem("is empty"));
-    }
-    if secret.contains(['\r', '\n']) {
+    let mut lines = text
+        .split(['\r', '\n'])
+        .filter(|line| !line.trim().is_empty());
+    let secret = lines.next().ok_or_else(|| problem("is empty"))?;
+    if lines.next().is_some() {
         return Err(problem("has several lines, expected only the secret"));
     }
     let warning = (secret != secret.trim())

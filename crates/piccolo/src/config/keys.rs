@@ -1,8 +1,9 @@
 //! The names of the configuration keys, and suggestions for a name that is not one of them.
 
+use super::settings;
 use super::spelling::Kind;
 
-/// Every key, in the order of the fields of `Config`.
+/// Every key outside `[settings]`, in the order of the fields of `Config`.
 pub(super) const KEYS: &[(&str, Kind)] = &[
     ("node.name", Kind::Text),
     ("node.data_dir", Kind::Path),
@@ -93,11 +94,13 @@ pub(super) fn kind(key: &str) -> Option<Kind> {
     KEYS.iter()
         .find(|(name, _)| *name == key)
         .map(|(_, kind)| *kind)
+        .or_else(|| settings::by_key(key).map(|_| Kind::Text))
 }
 
 pub(super) fn tables() -> Vec<&'static str> {
     let mut tables: Vec<&str> = names().map(|key| split(key).0).collect();
     tables.dedup();
+    tables.push(settings::TABLE);
     tables
 }
 
@@ -110,7 +113,9 @@ pub(super) fn split(key: &str) -> (&str, &str) {
 pub(super) fn synonym(directive: &str) -> Option<String> {
     let directive = directive.to_ascii_lowercase().replace('-', "_");
     let found = SYNONYMS.iter().find(|(name, _)| *name == directive);
-    found.map(|(_, key)| (*key).to_owned())
+    found
+        .map(|(_, key)| (*key).to_owned())
+        .or_else(|| settings::by_name(&directive).map(|setting| settings::key(setting.name())))
 }
 
 /// The key that was probably meant; `None` rather than a far-fetched one.
@@ -131,6 +136,7 @@ pub(super) fn suggestion(wanted: &str) -> Option<String> {
         .map(str::to_owned)
         .or_else(|| synonym(name))
         .or_else(elsewhere)
+        .or_else(|| settings::nearest(name))
 }
 
 /// The candidate whose `part` differs least from `wanted`, if a typo can explain the difference.
@@ -160,6 +166,9 @@ pub(super) fn unknown(key: &str) -> String {
         .filter(|(table, _)| *table == split(key).0);
     let siblings: Vec<&str> = siblings.map(|(_, name)| name).collect();
     let expected = match siblings.is_empty() {
+        true if split(key).0 == settings::TABLE => {
+            "the cluster settings in docs/configuration.md".to_owned()
+        }
         true => format!("the tables {}", tables().join(", ")),
         false => siblings.join(", "),
     };

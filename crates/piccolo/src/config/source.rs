@@ -1,5 +1,6 @@
 //! Merges the file, the environment and the `--set` options into one configuration.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use super::document::Document;
 use super::entry::{Entry, Finding, Place};
 use super::environment::{self, CLIENT_PASSWORD, Variables};
 use super::spelling::Kind;
-use super::{Config, PEER_PORT, contradictions, files};
+use super::{Config, PEER_PORT, contradictions, files, settings};
 
 /// The file that is read if it exists and no other is named.
 const DEFAULT_PATH: &str = "config.toml";
@@ -68,6 +69,7 @@ fn load_with(
     let mut entries = last_of_each_key(all)?;
 
     warnings.extend(entries.iter().filter_map(Entry::unexpanded));
+    warnings.extend(entries.iter().filter_map(Entry::without_effect));
     for entry in entries.iter_mut().filter(|entry| entry.kind == Kind::Path) {
         warnings.extend(files::expand_home(entry)?);
     }
@@ -120,11 +122,20 @@ fn last_of_each_key(all: Vec<Result<Entry, Finding>>) -> Result<Vec<Entry>, Conf
 }
 
 fn merge(entries: &[Entry], peer_port: u16) -> Config {
-    let mut table = toml::Table::new();
+    const CHECKED: &str = "each entry was validated";
+    let (mut table, mut settings) = (toml::Table::new(), BTreeMap::new());
     for entry in entries {
-        entry.put_into(&mut table, peer_port);
+        if let Some(setting) = settings::by_key(&entry.key) {
+            let value = settings::parse(setting, &entry.value).expect(CHECKED);
+            settings.insert(setting.name(), value);
+        } else {
+            entry.put_into(&mut table, peer_port);
+        }
     }
-    Config::deserialize(table).expect("each entry was deserialized on its own")
+    Config {
+        settings,
+        ..Config::deserialize(table).expect(CHECKED)
+    }
 }
 
 fn check(config: &Config, entries: &[Entry]) -> Result<(), ConfigError> {

@@ -62,7 +62,7 @@ impl Kind {
     }
 }
 
-fn boolean(value: &Value) -> Option<bool> {
+pub(super) fn boolean(value: &Value) -> Option<bool> {
     let text = value
         .as_str()
         .map_or_else(|| value.to_string(), str::to_ascii_lowercase);

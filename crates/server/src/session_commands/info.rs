@@ -6,7 +6,6 @@
 mod sections;
 mod sentinel;
 
-
 use commands::{Categories, Flags, Reply, Spec};
 
 use super::SessionCommand;

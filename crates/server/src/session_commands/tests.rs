@@ -68,6 +68,7 @@ impl Node {
             max_clients: 100,
             password: password.map(Into::into),
             protected: true,
+            initial_settings: crate::InitialSettings::default(),
             query_limit_bytes: 1 << 30,
             output_limit_bytes: 1 << 20,
             pubsub_limit_bytes: 1 << 16,

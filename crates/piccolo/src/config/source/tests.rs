@@ -39,7 +39,10 @@ fn an_empty_file_is_the_defaults() {
 #[test]
 fn every_key_that_the_structs_know_is_in_the_table_and_no_other() {
     let mut known = Vec::new();
-    for table in keys::tables() {
+    for table in keys::tables()
+        .into_iter()
+        .filter(|table| *table != settings::TABLE)
+    {
         let error = toml::from_str::<Config>(&format!("{table}.zzz = 1")).unwrap_err();
         let names = error.message().split_once("expected").unwrap().1;
         let names = names.split('`').skip(1).step_by(2);
@@ -91,7 +94,7 @@ fn a_wrong_value_is_told_with_its_place_and_what_is_expected() {
         ),
         (
             "[storage]\n\n  fsync = 'sometimes'",
-            "c.toml:3:11: storage.fsync: unknown variant `sometimes`, expected one of `always`, `everysec`, `never`",
+            "c.toml:3:11: storage.fsync: unknown variant `sometimes`, expected one of `always`, `everysec`, `never`, `no`",
         ),
         (
             "redis = 1",
@@ -390,6 +393,7 @@ fn errors_name_the_real_cause() {
             "[redis]\nrequirepass 31337",
             "`requirepass` is redis.password",
         ),
+        ("```toml\n[redis]\n```", "code fence"),
         ("redis:\n  password: 31337", "YAML"),
         ("{\"redis\": {}}", "JSON"),
         (

@@ -1,0 +1,159 @@
+//! Initial values of cluster settings, from a node's configuration.
+//!
+//! A node stores a value only if the cluster has none for that setting. The change is conditional on
+//! the version of the settings, so a node with stale settings never undoes a `CONFIG SET`.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use base::Format;
+use commands::{Reply, format1};
+use coordinator::settings::{Changes, change_at};
+use runtime::Core;
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::form::Form;
+use super::table::{self, SETTINGS, Setting};
+use crate::Server;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A cluster setting that can have an initial value: any but `requirepass`.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterSetting(&'static Setting);
+
+impl ClusterSetting {
+    /// All of them.
+    pub fn all() -> impl Iterator<Item = ClusterSetting> {
+        SETTINGS.iter().filter_map(ClusterSetting::of)
+    }
+
+    /// The one with this current or former name.
+    pub fn by_name(name: &str) -> Option<ClusterSetting> {
+        table::by_name(name.as_bytes()).and_then(ClusterSetting::of)
+    }
+
+    fn of(setting: &'static Setting) -> Option<ClusterSetting> {
+        (!matches!(setting.form, Form::Password)).then_some(ClusterSetting(setting))
+    }
+
+    /// Its current name.
+    pub fn name(self) -> &'static str {
+        self.0.name
+    }
+
+    /// Why it has no effect, if it exists only for compatibility.
+    pub fn why_ignored(self) -> Option<&'static str> {
+        (!self.0.in_force).then_some(self.0.note)
+    }
+
+    /// Whether its value is a number of bytes.
+    pub fn is_size(self) -> bool {
+        matches!(self.0.form, Form::Memory(..))
+    }
+
+    /// The value in its stored form.
+    ///
+    /// # Errors
+    /// Why `CONFIG SET` would refuse it.
+    pub fn parse(self, value: &str) -> Result<String, String> {
+        self.0.read(value.as_bytes())
+    }
+}
+
+/// The initial values of one node, and whether it has tried to store them.
+#[derive(Clone, Debug, Default)]
+pub struct InitialSettings {
+    values: BTreeMap<&'static str, String>,
+    is_pending: watch::Sender<bool>,
+}
+
+impl InitialSettings {
+    /// Names and values are those that [`ClusterSetting`] returns.
+    pub fn new(values: BTreeMap<&'static str, String>) -> InitialSettings {
+        InitialSettings {
+            is_pending: watch::Sender::new(!values.is_empty()),
+            values,
+        }
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        *self.is_pending.borrow()
+    }
+
+    pub(crate) async fn attempted(&self) {
+        // The sender is borrowed, so it cannot close.
+        drop(
+            self.is_pending
+                .subscribe()
+                .wait_for(|is_pending| !is_pending)
+                .await,
+        );
+    }
+
+    /// Stores the values that the cluster lacks.
+    ///
+    /// # Errors
+    /// Why some are still missing.
+    async fn store(&self, core: &Core) -> Result<(), String> {
+        let store = core.store();
+        loop {
+            let current = store.settings();
+            let missing = self
+                .values
+                .iter()
+                .filter(|(name, _)| current.get(name).is_none());
+            let (deferred, changes): (Changes, Changes) = missing
+                .map(|(&name, value)| (name.to_owned(), Some(value.clone().into_bytes())))
+                .partition(|(name, _)| {
+                    store.format() == Format::V1 && format1::fixed_setting(name).is_some()
+                });
+            if changes.is_empty() {
+                return deferred.first().map_or(Ok(()), |(name, _)| {
+                    Err(format!("{name} is fixed while the cluster uses format 1"))
+                });
+            }
+            match change_at(
+                core,
+                store.shards() as u32,
+                Some(current.version()),
+                &changes,
+            )
+            .await
+            {
+                None | Some(Reply::Ok) => {}
+                Some(Reply::Error(error)) => return Err(error.to_string()),
+                Some(other) => return Err(format!("unexpected reply {other:?}")),
+            }
+        }
+    }
+}
+
+/// Runs on one core until the cluster has a value for each initial setting.
+pub(crate) async fn initialize(core: Rc<Core>, server: Server) {
+    let shared = server.shared();
+    let initial = &shared.config.initial_settings;
+    while initial.is_pending() && shared.cluster().readiness.is_err() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    while let Err(error) = initial.store(&core).await {
+        // A full disk or a rolling upgrade must not keep the node from becoming ready.
+        if initial.is_pending.send_replace(false) {
+            warn!(error, "cannot store all of [settings] yet; retrying");
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    let current = core.store().settings();
+    for (name, configured) in &initial.values {
+        let stored = String::from_utf8_lossy(current.get(name).unwrap_or_default());
+        if stored != *configured {
+            warn!(
+                "settings.{name} is only an initial value, and the cluster already has {stored:?}; to change it, run CONFIG SET {name} {configured:?}"
+            );
+        }
+    }
+    initial.is_pending.send_replace(false);
+}
