@@ -1,0 +1,136 @@
+"""Configuration by environment and secret files, paths, strict ports and initial settings."""
+
+import socket
+
+import pytest
+
+from support.node import environment, options, run
+from support.resp import ReplyError
+from support.waiting import wait_until
+
+
+def check(directory, text="", **variables):
+    (directory / "config.toml").write_text(text)
+    return run("--check", cwd=directory, env=environment(**variables))
+
+
+def test_a_password_file_named_by_the_environment_overrides_the_configuration_file(make_node):
+    node = make_node()
+    (node.folder / "config.toml").write_text("redis.password = 'old'")
+    (node.folder / "password").write_bytes("\ufeffpäss word\r\n \r\n".encode())
+    with node.start(PICCOLO_REDIS_PASSWORD_FILE="password").connect() as client:
+        with pytest.raises(ReplyError, match="WRONGPASS"):
+            client.call("AUTH", "old")
+        assert client.call("AUTH", "päss word") == "OK"
+
+
+def test_a_secret_file_matches_the_same_secret_given_inline(make_node, tmp_path):
+    (tmp_path / "secret").write_text("0123456789abcdef\n")
+    first = make_node(discovery__secret="0123456789abcdef").start()
+    second = make_node(discovery__hosts=first.settings["discovery.hosts"], discovery__secret_file="~/secret")
+    assert second.start(HOME=str(tmp_path)).info()["cluster_id"] == first.info()["cluster_id"]
+
+
+@pytest.mark.parametrize(
+    "content, cause",
+    [
+        (None, "No such file"),
+        (b"\n", "is empty"),
+        (b"hunter2\nhunter3\n", "several lines"),
+        (b"hunter2\xff", "not valid UTF-8"),
+        ("hunter2".encode("utf-16"), "UTF-16"),
+        (b"hunter2", "at least 16"),
+    ],
+)
+def test_a_bad_secret_file_is_reported_without_its_content(tmp_path, content, cause):
+    if content:
+        (tmp_path / "secret").write_bytes(content)
+    result = check(tmp_path, "discovery.secret_file = 'secret'")
+    assert result.returncode == 2 and "config.toml:1:25" in result.stderr
+    assert cause in result.stderr and "hunter" not in result.stderr
+
+
+@pytest.mark.parametrize(
+    "name, meant",
+    [
+        ("PASSWORD", "REDIS_PASSWORD"),
+        ("REDIS_PASWORD", "REDIS_PASSWORD"),
+        ("PORT", "REDIS_BIND_PORT"),
+        ("MAXMEMORY", "SETTINGS_MAXMEMORY"),
+    ],
+)
+def test_a_variable_without_effect_is_a_warning(tmp_path, name, meant):
+    result = check(tmp_path, **{f"PICCOLO_{name}": "31337"})
+    assert result.returncode == 0 and f"warning: PICCOLO_{name}: " in result.stderr
+    assert f"PICCOLO_{meant}" in result.stderr and "31337" not in result.stderr
+
+
+def test_a_variable_reference_stays_literal_with_a_warning(make_node):
+    node = make_node(redis__password="${HUNTER}").start(HUNTER="2")
+    assert node.client().ping()
+    assert node.wait_for_text("variables are not expanded")["level"] == "WARN"
+    assert "HUNTER" not in node.log_text()
+
+
+def test_a_tilde_is_the_home_directory_unless_a_literal_one_holds_data(make_node, tmp_path):
+    home = tmp_path / "user"
+    node = make_node(node__data_dir="~/data").start(HOME=str(home))
+    node.client().set("city", "Oslo")
+    assert node.stop() == 0
+    assert not (node.folder / "~").exists()
+    home.rename(node.folder / "~")
+    assert node.start(HOME=str(home)).client().get("city") == "Oslo"
+    node.wait_for_text("a directory named `~`")
+    assert not home.exists()
+
+
+@pytest.mark.parametrize("key", ["discovery.bind_port", "redis.bind_port", "http.bind_port"])
+def test_strict_ports_fail_on_a_port_in_use(make_node, key):
+    node = make_node(node__strict_ports=True)
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        result = run(*options({**node.settings, key: other.getsockname()[1]}), cwd=node.folder)
+    assert result.returncode == 1 and "in use" in result.stderr and key in result.stderr, result.stderr
+
+
+def test_settings_are_initial_values(make_node):
+    node = make_node()
+    (node.folder / "config.toml").write_text("[settings]\nmaxmemory = '64Mi'\nlatency_tracking = false")
+    client = node.start(PICCOLO_SETTINGS_MAXMEMORY_POLICY="AllKeys-LRU").client()
+    expected = {"maxmemory": str(64 << 20), "maxmemory-policy": "allkeys-lru", "latency-tracking": "no"}
+    assert client.config_get(*expected) == expected
+    client.config_set("maxmemory", 0)
+    node.kill()
+    client = node.start("--set", "settings.timeout=600").client()
+    expected |= {"maxmemory": "0", "timeout": "600"}
+    assert client.config_get(*expected) == expected
+    assert node.wait_for_text("CONFIG SET maxmemory")["level"] == "WARN"
+
+
+def test_nodes_with_different_initial_settings_agree_on_one_value(make_cluster):
+    cluster = make_cluster(3, cluster__shards=2)
+    for number, node in enumerate(cluster.nodes, 1):
+        node.settings |= {"settings.timeout": 600 + number, "settings.script-max-steps": 5000}
+    cluster.start()
+
+    def values(name):
+        return {node.client().config_get(name)[name] for node in cluster.nodes}
+
+    wait_until(lambda: values("timeout") in ({"601"}, {"602"}, {"603"}), "one value wins", 60)
+    wait_until(lambda: values("script-max-steps") == {"5000"}, "a format 2 setting is applied", 60)
+
+
+@pytest.mark.parametrize(
+    "text, cause",
+    [
+        ("maxmemory = '1gb'", "did you mean `settings.maxmemory`"),
+        ("[redis]\nmaxmemory = '1gb'", "did you mean `settings.maxmemory`"),
+        ("maxmemory 1gb", "redis.conf"),
+        ("settings.maxmemroy = 1", "did you mean `settings.maxmemory`"),
+        ("settings.maxmemory-policy = 'lru'", "allkeys-lru"),
+        ("settings.requirepass = 'x'", "did you mean `redis.password`"),
+        ("settings.appendfsync = 'no'", "did you mean `storage.fsync`"),
+    ],
+)
+def test_a_misplaced_or_invalid_setting_is_explained(tmp_path, text, cause):
+    result = check(tmp_path, text)
+    assert result.returncode == 2 and cause in result.stderr, result.stderr
