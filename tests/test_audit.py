@@ -24,6 +24,8 @@ def test_actions_and_failed_logins_have_user_and_address_and_no_secret(make_node
             SET a b; CONFIG SET timeout 900 requirepass hunter2; CONFIG SET requirepas hunter2; PICCOLO NODE UNDRAIN n1;
             INFO; CONFIG GET port; CLIENT LIST; SLOWLOG GET; PICCOLO STATUS; KEYS *; FLUSHALL; MULTI; FLUSHDB; EXEC"""
         pipeline(connection, [line.strip() for line in script.split(";")])
+        connection.send(command("ACL", "SETUSER", "app on >hunter2"))
+        connection.reply()
     actions, logins = events(node, "admin command"), events(node, "login failed")
     assert [(event["user"], event["command"]) for event in actions] == [
         ("default", "ACL SETUSER ops" + " (redacted)" * 4),
@@ -32,6 +34,7 @@ def test_actions_and_failed_logins_have_user_and_address_and_no_secret(make_node
         ("ops", "PICCOLO NODE UNDRAIN n1"),
         ("ops", "FLUSHALL"),
         ("ops", "FLUSHDB"),
+        ("ops", "ACL SETUSER (redacted)"),
     ]
     assert [event["command"] for event in actions if event.get("queued")] == ["FLUSHDB"]
     assert [event["user"] for event in logins] == ["ops", "eve"]

@@ -74,6 +74,7 @@ def test_client_certificates(serve, ca, tmp_path, mode, expected):
             with suppress(ssl.SSLError, Closed, ConnectionError), connect(node.bound("tls"), context) as connection:
                 served.append(connection.call("ECHO", name).decode())
         assert served == expected.split()
+    assert ("serves clients without a certificate" in str(node.log())) == (mode == "required")
     if mode != "off":
         assert node.wait_for_text("not signed by a trusted CA")["address"].startswith("127.0.0.1:")
 
@@ -195,6 +196,14 @@ def test_protected_mode_holds_on_the_tls_port(make_cluster, network_of, ca):
             return connection.reply()
 
     assert str(wait_until(reply, "a reply")).startswith("DENIED")
+
+
+def test_an_http_port_that_bypasses_tls_is_a_warning(make_cluster, network_of, ca):
+    hosts = network_of(1)
+    (node,) = make_cluster(1, hosts=hosts, redis__tls_port=6380, redis__plaintext=False, **ca.root.settings).nodes
+    node.settings |= {"http.bind_host": hosts.address(0), "tls.client_auth": "required"}
+    node.spawn().wait_for_text("serves data unencrypted")
+    node.wait_for_text("serves data without a client certificate")
 
 
 def put(path, text):

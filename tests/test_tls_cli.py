@@ -67,6 +67,7 @@ def test_the_server_is_verified_and_errors_keep_passwords_secret(make_node, ca, 
         ([tls, "--cacert", "absent"], "absent: cannot read"),
         ([tls], "requires TLS"),
         ([f"rediss://:hunter2@{plain}"], "is this the TLS port?"),
+        ([f"rediss://127.0.0.1:{free_port()},{plain}"], "is this the TLS port?"),
         ([f"redis://:hunter2@{plain}", "--cacert", ca.cert], "write rediss://"),
         ([f"redis://me:hunter2@{plain}"], "WRONGPASS"),
         ([f"redis://me:hunter2@{plain}/3"], "does not select a database"),
@@ -81,8 +82,10 @@ def test_the_server_is_verified_and_errors_keep_passwords_secret(make_node, ca, 
 def test_import_reads_a_redis_over_tls(node, make_redis, ca, piccolo):
     own, port = ca.issue("both", usage="serverAuth,clientAuth"), free_port()
     files = ["--tls-cert-file", own.cert, "--tls-key-file", own.key, "--tls-ca-cert-file", ca.cert]
-    make_redis("--bind", "127.0.0.1", "--tls-port", str(port), *files).client().set("key", "value")
+    source = make_redis("--bind", "127.0.0.1", "--tls-port", str(port), *files)
+    source.client().set("key", "value")
     words = ["import", f"rediss://127.0.0.1:{port}", "-u", "{}:{}".format(*node.redis_address)]
     assert "not signed by a trusted CA" in piccolo(*words, code=1)
     piccolo(*words, "--source-cacert", ca.cert, "--source-cert", own.cert, "--source-key", own.key)
     assert node.client().get("key") == "value"
+    piccolo("import", f"redis://name@127.0.0.1:{source.port}", *words[2:])

@@ -72,9 +72,14 @@ impl ConnectionArgs {
         url.user = self.user.clone().or(url.user);
         url.password = self.password.clone().or(url.password);
         let options = self.tls_options();
-        let is_implied = url
-            .scheme
-            .map_or(is_set(options), |scheme| scheme == Scheme::Rediss);
+        // A fallback address must not get the password in plaintext.
+        let has_rediss = self
+            .address
+            .iter()
+            .any(|text| text.trim().starts_with("rediss://"));
+        let is_implied = url.scheme.map_or(has_rediss || is_set(options), |scheme| {
+            scheme == Scheme::Rediss
+        });
         let tls = (self.tls || is_implied).then(|| tls::Client::new(options));
         Ok(Endpoint {
             url,
@@ -112,7 +117,9 @@ pub(crate) struct SourceTlsArgs {
 }
 
 impl SourceTlsArgs {
-    pub(crate) fn endpoint(&self, url: Url) -> Result<Endpoint> {
+    pub(crate) fn endpoint(&self, mut url: Url) -> Result<Endpoint> {
+        // As released: a source without a password gets no AUTH.
+        url.user.take_if(|_| url.password.is_none());
         let options = ClientOptions {
             ca_file: self.source_cacert.as_deref(),
             identity: self.source_cert.as_deref().zip(self.source_key.as_deref()),

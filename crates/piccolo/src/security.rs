@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use tls::{Certificates, ClientAuth};
 use tracing::warn;
 
-use crate::config::{Config, TlsMode};
+use crate::config::{Config, Host, TlsMode};
 
 /// Reads and validates the certificates, if any are configured.
 ///
@@ -47,7 +47,7 @@ pub(crate) fn peer_tls(config: &Config, certificates: Option<&Certificates>) -> 
 /// The `warnings` of `PICCOLO STATUS`. They are about the node that answers.
 #[derive(Clone)]
 pub(crate) struct Warnings {
-    open_peer_port: Option<String>,
+    of_config: Vec<String>,
     certificates: Option<Certificates>,
 }
 
@@ -66,18 +66,20 @@ impl Warnings {
                  discovery.tls = \"required\""
             )
         });
-        if let Some(warning) = &open_peer_port {
-            warn!(address = %peer, "{warning}");
+        let mut of_config = Vec::from_iter(open_peer_port);
+        of_config.extend(tls_gaps(config).map(str::to_owned));
+        for warning in &of_config {
+            warn!("{warning}");
         }
         Warnings {
-            open_peer_port,
+            of_config,
             certificates,
         }
     }
 
     /// Adds them to a status in JSON.
     pub(crate) fn add_to(&self, status: &str) -> String {
-        let mut warnings = Vec::from_iter(self.open_peer_port.as_deref());
+        let mut warnings = Vec::from_iter(self.of_config.iter().map(String::as_str));
         if self
             .certificates
             .as_ref()
@@ -89,4 +91,30 @@ impl Warnings {
         status["warnings"] = warnings.into();
         status.to_string()
     }
+}
+
+/// The ways around a requirement of TLS or of client certificates.
+fn tls_gaps(config: &Config) -> impl Iterator<Item = &'static str> {
+    let is_http_open = config.http.enabled
+        && match &config.http.bind_host {
+            Host::Ip(ip) => !ip.is_loopback(),
+            Host::Name(name) => name != "localhost",
+        };
+    let needs_certificates = config.tls.client_auth == TlsMode::Required;
+    let gaps = [
+        (
+            needs_certificates && config.redis.plaintext,
+            "redis.bind_port serves clients without a certificate, despite tls.client_auth: use redis.tls_port and set redis.plaintext = false",
+        ),
+        (
+            needs_certificates && is_http_open,
+            "the HTTP port serves data without a client certificate, despite tls.client_auth: bind it to loopback or disable it",
+        ),
+        (
+            !config.redis.plaintext && is_http_open && !config.http.tls,
+            "the HTTP port serves data unencrypted, despite redis.plaintext = false: set http.tls = true",
+        ),
+    ];
+    gaps.into_iter()
+        .filter_map(|(applies, text)| applies.then_some(text))
 }

@@ -139,7 +139,9 @@ fn line(spec: &Spec, args: &[&[u8]]) -> String {
     let shown = redacted(args)
         .enumerate()
         .map(|(place, arg)| match (spec.name, place) {
-            ("acl|setuser", 2) if !args[2].starts_with(b">") => args[2],
+            ("acl|setuser", 2) if !args[2].iter().any(|byte| b"<>#! \t\r\n".contains(byte)) => {
+                args[2]
+            }
             // After a misspelled name or a missing value, any word may be a password.
             ("config|set", 2..)
                 if !args[2..=place]
