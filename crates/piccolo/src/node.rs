@@ -249,7 +249,7 @@ async fn live(
                 outcome?;
                 is_ready = true;
                 admission.open();
-                systemd::notify(State::Ready);
+                tokio::spawn(systemd::notify_when_ready(server.clone()));
                 info!("ready to serve: {}", ports.redis_cli());
             }
             () = &mut patience, if !has_waited => {

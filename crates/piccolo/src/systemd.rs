@@ -5,10 +5,13 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
+use server::Server;
 use tracing::warn;
 
 /// A service manager that does not read must not stall the node for longer than this.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const SOCKET: &str = "NOTIFY_SOCKET";
 
 #[derive(Clone, Copy)]
 pub(crate) enum State {
@@ -20,7 +23,7 @@ pub(crate) enum State {
 
 /// Does nothing unless `NOTIFY_SOCKET` is set.
 pub(crate) fn notify(state: State) {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else {
+    let Some(socket) = std::env::var_os(SOCKET) else {
         return;
     };
     let message = match state {
@@ -32,6 +35,14 @@ pub(crate) fn notify(state: State) {
     if let Err(error) = send(&socket, message) {
         warn!(%error, ?socket, "cannot notify the service manager");
     }
+}
+
+/// Reports readiness when `/readyz` does: a restarted node votes before it has caught up.
+pub(crate) async fn notify_when_ready(server: Server) {
+    while std::env::var_os(SOCKET).is_some() && server.readiness().is_err() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    notify(State::Ready);
 }
 
 fn send(name: &OsStr, message: &str) -> io::Result<usize> {

@@ -43,13 +43,28 @@ pub(super) fn entries(
                 warnings.extend(unknown(&rest, &key).map(|message| place.finding(message)))
             }
             (_, None) => entries.push(Err(place.finding("the value is not valid UTF-8"))),
-            // Templates leave unused variables empty. An empty secret is an error instead: ignoring
-            // it would start the node unprotected.
-            (Some(kind), Some("")) if kind != Kind::Secret => {}
+            (_, Some("")) if is_essential(&key, variables) => entries.push(Err(
+                place.finding("the value is empty; set one or remove the variable")
+            )),
+            // Templates leave unused variables empty.
+            (_, Some("")) => {}
             (_, Some(value)) => entries.push(Entry::new(&key, value.into(), place)),
         }
     }
     entries
+}
+
+/// Whether ignoring the key could start the node unprotected, or as a cluster of its own.
+fn is_essential(key: &str, variables: &Variables) -> bool {
+    let key = key.trim_end_matches("_file");
+    let is_empty = |key: &str| {
+        variables
+            .get(&OsString::from(variable(key)))
+            .is_none_or(|value| value.is_empty())
+    };
+    matches!(keys::kind(key), Some(Kind::Secret | Kind::Peers))
+        && is_empty(key)
+        && is_empty(&format!("{key}_file"))
 }
 
 /// Whether Kubernetes injected it for a service. One named `piccolo-redis-tls` even yields the

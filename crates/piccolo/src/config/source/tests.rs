@@ -326,6 +326,7 @@ fn the_environment_ranks_between_the_file_and_options() {
         "PICCOLO_REDIS_BIND_PORT=2",
         "PICCOLO_REDIS_MAX_CLIENTS=2",
         "PICCOLO_REDIS_SENTINEL_PORT=",
+        "PICCOLO_REDIS_PASSWORD_FILE=",
         "PICCOLO_REDIS_PASSWORD=['0x1f'] ",
         "PICCOLO_HTTP_ALLOWED_HOSTS=a,b",
     ];
@@ -342,6 +343,8 @@ fn the_environment_ranks_between_the_file_and_options() {
         "PICCOLO_CLUSTER_SHARDS=0",
         "PICCOLO_HTTP_TLS=maybe",
         "PICCOLO_REDIS_PASSWORD=",
+        "PICCOLO_DISCOVERY_SECRET_FILE=",
+        "PICCOLO_DISCOVERY_HOSTS=",
     ] {
         let error = read_with("", &[variable], &[]).unwrap_err();
         assert_eq!(error.split(':').next(), variable.split('=').next());
