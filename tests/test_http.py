@@ -2,7 +2,7 @@
 
 import socket
 import subprocess
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 import upstash_redis
@@ -49,6 +49,7 @@ def test_commands_come_in_the_path_the_query_or_the_body(node):
     assert fetch(node, "/set/n/1", piccolo_database="16").status == 400
     assert fetch(node, "/set/n/1", method="HEAD").status == 405
     assert result(node, "/exists/n") == 0
+    assert result(node, "/hset/h?a=&b=") == 2
     refused = fetch(node, "/get/l")
     assert refused.status == 400 and refused.json["error"].startswith("WRONGTYPE")
 
@@ -157,6 +158,24 @@ def test_invalid_and_oversized_requests_run_nothing(node):
     assert result(node, "/dbsize") == 0
     assert result(node, "/set/a", bytes(16 << 20)) == "OK"
     assert "exceed 64 MiB" in fetch(node, "/pipeline", [["GET", "a"]] * 1000).json["error"]
+
+
+def test_unread_responses_share_a_limit(node):
+    node.connect().call("SETRANGE", "a", 50 << 20, "x")
+    with ExitStack() as stack:
+        unread = (send(node, "/get/a", upstash_response_format="resp2") for _ in range(3))
+        assert [stack.enter_context(closing(each)).getresponse().status for each in unread] == [200, 200, 500]
+        assert result(node, "/ping") == "PONG"
+    wait_until(lambda: fetch(node, "/get/a", upstash_response_format="resp2").status == 200, "the memory is free", 60)
+
+
+def test_idle_connections_leave_some_for_probes(make_node):
+    node = make_node()
+    node.enter = ["sh", "-c", 'ulimit -n 1024 && exec "$@"', "sh"]
+    node.start()
+    with ExitStack() as stack:
+        responses = [stack.enter_context(closing(send(node, "/livez"))).getresponse() for _ in range(30)]
+        assert [response.will_close for response in responses] == [False] * 24 + [True] * 6
 
 
 def test_a_client_that_disconnects_while_blocked_takes_nothing(node):

@@ -3,13 +3,14 @@
 import json
 import socket
 
-from support.node import free_port, run
+from support.node import environment, free_port, run
 from support.waiting import wait_until
 from support.web import fetch, wait_for_probe
 
 
 def health(node, *options):
-    return run("health", "--address", "{}:{}".format(*node.redis_address), *options, cwd=node.folder)
+    env = environment(PICCOLO_PASSWORD="outdated")
+    return run("health", "--address", "{}:{}".format(*node.redis_address), *options, cwd=node.folder, env=env)
 
 
 def probes(node):
@@ -19,7 +20,8 @@ def probes(node):
 
 
 def test_readiness_needs_a_cluster_and_a_quorum_but_not_every_node(make_cluster):
-    cluster = make_cluster(3, redis__password="secret")
+    # Elections may take four timeouts before a node stops being ready.
+    cluster = make_cluster(3, redis__password="secret", cluster__election_ms=1500)
     wait_for_probe(cluster.nodes[0].spawn(), "has not joined")
     assert probes(cluster.nodes[0]) == (200, 503, 3)
     for node in cluster.nodes[1:]:
@@ -79,8 +81,9 @@ def test_a_taken_port_is_skipped_unless_ports_are_strict(make_node):
         assert strict.wait() == 1 and "http.bind_port" in strict.log_text()
 
 
-def test_health_works_without_http(make_node):
+def test_health_works_without_http_and_without_the_default_user(make_node):
     node = make_node(http__enabled=False).start()
     assert node.info()["http_address"] == ""
     assert not any(event.get("listener") == "http" for event in node.log())
+    node.connect().call("ACL", "SETUSER", "default", "off", "-@all")
     wait_until(lambda: health(node).stdout == "ready\n", "piccolo health succeeds")

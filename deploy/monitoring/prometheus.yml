@@ -12,5 +12,6 @@ scrape_configs:
     basic_auth:
       username: prometheus
       password_file: piccolo-password
+    # A DNS name must be the node's advertised host, or in http.allowed_hosts.
     static_configs:
       - targets: ["10.0.0.1:8379", "10.0.0.2:8379", "10.0.0.3:8379"]

@@ -74,6 +74,14 @@ impl Target {
         })
     }
 
+    /// The same servers, without logging in.
+    pub(crate) fn anonymous(mut self) -> Target {
+        for endpoint in &mut self.endpoints {
+            (endpoint.url.user, endpoint.url.password) = (None, None);
+        }
+        self
+    }
+
     /// The same node, apart from its cluster: nobody else is asked about what is read there.
     pub(crate) fn alone(self) -> Target {
         Target {

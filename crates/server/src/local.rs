@@ -186,13 +186,18 @@ async fn serve(mut session: Session, login: Login, core: &CoreServer) {
         outbox,
     };
     loop {
+        // Anything sent to another client would pass for the reply to its next call.
+        let is_listening = client.monitors() || client.subscriptions() != [0; 3];
         let output = tokio::select! {
             biased;
             () = link.closed() => return,
             Some((input, limits)) = inbox.recv() => run(&mut session, &input, limits, &link, core).await,
-            () = client.pushed() => {
+            () = client.pushed(), if is_listening => {
                 let mut messages = Vec::new();
                 client.take_pushes(&mut messages);
+                if messages.is_empty() {
+                    continue;
+                }
                 Ok(messages)
             }
         };

@@ -7,7 +7,7 @@ import { bytes, clock } from './format.js';
 /** @typedef {{ title: string, unit: string, format: import('./format.js').Format, series: Record<string, string> }} Spec */
 
 const MARGIN = { left: 62, right: 6, top: 10, bottom: 24 };
-const TIME_LABEL_WIDTH = 80;
+const TIME_LABEL_WIDTH = 68;
 const TIME_STEPS_SECONDS = [15, 30, 60, 120, 300, 600, 1200, 1800];
 
 /**

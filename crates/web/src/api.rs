@@ -7,13 +7,13 @@ mod request;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, HttpBody};
+use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use http_body_util::BodyExt;
 use server::{CallLimits, LocalClient};
-use tokio::sync::SemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
 use tokio::time::timeout;
 
 use self::reply::Encoding;
@@ -25,6 +25,8 @@ const BODY_BYTES: usize = 16 << 20;
 pub(crate) const ALL_BODIES_BYTES: usize = 4 * BODY_BYTES;
 /// This much of a refused body is still read, because most clients see no response until they have sent all.
 const DISCARDED_BYTES: usize = 8 * BODY_BYTES;
+const LARGE_REPLY_BYTES: usize = 32 << 10;
+pub(crate) const ALL_REPLIES_BYTES: usize = 128 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(50);
 /// Blocking commands time out well before the call does, so that no popped element is lost.
@@ -66,12 +68,57 @@ pub(crate) async fn serve(
         call(&mut client, &[b"MULTI"]).await?;
     }
     let replies = run(&mut client, resp).await?;
-    match kind {
-        Kind::Single => reply::single(replies, encoding),
-        Kind::Pipeline => reply::pipeline(replies, encoding),
-        Kind::Transaction => reply::transaction(&replies, encoding),
-        Kind::Subscription => events::stream(client, &replies, slot),
+    let encode: fn(Vec<u8>, Encoding) -> Result<Response, Failure> = match kind {
+        Kind::Single => reply::single,
+        Kind::Pipeline => reply::pipeline,
+        Kind::Transaction => |replies, encoding| reply::transaction(&replies, encoding),
+        Kind::Subscription => return events::stream(client, &replies, slot),
+    };
+    if replies.len() < LARGE_REPLY_BYTES {
+        return encode(replies, encoding);
     }
+    let share = reserve_reply(&app, replies.len())?;
+    // On another thread, so that probes do not wait.
+    let encoded = tokio::task::spawn_blocking(move || {
+        let _share = share;
+        encode(replies, encoding)
+    });
+    let (head, body) = encoded
+        .await
+        .expect("a panic ends the process")?
+        .into_parts();
+    let bytes = body.collect().await.expect("it is in memory").to_bytes();
+    let unsent = Unsent {
+        _share: reserve_reply(&app, bytes.len())?,
+        bytes,
+    };
+    Ok(Response::from_parts(
+        head,
+        Body::from(Bytes::from_owner(unsent)),
+    ))
+}
+
+/// A response body that keeps its share of [`ALL_REPLIES_BYTES`] until it is written.
+struct Unsent {
+    bytes: Bytes,
+    _share: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+fn reserve_reply(app: &App, bytes: usize) -> Result<OwnedSemaphorePermit, Failure> {
+    let share = Arc::clone(&app.reply_bytes)
+        .try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
+    share.map_err(|_| {
+        Failure::new(format!(
+            "UNCERTAIN the request ran, but unsent responses would exceed {} MiB",
+            ALL_REPLIES_BYTES >> 20
+        ))
+    })
 }
 
 /// Runs a command whose reply matters only if it is an error.

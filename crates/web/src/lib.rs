@@ -57,6 +57,8 @@ struct App {
     requests: Arc<Semaphore>,
     /// One permit per byte of the request bodies in memory.
     body_bytes: Semaphore,
+    /// The same for large replies, until they are sent.
+    reply_bytes: Arc<Semaphore>,
     responses: metrics::Responses,
     history: history::History,
 }
@@ -75,7 +77,7 @@ pub fn start(listener: TcpListener, config: Config, server: Server) -> io::Resul
     );
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .thread_name("http-metrics")
+        .thread_name("http-worker")
         .max_blocking_threads(1)
         .build()?;
     let listener = {
@@ -85,6 +87,7 @@ pub fn start(listener: TcpListener, config: Config, server: Server) -> io::Resul
     let app = Arc::new(App {
         requests: Arc::new(Semaphore::new(config.max_connections * 3 / 4)),
         body_bytes: Semaphore::new(api::ALL_BODIES_BYTES),
+        reply_bytes: Arc::new(Semaphore::new(api::ALL_REPLIES_BYTES)),
         responses: metrics::Responses::default(),
         history: history::History::default(),
         config,

@@ -22,6 +22,8 @@ use crate::App;
 const HEAD_BYTES: usize = 64 << 10;
 /// How long a client may take to send the next request's head, or to accept more of a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The last quarter of the connections get this long for a single request, so that idle ones cannot lock probes out.
+const CROWDED_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after a failed accept, such as for too many open files.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
@@ -48,9 +50,10 @@ pub(crate) async fn run(listener: TcpListener, routes: Router, app: Arc<App>) {
                 continue;
             }
         };
+        let is_crowded = slots.available_permits() < app.config.max_connections / 4;
         let (routes, app) = (routes.clone(), Arc::clone(&app));
         tokio::spawn(async move {
-            if let Err(error) = serve(stream, routes, &app).await {
+            if let Err(error) = serve(stream, routes, &app, is_crowded).await {
                 debug!(%address, %error, "HTTP connection failed");
             }
             drop(slot);
@@ -62,6 +65,7 @@ async fn serve(
     stream: TcpStream,
     routes: Router,
     app: &App,
+    is_crowded: bool,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     stream.set_nodelay(true)?;
     let addresses = Addresses {
@@ -85,7 +89,14 @@ async fn serve(
     });
     http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(IDLE_TIMEOUT)
+        .keep_alive(!is_crowded)
+        .header_read_timeout(if is_crowded {
+            CROWDED_TIMEOUT
+        } else {
+            IDLE_TIMEOUT
+        })
+        // Bodies are then queued rather than copied, so they count as unsent until they are written.
+        .writev(true)
         .max_buf_size(HEAD_BYTES)
         .serve_connection(TokioIo::new(stream), service)
         .await?;

@@ -14,7 +14,8 @@ use crate::control::{self, Control};
 /// # Errors
 /// The node cannot be reached, or does not know the command.
 pub fn health(node: &NodeToAsk) -> Result<Ended> {
-    let target = node.target()?;
+    // An outdated password must not make a healthy node look dead.
+    let target = node.target()?.anonymous();
     let reason = match Control::connect(&target)?.exchange(&[b"PICCOLO", b"HEALTH"])? {
         Value::Simple(_) => None,
         Value::Error(text) => match text.split_once(' ') {

@@ -31,7 +31,7 @@ export async function pollHistory() {
 /** @returns {import('../dom.js').View} */
 export function metrics() {
   const charts = Object.values(CHARTS).map((spec) => new Chart(spec));
-  const minutes = select('Time range', [['2', 'Last 2 minutes'], ['10', 'Last 10 minutes'], ['60', 'Last hour']], '10');
+  const minutes = select('Time range', [['2', 'Last 2 minutes'], ['10', 'Last 10 minutes'], ['60', 'Last hour']]);
   const draw = () => charts.forEach((chart) => chart.show(samples, Number(minutes.value) * 60_000));
   minutes.onchange = draw;
   return {

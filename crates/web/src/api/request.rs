@@ -142,8 +142,8 @@ fn from_url<'a>(path: &'a str, body: &'a [u8], query: Option<&str>) -> Vec<Argum
     let query = query.unwrap_or_default().replace('+', " ");
     let words = query
         .split('&')
-        .flat_map(|pair| pair.splitn(2, '='))
-        .filter(|word| !word.is_empty());
+        .filter(|pair| !pair.is_empty())
+        .flat_map(|pair| pair.splitn(2, '='));
     args.extend(words.map(|word| percent_decode_str(word).collect()));
     args
 }
