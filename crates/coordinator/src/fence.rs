@@ -79,7 +79,7 @@ impl Fence {
                     is_disk_full,
                     is_pipeline,
                     held_since: None,
-                }))
+                }));
             }
         }
     }

@@ -199,7 +199,7 @@ impl LogWriter {
                 _ if stopping => return Ok(()),
                 LogStep::Idle(None) => thread::park(),
                 LogStep::Idle(Some(at)) | LogStep::Blocked(at) => {
-                    thread::park_timeout(at.saturating_sub(now))
+                    thread::park_timeout(at.saturating_sub(now));
                 }
             }
         }

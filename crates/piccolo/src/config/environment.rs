@@ -40,7 +40,7 @@ pub(super) fn entries(
         let key = rest.replacen('_', ".", 1);
         match (keys::kind(&key), value.to_str()) {
             (None, _) => {
-                warnings.extend(unknown(&rest, &key).map(|message| place.finding(message)))
+                warnings.extend(unknown(&rest, &key).map(|message| place.finding(message)));
             }
             (_, None) => entries.push(Err(place.finding("the value is not valid UTF-8"))),
             (_, Some("")) if is_essential(&key, variables) => entries.push(Err(

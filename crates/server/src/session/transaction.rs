@@ -55,7 +55,7 @@ impl Session {
             (Taken::Later, _) => {}
             (_, None) => self.queued.clear(),
             (Taken::Reply(reply), Some(calls)) => {
-                *reply = self.run_calls(calls, Vec::new(), taking.server)
+                *reply = self.run_calls(calls, Vec::new(), taking.server);
             }
             (Taken::Batched, Some(calls)) => {
                 taking.inner = Some(std::mem::take(&mut self.queued));

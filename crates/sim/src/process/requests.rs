@@ -183,7 +183,7 @@ impl Process {
         match &mut response.outcome {
             Err(Refusal::DiskFull | Refusal::Busy) => scene.note_no_room(),
             Err(refusal) if scene.has(Planted::UncertainToldAsRefused) => {
-                *refusal = Refusal::Unreachable
+                *refusal = Refusal::Unreachable;
             }
             _ => {}
         }
