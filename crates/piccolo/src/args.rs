@@ -35,7 +35,7 @@ pub(crate) enum Command {
     Start(StartArguments),
     /// Show the cluster, its nodes and its shards
     Status(StatusArgs),
-    /// Exit with 0 if the node has caught up and can serve, and with 3 if not
+    /// Check whether a node has caught up and can serve; exits with 3 if not
     Health(NodeToAsk),
     /// Check that all replicas of each shard hold the same data
     Verify(NodeToAsk),
@@ -91,10 +91,10 @@ fn threads(text: &str) -> Result<NonZeroUsize, String> {
 const LONG_ABOUT: &str = "\
 A distributed key-value store that speaks the Redis protocol.
 
-With no options, a node bootstraps a single-node cluster, listens for clients on 127.0.0.1:6379
-and for peers on 127.0.0.1:19919, and stores its data in piccolo-data. If a port is in use, the
-node takes the next free one, so running the same command in several terminals starts several
-nodes. Each node logs its ports.";
+With no options, a node bootstraps a single-node cluster, listens for clients on 127.0.0.1:6379,
+for HTTP on 127.0.0.1:8379 and for peers on 127.0.0.1:19919, and stores its data in piccolo-data.
+If a port is in use, the node takes the next free one, so running the same command in several
+terminals starts several nodes. Each node logs its ports.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -129,7 +129,8 @@ Exit codes:
   1          failure; see the log
   2          invalid command line or configuration; see standard error
   3          `status`: the cluster state is not `ok`; `verify`: not all replicas were found equal;
-             `import`: some data was not imported; `export`: the file is not a snapshot
+             `import`: some data was not imported; `export`: the file is not a snapshot;
+             `health`: the node is not ready
   130, 143   immediate exit on a second SIGINT or SIGTERM";
 
 #[cfg(test)]

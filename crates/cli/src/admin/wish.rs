@@ -62,7 +62,7 @@ fn told(answer: &Value, words: &[&str], done: bool) -> String {
     match (words, done) {
         (["NODE", "REMOVE", ..], true) => format!("node {name} has left the cluster"),
         (["NODE", "REMOVE", ..], false) => format!(
-            "node {name} is leaving: {} replicas and {} leaders to go",
+            "node {name} is leaving; replicas to move: {}, shards led: {}",
             left("remaining_replicas"),
             left("remaining_leaders")
         ),
@@ -70,7 +70,7 @@ fn told(answer: &Value, words: &[&str], done: bool) -> String {
             format!("node {name} is drained: it leads no shard and gets no new replicas")
         }
         (["NODE", "DRAIN", ..], false) => format!(
-            "node {name} is draining: {} leaders to go{}",
+            "node {name} is draining; shards still led: {}{}",
             left("remaining_leaders"),
             stuck(answer)
         ),
