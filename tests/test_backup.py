@@ -118,7 +118,7 @@ def test_transactions_are_whole_in_an_export(node, make_node, tmp_path):
 
 def test_every_node_exports_every_shard(make_cluster, load, tmp_path):
     # Six replicas on four nodes: some node lacks one.
-    cluster = make_cluster(4, founders=3, cluster__shards=2, cluster__reads="quorum").start()
+    cluster = make_cluster(4, founders=3, cluster__shards=2, cluster__reads="quorum").start().wait_until_balanced()
     client = cluster.nodes[0].client(decode_responses=False)
     fill(client, 0)
     fill_list(client, 2)
@@ -182,7 +182,9 @@ def test_an_export_fails_when_its_replica_dies(make_cluster, node, tmp_path):
     command = [binary(), "export", "-", "--address", address(gateway)]
     with subprocess.Popen(command, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE) as export:
         start = export.stdout.read(9)
-        next(filter(open_snapshots, cluster.nodes)).kill()
+        # Another replica may be taking a snapshot of its own.
+        for holder in wait_until(lambda: list(filter(open_snapshots, cluster.nodes)), "the snapshot is open"):
+            holder.kill()
         (tmp_path / "cut.rdb").write_bytes(start + export.stdout.read())
         assert export.wait() == 1 and b"was interrupted" in export.stderr.read()
     assert "unexpected end of file" in piccolo("import", tmp_path / "cut.rdb", node, code=1)[1]

@@ -9,6 +9,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from support.errors import is_outage
 from support.resp import Closed, Connection, ReplyError, command
 from support.waiting import wait_until
 
@@ -215,7 +216,7 @@ class Worker(threading.Thread):
                         self.jobs.append(job)
             except redis.ResponseError as error:
                 words = str(error).split()
-                assert words[0] in ("UNCERTAIN", "CLUSTERDOWN", "TRYAGAIN", "Connection"), error
+                assert is_outage(error) or words[0] == "Connection", error
                 self.uncertain += words[0] == "UNCERTAIN"
             except (redis.RedisError, OSError):
                 # Whether something was taken for it, nobody can say.

@@ -11,6 +11,7 @@ import time
 
 import pytest
 
+from support.cluster import is_balanced
 from support.node import run
 from support.resp import command
 from support.waiting import wait_until
@@ -346,6 +347,7 @@ def test_from_three_nodes_to_five_and_back(make_cluster, tmp_path):
             seconds=90,
         )
         for leaving in cluster.nodes[-2:]:
+            cluster.wait_until_balanced()
             name = cluster.name(leaving)
             address = "%s:%d" % cluster.client_address(cluster.nodes[0])
             removed = run("node", "remove", name, "--address", address, cwd=tmp_path, timeout=90)
@@ -362,20 +364,6 @@ def test_from_three_nodes_to_five_and_back(make_cluster, tmp_path):
     verify_filled(cluster.nodes[0], 5_000)
     load.judge(tmp_path)
     assert not unexpected, "clients see nothing but a few TRYAGAIN"
-
-
-def is_balanced(status, voters):
-    """Each shard has that many voters, and they and the leaders are even over the nodes, within one."""
-    names = [node["name"] for node in status["nodes"]]
-    replicas = dict.fromkeys(names, 0)
-    leaders = dict.fromkeys(names, 0)
-    for shard in status["shards"]:
-        if shard["leader_name"] not in leaders or shard["learners"] or len(shard["voters"]) != voters:
-            return False
-        leaders[shard["leader_name"]] += 1
-        for voter in shard["voters"]:
-            replicas[voter["name"]] = replicas.get(voter["name"], 0) + 1
-    return all(max(counts.values()) - min(counts.values()) <= 1 for counts in (replicas, leaders))
 
 
 def test_a_signal_to_all_ends_all(make_cluster):

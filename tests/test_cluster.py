@@ -267,6 +267,7 @@ def test_a_folder_that_is_put_back_from_an_older_copy_is_kept_out(make_cluster, 
         copied.wait_for_text("old copy")
         copied.kill()
         copied.spawn()
+    wait_until(lambda: cluster.status(behind), "it has loaded")
     with behind.connect() as connection, pytest.raises(ReplyError, match="^CLUSTERDOWN"):
         connection.call("GET", "key")
     ahead.spawn()
@@ -276,8 +277,8 @@ def test_a_folder_that_is_put_back_from_an_older_copy_is_kept_out(make_cluster, 
 def test_without_a_majority_only_old_data_is_read(make_cluster):
     cluster = make_cluster(3).start()
     assert cluster.nodes[0].connect().call("SET", "key", "value") == "OK"
-    cluster.wait_until_caught_up()
     left = cluster.nodes[0]
+    wait_until(lambda: left.read_local("GET", "key") == b"value", "its replica has the key")
     for node in cluster.others(left):
         node.kill()
 
@@ -307,6 +308,13 @@ def test_without_a_majority_only_old_data_is_read(make_cluster):
 # Operators.
 
 
+def assert_done(cluster, holds):
+    """The node that confirmed an operation shows its result at once; the others hear of it later."""
+    assert any(holds(cluster.status(node)) for node in cluster.nodes)
+    for node in cluster.nodes:
+        cluster.wait_for(holds, f"{cluster.name(node)} has heard of it", node=node)
+
+
 def test_status_is_told_by_any_node(make_cluster, piccolo):
     cluster = make_cluster(3, cluster__shards=4).start()
     for node in cluster.nodes:
@@ -334,12 +342,16 @@ def test_status_is_told_by_any_node(make_cluster, piccolo):
 
 
 def test_a_node_is_drained_and_undrained(make_cluster, piccolo):
-    cluster = make_cluster(3, cluster__shards=4).start()
+    cluster = make_cluster(3, cluster__shards=4).start().wait_until_balanced()
     asked = piccolo(cluster, cluster.nodes[0], "node", "drain", "n2")
     assert asked.returncode == 0, asked.stderr
-    status = cluster.status()
-    assert all(leader_name(status, shard) != "n2" for shard in range(4))
-    assert next(node for node in status["nodes"] if node["name"] == "n2")["state"] == "draining"
+
+    def is_drained(status):
+        state = next(node for node in status["nodes"] if node["name"] == "n2")["state"]
+        return state == "draining" and all(leader_name(status, shard) != "n2" for shard in range(4))
+
+    assert_done(cluster, is_drained)
+    cluster.wait_until_led()
     asked = piccolo(cluster, cluster.nodes[1], "node", "undrain", "n2", "--json")
     assert asked.returncode == 0 and json.loads(asked.stdout)["done"] is True
     cluster.wait_for(lambda status: any(leader_name(status, shard) == "n2" for shard in range(4)), "it leads again")
@@ -349,34 +361,32 @@ def test_a_node_is_drained_and_undrained(make_cluster, piccolo):
 
 def test_a_shard_is_led_and_moved_where_it_is_wanted(make_cluster, piccolo):
     cluster = make_cluster(4, founders=3, cluster__shards=2).start()
-
-    def balanced(status):
-        settled = all(len(each["voters"]) == 3 and not each["learners"] for each in status["shards"])
-        return settled and any("n4" in voters(each, status) for each in status["shards"])
-
     # The balancer first moves a replica to n4, and would undo a move that leaves a node without one.
-    status = cluster.wait_for(balanced, "every node has a replica")
+    status = cluster.wait_until_balanced().status()
     of_other = voters(shard_of(status, 0), status)
     of_shard = sorted(voters(shard_of(status, 1), status), key=lambda name: name not in of_other)
     for name in of_shard:
         asked = piccolo(cluster, cluster.nodes[0], "shard", "lead", "1", name)
         assert asked.returncode == 0, asked.stderr
+        # If that node now leads both shards, the balancer takes one from it.
+        cluster.wait_until_balanced()
     to = next(name for name in ("n1", "n2", "n3", "n4") if name not in of_shard)
     asked = piccolo(cluster, cluster.nodes[0], "shard", "move", "1", of_shard[0], to)
     assert asked.returncode == 0, asked.stderr
-    status = cluster.status()
-    assert to in voters(shard_of(status, 1), status) and of_shard[0] not in voters(shard_of(status, 1), status)
+    assert_done(cluster, lambda status: voters(shard_of(status, 1), status) == sorted([to, *of_shard[1:]]))
     assert piccolo(cluster, cluster.nodes[0], "shard", "lead", "7", "n1").returncode == 1
 
 
 def test_a_node_is_removed_and_told_so_when_it_returns(make_cluster, piccolo):
-    cluster = make_cluster(4, founders=3, cluster__shards=2).start()
+    cluster = make_cluster(4, founders=3, cluster__shards=2).start().wait_until_balanced()
     assert cluster.nodes[0].connect().call("SET", "key", "value") == "OK"
     gone = cluster.nodes[3]
     gone.kill()
+    cluster.wait_until_led()
     asked = piccolo(cluster, cluster.nodes[0], "node", "remove", "n4", timeout=90)
     assert asked.returncode == 0, asked.stderr
     cluster.wait_for(lambda status: "n4" not in [node["name"] for node in status["nodes"]], "it is gone", node=cluster.nodes[1])
+    cluster.wait_until_balanced()
     gone.spawn()
     assert gone.wait(30) != 0
     assert "removed" in gone.log_text()

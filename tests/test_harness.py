@@ -7,13 +7,14 @@ import sys
 import pytest
 
 from support import history
-from support.node import Node
+from support.node import Node, free_port
 from support.resp import ReplyError
 
 RECEIVE = """
 import socket
 s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 s.bind(('0.0.0.0', 9)); s.settimeout(0.3); print('ready', flush=True)
+input()  # The timeout starts once the datagram is sent.
 try: s.recv(9); print('heard')
 except TimeoutError: print('silence')
 """
@@ -23,11 +24,11 @@ SEND = "import socket, sys; socket.socket(socket.AF_INET, socket.SOCK_DGRAM).sen
 def hears(hosts, listener, speaker):
     """Whether a datagram from one host reaches the other."""
     receiver = subprocess.Popen(
-        [*hosts.enter(listener), sys.executable, "-c", RECEIVE], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True
+        [*hosts.enter(listener), sys.executable, "-c", RECEIVE], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )
     assert receiver.stdout.readline() == "ready\n"
     subprocess.run([*hosts.enter(speaker), sys.executable, "-c", SEND, hosts.address(listener)], check=True)
-    return receiver.communicate(timeout=10)[0].strip() == "heard"
+    return receiver.communicate("sent\n", timeout=10)[0].strip() == "heard"
 
 
 def test_a_network_has_the_faults_that_it_is_told_to_have(network_of):
@@ -98,8 +99,8 @@ def test_a_load_writes_down_what_it_was_told(node, tmp_path):
 
 
 def test_a_load_goes_on_where_it_is_answered(make_node, tmp_path):
-    node = make_node(redis__bind_port=0).start()
-    other: Node = make_node().start()
+    node = make_node(redis__bind_port=free_port()).start()
+    other: Node = make_node(redis__bind_port=free_port()).start()
     addresses = [node.redis_address, other.redis_address]
     other.kill()
     load = history.Load(lambda: addresses, clients=3).start()

@@ -17,10 +17,11 @@ def address(node):
 def test_what_one_node_has_left_is_rescued(make_cluster, make_node, tmp_path):
     lost = make_cluster(3).start()
     lost.leader().client().mset({f"key:{number}": number for number in range(1000)})
-    lost.wait_until_caught_up()
     survivor, *others = lost.nodes
+    wait_until(lambda: survivor.read_local("DBSIZE") == 1000, "the survivor has the keys")
     for node in others:
         node.kill()
+    lost.wait_for(lambda status: status["cluster"]["state"] == "no_quorum", "its lease, if any, is over")
     new = make_node().start()
     command = ["import", f"redis://{address(survivor)}", "--address", address(new)]
     refused = run(*command, cwd=tmp_path, timeout=120)

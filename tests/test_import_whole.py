@@ -87,6 +87,7 @@ def test_all_masters_of_a_redis_cluster_are_read(make_redis, node, imports):
     node.client().flushall()
     clients[1].execute_command("CLUSTER", "SETSLOT", 6000, "MIGRATING", clients[2].execute_command("CLUSTER", "MYID"))
     imports(url(servers[0]), 1, "migrating a slot")
+    clients[1].execute_command("CLUSTER", "SETSLOT", 6000, "STABLE")
     servers[2].kill()
     imports(url(servers[0]), 1, f"cannot read 127.0.0.1:{servers[2].port}")
     assert node.client().dbsize() == 0

@@ -43,17 +43,12 @@ def test_the_data_stays_within_its_limit_and_replicas_agree(make_cluster, policy
     wait_until(lambda: client.set("last", 1, ex=9999) and client.info("memory")["used_memory"] <= most, "it fits")
     if policy.startswith("volatile"):
         assert len(keys(client, "safe")) == 1000
-    cluster.wait_until_caught_up()
-    leader = cluster.leader()
-    evicted = leader.client().info("stats")["evicted_keys"]
-    assert evicted > 5000
-    sizes = set()
-    for node in cluster.nodes:
-        stale = node.client()
-        stale.execute_command("READONLY")
-        sizes.add(stale.dbsize())
-        assert stale.info("stats")["evicted_keys"] == evicted
-    assert len(sizes) == 1
+
+    def agreed_evictions():
+        states = {(node.read_local("DBSIZE"), node.client().info("stats")["evicted_keys"]) for node in cluster.nodes}
+        return len(states) == 1 and states.pop()[1]
+
+    assert wait_until(agreed_evictions, "all replicas have as many keys and evictions") > 5000
 
 
 def test_keys_in_use_stay(make_cluster):

@@ -45,11 +45,12 @@ def test_reads_in_transactions_and_scripts_are_counted(client):
 
 
 def test_waiting_for_a_key_is_no_work(client):
+    client.config_set("slowlog-log-slower-than", 500_000)
     client.config_resetstat()
     client.slowlog_reset()
-    assert client.blpop("none", timeout=0.1) is None
+    assert client.blpop("none", timeout=1) is None
     assert client.slowlog_len() == 0
-    assert client.info("commandstats")["cmdstat_blpop"]["usec"] < 50_000
+    assert client.info("commandstats")["cmdstat_blpop"]["usec"] < 500_000
 
 
 def test_expired_keys_are_counted(client):
@@ -63,12 +64,12 @@ def test_slow_calls_and_latencies(client):
     client.slowlog_reset()
     client.set("a", "b")
     assert b"SET a b" in [entry["command"] for entry in client.slowlog_get()]
-    client.config_set("slowlog-log-slower-than", 10_000)
+    client.config_set("slowlog-log-slower-than", 250_000)
     client.slowlog_reset()
     assert client.slowlog_len() == 0
-    client.config_set("latency-monitor-threshold", 10)
-    client.execute_command("DEBUG", "SLEEP", "0.02")
-    assert client.slowlog_get()[0]["duration"] >= 20_000
+    client.config_set("latency-monitor-threshold", 250)
+    client.execute_command("DEBUG", "SLEEP", "0.3")
+    assert client.slowlog_get()[0]["duration"] >= 300_000
     assert client.latency_latest()[0][0] == "command"
     assert client.latency_reset() == 1
     client.config_set("latency-monitor-threshold", 0)

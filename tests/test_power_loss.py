@@ -59,7 +59,6 @@ def write_unsynced(cluster, victims):
         before = synced_state()
         for node in victims:
             node.pause()
-            os.waitpid(node.process.pid, os.WUNTRACED)
             shutil.rmtree(node.folder / "synced", ignore_errors=True)
             shutil.copytree(node.data / "log", node.folder / "synced")
             node.resume()

@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 import redis
+from kombu.exceptions import OperationalError
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
+from support.errors import is_outage
 from support.node import environment
 from support.waiting import wait_until
 
@@ -97,9 +99,9 @@ def run_jobs(cluster, url, workers, enqueue):
             leader.kill()
         try:
             enqueue(job)
-        except redis.ResponseError as refused:
+        except (redis.ResponseError, OperationalError) as refused:
             # Not taken, or nobody knows: either way the program was told.
-            assert str(refused).split()[0] in ("UNCERTAIN", "CLUSTERDOWN", "TRYAGAIN"), refused
+            assert is_outage(refused.__cause__ or refused), refused
         else:
             acknowledged.append(str(job))
     assert len(acknowledged) > JOBS - 20

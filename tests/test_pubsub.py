@@ -64,9 +64,9 @@ def test_a_node_that_goes_away_is_not_waited_for(make_cluster):
     lost = listener(gone, "news")
     with here.connect() as publisher:
         assert publisher.call("PUBLISH", "news", "one") == 2
+        assert lost.reply()[2] == b"one"
         gone.kill()
         wait_until(lambda: publisher.call("PUBLISH", "news", "two") == 1, "one is reached")
-    assert lost.reply()[2] == b"one"
     assert [kept.reply()[2], kept.reply()[2]] == [b"one", b"two"]
 
 

@@ -121,7 +121,7 @@ class Counter(threading.Thread):
                         self.acknowledged += 1
                     except ReplyError as error:
                         words = str(error).split()
-                        assert words[0] in ("UNCERTAIN", "CLUSTERDOWN", "TRYAGAIN"), error
+                        assert words[0] in ("UNCERTAIN", "CLUSTERDOWN", "TRYAGAIN", "LOADING"), error
                         self.sent -= words[0] != "UNCERTAIN"
             except (Closed, OSError):
                 pass

@@ -47,7 +47,7 @@ def test_watched_keys(client):
 
     assert client.transaction(double, "a") == [True]
     assert client.get("a") == "4"
-    client.set("short", "1", px=50)
+    client.set("short", "1", px=2000)
     with client.pipeline() as pipeline:
         pipeline.watch("short")
         assert pipeline.get("short") == "1"

@@ -9,10 +9,12 @@ from contextlib import ExitStack
 import pytest
 import redis
 from celery import Celery
+from kombu.exceptions import OperationalError
 from rq import Queue
 
 from make_fixtures import write_every_type
 from support.content import content
+from support.errors import is_outage
 from support.node import environment
 from support.waiting import wait_until
 from test_programs import PROGRAMS, Workers, patient
@@ -113,8 +115,8 @@ def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_clust
             job = f"{name}:{next(numbers)}"
             try:
                 produce(job)
-            except redis.ResponseError as refused:
-                assert str(refused).split()[0] in ("UNCERTAIN", "CLUSTERDOWN", "TRYAGAIN"), refused
+            except (redis.ResponseError, OperationalError) as refused:
+                assert is_outage(refused.__cause__ or refused), refused
             else:
                 acknowledged.add(job.encode())
 

@@ -17,9 +17,7 @@ def changed(shift):
 
 
 def local_value(node):
-    with node.connect() as connection:
-        connection.call("READONLY")
-        return connection.call("GET", "account")
+    return node.read_local("GET", "account")
 
 
 def start(make_cluster, **settings):
@@ -67,7 +65,8 @@ def test_a_diverged_replica_is_reported_and_rebuilt_under_load(make_cluster, tmp
     before = replica_ids(cluster.status())
     corrupt(cluster, bad)
     assert ask(asked, "shard", "lead", 0, "n3" if role == "leader" else "n2").returncode == 0
-    assert local_value(bad) == changed(0)
+    cluster.wait_until_led()
+    assert wait_until(lambda: local_value(bad), "it has replayed the write") == changed(0)
     load = cluster.load(clients=3, pause=0.02)
 
     ended = ask(asked, "verify")
@@ -114,4 +113,5 @@ def test_a_replica_that_is_down_does_not_count_as_verified(make_cluster):
     cluster = start(make_cluster, cluster__shards=2)
     assert verify(cluster.nodes[0]) == (0, ["consistent"] * 2)
     cluster.stop(cluster.nodes[2])
+    cluster.wait_until_led()
     assert verify(cluster.nodes[0]) == (3, ["incomplete"] * 2)

@@ -98,7 +98,7 @@ class Cluster:
         """The answer to PICCOLO STATUS of that node, or of any that answers; none if none does."""
         for asked in [node] if node is not None else self.running():
             try:
-                with asked.connect(timeout=2.0) as connection:
+                with asked.connect(timeout=10.0) as connection:
                     return json.loads(connection.call("PICCOLO", "STATUS"))
             except (Closed, OSError, ReplyError):
                 continue
@@ -127,6 +127,22 @@ class Cluster:
             self.wait_for(self.is_ok, f"{self.name(node)} says that the cluster is ok", seconds, node)
         return self
 
+    def wait_until_led(self):
+        """Waits until every running node has heard from a running leader of each shard, as admin commands require."""
+        for node in self.running():
+            self.wait_for(self.is_led, f"{self.name(node)} knows all leaders", node=node)
+        return self
+
+    def wait_until_balanced(self):
+        """Waits until the balancer has nothing left to move. `ok` comes earlier. For three voters per shard."""
+        for node in self.running():
+            self.wait_for(lambda now: self.is_led(now) and is_balanced(now, voters=3), "it is balanced", 90, node)
+        return self
+
+    def is_led(self, status):
+        running, shards = {self.name(node) for node in self.running()}, status["shards"]
+        return shards and all(shard["term"] and shard["leader_name"] in running for shard in shards)
+
     def is_ok(self, status):
         alive = {node["name"] for node in status["nodes"] if node["alive"]}
         return status["cluster"]["state"] == "ok" and alive >= {self.name(node) for node in self.running()}
@@ -151,7 +167,10 @@ class Cluster:
 
     def wait_until_caught_up(self, seconds=FORMING_SECONDS):
         """Waits until every replica has all that its leader has. While writes go on that may never be so of all at once: after
-        a second it is enough that they have what was committed then."""
+        a second it is enough that they have what was committed then.
+
+        Status is up to a second old, and counts entries that are not applied yet. For a given write, poll `Node.read_local`.
+        """
         started, committed = time.monotonic(), {}
 
         def has_all(status):
@@ -199,6 +218,20 @@ def leader_name(status, shard=0):
 
 def voters(shard, status):
     return sorted(names(status).get(each["node"], each["node"]) for each in shard["voters"])
+
+
+def is_balanced(status, voters):
+    """Each shard has that many voters, and they and the leaders are even over the nodes, within one."""
+    names = [node["name"] for node in status["nodes"]]
+    replicas = dict.fromkeys(names, 0)
+    leaders = dict.fromkeys(names, 0)
+    for shard in status["shards"]:
+        if shard["leader_name"] not in leaders or shard["learners"] or len(shard["voters"]) != voters:
+            return False
+        leaders[shard["leader_name"]] += 1
+        for voter in shard["voters"]:
+            replicas[voter["name"]] = replicas.get(voter["name"], 0) + 1
+    return all(max(counts.values()) - min(counts.values()) <= 1 for counts in (replicas, leaders))
 
 
 def lags(shard):

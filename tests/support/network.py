@@ -11,6 +11,8 @@ import random
 import shutil
 import subprocess
 
+from .node import worker_number
+
 
 def missing():
     """Why there can be no network of its own here, or None."""
@@ -55,10 +57,10 @@ class Network:
 
     def __init__(self, hosts):
         self.namespaces = []
-        # Two networks at a time hardly ever draw the same.
+        # Workers never share a subnet, and two test runs hardly ever draw the same.
         self.number = random.randrange(1 << 16)
-        self.prefix = f"10.{200 + self.number % 50}.{self.number >> 8}"
-        self.cable = f"pic{self.number:04x}"
+        self.prefix = f"10.{200 + self.number % 50}.{worker_number() % 16 * 16 + (self.number >> 12)}"
+        self.cable = f"pic{worker_number()}-{self.number:04x}"
         try:
             self.hub = self.namespace()
             self.hub.run("ip", "link", "add", "hub", "type", "bridge")

@@ -34,9 +34,13 @@ def environment(**more):
 given_ports = set()
 
 
+def worker_number():
+    return int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+
+
 def own_ports():
     """Ports that no other process of these tests gives out; all below those that the system gives to clients."""
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    worker = worker_number()
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     share = 12_000 // workers
     return 20_000 + worker * share, 20_000 + (worker + 1) * share
@@ -160,6 +164,7 @@ class Node:
     def pause(self):
         """From now on it does nothing, as on a machine that hangs."""
         self.signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self):
         self.signal(signal.SIGCONT)
@@ -195,8 +200,9 @@ class Node:
         """The first event from the index `after` on for which `wanted` is true."""
 
         def look():
+            was_running = self.is_running
             found = next((event for event in self.log()[after:] if wanted(event)), None)
-            if found is None and not self.is_running:
+            if found is None and not was_running:
                 raise AssertionError(f"{what}: the node ended with {self.process.returncode}\n{self.log_text()}")
             return found
 
@@ -255,6 +261,12 @@ class Node:
         defaults = {"protocol": 3, "socket_timeout": 15.0, "retry": Retry(NoBackoff(), 0), "decode_responses": True}
         defaults["password"] = self.password
         return redis.Redis(host=host, port=port, **{**defaults, **options})
+
+    def read_local(self, *words):
+        """The reply from its own replica, which may be behind."""
+        with self.connect() as connection:
+            connection.call("READONLY")
+            return connection.call(*words)
 
     def info(self):
         """`INFO piccolo` by name."""
