@@ -224,7 +224,7 @@ fn a_refusal_ends_it_at_once() {
     );
     let error = run(&format!("node drain x --address {address}")).expect_err("refused");
     assert!(error.contains("piccolo status"), "{error}");
-    assert_eq!(count.load(Ordering::Relaxed), 1);
+    assert_eq!(count.load(Ordering::Relaxed), 4);
 }
 
 #[test]

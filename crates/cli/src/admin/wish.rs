@@ -15,6 +15,9 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(500);
 /// cluster elects a leader.
 pub(super) const FAILURES: u32 = 20;
 
+/// A first request is retried this often without a leader, which outlasts a leadership transfer or an election.
+const LEADERLESS_RETRIES: u32 = 3;
+
 /// What becomes of a wish when nobody repeats it.
 fn afterwards(words: &[&str]) -> &'static str {
     match words {
@@ -145,7 +148,11 @@ pub(super) fn repeat(node: &NodeToAsk, words: &[&str], out: &mut dyn Write) -> R
                 }
                 answer.text
             }
-            Err(error) if failures < FAILURES && may_pass(&error, answered) => {
+            Err(error)
+                if failures < FAILURES && may_pass(&error, answered)
+                    || failures < LEADERLESS_RETRIES
+                        && error.to_string().contains(": CLUSTERDOWN ") =>
+            {
                 failures += 1;
                 format!("retrying: {error:#}")
             }
