@@ -190,7 +190,7 @@ fn idle_clients_are_hung_up_on_but_for_those_who_listen() {
 
 /// The tables of the settings as the documentation has them.
 fn tables() -> String {
-    let mut text = String::from("| setting | default | what follows |\n| --- | --- | --- |\n");
+    let mut text = String::from("| setting | default | description |\n| --- | --- | --- |\n");
     let name = |setting: &Setting| match setting.older_name {
         "" => format!("`{}`", setting.name),
         older => format!("`{}` (or `{older}`)", setting.name),
