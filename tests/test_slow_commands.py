@@ -132,7 +132,9 @@ def test_commands_on_millions_of_members_only_delay_other_clients(make_cluster):
 @pytest.mark.parametrize("fsync", ["always", "everysec"])
 def test_a_value_of_100_mb_only_delays_other_clients(make_cluster, fsync):
     cluster = start(make_cluster, cluster__patience_ms=2000, storage__fsync=fsync)
-    assert run_undisturbed(cluster, lambda size: [("SET", "large", b"x" * size)], 100 << 20, 0)[1] == "OK"
+    for _ in range(6):
+        reply, _, disturbances = run_beside_clients(cluster, [("SET", "large", b"x" * (100 << 20))])
+        assert (reply, disturbances) == ("OK", [])
 
 
 @pytest.mark.parametrize("name", ["EVAL", "EVAL_RO"])

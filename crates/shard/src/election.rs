@@ -20,6 +20,8 @@ pub(crate) struct Election {
     heard: Duration,
     /// When to campaign.
     due: Duration,
+    /// The end of a grace period that the leader has announced.
+    grace_until: Duration,
 }
 
 impl Election {
@@ -30,15 +32,21 @@ impl Election {
             rng: Rng::new(config.seed),
             heard: now,
             due: now,
+            grace_until: now,
         };
         election.heard(now);
         election
     }
 
+    /// From the next [`Election::heard`] on, only a lost connection makes this replica campaign before that time.
+    pub(crate) fn grant_grace(&mut self, until: Duration) {
+        self.grace_until = until;
+    }
+
     /// A leader was heard from.
     pub(crate) fn heard(&mut self, now: Duration) {
         self.heard = now;
-        self.due = now + self.timeout + self.some_of(self.timeout);
+        self.due = now.max(self.grace_until) + self.timeout + self.some_of(self.timeout);
     }
 
     /// This replica led until now.

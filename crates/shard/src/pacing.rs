@@ -1,9 +1,13 @@
-//! Spreads very large appends over ticks.
+//! Keeps very large entries from causing an election.
 //!
 //! Encoding a message copies its entries, which takes about a millisecond per megabyte. Doing that for all followers in the
 //! turn that also logs the entry would delay the heartbeats. To Raft, pacing is a network delay.
+//!
+//! A single copy can still outlast the election timeout on a busy machine. So the leader first announces a grace period in its
+//! heartbeats, during which followers do not campaign and it does not step down. Leases are not extended.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -11,18 +15,44 @@ use crate::entry;
 
 /// Batching alone never makes an entry this large.
 const LARGE_BYTES: usize = 32 << 20;
+const GRACE_PER_MIB: Duration = Duration::from_millis(40);
+/// The longest grace period that a follower grants; more than the largest entry needs.
+pub(crate) const GRACE_MAX: Duration = Duration::from_secs(30);
 
 /// Large appends, and the appends that follow them to the same replicas.
 #[derive(Default)]
 pub(crate) struct Pacing {
     queue: VecDeque<Message>,
     may_send: bool,
+    grace_until: Duration,
+    /// The ticks until an announcement has had time to leave.
+    announcing_ticks: u8,
 }
 
 impl Pacing {
     /// One of the queued large appends may leave.
     pub(crate) fn tick(&mut self) {
         self.may_send = !self.queue.is_empty();
+        self.announcing_ticks = self.announcing_ticks.saturating_sub(1);
+    }
+
+    /// Starts a grace period if an entry of this size needs one; returns whether it did.
+    pub(crate) fn begin_grace(&mut self, now: Duration, bytes: usize) -> bool {
+        let needed = || GRACE_PER_MIB * (bytes >> 20) as u32;
+        let begins = bytes > LARGE_BYTES && self.grace(now) < needed() / 2;
+        if begins {
+            (self.grace_until, self.announcing_ticks) = (now + needed(), 2);
+        }
+        begins
+    }
+
+    /// The rest of the grace period.
+    pub(crate) fn grace(&self, now: Duration) -> Duration {
+        self.grace_until.saturating_sub(now)
+    }
+
+    pub(crate) fn is_announcing(&self) -> bool {
+        self.announcing_ticks > 0
     }
 
     /// Takes the messages that must wait out of `outgoing`, and adds those that are due.

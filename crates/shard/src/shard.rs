@@ -281,7 +281,12 @@ impl Shard {
         if self.is_leader() {
             if now >= self.next_beat {
                 self.next_beat = self.config.beat_after(now);
-                self.raft.tick();
+                if self.pacing.grace(now).is_zero() {
+                    self.raft.tick();
+                } else {
+                    // Heartbeats without the quorum check.
+                    self.raft.ping();
+                }
                 self.begin_round();
             }
             self.offer_snapshots_again();

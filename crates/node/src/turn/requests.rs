@@ -53,6 +53,7 @@ impl Turn {
         }
         shard.is_leader()
             && (shard.is_applying()
+                || shard.is_announcing()
                 || (outside.is_congested() && !outside.is_full())
                 || shard.in_flight_bytes() > self.memory.buffer_bytes(IN_FLIGHT_BYTES))
     }
@@ -131,6 +132,10 @@ impl Turn {
                     if writes.is_empty() {
                         return;
                     }
+                }
+                if shard.announce(size) {
+                    requests.splice(..0, writes);
+                    return;
                 }
                 if requests.is_empty() && self.gathers(&writes, clock, outside) {
                     *requests = writes;

@@ -8,6 +8,7 @@ use raft::eraftpb::{Message, MessageType};
 use super::Shard;
 use crate::effects::Effects;
 use crate::message::{self, MessageError};
+use crate::pacing::GRACE_MAX;
 
 /// What Raft calls a campaign that the leader has asked for.
 const TRANSFER: &[u8] = b"CampaignTransfer";
@@ -72,6 +73,8 @@ impl Shard {
         let is_full = answers && std::mem::take(&mut message.commit_term) != 0;
         // Nor of this one, but in a rejection; who rejects is not spared either.
         let is_watched = message.reject || message.log_term != 0;
+        let grace =
+            (kind == MessageType::MsgHeartbeat).then(|| Duration::from_millis(message.reject_hint));
         let last_sent = match kind {
             MessageType::MsgAppend => Some(
                 message
@@ -92,6 +95,9 @@ impl Shard {
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
         );
         if from_leader && self.term() == term && self.raft.raft.leader_id == sender {
+            if let Some(grace) = grace {
+                self.election.grant_grace(now + grace.min(GRACE_MAX));
+            }
             self.election.heard(now);
         }
         if answers
@@ -103,6 +109,22 @@ impl Shard {
             self.disks.heard(sender, is_full);
         }
         Ok(())
+    }
+
+    /// Warns the followers if an entry of this size may delay heartbeats. If it returns true, propose the entry only once
+    /// [`Shard::is_announcing`] is false.
+    pub fn announce(&mut self, bytes: usize) -> bool {
+        let announces =
+            self.membership().members().len() > 1 && self.pacing.begin_grace(self.now, bytes);
+        if announces {
+            self.raft.ping();
+        }
+        announces
+    }
+
+    /// Whether such a warning may still be waiting to be sent.
+    pub fn is_announcing(&self) -> bool {
+        self.pacing.is_announcing()
     }
 
     /// Whether the log has room for what a leader sends.
@@ -139,6 +161,11 @@ impl Shard {
             match message.get_msg_type() {
                 MessageType::MsgHeartbeatResponse => {
                     message.reject_hint = self.config.election.as_millis() as u64;
+                }
+                MessageType::MsgHeartbeat => {
+                    // Raft ignores this field here, and so do nodes of format 1.
+                    message.reject_hint = self.pacing.grace(self.now).as_millis() as u64;
+                    continue;
                 }
                 MessageType::MsgAppendResponse => {}
                 _ => continue,

@@ -42,6 +42,21 @@ fn another_is_elected_when_the_leader_falls_silent() {
 }
 
 #[test]
+fn a_large_entry_extends_the_timeouts_but_not_the_lease() {
+    let (mut world, leader) = World::led(3);
+    assert!(!world.replica(leader).shard.announce(1 << 20));
+    assert!(world.replica(leader).shard.announce(100 << 20));
+    world.run(ELECTION);
+    assert!(!world.replica(leader).shard.is_announcing());
+    world.isolate(leader);
+    world.run(Duration::from_secs(3));
+    assert_eq!(world.leaders(), [leader]);
+    assert!(world.replica(leader).shard.lease_until() < world.now);
+    world.run(Duration::from_secs(3));
+    assert!(matches!(world.leaders()[..], [new] if new != leader));
+}
+
+#[test]
 fn a_leader_without_a_majority_steps_down() {
     let (mut world, leader) = World::led(3);
     world.isolate(leader);
