@@ -133,6 +133,14 @@ def test_send_and_close_works_on_every_node(make_cluster):
         wait_until(lambda: connection.call("GET", "n") == b"60", "all writes took effect")
 
 
+def test_a_pipeline_larger_than_the_socket_buffers_is_sent_before_any_reply_is_read(node):
+    values = [b"%06d" % number * 2000 for number in range(6000)]
+    with node.connect() as connection:
+        connection.send(b"".join(command("ECHO", value) for value in values))
+        connection.socket.shutdown(socket.SHUT_WR)
+        assert all(connection.reply() == value for value in values)
+
+
 def library(version):
     return f"#!lua name=lib\nredis.register_function('version', function() return {version} end)"
 

@@ -315,9 +315,15 @@ impl Serving<'_, '_, '_> {
             }
             // Replies wait for those to come, so that all go out in one write, up to a bound.
             if !more || output.len() >= session.flush_at() {
-                if !output.is_empty() && !self.send(&output).await? {
+                let unread = self.input.len() - self.taken;
+                let read_ahead = match session.state.access.is_authenticated() {
+                    true => server.shared().config.query_limit_bytes,
+                    false => 0,
+                };
+                if !output.is_empty() && !self.send_reading(&output, read_ahead).await? {
                     return Ok(End::Closed("closed by the server"));
                 }
+                more |= self.input.len() - self.taken > unread;
                 buffers.give(std::mem::take(&mut output));
             }
         }
@@ -482,7 +488,13 @@ impl Serving<'_, '_, '_> {
     }
 
     /// Writes all of it. `false` when the connection is to end.
-    async fn send(&mut self, mut bytes: &[u8]) -> io::Result<bool> {
+    async fn send(&mut self, bytes: &[u8]) -> io::Result<bool> {
+        self.send_reading(bytes, 0).await
+    }
+
+    /// As [`Serving::send`], but buffers up to `read_ahead` bytes of input while the socket is full. Many clients send a whole
+    /// pipeline before they read, and both sides would wait for ever.
+    async fn send_reading(&mut self, mut bytes: &[u8], mut read_ahead: usize) -> io::Result<bool> {
         self.server.stats.note_output(bytes.len());
         loop {
             match self.stream.try_write(bytes) {
@@ -492,10 +504,31 @@ impl Serving<'_, '_, '_> {
                 }
                 Ok(written) => bytes = &bytes[written..],
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    let Serving { stream, killed, .. } = self;
-                    let writable = poll_fn(|context| match killed.as_mut().poll(context) {
-                        Poll::Ready(()) => Poll::Ready(Ok(false)),
-                        Poll::Pending => stream.poll_write_ready(context).map_ok(|()| true),
+                    if self.taken > self.input.len() / 2 {
+                        self.compact();
+                    }
+                    let Serving {
+                        stream,
+                        killed,
+                        input,
+                        taken,
+                        server,
+                        ..
+                    } = self;
+                    let writable = poll_fn(|context| {
+                        if killed.as_mut().poll(context).is_ready() {
+                            return Poll::Ready(Ok(false));
+                        }
+                        while input.len() - *taken < read_ahead
+                            && stream.poll_read_ready(context)?.is_ready()
+                        {
+                            match stream.read_now(context, input)? {
+                                None => break,
+                                Some(0) => read_ahead = 0,
+                                Some(read) => server.stats.note_input(read),
+                            }
+                        }
+                        stream.poll_write_ready(context).map_ok(|()| true)
                     });
                     if !writable.await? {
                         return Ok(false);
