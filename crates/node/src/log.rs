@@ -414,7 +414,8 @@ impl<D: Disk> NodeLog<D> {
             outcome = self.run_upkeep();
         }
         self.room.store(lock(&self.wal).room(), Ordering::Relaxed);
-        self.full.store(outcome.is_err(), Ordering::Relaxed);
+        let is_full = matches!(outcome, Err(WalError::NoRoom { .. }));
+        self.full.store(is_full, Ordering::Relaxed);
         outcome
     }
 
