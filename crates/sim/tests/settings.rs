@@ -49,13 +49,16 @@ fn plan(seed: u64) -> Plan {
         };
         faults.push((at + Duration::from_micros(number * 97), trouble));
     }
-    let usual = Plan::of(seed);
+    let usual = Plan {
+        shards: 3,
+        ..Plan::of(seed)
+    };
     // Its clients know so many.
     let machines = usual.machines.max(4);
     Plan {
         founders: 3,
         machines,
-        shards: 3,
+        pipelines: sim::pipeline::generate(&usual),
         replicas: 3,
         lease: true,
         wall_offsets: vec![0; machines.into()],
