@@ -2,8 +2,9 @@
 
 import itertools
 import os
+import signal
 import sys
-import time
+import threading
 
 import redis
 from celery import Celery
@@ -24,13 +25,17 @@ def report(number):
 
 
 def produce(write):
+    """Writes up to 50 times a second until SIGTERM."""
+    stopped = threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: stopped.set())
     for number in itertools.count():
         try:
             write(number)
             print(f"ok {number}", flush=True)
         except (redis.RedisError, OperationalError) as error:
             print(f"error {number} {error}", flush=True)
-        time.sleep(0.02)
+        if stopped.wait(0.02):
+            return
 
 
 if __name__ == "__main__":
