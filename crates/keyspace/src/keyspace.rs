@@ -2,18 +2,18 @@
 
 use base::{Db, Format, Rng, Slot, Timestamp};
 
-use crate::budget::Budget;
-use crate::database::Database;
-use crate::entry::{Entry, Item};
-use crate::eviction::Eviction;
 use crate::figures::{Figures, Lookups};
-use crate::hasher::{Expected, Hasher};
-use crate::limits::Limits;
+use crate::memory::budget::Budget;
+use crate::memory::eviction::Eviction;
 use crate::notices::Notices;
 use crate::scripts::Scripts;
 use crate::settings::Settings;
 use crate::share::Share;
 use crate::snapshot::Snapshot;
+use crate::tables::database::Database;
+use crate::tables::entry::{Entry, Item};
+use crate::tables::hasher::{Expected, Hasher};
+use crate::types::limits::Limits;
 use crate::versions::Versions;
 
 /// All slots and databases of a shard; see the crate.

@@ -14,82 +14,51 @@
 //! parts when they are large (`object`, `members`, `ranking`, `elements`), as streams always are (`stream_log`). `collection` is how they are read and changed, and each
 //! type has a module of its own (`hash`, ...) with what commands use.
 //!
+//! `tables` holds the keys, `types` the values, `snapshot` their encoding and digests, and `memory` budgets and eviction.
+//!
 //! Left out: what commands mean (`commands`), where snapshots go and when (`shard`).
 
-mod access;
-mod budget;
-mod collection;
-mod database;
-mod digest;
-mod elements;
-mod entry;
-mod eviction;
-mod expiry;
 mod figures;
-mod hash;
-mod hasher;
-mod intset;
 mod keyspace;
-mod limits;
-mod list;
-mod loader;
-mod member;
-mod members;
 mod memory;
 mod notices;
-mod object;
-mod order;
-mod packed;
-mod part;
-mod places;
-mod prefetch;
-mod ranking;
-mod scored;
 mod scripts;
-mod set;
 mod settings;
 mod share;
 mod snapshot;
-mod snapshot_scan;
-mod sorted_set;
-mod stream;
-mod stream_log;
-mod streams;
-mod subtable;
-mod table;
-mod value;
+mod tables;
+mod types;
 mod versions;
-mod view;
 mod write;
 
 #[cfg(test)]
 mod tests;
 
-pub use access::NoTouch;
-pub use budget::Budget;
-pub use collection::Absent;
-pub use digest::StateDigest;
-pub use entry::Entry;
-pub use eviction::{Among, Eviction, Policy, Relief};
 pub use figures::Lookups;
-pub use hash::{Hash, HashMut, Pair};
-pub use hasher::Place;
 pub use keyspace::{Discarded, Keyspace};
-pub use limits::Limits;
-pub use list::{End, List, ListMut};
-pub use loader::{SnapshotError, SnapshotLoader};
+pub use memory::access::NoTouch;
+pub use memory::budget::Budget;
+pub use memory::eviction::{Among, Eviction, Policy, Relief};
 pub use notices::{ALL_CHANGED, Class, Classes, Notice, REPLICA_GONE, called_args};
-pub use packed::{Element, number_of};
-pub use prefetch::Sought;
 pub use scripts::Digest;
-pub use set::{Set, SetMut};
 pub use settings::{Settings, SettingsFull};
-pub use snapshot_scan::{Fragment, Scanned, scan_snapshot};
-pub use sorted_set::{SortedSet, SortedSetMut};
-pub use stream_log::{
+pub use snapshot::digest::StateDigest;
+pub use snapshot::loader::{SnapshotError, SnapshotLoader};
+pub use snapshot::scan::{Fragment, Scanned, scan_snapshot};
+pub use tables::entry::Entry;
+pub use tables::hasher::Place;
+pub use tables::prefetch::Sought;
+pub use types::collection::Absent;
+pub use types::hash::{Hash, HashMut, Pair};
+pub use types::limits::Limits;
+pub use types::list::{End, List, ListMut};
+pub use types::packed::{Element, number_of};
+pub use types::set::{Set, SetMut};
+pub use types::sorted_set::{SortedSet, SortedSetMut};
+pub use types::stream_log::{
     Consumer, Counters, Fields, Group, Pending, StreamEntry, StreamId, Trim, TrimWork,
 };
-pub use streams::{Stream, StreamMut};
-pub use value::{Encoding, Expiry, Kind, WrongKind};
+pub use types::streams::{Stream, StreamMut};
+pub use types::value::{Encoding, Expiry, Kind, WrongKind};
+pub use types::view::View;
 pub use versions::Version;
-pub use view::View;

@@ -1,4 +1,8 @@
-//! What an allocation costs.
+//! Memory: the cost of an allocation, budgets, and eviction.
+
+pub(crate) mod access;
+pub(crate) mod budget;
+pub(crate) mod eviction;
 
 /// The bytes that the allocator hands out for a request of `bytes`: mimalloc's size classes, which
 /// are multiples of 16 up to 128 and then four to each doubling; above 128 KiB whole pages.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::keyspace::Keyspace;
-use crate::stream::{decode_length, encode_length, take};
+use crate::snapshot::encoding::{decode_length, encode_length, take};
 
 /// The name of a script.
 pub type Digest = [u8; 20];

@@ -13,10 +13,10 @@ use std::fmt;
 
 use base::varint;
 
-use crate::eviction::Eviction;
 use crate::keyspace::Keyspace;
-use crate::limits::Limits;
-use crate::stream::{decode_length, decode_number, encode_length, take};
+use crate::memory::eviction::Eviction;
+use crate::snapshot::encoding::{decode_length, decode_number, encode_length, take};
+use crate::types::limits::Limits;
 
 /// What was set, by name; see the module.
 #[derive(Clone, Default, PartialEq, Eq)]

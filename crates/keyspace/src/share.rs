@@ -6,7 +6,7 @@
 use base::{ShardId, Slot};
 
 use crate::keyspace::Keyspace;
-use crate::stream::take;
+use crate::snapshot::encoding::take;
 
 /// One of several shards. A keyspace that was told nothing is for all keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

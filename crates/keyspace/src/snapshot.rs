@@ -11,23 +11,28 @@
 //! A value made of parts is written piece by piece, over as many steps as it takes. The snapshot has it
 //! frozen meanwhile: a copy that shares its parts, of which a write copies the one that it changes.
 
+pub(crate) mod digest;
+pub(crate) mod encoding;
+pub(crate) mod loader;
+pub(crate) mod scan;
+
 use std::collections::VecDeque;
 
 use base::{Db, Slot};
 
-use crate::database::Database;
-use crate::entry::{Entry, Item};
-use crate::hasher::Hasher;
 use crate::keyspace::Keyspace;
 use crate::memory::size_class;
-use crate::object::Progress;
 use crate::scripts::Text;
 use crate::share::Share;
-use crate::stream::{
+use crate::snapshot::encoding::{
     END, KEPT, PIECE, SETTINGS, SHARE, SLICE_BYTES, SliceHeader, StreamHeader, TEXT, VERSION,
     VERSIONS, WALK, encode_entry, encode_head,
 };
-use crate::table::SPLIT_AT;
+use crate::tables::database::Database;
+use crate::tables::entry::{Entry, Item};
+use crate::tables::hasher::Hasher;
+use crate::tables::table::SPLIT_AT;
+use crate::types::object::Progress;
 
 /// What passing over an entry that need not be written counts against a step's budget.
 const PASS_BYTES: usize = 64;

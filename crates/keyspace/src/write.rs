@@ -3,14 +3,14 @@
 
 use base::{Db, Slot, Timestamp};
 
-use crate::entry::{Entry, Head, Item};
-use crate::hasher::Place;
 use crate::keyspace::{Discarded, Keyspace};
 use crate::notices::Class;
-use crate::object::RUN_FREED_AT_ONCE_BYTES;
-use crate::places::Placed;
-use crate::table::Spot;
-use crate::value::{Encoding, Expiry, Kind, WrongKind};
+use crate::tables::entry::{Entry, Head, Item};
+use crate::tables::hasher::Place;
+use crate::tables::places::Placed;
+use crate::tables::table::Spot;
+use crate::types::object::RUN_FREED_AT_ONCE_BYTES;
+use crate::types::value::{Encoding, Expiry, Kind, WrongKind};
 
 /// So much that was removed may wait to be dropped elsewhere.
 pub(crate) const DISCARDED_BYTES: usize = 64 << 20;

@@ -130,7 +130,7 @@ fn a_scan_of_an_empty_database_ends_at_once() {
 /// Keys that share the bits of the hash that a cursor tells.
 #[test]
 fn a_scan_does_not_stop_among_keys_that_a_cursor_cannot_tell_apart() {
-    let hasher = crate::hasher::Hasher { seed: 1 };
+    let hasher = crate::tables::hasher::Hasher { seed: 1 };
     let hash = |number: u32| hasher.hash(format!("{{t}}{number}").as_bytes()) >> 25;
     let mut numbers: Vec<(u64, u32)> = (0..3_000_000)
         .map(|number| (hash(number), number))

@@ -421,8 +421,8 @@ fn a_change_during_a_snapshot_copies_a_part_alone() {
 
 #[test]
 fn damaged_pieces_are_refused() {
-    let mut elements = crate::elements::Elements::default();
-    let run = crate::packed::pack([&b"a"[..], b"b"]);
+    let mut elements = crate::types::elements::Elements::default();
+    let run = crate::types::packed::pack([&b"a"[..], b"b"]);
     let whole = [&[run.len() as u8], &run[..]].concat();
     assert!(elements.read_piece(&whole).is_ok());
     assert_eq!(elements.len(), 2);

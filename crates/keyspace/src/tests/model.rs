@@ -357,7 +357,7 @@ impl Model {
 
     /// The keys that a sweep removes, in its order.
     pub(super) fn sweep(&mut self, limit: usize, seed: u64) -> usize {
-        let hasher = crate::hasher::Hasher { seed };
+        let hasher = crate::tables::hasher::Hasher { seed };
         let mut due: Vec<_> = self
             .map
             .iter()

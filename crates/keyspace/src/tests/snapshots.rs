@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::model::Model;
 use super::operations::{Operation, operations};
-use crate::stream::{CRC_BYTES, OPTIONAL, SLICE_BYTES, StreamHeader};
+use crate::snapshot::encoding::{CRC_BYTES, OPTIONAL, SLICE_BYTES, StreamHeader};
 use crate::{Absent, Expiry, Keyspace, SnapshotError, SnapshotLoader};
 
 pub(super) fn whole_snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
@@ -200,7 +200,7 @@ fn parts(bytes: &[u8]) -> Vec<usize> {
     let mut at = ends[0];
     while at < bytes.len() {
         let body = u32::from_le_bytes(bytes[at + 8..at + 12].try_into().expect("four bytes"));
-        at += if bytes[at] == crate::stream::END {
+        at += if bytes[at] == crate::snapshot::encoding::END {
             16
         } else {
             20 + body as usize

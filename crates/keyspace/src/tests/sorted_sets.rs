@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::model::{Content, Model, Value};
 use super::operations::{Field, field};
-use crate::packed::{self, Element, pack};
+use crate::types::packed::{self, Element, pack};
 use crate::{Absent, Encoding, Keyspace, Kind, SnapshotLoader, SortedSet, WrongKind};
 
 const DB: Db = match Db::new(0) {

@@ -7,7 +7,7 @@ use std::ops::Range;
 use base::{Db, Timestamp};
 
 use super::model::Model;
-use crate::object::Object;
+use crate::types::object::Object;
 use crate::{
     Absent, Encoding, Keyspace, Kind, Limits, SnapshotLoader, Stream, StreamId, Trim, TrimWork,
 };

@@ -1,0 +1,153 @@
+//! Memory limits as replicas enforce them: a [`Budget`] from the log against the size of the data.
+//!
+//! [`Keyspace::memory_used`] differs between replicas, so apply must not depend on it. [`Keyspace::data_bytes`] is a
+//! function of the content alone: about the least memory that it can take. Its formula is part of format 2, including
+//! the size classes and element sizes that it uses; a test of `commands::growth` pins it.
+
+use base::{Db, Timestamp};
+
+use crate::keyspace::{Keyspace, mixed};
+use crate::memory::eviction::Policy;
+use crate::memory::size_class;
+use crate::tables::database::Database;
+use crate::tables::entry::Entry;
+use crate::types::object::Object;
+
+/// The limits for one log entry. Ceilings are on [`Keyspace::data_bytes`]; being absolute, they also cover the entries
+/// that were in flight when this one was proposed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Budget {
+    /// From this size on, commands that may add data are refused, unless the policy has keys to evict.
+    pub refuse_bytes: usize,
+    /// Above this size, replicas evict keys themselves, if the policy allows it. `usize::MAX` forbids all eviction.
+    pub evict_bytes: usize,
+    /// The ceiling that keeps the process alive. It also stops a transaction or script that has begun.
+    pub hard_bytes: usize,
+    /// No string may grow beyond this length: writing or loading a snapshot holds a second copy of it.
+    pub string_bytes: usize,
+}
+
+impl Budget {
+    /// The budget of format 1 entries, and between entries.
+    pub const UNLIMITED: Budget = Budget {
+        refuse_bytes: usize::MAX,
+        evict_bytes: usize::MAX,
+        hard_bytes: usize::MAX,
+        string_bytes: usize::MAX,
+    };
+}
+
+/// Under `volatile-ttl`, a replica evicts the first to expire of this many keys.
+const TTL_SAMPLES: u64 = 5;
+
+impl Entry<'_> {
+    /// The entry's part of [`Keyspace::data_bytes`].
+    #[inline]
+    pub fn data_bytes(&self) -> usize {
+        let (header, index) = match self.expires_at() {
+            Some(_) => (24, 16),
+            None => (16, 8),
+        };
+        let (run, parts) = match self.object() {
+            Some(Object::Members(members)) => (0, members.data_bytes()),
+            Some(Object::SortedSet(ranking)) => (0, ranking.data_bytes()),
+            Some(Object::List(elements)) => (0, elements.data_bytes()),
+            Some(Object::Stream(log)) => (0, log.data_bytes()),
+            Some(Object::String(_) | Object::Packed(_)) | None => {
+                (self.run().map_or(0, <[u8]>::len), 0)
+            }
+        };
+        let head = header + self.key().len();
+        index + parts + (head + run).next_multiple_of(16).max(size_class(run))
+    }
+}
+
+impl Keyspace {
+    /// The size of all keys and values, equal on all replicas at the same log index.
+    pub fn data_bytes(&self) -> usize {
+        self.databases.iter().map(Database::data_bytes).sum()
+    }
+
+    /// The budget of the entry being applied.
+    pub fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    /// Sets the budget for the following commands.
+    pub fn set_budget(&mut self, budget: Budget) {
+        self.budget = budget;
+        self.is_over_budget = false;
+    }
+
+    /// The bytes left below the hard ceiling.
+    pub fn memory_headroom(&self) -> usize {
+        self.budget.hard_bytes.saturating_sub(self.data_bytes())
+    }
+
+    /// Prepares for a command that is expected to add `growth_bytes`: evicts as the budget requires, and decides
+    /// [`Keyspace::is_full`] until the next call, so that a transaction or script sees one answer throughout.
+    #[inline]
+    pub fn enforce_budget(&mut self, growth_bytes: usize, seed: u64) {
+        let fits_below = self.budget.hard_bytes.saturating_sub(growth_bytes);
+        // A prediction is an upper bound, and the command may fail: a large one is refused, not evicted for.
+        let fits_at = match growth_bytes < self.budget.hard_bytes / 8 {
+            true => fits_below - 1,
+            false => usize::MAX,
+        };
+        let target = self.budget.evict_bytes.min(fits_at);
+        let (mut size, mut random) = (self.data_bytes(), seed);
+        while size > target && self.evict_one(random) {
+            (size, random) = (self.data_bytes(), mixed(random));
+        }
+        self.is_over_budget = size >= fits_below
+            || (size >= self.budget.refuse_bytes && Db::all().all(|db| self.evictable(db) == 0));
+    }
+
+    fn evictable(&self, db: Db) -> usize {
+        let database = self.database(db);
+        match self.eviction.policy {
+            Policy::NoEviction => 0,
+            _ if self.budget.evict_bytes == usize::MAX => 0,
+            policy if policy.is_volatile() => {
+                database.earliest().map_or(0, |_| database.expiring_len())
+            }
+            _ => database.len(),
+        }
+    }
+
+    /// Removes one key, chosen without access times, which are not replicated. False if the policy allows none.
+    #[cold]
+    fn evict_one(&mut self, random: u64) -> bool {
+        let total: usize = Db::all().map(|db| self.evictable(db)).sum();
+        if total == 0 {
+            return false;
+        }
+        if self.sweep(1) > 0 {
+            return true;
+        }
+        let policy = self.eviction.policy;
+        let samples = if policy == Policy::Ttl {
+            TTL_SAMPLES
+        } else {
+            1
+        };
+        let candidates = (0..samples).filter_map(|sample| {
+            let random = mixed(!random ^ sample);
+            let (index, mut end) = ((random % total as u64) as usize, 0);
+            let db = Db::all().find(|&db| {
+                end += self.evictable(db);
+                index < end
+            })?;
+            let entry = match policy.is_volatile() {
+                true => self
+                    .database(db)
+                    .random_expiring(self.hasher, mixed(random)),
+                false => self.random(db, random, Timestamp::ZERO),
+            }?;
+            Some((db, entry))
+        });
+        let victim = candidates.min_by_key(|(_, entry)| entry.expires_at());
+        let victim = victim.map(|(db, entry)| (db, entry.key().to_vec()));
+        victim.is_some_and(|(db, key)| self.evict(db, &key))
+    }
+}

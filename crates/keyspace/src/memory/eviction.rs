@@ -1,0 +1,420 @@
+//! Which keys go when the data takes more than it may, by Redis's policies.
+//!
+//! Whoever leads the shard picks them, by what it knows of their use, and logs their removal; replicas only remove what the log names.
+//! If none may go, the log says that the shard is full, and as long as it is, commands that may add to it are refused: the same ones on every
+//! replica.
+
+use std::collections::BTreeSet;
+
+use base::{Db, Timestamp};
+
+use crate::keyspace::{Keyspace, mixed};
+use crate::memory::access::Access;
+use crate::notices::Class;
+use crate::settings::Settings;
+use crate::tables::entry::Entry;
+
+/// `maxmemory-policy`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Policy {
+    /// None goes.
+    #[default]
+    NoEviction,
+    /// The one that was used longest ago.
+    Lru(Among),
+    /// The one that was used least often lately.
+    Lfu(Among),
+    /// Any.
+    Random(Among),
+    /// The one that expires first.
+    Ttl,
+}
+
+/// Among which keys a policy chooses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Among {
+    /// All.
+    All,
+    /// Those that expire.
+    Volatile,
+}
+
+impl Policy {
+    /// The policy of that name in Redis's configuration.
+    pub fn of_name(name: &[u8]) -> Option<Policy> {
+        Some(match name {
+            b"noeviction" => Policy::NoEviction,
+            b"allkeys-lru" => Policy::Lru(Among::All),
+            b"allkeys-lfu" => Policy::Lfu(Among::All),
+            b"allkeys-random" => Policy::Random(Among::All),
+            b"volatile-lru" => Policy::Lru(Among::Volatile),
+            b"volatile-lfu" => Policy::Lfu(Among::Volatile),
+            b"volatile-random" => Policy::Random(Among::Volatile),
+            b"volatile-ttl" => Policy::Ttl,
+            _ => return None,
+        })
+    }
+
+    /// Whether it wants to know how often keys are used, not when.
+    pub fn counts_uses(self) -> bool {
+        matches!(self, Policy::Lfu(_))
+    }
+
+    /// Whether keys that do not expire are safe.
+    pub fn is_volatile(self) -> bool {
+        matches!(
+            self,
+            Policy::Ttl
+                | Policy::Lru(Among::Volatile)
+                | Policy::Lfu(Among::Volatile)
+                | Policy::Random(Among::Volatile)
+        )
+    }
+}
+
+/// How much the data may take, and what goes beyond that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Eviction {
+    /// `maxmemory`: the bytes that all data of a node may take; 0 for any.
+    pub limit_bytes: usize,
+    /// `maxmemory-policy`.
+    pub policy: Policy,
+    /// `maxmemory-samples`: among so many keys the one that goes is chosen.
+    pub samples: usize,
+}
+
+impl Default for Eviction {
+    fn default() -> Eviction {
+        Eviction {
+            limit_bytes: 0,
+            policy: Policy::default(),
+            samples: 5,
+        }
+    }
+}
+
+impl Eviction {
+    pub(crate) fn of(settings: &Settings) -> Eviction {
+        let mut eviction = Eviction::default();
+        for (name, text) in settings.iter() {
+            eviction.set(name, text);
+        }
+        eviction
+    }
+
+    /// Changes what has that name; false if nothing has it. A text that means nothing changes nothing.
+    pub(crate) fn set(&mut self, name: &str, text: &[u8]) -> bool {
+        let number = || std::str::from_utf8(text).ok()?.parse().ok();
+        match name {
+            "maxmemory" => self.limit_bytes = number().unwrap_or(self.limit_bytes),
+            "maxmemory-samples" => self.samples = number().unwrap_or(self.samples),
+            "maxmemory-policy" => self.policy = Policy::of_name(text).unwrap_or(self.policy),
+            _ => return false,
+        }
+        true
+    }
+}
+
+/// What is to be done about the memory of a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Relief {
+    /// These keys are to go.
+    Evict(Vec<(Db, Vec<u8>)>),
+    /// The shard is full from now on, or no longer.
+    Full(bool),
+}
+
+/// After so many looks that found nothing new, what was picked must do.
+const VAIN: usize = 100;
+/// The best of those that were looked at are remembered for the next pick.
+const POOL: usize = 16;
+/// No pick looks at more keys, whatever is configured.
+const SAMPLES: usize = 64;
+
+/// A key that may go; the greater its `score`, the rather.
+struct Candidate<'k> {
+    score: u64,
+    db: Db,
+    entry: Entry<'k>,
+}
+
+impl Keyspace {
+    /// How much the data may take, as the settings say.
+    pub fn eviction(&self) -> &Eviction {
+        &self.eviction
+    }
+
+    /// What an entry that is made now knows of its uses.
+    pub(crate) fn first_access(&self) -> Access {
+        Access::new(self.stamp, self.eviction.policy.counts_uses())
+    }
+
+    /// Whether commands that may add data are refused: by the entry's budget, or by the flag of format 1.
+    pub fn is_full(&self) -> bool {
+        self.full || self.is_over_budget
+    }
+
+    /// The log says whether anything fits in.
+    pub fn set_full(&mut self, full: bool) {
+        self.full = full;
+    }
+
+    /// What is to be done now, if the node is `excess` bytes over its limit; at most so many keys go.
+    /// For the leader; `random` is what it picks by.
+    pub fn relief(
+        &self,
+        excess: usize,
+        most: usize,
+        now: Timestamp,
+        random: u64,
+    ) -> Option<Relief> {
+        let victims = match excess {
+            0 => Vec::new(),
+            _ => self.victims(excess, most, now, random),
+        };
+        if !victims.is_empty() {
+            return Some(Relief::Evict(victims));
+        }
+        let full = excess > 0;
+        (full != self.full).then_some(Relief::Full(full))
+    }
+
+    /// Keys that take so much together, as far as there are any that may go.
+    fn victims(
+        &self,
+        bytes: usize,
+        most: usize,
+        now: Timestamp,
+        random: u64,
+    ) -> Vec<(Db, Vec<u8>)> {
+        let policy = self.eviction.policy;
+        let keys = |db| match policy.is_volatile() {
+            true => self.expiring_len(db),
+            false => self.len(db),
+        };
+        let total: usize = Db::all().map(keys).sum();
+        if total == 0 || policy == Policy::NoEviction {
+            return Vec::new();
+        }
+        let samples = match policy {
+            Policy::Random(_) => 1,
+            _ => self.eviction.samples.clamp(1, SAMPLES),
+        };
+        let (mut picked, mut freed, mut draws) = (BTreeSet::new(), 0, random);
+        let mut pool: Vec<Candidate<'_>> = Vec::new();
+        // Where nearly all are picked already, draws find nothing new; the next entry goes on.
+        let mut vain = 0;
+        while freed < bytes && picked.len() < most.min(total) && vain < VAIN {
+            for _ in 0..samples {
+                draws = mixed(draws);
+                let mut index = (draws % total as u64) as usize;
+                let db = Db::all().find(|&db| {
+                    let here = index < keys(db);
+                    index -= if here { 0 } else { keys(db) };
+                    here
+                });
+                let Some(db) = db else { continue };
+                let entry = match policy.is_volatile() {
+                    true => self.database(db).random_expiring(self.hasher, draws),
+                    false => self.random(db, draws, now),
+                };
+                let Some(entry) = entry else { continue };
+                let is_known =
+                    |known: &Candidate<'_>| known.db == db && known.entry.key() == entry.key();
+                if !picked.contains(&(db, entry.key())) && !pool.iter().any(is_known) {
+                    let score = self.score(entry, now);
+                    pool.push(Candidate { score, db, entry });
+                }
+            }
+            // Of equal ones, that which was found first.
+            pool.sort_by_key(|candidate| std::cmp::Reverse(candidate.score));
+            pool.truncate(POOL);
+            if pool.is_empty() {
+                vain += 1;
+                continue;
+            }
+            let Candidate { db, entry, .. } = pool.remove(0);
+            freed += entry.memory_bytes();
+            picked.insert((db, entry.key()));
+        }
+        let picked = picked.into_iter();
+        picked.map(|(db, key)| (db, key.to_vec())).collect()
+    }
+
+    fn score(&self, entry: Entry<'_>, now: Timestamp) -> u64 {
+        let policy = self.eviction.policy;
+        entry.keep_access(policy.counts_uses(), now);
+        match policy {
+            Policy::Lru(_) => entry.idle_seconds(now),
+            Policy::Lfu(_) => u64::from(u32::MAX - entry.frequency(now)),
+            Policy::Ttl => u64::MAX - entry.expires_at().map_or(0, Timestamp::millis),
+            Policy::Random(_) | Policy::NoEviction => 0,
+        }
+    }
+
+    /// Removes a key because the leader said so, unless it is safe by now; false if it is or was absent.
+    pub fn evict(&mut self, db: Db, key: &[u8]) -> bool {
+        let is_safe =
+            |entry: Entry<'_>| self.eviction.policy.is_volatile() && entry.expires_at().is_none();
+        if self.entry(db, key).is_none_or(is_safe) {
+            return false;
+        }
+        self.remove(db, key);
+        self.evicted += 1;
+        self.notice(Class::Evicted, "evicted", db, key);
+        true
+    }
+
+    /// How many keys were evicted since this keyspace was made or loaded. Not part of the state.
+    pub fn evicted_keys(&self) -> u64 {
+        self.evicted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Expiry;
+
+    const KEYS: u64 = 2000;
+
+    fn at(seconds: u64) -> Timestamp {
+        Timestamp::from_millis(1_800_000_000_000 + seconds * 1000)
+    }
+
+    fn key(number: u64) -> Vec<u8> {
+        format!("key-{number}").into_bytes()
+    }
+
+    /// Keys of which every other one expires, the later ones later; each written a second after the one before.
+    fn filled(policy: &str, spare: i64) -> Keyspace {
+        let mut keyspace = Keyspace::new(1);
+        let set = |keyspace: &mut Keyspace, name, text: &str| {
+            let changes = [(name, Some(text.as_bytes()))];
+            assert_eq!(keyspace.change_settings(&changes), Ok(()));
+        };
+        set(&mut keyspace, "maxmemory-policy", policy);
+        for number in 0..KEYS {
+            keyspace.set_stamp(at(number));
+            let expiry = match number % 2 {
+                0 => Expiry::Clear,
+                _ => Expiry::At(at(100_000 + number)),
+            };
+            let db = Db::new((number % 3) as u8).unwrap_or_default();
+            keyspace.set(db, &key(number), &[b'x'; 100], expiry);
+        }
+        let limit = keyspace.memory_used() as i64 + spare;
+        set(&mut keyspace, "maxmemory", &limit.to_string());
+        keyspace
+    }
+
+    fn excess(keyspace: &Keyspace) -> usize {
+        match keyspace.eviction.limit_bytes {
+            0 => 0,
+            limit => keyspace.memory_used().saturating_sub(limit),
+        }
+    }
+
+    /// The numbers of the keys that go, after `used` were used at the end.
+    fn gone(policy: &str, used: impl Fn(u64) -> bool) -> Vec<u64> {
+        let mut keyspace = filled(policy, -30_000);
+        let now = at(KEYS + 600);
+        for db in Db::all() {
+            keyspace.for_each(db, now, &mut |entry| {
+                let number = std::str::from_utf8(&entry.key()[4..]).unwrap_or_default();
+                if used(number.parse().unwrap_or_default()) {
+                    (0..50).for_each(|_| entry.touch(now));
+                }
+            });
+        }
+        let Some(Relief::Evict(victims)) = keyspace.relief(excess(&keyspace), 1000, now, 7) else {
+            panic!("{policy}: some must go");
+        };
+        let numbers = victims.iter().map(|(db, key)| {
+            assert!(keyspace.evict(*db, key));
+            let number = std::str::from_utf8(&key[4..]).unwrap_or_default();
+            number.parse().unwrap_or_default()
+        });
+        let numbers: Vec<u64> = numbers.collect();
+        assert_eq!(
+            keyspace.relief(excess(&keyspace), 1000, now, 7),
+            None,
+            "{policy}: it fits now"
+        );
+        assert!(
+            (50..400).contains(&numbers.len()),
+            "{policy}: {}",
+            numbers.len()
+        );
+        assert_eq!(keyspace.evicted_keys(), numbers.len() as u64);
+        numbers
+    }
+
+    #[test]
+    fn policies_choose_as_they_say() {
+        let recent = |number| number >= KEYS / 2;
+        for policy in ["allkeys-lru", "allkeys-lfu", "volatile-lru", "volatile-lfu"] {
+            let gone = gone(policy, |number| number < KEYS / 2);
+            // Those that were not used since they were written.
+            let unused = gone.iter().filter(|&&number| recent(number)).count();
+            assert!(
+                unused * 100 >= gone.len() * 97,
+                "{policy}: {unused} of {}",
+                gone.len()
+            );
+        }
+        let first = gone("volatile-ttl", |_| false);
+        let early = first.iter().filter(|&&number| !recent(number)).count();
+        assert!(
+            early * 100 >= first.len() * 97,
+            "{early} of {}",
+            first.len()
+        );
+        for policy in [
+            "volatile-lru",
+            "volatile-lfu",
+            "volatile-random",
+            "volatile-ttl",
+        ] {
+            assert!(
+                gone(policy, |_| false).iter().all(|number| number % 2 == 1),
+                "{policy}"
+            );
+        }
+        let random = gone("allkeys-random", |_| false);
+        let even = random.iter().filter(|&number| number % 2 == 0).count();
+        assert!((random.len() / 4..random.len() * 3 / 4).contains(&even));
+    }
+
+    #[test]
+    fn a_shard_is_full_when_nothing_may_go() {
+        let mut keyspace = filled("noeviction", -1);
+        let now = at(KEYS);
+        assert_eq!(
+            keyspace.relief(excess(&keyspace), 1000, now, 7),
+            Some(Relief::Full(true))
+        );
+        keyspace.set_full(true);
+        assert_eq!(keyspace.relief(excess(&keyspace), 1000, now, 7), None);
+        drop(keyspace.flush_all());
+        assert_eq!(
+            keyspace.relief(excess(&keyspace), 1000, now, 7),
+            Some(Relief::Full(false))
+        );
+        keyspace.set_full(false);
+        assert_eq!(keyspace.relief(excess(&keyspace), 1000, now, 7), None);
+        assert_eq!(
+            keyspace.relief(1 << 40, 1000, now, 7),
+            Some(Relief::Full(true))
+        );
+    }
+
+    #[test]
+    fn who_no_longer_expires_is_safe() {
+        let mut keyspace = filled("volatile-lru", -1);
+        let db = Db::new(1).unwrap_or_default();
+        assert!(keyspace.set_expiry(db, &key(1), None));
+        assert!(!keyspace.evict(db, &key(1)));
+        assert!(keyspace.evict(db, &key(7)) && !keyspace.evict(db, &key(7)));
+    }
+}

@@ -1,0 +1,129 @@
+//! A digest of the replicated state, computed in steps of bounded size while writes go on.
+//!
+//! Each step hashes the next keys as they are at that moment. Replicas that take the same steps between the same
+//! entries therefore get the same digest, and no copy of the data is needed. Keys are hashed as snapshots encode them,
+//! which is a function of the state alone. What is hashed and where a step ends are part of the format.
+
+use base::Db;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::keyspace::Keyspace;
+use crate::snapshot::encoding::{SLICE_BYTES, encode_head};
+use crate::tables::entry::{Entry, Item};
+use crate::types::object::Progress;
+
+/// What visiting a key counts against a step, besides its bytes.
+const KEY_BYTES: usize = 64;
+
+/// A digest in progress.
+pub struct StateDigest {
+    sum: Sum,
+    /// The next key is at or after this database, slot and hash.
+    position: (usize, usize, u64),
+    /// A collection that did not fit into a step. The copy shares its parts with the original.
+    open: Option<(Item, Progress)>,
+}
+
+#[derive(Default)]
+struct Sum {
+    value: u64,
+    /// What is left of the current step.
+    budget_bytes: usize,
+    buffer: Vec<u8>,
+}
+
+impl Sum {
+    fn add(&mut self, bytes: &[u8]) {
+        self.value = xxh3_64_with_seed(bytes, self.value);
+        self.budget_bytes = self.budget_bytes.saturating_sub(bytes.len());
+    }
+
+    fn add_encoded<R>(&mut self, encode: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+        let mut buffer = std::mem::take(&mut self.buffer);
+        buffer.clear();
+        let result = encode(&mut buffer);
+        self.add(&buffer);
+        self.buffer = buffer;
+        result
+    }
+
+    /// Adds a value from `from` on. Returns where to continue if the step ends first.
+    fn add_value(&mut self, entry: Entry<'_>, mut from: Progress) -> Option<Progress> {
+        if let Some(run) = entry.run() {
+            self.add(run);
+            return None;
+        }
+        let object = entry.object().expect("a value is a run or has parts");
+        while self.budget_bytes > 0 {
+            from = self.add_encoded(|out| object.write_piece(from, SLICE_BYTES, out))?;
+        }
+        Some(from)
+    }
+}
+
+impl StateDigest {
+    /// Starts with everything but the keys: time, key versions, settings, scripts and functions.
+    pub fn begin(keyspace: &Keyspace) -> StateDigest {
+        let mut sum = Sum::default();
+        sum.add(&keyspace.stamp.millis().to_le_bytes());
+        sum.add(&[u8::from(keyspace.full)]);
+        sum.add_encoded(|out| keyspace.versions.encode(out));
+        sum.add_encoded(|out| keyspace.settings.encode(out));
+        for text in keyspace.scripts.texts() {
+            sum.add_encoded(|out| text.encode(out));
+        }
+        StateDigest {
+            sum,
+            position: (0, 0, 0),
+            open: None,
+        }
+    }
+
+    /// Hashes about `budget_bytes` more; a string is always hashed whole. A large value that is no longer needed
+    /// is left for [`Keyspace::take_discarded`].
+    pub fn step(&mut self, keyspace: &mut Keyspace, budget_bytes: usize) {
+        let sum = &mut self.sum;
+        sum.budget_bytes = budget_bytes;
+        if let Some((item, from)) = self.open.take() {
+            if let Some(next) = sum.add_value(item.occupied(), from) {
+                self.open = Some((item, next));
+                return;
+            }
+            keyspace.discarded.push(item);
+        }
+        let hasher = keyspace.hasher;
+        while let Some(database) = keyspace.databases.get(self.position.0) {
+            let (db, first_slot, first_hash) = self.position;
+            for (slot, table) in database.slots_from(first_slot) {
+                let slot = slot.index();
+                let low = if slot == first_slot { first_hash } else { 0 };
+                for (_, item) in table.table.range(hasher, low, u64::MAX) {
+                    let entry = item.occupied();
+                    sum.budget_bytes = sum.budget_bytes.saturating_sub(KEY_BYTES);
+                    sum.add_encoded(|out| {
+                        out.push(db as u8);
+                        encode_head(entry, out);
+                    });
+                    let rest = sum.add_value(entry, Progress::default());
+                    if sum.budget_bytes == 0 {
+                        self.open = rest.map(|next| (Item::copy_of(entry, &entry.head()), next));
+                        let (hash, wrapped) = hasher.hash(entry.key()).overflowing_add(1);
+                        self.position = (db, slot + usize::from(wrapped), hash);
+                        return;
+                    }
+                }
+            }
+            self.position = (db + 1, 0, 0);
+        }
+    }
+
+    /// Whether every key has been visited.
+    pub fn is_complete(&self) -> bool {
+        self.position.0 == Db::COUNT
+    }
+
+    /// The digest so far. An incomplete one differs from a complete one of the same keys.
+    pub fn value(&self) -> u64 {
+        xxh3_64_with_seed(&[u8::from(self.is_complete())], self.sum.value)
+    }
+}

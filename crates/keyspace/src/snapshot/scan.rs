@@ -1,0 +1,261 @@
+//! Reading a snapshot's content without building a keyspace.
+//!
+//! One slice is in memory at a time, and the consumer groups of one stream. A value that spans several slices is read
+//! twice, first to count its elements. Checksums are verified; unlike the loader, the scan cannot detect duplicate keys.
+
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
+
+use base::{Db, Timestamp};
+
+use crate::memory::access::Access;
+use crate::scripts::{Scripts, Text};
+use crate::snapshot::encoding::{
+    CRC_BYTES, END, KEPT, MAGIC, OPTIONAL, PIECE, SETTINGS, SHARE, SliceHeader, StoredHead,
+    StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry, decode_head,
+};
+use crate::snapshot::loader::head_of;
+use crate::tables::entry::Item;
+use crate::tables::hasher::Hasher;
+use crate::types::object::Object;
+use crate::{Kind, Settings, SnapshotError, View};
+
+/// What [`scan_snapshot`] finds: the settings first, then libraries, then keys.
+pub enum Scanned<'s> {
+    /// The shard's settings.
+    Settings(&'s Settings),
+    /// The source of a function library.
+    Library(&'s [u8]),
+    /// A key with its value, or with a part of it.
+    Fragment(Fragment<'s>),
+}
+
+/// Consecutive elements of a value. The fragments of one key follow each other, in order.
+pub struct Fragment<'s> {
+    /// The key's database.
+    pub db: Db,
+    /// The key.
+    pub key: &'s [u8],
+    /// When the key expires.
+    pub expires_at: Option<Timestamp>,
+    /// The sum of [`View::count`] over all fragments of the key.
+    pub total: usize,
+    /// The elements. Of a stream, only the last fragment has the complete consumer groups.
+    pub value: View<'s>,
+    /// Whether this fragment completes the value.
+    pub is_last: bool,
+}
+
+type Visit<'v> = dyn FnMut(Scanned<'_>) -> io::Result<()> + 'v;
+
+/// Visits the content of the snapshot that starts at the input's position. Keys that had expired by the snapshot's
+/// stamp are left out.
+///
+/// # Errors
+/// Those of `input` and `visit`, or a [`SnapshotError`] wrapped as [`ErrorKind::InvalidData`].
+pub fn scan_snapshot(input: impl Read + Seek, visit: &mut Visit<'_>) -> io::Result<()> {
+    let mut scan = Scan::open(input)?;
+    let mut body = Vec::new();
+    loop {
+        let header = scan.slice(&mut body)?;
+        match header.kind {
+            END => return Ok(()),
+            SETTINGS => visit(Scanned::Settings(&scan.valid(Settings::decode(&body))?))?,
+            TEXT => {
+                let mut scripts = Scripts::default();
+                scan.valid(scripts.load(&body))?;
+                if let Some(Text::Library(_, source)) = scripts.texts().first() {
+                    visit(Scanned::Library(source))?;
+                }
+            }
+            WALK | KEPT => scan.entries(header, &body, visit)?,
+            PIECE => scan.large_entry(header, &body, visit)?,
+            VERSIONS | SHARE | OPTIONAL.. => {}
+            _ => return scan.valid(Err("unknown slice kind")),
+        }
+    }
+}
+
+struct Scan<R> {
+    input: R,
+    /// The bytes read so far, and their checksum.
+    offset: u64,
+    crc: u32,
+    hasher: Hasher,
+    stamp: Timestamp,
+}
+
+impl<R: Read + Seek> Scan<R> {
+    fn open(input: R) -> io::Result<Scan<R>> {
+        let mut scan = Scan {
+            input,
+            offset: 0,
+            crc: 0,
+            hasher: Hasher { seed: 0 },
+            stamp: Timestamp::from_millis(0),
+        };
+        let mut bytes = Vec::new();
+        scan.checked(StreamHeader::BYTES, &mut bytes)?;
+        if !bytes.starts_with(&MAGIC) {
+            return Err(invalid(SnapshotError::NotASnapshot));
+        }
+        let header = StreamHeader::decode(bytes.first_chunk().expect("a header was read"));
+        let found = header.version.0;
+        if found != VERSION.0 {
+            return Err(invalid(SnapshotError::Version { found }));
+        }
+        // The members of a piece have adjacent hashes under the snapshot's seed: in a table of their own all would collide.
+        (scan.hasher.seed, scan.stamp) = (!header.hash_seed, header.stamp);
+        Ok(scan)
+    }
+
+    /// Replaces `out` with the next `len` bytes, and verifies the checksum that follows them.
+    fn checked(&mut self, len: usize, out: &mut Vec<u8>) -> io::Result<()> {
+        out.clear();
+        let wanted = (len + CRC_BYTES) as u64;
+        let read = self.input.by_ref().take(wanted).read_to_end(out)? as u64;
+        self.offset += read;
+        let offset = self.offset;
+        if read < wanted {
+            return Err(invalid(SnapshotError::Truncated { offset }));
+        }
+        self.crc = crc32c::crc32c_append(self.crc, &out[..len]);
+        if out[len..] != self.crc.to_le_bytes() {
+            let offset = offset - CRC_BYTES as u64;
+            return Err(invalid(SnapshotError::Checksum { offset }));
+        }
+        out.truncate(len);
+        Ok(())
+    }
+
+    fn slice(&mut self, body: &mut Vec<u8>) -> io::Result<SliceHeader> {
+        self.checked(SliceHeader::BYTES, body)?;
+        let header = SliceHeader::decode(body.first_chunk().expect("a header was read"));
+        if header.kind != END {
+            self.checked(header.body_bytes as usize, body)?;
+        }
+        Ok(header)
+    }
+
+    fn valid<T>(&self, decoded: Result<T, &'static str>) -> io::Result<T> {
+        let offset = self.offset;
+        decoded.map_err(|what| invalid(SnapshotError::Malformed { offset, what }))
+    }
+
+    fn db(&self, header: SliceHeader) -> io::Result<Db> {
+        self.valid(Db::new(header.db).map_err(|_| "no such database"))
+    }
+
+    fn has_expired(&self, head: &StoredHead<'_>) -> bool {
+        head.expires_at.is_some_and(|at| at <= self.stamp)
+    }
+
+    fn entries(
+        &self,
+        header: SliceHeader,
+        mut body: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> io::Result<()> {
+        let db = self.db(header)?;
+        while !body.is_empty() {
+            let (head, bytes) = self.valid(decode_entry(&mut body))?;
+            if self.has_expired(&head) {
+                continue;
+            }
+            let item;
+            let value = if head.kind == Kind::String {
+                View::String(bytes)
+            } else {
+                item = Item::packed(&head_of(&head, Access(0)), bytes);
+                View::of(item.occupied(), self.hasher)
+            };
+            visit(fragment(db, &head, value.count(), value, true))?;
+        }
+        Ok(())
+    }
+
+    fn large_entry(
+        &mut self,
+        header: SliceHeader,
+        mut body: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> io::Result<()> {
+        let db = self.db(header)?;
+        let head = self.valid(decode_head(&mut body))?;
+        let has_expired = self.has_expired(&head);
+        if header.count == 1 && !has_expired {
+            return self.pieces(&head, header, body, &mut |value, _| {
+                visit(fragment(db, &head, value.count(), value, true))
+            });
+        }
+        let (position, offset, crc) = (self.input.stream_position()?, self.offset, self.crc);
+        let mut total = 0;
+        self.pieces(&head, header, body, &mut |value, _| {
+            total += value.count();
+            Ok(())
+        })?;
+        if has_expired {
+            return Ok(());
+        }
+        self.input.seek(SeekFrom::Start(position))?;
+        (self.offset, self.crc) = (offset, crc);
+        self.pieces(&head, header, body, &mut |value, is_last| {
+            visit(fragment(db, &head, total, value, is_last))
+        })
+    }
+
+    /// Visits the piece `first` and those that follow it in the input, each as a collection of its own.
+    fn pieces(
+        &mut self,
+        head: &StoredHead<'_>,
+        mut header: SliceHeader,
+        first: &[u8],
+        visit: &mut dyn FnMut(View<'_>, bool) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let empty = Object::with_parts(head.kind, head.encoding);
+        let empty = self.valid(empty.ok_or("this encoding cannot be fragmented"))?;
+        let mut item = Item::boxed(&head_of(head, Access(0)), empty.clone());
+        let (mut piece, mut body) = (first, Vec::new());
+        loop {
+            let object = item.object_mut().expect("the item is boxed");
+            match object {
+                Object::Stream(log) => log.drop_nodes(),
+                _ => object.clone_from(&empty),
+            }
+            self.valid(object.read_piece(self.hasher, piece))?;
+            let is_last = header.count == 1;
+            visit(View::of(item.occupied(), self.hasher), is_last)?;
+            if is_last {
+                return Ok(());
+            }
+            header = self.slice(&mut body)?;
+            while header.kind >= OPTIONAL {
+                header = self.slice(&mut body)?;
+            }
+            if header.kind != PIECE {
+                return self.valid(Err("an entry lacks its last fragment"));
+            }
+            piece = &body;
+        }
+    }
+}
+
+fn fragment<'s>(
+    db: Db,
+    head: &StoredHead<'s>,
+    total: usize,
+    value: View<'s>,
+    is_last: bool,
+) -> Scanned<'s> {
+    Scanned::Fragment(Fragment {
+        db,
+        key: head.key,
+        expires_at: head.expires_at,
+        total,
+        value,
+        is_last,
+    })
+}
+
+fn invalid(error: SnapshotError) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, error)
+}

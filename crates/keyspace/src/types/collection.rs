@@ -1,0 +1,212 @@
+//! How collections are read and changed, whatever kind they are of.
+//!
+//! A type (`hash`, `set`, ...) has a view to read and one to change, and says here nothing but its [`Kind`].
+//! What is common: a key is absent or holds a collection of at least one element, another kind is
+//! refused, a running snapshot gets the old form before the first change, sums are kept.
+
+use std::ops::Range;
+
+use base::{Db, Timestamp};
+
+use crate::keyspace::Keyspace;
+use crate::tables::entry::{Entry, Head, Item};
+use crate::tables::hasher::Hasher;
+use crate::types::limits::Limits;
+use crate::types::object::Object;
+use crate::types::packed::{self, COUNT_BYTES, Packed};
+use crate::types::value::{Encoding, Kind, WrongKind};
+
+/// What becomes of a change to a key that is absent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absent {
+    /// It is made on an empty collection; if that stays empty, the key stays absent.
+    Make,
+    /// Nothing happens.
+    Leave,
+}
+
+/// A collection that is being changed. What is not yet changed costs nothing; the first change to what a snapshot
+/// shares copies the part that it touches.
+pub(crate) struct ValueMut<'a> {
+    item: &'a mut Item,
+    pub(crate) limits: &'a Limits,
+    pub(crate) hasher: Hasher,
+}
+
+impl ValueMut<'_> {
+    pub(crate) fn encoding(&self) -> Encoding {
+        self.item.occupied().encoding()
+    }
+
+    /// The bytes of a packed collection; none if it is made of parts.
+    pub(crate) fn run(&self) -> Option<&[u8]> {
+        self.item.occupied().run()
+    }
+
+    /// The collection, packed.
+    ///
+    /// # Panics
+    /// If it is not.
+    pub(crate) fn packed(&self) -> Packed<'_> {
+        Packed::new(self.run().expect("the collection is packed"))
+    }
+
+    /// The object of a collection made of parts.
+    pub(crate) fn object(&self) -> Option<&Object> {
+        self.item.occupied().object()
+    }
+
+    /// The same for change.
+    pub(crate) fn object_mut(&mut self) -> Option<&mut Object> {
+        self.item.object_mut()
+    }
+
+    /// Puts elements, encoded, in the place of a range of a packed collection: `removed` elements stand there,
+    /// `added` come.
+    pub(crate) fn edit(&mut self, range: Range<usize>, removed: usize, with: &[u8], added: usize) {
+        let count = self.packed().len() - removed + added;
+        self.item.splice(range, with);
+        if removed != added {
+            let count = u16::try_from(count).expect("packed collections are bounded");
+            self.item.overwrite(0, &count.to_le_bytes());
+        }
+    }
+
+    /// Puts bytes in the place of a range of a run that is no packed collection.
+    pub(crate) fn splice(&mut self, range: Range<usize>, with: &[u8]) {
+        self.item.splice(range, with);
+    }
+
+    /// Puts a run in the place of the value.
+    pub(crate) fn set_run(&mut self, encoding: Encoding, run: &[u8]) {
+        self.item.set_packed(encoding, run);
+    }
+
+    /// Puts an object in the place of the value.
+    pub(crate) fn set_object(&mut self, encoding: Encoding, object: Object) {
+        self.item.set_object(encoding, object);
+    }
+}
+
+/// Whether a collection has no elements.
+fn is_empty(collection: Entry<'_>) -> bool {
+    match collection.object() {
+        Some(object) if object.has_parts() => object.is_empty(),
+        _ => {
+            let run = collection.run().expect("what has no parts is a run");
+            match collection.encoding() {
+                Encoding::Intset => run.len() == 1,
+                _ => run[..COUNT_BYTES] == [0; COUNT_BYTES],
+            }
+        }
+    }
+}
+
+impl Keyspace {
+    /// The thresholds at which collections leave their packed form.
+    pub fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// Changes the thresholds without the settings.
+    #[cfg(test)]
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
+    /// The entry of a key that holds that kind; none if it is absent at `now`.
+    pub(crate) fn collection(
+        &self,
+        db: Db,
+        key: &[u8],
+        kind: Kind,
+        now: Timestamp,
+    ) -> Result<Option<Entry<'_>>, WrongKind> {
+        match self.get(db, key, now) {
+            Some(entry) if entry.kind() != kind => Err(WrongKind),
+            found => Ok(found),
+        }
+    }
+
+    /// Changes the collection at a key. If it is empty afterwards, the key is removed.
+    ///
+    /// A caller that may find nothing to change looks first: a change makes a running snapshot keep the old
+    /// form, whatever is done.
+    pub(crate) fn change_collection<R>(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        kind: Kind,
+        absent: Absent,
+        change: impl FnOnce(ValueMut<'_>) -> R,
+    ) -> Result<Option<R>, WrongKind> {
+        let place = self.place(key);
+        let spot = match self.find_or_gap(db, place, key) {
+            Ok(spot) if self.database(db).item(place, spot).occupied().kind() != kind => {
+                return Err(WrongKind);
+            }
+            Ok(spot) => spot,
+            Err(_) if absent == Absent::Leave => return Ok(None),
+            Err(gap) => {
+                // The change below draws its version.
+                let item = self.empty_collection(key, kind, None);
+                self.notices.new_key(db, key);
+                let hasher = self.hasher;
+                self.database_mut(db).insert(hasher, place, gap, item)
+            }
+        };
+        let (limits, hasher) = (self.limits, self.hasher);
+        let (result, is_empty) = self.change(db, place, spot, |item| {
+            let result = change(ValueMut {
+                item,
+                limits: &limits,
+                hasher,
+            });
+            (result, is_empty(item.occupied()))
+        });
+        if is_empty {
+            self.discard(db, place, spot);
+        }
+        Ok(Some(result))
+    }
+
+    fn empty_collection(&self, key: &[u8], kind: Kind, expires_at: Option<Timestamp>) -> Item {
+        let head = Head {
+            key,
+            kind,
+            encoding: Encoding::Listpack,
+            expires_at,
+            epoch: self.epoch,
+            accessed: self.first_access(),
+            version: 0,
+        };
+        Item::packed(&head, packed::NOTHING)
+    }
+
+    /// Builds a collection apart and puts it in the place of what the key holds; one that is empty in the end leaves the key
+    /// absent. What fails to be built changes nothing.
+    pub(crate) fn put_collection<E>(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        kind: Kind,
+        expires_at: Option<Timestamp>,
+        build: impl FnOnce(ValueMut<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut item = self.empty_collection(key, kind, expires_at);
+        let built = build(ValueMut {
+            item: &mut item,
+            limits: &self.limits,
+            hasher: self.hasher,
+        });
+        if built.is_err() || is_empty(item.occupied()) {
+            self.drop_item(item);
+            built?;
+            self.remove(db, key);
+            return Ok(());
+        }
+        item.set_version(self.versions.draw(db));
+        self.replace(db, key, item);
+        Ok(())
+    }
+}
