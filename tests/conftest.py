@@ -11,7 +11,7 @@ from support import disk, network
 from support.certificates import Authority
 from support.cluster import Cluster
 from support.node import Node
-from support.redis_server import RedisServer
+from support.redis_server import REFERENCE_SERVERS, RedisServer
 
 TEST_SECONDS = 240 + 2 * float(os.environ.get("PICCOLO_CHAOS_SECONDS", "0"))
 """No test takes longer; one that hangs fails and says where."""
@@ -105,11 +105,12 @@ def make_cluster(network_of, small_disk, make_node):
 
 @pytest.fixture
 def make_redis(tool, tmp_path):
-    """Starts real ones."""
+    """Starts real ones; `version` is a key of `REFERENCE_SERVERS`."""
     servers = []
 
-    def make(*options):
-        servers.append(RedisServer(tool("PICCOLO_ORACLE"), tmp_path / f"redis{len(servers) + 1}", *options))
+    def make(*options, version="redis-7.0"):
+        program = tool(REFERENCE_SERVERS[version])
+        servers.append(RedisServer(program, tmp_path / f"redis{len(servers) + 1}", *options))
         return servers[-1]
 
     yield make

@@ -7,6 +7,9 @@ import redis
 from .node import free_port
 from .waiting import wait_until
 
+REFERENCE_SERVERS = {"redis-7.0": "PICCOLO_ORACLE", "redis-8.8": "PICCOLO_ORACLE_8", "valkey-9.1": "PICCOLO_VALKEY"}
+"""The variable that holds the path of each server."""
+
 
 class RedisServer:
     """A Redis of its own, on a free port and with a folder of its own."""

@@ -45,6 +45,10 @@ impl Tools {
             Ok(server) => others.push(("PICCOLO_ORACLE_8", server)),
             Err(error) => println!("redis-server 8.8: not available: {error:#}"),
         }
+        match conda::bring(&folder, "valkey-server", "9.1") {
+            Ok(server) => others.push(("PICCOLO_VALKEY", server)),
+            Err(error) => println!("valkey-server 9.1: not available: {error:#}"),
+        }
         match node::bring(workspace, &folder) {
             Ok(modules) => others.push(("PICCOLO_NODE_MODULES", modules)),
             Err(error) => println!("packages of Node.js: not to be had: {error:#}"),
@@ -94,7 +98,7 @@ impl Tools {
             .context("valkey-server 9.1 is not available")
     }
 
-    /// What tests find the programs of Redis by: `PICCOLO_ORACLE` and `PICCOLO_ORACLE_8` (redis-server),
+    /// What tests find the programs of Redis by: `PICCOLO_ORACLE` and `PICCOLO_ORACLE_8` (redis-server), `PICCOLO_VALKEY`,
     /// `PICCOLO_REDIS_CLI`, `PICCOLO_REDIS_BENCHMARK`; and the packages of Node.js: `PICCOLO_NODE_MODULES`. Each is set
     /// if it is there.
     pub(crate) fn variables(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {

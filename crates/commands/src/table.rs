@@ -1,6 +1,6 @@
 //! The table of all data commands.
 
-use base::{Db, Timestamp};
+use base::{Db, Format, Timestamp};
 use keyspace::{Discarded, Keyspace, Lookups};
 
 use crate::{Reply, Spec, eviction};
@@ -19,6 +19,17 @@ pub struct Command {
     pub spec: Spec,
     /// What runs it.
     pub handler: Handler,
+}
+
+impl Command {
+    /// The first format that has it, which follows from its id.
+    #[inline]
+    pub const fn format(&self) -> Format {
+        match self.id.0 {
+            320..500 => Format::V2,
+            _ => Format::V1,
+        }
+    }
 }
 
 /// What runs a command. `args[0]` is the name, and [`Spec::check`] has accepted the call.
@@ -294,6 +305,11 @@ pub fn by_name(name: &[u8]) -> Option<&'static Command> {
         }
         bucket = (bucket + 1) % BUCKETS;
     }
+}
+
+/// The command of that name, if `format` has it.
+pub(crate) fn by_name_in(format: Format, name: &[u8]) -> Option<&'static Command> {
+    by_name(name).filter(|command| command.format() <= format)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@
 
 use std::borrow::Cow;
 
-use commands::Reply;
+use commands::{Reply, Spec};
 use shard::Refusal;
 
 /// A refusal with a text that is known beforehand.
@@ -45,6 +45,15 @@ pub(crate) const LIBRARIES_PENDING: Reply<'static> = text(
     "UNCERTAIN the function libraries were changed, but not every shard has confirmed it; the others follow when they \
      are available again",
 );
+
+/// The reply to a command that the cluster's format does not have yet.
+#[cold]
+pub(crate) fn needs_upgrade(spec: &Spec) -> Reply<'static> {
+    Reply::error(format_args!(
+        "ERR '{}' is not available while the cluster uses format 1; upgrade all nodes first",
+        spec.name
+    ))
+}
 
 /// The reply to an EXEC that was itself refused.
 pub fn exec_aborted(refusal: &Reply<'_>) -> Reply<'static> {

@@ -154,6 +154,11 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             session.abort();
             return self.reply(refusal);
         }
+        // A node of an older format could neither apply the command nor serve it as the leader.
+        if command.format() > Format::V1 && command.format() > self.replicas.format() {
+            session.abort();
+            return self.reply(refusals::needs_upgrade(&command.spec));
+        }
         if let Some(transaction) = &mut session.transaction {
             let queued = transaction.queue(command, args, self.shards);
             return self.queued(session, queued);

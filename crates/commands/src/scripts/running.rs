@@ -13,10 +13,8 @@ use crate::permission::{self, Denied, Permission};
 use crate::sort;
 use crate::spec::{Flags, Spec};
 use crate::split::{self, Split};
-use crate::table::apply_if_full;
-use crate::{
-    Applied, Command, Handler, ReadContext, Reply, WriteContext, by_name, cost, eviction, format1,
-};
+use crate::table::{apply_if_full, by_name_in};
+use crate::{Applied, Command, Handler, ReadContext, Reply, WriteContext, cost, eviction, format1};
 
 /// The data that a script may use.
 pub(super) enum Access<'k> {
@@ -426,7 +424,7 @@ impl Host for Running<'_> {
         if args.iter().any(|arg| arg.len() > STRING_BYTES_MAX) {
             return Err("ERR string exceeds maximum allowed size (proto-max-bulk-len)".into());
         }
-        let outcome = match by_name(args[0]) {
+        let outcome = match by_name_in(self.keyspace().format(), args[0]) {
             Some(command) => self.run(command, args, steps),
             None => self.run_own(args, steps),
         };
@@ -449,7 +447,7 @@ impl Host for Running<'_> {
     }
 
     fn may_call(&self, args: &[&[u8]]) -> Option<bool> {
-        let spec = match by_name(args[0]) {
+        let spec = match by_name_in(self.keyspace().format(), args[0]) {
             Some(command) => match args.get(1) {
                 Some(name) if !command.spec.subcommands.is_empty() => {
                     command.spec.subcommand(name)?
