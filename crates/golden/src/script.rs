@@ -135,6 +135,7 @@ pub fn parse(script: &str) -> Result<Vec<Step>, ParseError> {
                     unlike = Some(major.ok_or_else(unknown)?);
                     None
                 }
+                ["needs", "8" | "valkey"] if line == 1 => None,
                 ["piccolo"] => {
                     piccolo_only = true;
                     None
@@ -166,6 +167,28 @@ pub fn parse(script: &str) -> Result<Vec<Step>, ParseError> {
         }
     }
     Ok(steps)
+}
+
+/// The reference servers, which differ in their commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reference {
+    /// Redis 7.0.
+    Redis7,
+    /// Redis 8.8, the specification.
+    Redis8,
+    /// Valkey 9.1, for its own additions.
+    Valkey,
+}
+
+impl Reference {
+    /// Whether it has the commands of a script, which says so in its first line.
+    pub fn plays(self, script: &str) -> bool {
+        match script.lines().next() {
+            Some("# needs 8") => self == Reference::Redis8,
+            Some("# needs valkey") => self == Reference::Valkey,
+            _ => self != Reference::Valkey,
+        }
+    }
 }
 
 fn is_reply(line: &str) -> bool {
@@ -203,14 +226,14 @@ pub fn rewrite(script: &str, replies: &BTreeMap<usize, String>) -> Result<String
 }
 
 /// The same script in the other version of the protocol: RESP3 where it has RESP2, and the other way round. Its replies are
-/// still those of the version that it had. The first line, which is a comment, becomes the directive that this takes.
+/// still those of the version that it had. The first line, a comment or `# needs`, becomes the directive that this takes.
 ///
 /// # Errors
 /// For a script that does not begin with a comment.
 pub fn in_other_protocol(script: &str) -> Result<String, ParseError> {
     let Some((_, rest)) = script
         .split_once('\n')
-        .filter(|(first, _)| first.starts_with(';'))
+        .filter(|(first, _)| first.starts_with(';') || first.starts_with("# needs "))
     else {
         return Err(ParseError {
             line: 1,

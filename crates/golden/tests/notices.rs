@@ -1,4 +1,4 @@
-//! What keyspaces say of the calls of the golden scripts, against the keyspace events of a real Redis.
+//! What keyspaces say of the calls of the golden scripts, against the keyspace events of Redis 8.8.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -83,13 +83,18 @@ fn ours(session: &mut InProcess, args: &[Vec<u8>]) -> Vec<String> {
 
 #[test]
 fn calls_say_what_redis_says() {
-    let Some(redis) = Redis::start() else { return };
+    let Some(redis) = Redis::start_8() else {
+        return;
+    };
     let mut watched = Watched::new(&redis);
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../commands/tests/scripts");
     let (mut failures, mut events) = (String::new(), 0);
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let script = std::fs::read_to_string(&path).unwrap();
+        if !redis.reference.plays(&script) {
+            continue;
+        }
         watched.client.call(&["FLUSHALL"]).unwrap();
         watched.client.call(&["SELECT", "0"]).unwrap();
         let mut session = InProcess::new(wall_clock());

@@ -1,5 +1,5 @@
-//! The golden scripts of the commands against Redis 7.0 and 8.8, the oracles: the scripts expect what they answer, except
-//! where `# unlike` says why not. With `GOLDEN_UPDATE=1` the scripts are rewritten to what Redis 8.8 answers.
+//! The golden scripts of the commands against Redis 7.0, 8.8 and Valkey 9.1: the scripts expect what they answer, except
+//! where `# unlike` says why not. With `GOLDEN_UPDATE=1` the scripts are rewritten to what Redis 8.8 or Valkey answers.
 
 use std::path::{Path, PathBuf};
 
@@ -35,10 +35,19 @@ fn scripts_expect_what_redis_8_answers() {
     let Some(redis) = Redis::start_8() else {
         return;
     };
-    play_all(
-        &redis,
-        std::env::var_os("GOLDEN_UPDATE").is_some_and(|value| value == "1"),
-    );
+    play_all(&redis, wants_update());
+}
+
+#[test]
+fn scripts_expect_what_valkey_answers() {
+    let Some(valkey) = Redis::start_valkey() else {
+        return;
+    };
+    play_all(&valkey, wants_update());
+}
+
+fn wants_update() -> bool {
+    std::env::var_os("GOLDEN_UPDATE").is_some_and(|value| value == "1")
 }
 
 fn play_all(redis: &Redis, update: bool) {
@@ -46,6 +55,9 @@ fn play_all(redis: &Redis, update: bool) {
     let mut failures = String::new();
     for path in scripts() {
         let script = std::fs::read_to_string(&path).unwrap();
+        if !redis.reference.plays(&script) {
+            continue;
+        }
         if update {
             let recorded = record(redis.address, &script, target).unwrap();
             if recorded != script {

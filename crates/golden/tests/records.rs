@@ -133,7 +133,10 @@ fn command_info_is_that_of_redis() {
     let Some(redis) = Redis::start() else { return };
     let mut client = Client::connect(redis.address).unwrap();
     client.hello(3).unwrap();
-    for command in COMMANDS {
+    for command in COMMANDS
+        .iter()
+        .filter(|command| command.format() == base::Format::V1)
+    {
         let name = command.spec.name;
         let theirs = without_notes(client.call(&["COMMAND", "INFO", name]).unwrap());
         let ours = Value::Array(vec![info(&of_oracle(command.spec))]);
@@ -212,7 +215,10 @@ fn command_docs_are_those_of_redis() {
     let Some(redis) = Redis::start() else { return };
     let mut client = Client::connect(redis.address).unwrap();
     client.hello(3).unwrap();
-    for command in COMMANDS {
+    for command in COMMANDS
+        .iter()
+        .filter(|command| command.format() == base::Format::V1)
+    {
         let spec = &command.spec;
         let docs = client.call(&["COMMAND", "DOCS", spec.name]).unwrap();
         let docs = get(&docs, spec.name).unwrap();

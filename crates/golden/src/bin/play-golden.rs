@@ -1,14 +1,15 @@
 //! Runs golden scripts against a Piccolo that is there: `play-golden HOST:PORT [--like HOST:PORT] FILE...`. It empties the
 //! databases first.
 //!
-//! With `--like` each script is run in the other version of the protocol than it has, and what is expected is what a real Redis
-//! at that address answers there.
+//! With `--like` each script is run in the other version of the protocol than it has, and what is expected is what Redis 8.8
+//! at that address answers there. Scripts for Valkey are left out then.
 //!
 //! Exit codes: 0 every reply is as expected, 1 one is not, 2 something cannot be read or reached.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
+use golden::Reference;
 use golden::socket::{Failure, Target, major_version, record, run_against};
 
 fn main() -> ExitCode {
@@ -34,6 +35,7 @@ fn play(address: SocketAddr, redis: Option<SocketAddr>, path: &str) -> u8 {
     };
     let played = match redis {
         None => run_against(address, &script, Target::Piccolo),
+        Some(_) if !Reference::Redis8.plays(&script) => Ok(()),
         Some(redis) => major_version(redis).and_then(|major| {
             let script = golden::in_other_protocol(&script).map_err(Failure::Script)?;
             let script = record(redis, &script, Target::Redis(major))?;

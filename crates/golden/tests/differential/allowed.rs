@@ -1,12 +1,13 @@
-//! Where replies may differ, and why: all that a run overlooks stands here or in `versions.rs`, or is not called at all ([`is_comparable`]).
+//! Where replies may differ, and why: all that a run overlooks stands here, or is not called at all ([`is_comparable`]).
 
+use base::Format;
 use commands::{Flags, Spec};
 use golden::Value;
 
 use super::steps::Call;
 
 /// Whether both replies to a call are as equal as its command allows.
-pub(crate) fn alike(call: &Call, ours: &Value, redis: &Value) -> bool {
+fn alike(call: &Call, ours: &Value, redis: &Value) -> bool {
     let args = called(call);
     let name = args[0].to_ascii_uppercase();
     let near = |most: u64| match (ours, redis) {
@@ -110,7 +111,7 @@ pub(crate) fn called(call: &[Vec<u8>]) -> &[Vec<u8>] {
 }
 
 /// Whether a command is called at all, as its record says. Those that wait do so nowhere but in transactions.
-pub(crate) fn is_comparable(spec: &Spec) -> bool {
+pub(crate) fn is_comparable(format: Format, spec: &Spec) -> bool {
     const GROUPS: &[&str] = &[
         "generic",
         "string",
@@ -128,8 +129,11 @@ pub(crate) fn is_comparable(spec: &Spec) -> bool {
         "pfselftest",
         // Called with other keys, beside these.
         "object",
+        // Only Valkey has it.
+        "delifeq",
     ];
-    GROUPS.contains(&spec.group) && !LEFT_OUT.contains(&spec.name)
+    let command = commands::by_name(spec.name.as_bytes()).unwrap();
+    command.format() <= format && GROUPS.contains(&spec.group) && !LEFT_OUT.contains(&spec.name)
 }
 
 /// Whether a command would have the client wait.
@@ -190,8 +194,19 @@ pub(crate) fn definite(mut call: Call) -> Option<Call> {
             .is_some_and(|payload| payload.first() != Some(&0)),
         _ => false,
     };
+    /// Options that only Valkey has, by command.
+    const OF_VALKEY: &[(&str, &str)] = &[
+        ("ZSCAN", "NOSCORES"),
+        ("GEOSEARCH", "BYPOLYGON"),
+        ("GEOSEARCHSTORE", "BYPOLYGON"),
+        ("HSETEX", "NX"),
+        ("HSETEX", "XX"),
+    ];
+    let is_of_valkey = OF_VALKEY
+        .iter()
+        .any(|(command, option)| is(&name, command) && call.iter().any(|arg| is(arg, option)));
     let helps = call.get(1).is_some_and(|arg| is(arg, "HELP"));
-    (!helps && !left_out).then_some(call)
+    (!helps && !left_out && !is_of_valkey).then_some(call)
 }
 
 /// Whether a call of SORT answers with the elements as they stand.
@@ -281,5 +296,90 @@ fn without_times(value: Value) -> Value {
             Value::Array(left)
         }
         other => other,
+    }
+}
+
+/// [`alike`] for the Redis that a format is compared with.
+pub(crate) fn alike_in(format: Format, call: &Call, ours: &Value, redis: &Value) -> bool {
+    alike(call, ours, redis)
+        || match format {
+            Format::V1 => alike_in_7(call, ours, redis),
+            _ => alike_in_8(call, ours, redis),
+        }
+}
+
+/// Redis 7.0 prints scores with 17 digits, and coordinates with 17 decimals.
+fn alike_in_7(call: &Call, ours: &Value, redis: &Value) -> bool {
+    let print: fn(f64) -> String =
+        match commands::by_name(&called(call)[0]).map(|command| command.spec.group) {
+            Some("sorted-set") => |score| format!("{score:.16e}"),
+            Some("geo") => |coordinate| format!("{coordinate:.17}"),
+            _ => return false,
+        };
+    alike(call, &reprinted(ours, print), &reprinted(redis, print))
+}
+
+fn reprinted(value: &Value, print: fn(f64) -> String) -> Value {
+    let text = |bytes: &[u8]| str::from_utf8(bytes).ok()?.parse().ok().map(print);
+    let changed = match value {
+        Value::Bulk(bytes) => text(bytes).map(Value::bulk),
+        Value::Double(digits) => text(digits.as_bytes()).map(Value::Double),
+        Value::Array(values) => Some(Value::Array(
+            values.iter().map(|value| reprinted(value, print)).collect(),
+        )),
+        _ => None,
+    };
+    changed.unwrap_or_else(|| value.clone())
+}
+
+fn alike_in_8(call: &Call, ours: &Value, redis: &Value) -> bool {
+    let name = called(call)[0].to_ascii_uppercase();
+    let refuses =
+        |reply: &Value, start: &str| matches!(reply, Value::Error(text) if text.starts_with(start));
+    match name.as_slice() {
+        // It has an error of its own for a timeout that overflows.
+        _ if refuses(redis, "ERR timeout is out of range") => true,
+        // It checks the arguments before it looks at the key.
+        b"BITCOUNT" | b"BITPOS" => refuses(redis, "ERR"),
+        // The error has another text.
+        b"XREAD" | b"XREADGROUP" => {
+            refuses(ours, "ERR Unbalanced") && refuses(redis, "ERR Unbalanced")
+        }
+        // It calls a small list `listpack`.
+        b"OBJECT" => *ours == Value::bulk("quicklist") && *redis == Value::bulk("listpack"),
+        // It has fields for idempotent XADD and for XNACK.
+        b"XINFO" => alike(call, ours, &without_new_fields(redis)),
+        _ => false,
+    }
+}
+
+fn without_new_fields(value: &Value) -> Value {
+    let is_new = |name: &Value| {
+        let starts = ["idmp-", "pids-", "iids-", "nacked-"];
+        matches!(name, Value::Bulk(name) if starts.iter().any(|start| name.starts_with(start.as_bytes())))
+    };
+    match value {
+        Value::Array(values) => {
+            let pairs = values.chunks(2).filter(|pair| !is_new(&pair[0]));
+            Value::Array(pairs.flatten().map(without_new_fields).collect())
+        }
+        Value::Map(pairs) => {
+            let pairs = pairs.iter().filter(|(name, _)| !is_new(name));
+            Value::Map(
+                pairs
+                    .map(|(name, value)| (name.clone(), without_new_fields(value)))
+                    .collect(),
+            )
+        }
+        other => other.clone(),
+    }
+}
+
+/// A reply to DUMP, converted as `piccolo import` does: RESTORE refuses RDB versions after that of Redis 7.2. None for
+/// a type that cannot be converted, such as the streams of Redis 8.8.
+pub(crate) fn readable(dumped: Value) -> Option<Value> {
+    match dumped {
+        Value::Bulk(payload) => rdb::adopt(payload).unwrap().ok().map(Value::Bulk),
+        other => Some(other),
     }
 }

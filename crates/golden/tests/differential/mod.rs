@@ -1,4 +1,5 @@
-//! Random calls, one by one, on a keyspace in this process and on a real Redis: the same replies.
+//! Random calls, one by one, on a keyspace in this process and on a real Redis: the same replies. The latest format is
+//! compared with Redis 8.8, and format 1 with Redis 7.0.
 //!
 //! `PICCOLO_CALLS` sets how many steps there are for each version of the protocol, `PICCOLO_SEED`
 //! where they begin. They come in rounds that begin with nothing. Where replies differ, the shortest steps that show it are told,
@@ -6,13 +7,12 @@
 
 mod allowed;
 mod steps;
-mod versions;
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use allowed::{called, definite, ends_round};
-use base::Timestamp;
+use base::{Format, Timestamp};
 use golden::Value;
 use golden::socket::Client;
 use steps::{Call, Step, Thresholds, round};
@@ -63,13 +63,20 @@ struct Difference {
 /// A real Redis and a keyspace in this process.
 struct Both {
     redis: Client,
-    /// The major version of that Redis.
-    major: u8,
+    format: Format,
     ours: InProcess,
     /// How many calls were answered alike.
     compared: usize,
     /// What comes now cannot be compared.
     is_over: bool,
+}
+
+/// The format whose commands behave as that Redis's.
+fn format_of(redis: &Redis) -> Format {
+    match redis.major {
+        7 => Format::V1,
+        _ => Format::LATEST,
+    }
 }
 
 impl Both {
@@ -80,21 +87,22 @@ impl Both {
         client.hello(protocol).unwrap();
         let mut ours = InProcess::new(wall_clock());
         ours.protocol = protocol;
+        let format = format_of(redis);
+        ours.keyspace.set_format(format);
         for (name, value) in thresholds {
             let done = client.call(&["CONFIG", "SET", name, value]).unwrap();
             assert_eq!(done, Value::Simple("OK".to_owned()), "{name}");
             let change = (*name, Some(value.as_bytes()));
             ours.keyspace.change_settings(&[change]).unwrap();
         }
-        // Sets are kept as Redis 7.0 does.
-        let sets = ("set-max-listpack-entries", Some(&b"0"[..]));
-        ours.keyspace.change_settings(&[sets]).unwrap();
-        if redis.major > 7 {
-            client.call(&["CONFIG", "SET", sets.0, "0"]).unwrap();
+        if format == Format::V1 {
+            // Redis 7.0 packs no sets of strings.
+            let sets = ("set-max-listpack-entries", Some(&b"0"[..]));
+            ours.keyspace.change_settings(&[sets]).unwrap();
         }
         Both {
             redis: client,
-            major: redis.major,
+            format,
             ours,
             compared: 0,
             is_over: false,
@@ -158,7 +166,7 @@ impl Both {
                     return None;
                 }
                 self.compared += 1;
-                if !versions::alike(self.major, &call, &ours, &redis) {
+                if !allowed::alike_in(self.format, &call, &ours, &redis) {
                     return Some(Difference {
                         at,
                         call,
@@ -181,7 +189,7 @@ impl Both {
         };
         let dump = vec![b"DUMP".to_vec(), key.to_vec()];
         let (ours, redis) = (self.ours.call(&dump), self.redis.call(&dump).unwrap());
-        let Some(redis) = versions::readable(redis) else {
+        let Some(redis) = allowed::readable(redis) else {
             return Default::default();
         };
         let restored = (
@@ -269,7 +277,7 @@ type Differences = BTreeMap<Vec<u8>, String>;
 
 /// Does a round, and tells how many calls were answered alike.
 fn compare(redis: &Redis, protocol: u8, seed: u64, calls: usize, found: &mut Differences) -> usize {
-    let (thresholds, mut steps) = round(seed, calls);
+    let (thresholds, mut steps) = round(format_of(redis), seed, calls);
     let run = |steps: &[Step]| Both::new(redis, protocol, &thresholds).run(steps);
     loop {
         // What is known to differ hides nothing else.
@@ -301,7 +309,7 @@ fn compare(redis: &Redis, protocol: u8, seed: u64, calls: usize, found: &mut Dif
 }
 
 #[test]
-fn random_calls_are_answered_as_redis_answers_them() {
+fn random_calls_in_format_1_are_answered_as_redis_7_answers_them() {
     let Some(redis) = Redis::start() else { return };
     compare_all(&redis);
 }

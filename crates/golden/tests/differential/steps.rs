@@ -1,5 +1,7 @@
 //! What is done on both sides: random calls, alone, in transactions and in scripts, and values that change places.
 
+use base::Format;
+
 use super::allowed::{definite, is_comparable, waits};
 use crate::random_calls::{Random, RandomCalls};
 
@@ -67,7 +69,7 @@ fn words(text: &str) -> Call {
 }
 
 /// The thresholds and steps of a round that begins with nothing.
-pub(crate) fn round(seed: u64, calls: usize) -> (Thresholds, Vec<Step>) {
+pub(crate) fn round(format: Format, seed: u64, calls: usize) -> (Thresholds, Vec<Step>) {
     let mut random = Random::new(seed);
     let thresholds = THRESHOLDS
         .iter()
@@ -76,7 +78,7 @@ pub(crate) fn round(seed: u64, calls: usize) -> (Thresholds, Vec<Step>) {
     let mut source = RandomCalls::new(random.next());
     let mut steps = Vec::new();
     for _ in 0..calls {
-        steps.extend(step(&mut source));
+        steps.extend(step(format, &mut source));
     }
     for (group, number) in GROUPS
         .iter()
@@ -92,18 +94,18 @@ pub(crate) fn round(seed: u64, calls: usize) -> (Thresholds, Vec<Step>) {
     (thresholds, steps)
 }
 
-fn step(source: &mut RandomCalls) -> Vec<Step> {
+fn step(format: Format, source: &mut RandomCalls) -> Vec<Step> {
     let key = format!("{}:{}", source.random.pick(GROUPS), source.random.below(3));
     match source.random.below(100) {
         0 => return vec![Step::Exchange(key.into_bytes())],
         1 => return vec![Step::Call(words(&format!("OBJECT ENCODING {key}")))],
         2..6 => {
-            let calls = (0..=source.random.below(4)).filter_map(|_| call(source));
+            let calls = (0..=source.random.below(4)).filter_map(|_| call(format, source));
             return vec![Step::Transaction(calls.filter(may_queue).collect())];
         }
         _ => {}
     }
-    let Some(mut call) = call(source).filter(|call| !waits(call)) else {
+    let Some(mut call) = call(format, source).filter(|call| !waits(call)) else {
         return Vec::new();
     };
     let mut steps = Vec::new();
@@ -124,11 +126,11 @@ fn step(source: &mut RandomCalls) -> Vec<Step> {
     steps
 }
 
-fn call(source: &mut RandomCalls) -> Option<Call> {
+fn call(format: Format, source: &mut RandomCalls) -> Option<Call> {
     definite(if source.random.one_in(3) {
         source.next()
     } else {
-        source.generated(is_comparable)
+        source.generated(|spec| is_comparable(format, spec))
     })
 }
 

@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use golden::Value;
 use golden::socket::{Client, major_version};
+use golden::{Reference, Value};
 
 /// A Redis of its own on a free port of the loopback, stopped when it is dropped.
 pub(crate) struct Redis {
@@ -13,6 +13,7 @@ pub(crate) struct Redis {
     pub(crate) address: SocketAddr,
     /// Its major version.
     pub(crate) major: u8,
+    pub(crate) reference: Reference,
     child: Child,
     _folder: tempfile::TempDir,
 }
@@ -20,17 +21,22 @@ pub(crate) struct Redis {
 impl Redis {
     /// Starts Redis 7.0. None, with a line that says so, where it is not available.
     pub(crate) fn start() -> Option<Redis> {
-        Redis::named_by("oracle", "PICCOLO_ORACLE")
+        Redis::named_by(Reference::Redis7, "PICCOLO_ORACLE")
     }
 
     /// The same for Redis 8.8.
     pub(crate) fn start_8() -> Option<Redis> {
-        Redis::named_by("oracle-8", "PICCOLO_ORACLE_8")
+        Redis::named_by(Reference::Redis8, "PICCOLO_ORACLE_8")
     }
 
-    fn named_by(name: &str, variable: &str) -> Option<Redis> {
+    /// The same for Valkey 9.1.
+    pub(crate) fn start_valkey() -> Option<Redis> {
+        Redis::named_by(Reference::Valkey, "PICCOLO_VALKEY")
+    }
+
+    fn named_by(reference: Reference, variable: &str) -> Option<Redis> {
         let Some(binary) = std::env::var_os(variable) else {
-            println!("SKIPPED {name}: {variable} is not set");
+            println!("SKIPPED {reference:?}: {variable} is not set");
             return None;
         };
         // Another process may take the port between the question and its use: then ask again.
@@ -54,6 +60,7 @@ impl Redis {
                     return Some(Redis {
                         address,
                         major: major_version(address).unwrap(),
+                        reference,
                         child,
                         _folder: folder,
                     });
