@@ -1,39 +1,48 @@
-//! `cargo xtask conformance`: the test suites of Redis and of redis-py, run against Piccolo and against a real Redis 7.
+//! `cargo xtask conformance`: the test suites of Redis and redis-py, run against Piccolo and against Redis 8.8.
 //!
-//! What counts is the tests that Redis itself passes in the same way: a server that was started fresh for each file, and
-//! reached by host and port. What Redis passes is kept beside the suites under `target/`, so that it is asked once.
-//! The reasons for known misses stand in `xtask/conformance.txt`.
+//! Only tests that Redis passes in the same setup count: a fresh server for each file, reached by host and port.
+//! That baseline is cached under `target/`, by suite, options and server version. `xtask/conformance.txt` gives the
+//! reasons for known misses.
 //!
-//! - [`tcl`], [`pytest`]: running a file of either suite, and what came of its tests.
+//! - [`tcl`], [`pytest`]: run one file of a suite and parse its output.
 
 mod pytest;
 mod tcl;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::ask::Connection;
-use crate::run::Cargo;
-use crate::servers::{Fsync, Recipe};
+use crate::run::{Cargo, output, program};
+use crate::servers::{Fsync, Recipe, Server};
 use crate::tools::{Tools, suites};
 use crate::workspace::Workspace;
 
-/// The share of Redis's passes that is aimed at.
-const TARGET: f64 = 0.95;
+/// The share of Redis's passes that Piccolo must pass, in each suite.
+const TARGET: f64 = 0.985;
 /// How long a server may take for an answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The reasons for known misses.
 const REASONS: &str = "xtask/conformance.txt";
+/// How often a file is run at most, if failed tests keep interrupting it.
+const ATTEMPTS: usize = 8;
 
 /// What to run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Options {
     /// Files whose name has that in it; all without.
     only: Option<String>,
+    /// The name of a suite; both without.
+    suite: Option<String>,
+    /// Files that run at a time; one per core without.
+    jobs: Option<usize>,
     /// None: it is built.
     binary: Option<PathBuf>,
 }
@@ -55,6 +64,14 @@ impl Options {
             };
             match *name {
                 "--only" => options.only = Some(value()?.to_owned()),
+                "--suite" => match value()? {
+                    name @ ("redis" | "redis-py") => options.suite = Some(name.to_owned()),
+                    other => return Err(format!("--suite is redis or redis-py, not `{other}`")),
+                },
+                "--jobs" => match value()?.parse() {
+                    Ok(jobs @ 1..=64) => options.jobs = Some(jobs),
+                    _ => return Err("--jobs is an integer from 1 to 64".to_owned()),
+                },
                 "--binary" => options.binary = Some(value()?.into()),
                 other => return Err(format!("`{other}` is no option of it")),
             }
@@ -69,6 +86,16 @@ struct Results {
     passed: BTreeSet<String>,
     /// With what the suite said, in a line.
     failed: BTreeMap<String, String>,
+    /// The first error or timeout that kept later tests from running.
+    interruption: Option<Interruption>,
+}
+
+/// Why a file did not run to its end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Interruption {
+    message: String,
+    /// The test that hung, or else the last one that failed before.
+    culprit: Option<String>,
 }
 
 impl Results {
@@ -83,124 +110,269 @@ impl Results {
     }
 }
 
-/// Runs a file against the server at a port of the loopback.
-type Run = Box<dyn Fn(&str, u16) -> Result<Results>>;
+/// Runs a file against the server at a loopback port, without the named tests.
+type Run = Box<dyn Fn(&str, u16, &[String]) -> Result<Results> + Sync>;
 
 /// One of the suites, ready to run.
 struct Suite {
-    files: &'static [&'static str],
+    title: String,
+    files: Vec<String>,
     run: Run,
-    /// Where what Redis passes is kept.
+    /// The cache of the tests that Redis passes.
     baseline: PathBuf,
 }
 
-/// Runs the suites and prints a table.
+/// The two servers, and the directory for their files.
+struct Servers {
+    redis: PathBuf,
+    piccolo: PathBuf,
+    scratch: PathBuf,
+}
+
+/// The results of one file on both servers.
+struct Comparison {
+    redis: Results,
+    piccolo: Results,
+}
+
+type Reasons = BTreeMap<(String, String), String>;
+
+/// Runs the suites and prints a table for each. False if one is below the target or has a miss without a reason.
 ///
 /// # Errors
-/// A suite or a server is not to be had.
-pub(crate) fn run(options: &Options) -> Result<()> {
+/// A suite or a server is not available.
+pub(crate) fn run(options: &Options) -> Result<bool> {
     let workspace = Workspace::load()?;
-    let redis = Tools::redis_server(&workspace).context("redis-server is not to be had")?;
-    let piccolo = match &options.binary {
-        Some(path) => fs::canonicalize(path)
-            .with_context(|| format!("there is no binary {}", path.display()))?,
-        None => built(&workspace)?,
-    };
-    let tcl = suites::of_redis(&workspace)?;
-    let (python, redis_py) = suites::of_redis_py(&workspace)?;
-    let suites = [
-        Suite {
-            files: tcl::FILES,
-            baseline: tcl.with_file_name("passed-by-redis"),
-            run: Box::new(move |file, port| tcl::run(&tcl, file, port)),
-        },
-        Suite {
-            files: pytest::FILES,
-            baseline: redis_py.with_file_name("passed-by-redis"),
-            run: Box::new(move |file, port| pytest::run(&python, &redis_py, file, port)),
-        },
-    ];
     let reasons = reasons(&fs::read_to_string(workspace.root.join(REASONS))?)?;
-    println!("| file | Redis passes | of these Piccolo | share |\n| --- | --: | --: | --: |");
-    let mut misses = String::new();
-    for suite in &suites {
-        let (mut all, mut ours) = (0, 0);
-        for file in suite.files {
-            if options
-                .only
-                .as_ref()
-                .is_some_and(|only| !file.contains(only))
-            {
-                continue;
-            }
-            let expected = suite.expected(file, &redis)?;
-            if expected.is_empty() {
-                // All its tests start servers of their own.
-                println!("| {file} | 0 | | |");
-                continue;
-            }
-            let results = with_server(&workspace, |folder| {
-                let recipe = Recipe::piccolo(&piccolo, folder.join("piccolo"), Fsync::Never)?;
-                let server = recipe.start(0)?;
-                // The suites are those of Redis 7.0, whose sets of words are never packed.
-                let mut connection = Connection::open(server.port, PATIENCE)?;
-                connection.ask("CONFIG SET set-max-listpack-entries 0")?;
-                // They start endless scripts, which nothing but the budget ends.
-                connection.ask("CONFIG SET script-max-steps 100000000")?;
-                (suite.run)(file, server.port)
-            })?;
-            let missed: Vec<&String> = expected.difference(&results.passed).collect();
-            let passed = expected.len() - missed.len();
-            println!("{}", row(file, expected.len(), passed));
-            all += expected.len();
-            ours += passed;
-            for test in missed {
-                let known = reasons.get(&(file.to_string(), test.clone()));
-                let told = results
-                    .failed
-                    .get(test)
-                    .map_or("it did not run", String::as_str);
-                misses += &match known {
-                    Some(reason) => format!("- {file}: {test}: {reason}\n"),
-                    None => format!("- {file}: {test}: **not explained**: {told}\n"),
-                };
-            }
-        }
-        if all > 0 {
-            println!("{}", row("**together**", all, ours));
-        } else if options.only.is_none() {
-            bail!("a real Redis passes nothing: the suite does not run here");
-        }
+    let servers = Servers {
+        redis: Tools::redis_server_8(&workspace)?,
+        piccolo: match &options.binary {
+            Some(path) => fs::canonicalize(path)
+                .with_context(|| format!("there is no binary {}", path.display()))?,
+            None => built(&workspace)?,
+        },
+        scratch: workspace.target.clone(),
+    };
+    let version = output(program(&servers.redis).arg("--version"))?;
+    let baseline = |suite: &Path, arguments: &[&str]| {
+        let mut hasher = DefaultHasher::new();
+        (&version, arguments).hash(&mut hasher);
+        suite.with_file_name(format!("baseline-{:016x}", hasher.finish()))
+    };
+    let is_wanted = |name: &str| options.suite.as_ref().is_none_or(|wanted| wanted == name);
+    let mut suites = Vec::new();
+    if is_wanted("redis") {
+        let (home, version) = suites::of_redis(&workspace)?;
+        suites.push(Suite {
+            title: format!("The suite of Redis {version}"),
+            files: tcl::prepare(&home, &servers.redis)?,
+            baseline: baseline(&home, tcl::ARGUMENTS),
+            run: Box::new(move |file, port, skipped| tcl::run(&home, file, port, skipped)),
+        });
     }
-    println!("\nTarget: at least {:.0} %.\n\n{misses}", TARGET * 100.0);
-    Ok(())
+    if is_wanted("redis-py") {
+        let (python, home) = suites::of_redis_py(&workspace)?;
+        suites.push(Suite {
+            title: format!("The suite of redis-py {}", suites::REDIS_PY),
+            files: pytest::FILES.iter().map(|&file| file.to_owned()).collect(),
+            baseline: baseline(&home, pytest::ARGUMENTS),
+            run: Box::new(move |file, port, _| pytest::run(&python, &home, file, port)),
+        });
+    }
+    let jobs = options
+        .jobs
+        .unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from));
+    let (mut is_met, mut has_tests) = (true, false);
+    for mut suite in suites {
+        if let Some(only) = &options.only {
+            suite.files.retain(|file| file.contains(only));
+        }
+        let compared = suite.compare_all(&servers, jobs)?;
+        let report = Report::of(&compared, &reasons);
+        if report.expected == 0 {
+            ensure!(
+                options.only.is_some(),
+                "{}: Redis passes no test, so the suite does not run here",
+                suite.title
+            );
+            continue;
+        }
+        has_tests = true;
+        println!("\n## {}\n\n{}", suite.title, report.text);
+        // The target is a share of the whole suite.
+        is_met &= report.unexplained == 0 && (options.only.is_some() || report.is_on_target());
+    }
+    ensure!(has_tests, "--only selects no test that Redis passes");
+    Ok(is_met)
+}
+
+/// The table and the misses of one suite.
+#[derive(Default)]
+struct Report {
+    text: String,
+    expected: usize,
+    passed: usize,
+    unexplained: usize,
+}
+
+impl Report {
+    fn of(compared: &BTreeMap<&str, Comparison>, reasons: &Reasons) -> Report {
+        let mut report = Report::default();
+        let mut table = "| file | Redis 8.8 passes | of these Piccolo | share |\n".to_owned();
+        table += "| --- | --: | --: | --: |\n";
+        let (mut notes, mut empty) = (String::new(), 0);
+        for (file, Comparison { redis, piccolo }) in compared {
+            for (server, results) in [("Redis", redis), ("Piccolo", piccolo)] {
+                if let Some(Interruption { message, .. }) = &results.interruption {
+                    notes += &format!("- {file}: **interrupted on {server}**: {message}\n");
+                }
+            }
+            if redis.passed.is_empty() {
+                empty += 1;
+                continue;
+            }
+            let missed: Vec<&String> = redis.passed.difference(&piccolo.passed).collect();
+            let passed = redis.passed.len() - missed.len();
+            table += &row(file, redis.passed.len(), passed);
+            report.expected += redis.passed.len();
+            report.passed += passed;
+            for test in missed {
+                if let Some(reason) = reasons.get(&((*file).to_owned(), test.clone())) {
+                    notes += &format!("- {file}: {test}: {reason}\n");
+                    continue;
+                }
+                let failure = piccolo.failed.get(test);
+                let failure = failure.map_or("it did not run", String::as_str);
+                notes += &format!("- {file}: {test}: **not explained**: {failure}\n");
+                report.unexplained += 1;
+            }
+            for (_, test) in reasons.keys().filter(|(of, _)| of == file) {
+                if piccolo.passed.contains(test) {
+                    notes += &format!("- {file}: {test}: passed, although {REASONS} lists it\n");
+                }
+            }
+        }
+        table += &row("**together**", report.expected, report.passed);
+        report.text = format!(
+            "{table}\nFiles without a test that Redis passes externally: {empty}.\n\n{notes}\n\
+             Target: at least {:.1} %, {}. Misses without a reason: {}.",
+            TARGET * 100.0,
+            if report.is_on_target() {
+                "met"
+            } else {
+                "**missed**"
+            },
+            report.unexplained
+        );
+        report
+    }
+
+    fn is_on_target(&self) -> bool {
+        self.passed as f64 >= TARGET * self.expected as f64
+    }
 }
 
 fn row(name: &str, expected: usize, passed: usize) -> String {
     let share = 100.0 * passed as f64 / expected.max(1) as f64;
-    format!("| {name} | {expected} | {passed} | {share:.1} % |")
+    format!("| {name} | {expected} | {passed} | {share:.2} % |\n")
 }
 
 impl Suite {
-    /// What a real Redis passes of a file.
-    fn expected(&self, file: &str, redis: &Path) -> Result<BTreeSet<String>> {
-        let kept = self.baseline.join(file.replace('/', "-"));
-        if let Ok(names) = fs::read_to_string(&kept) {
-            return Ok(names.lines().map(str::to_owned).collect());
+    /// Compares all files, `jobs` at a time.
+    fn compare_all(&self, servers: &Servers, jobs: usize) -> Result<BTreeMap<&str, Comparison>> {
+        let next = AtomicUsize::new(0);
+        let work = || {
+            let files = std::iter::from_fn(|| self.files.get(next.fetch_add(1, Ordering::Relaxed)));
+            let compared = files.map(|file| {
+                let comparison = self.compare(file, servers).with_context(|| file.clone())?;
+                Ok((file.as_str(), comparison))
+            });
+            compared.collect::<Result<Vec<_>>>()
+        };
+        thread::scope(|scope| {
+            let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
+            let mut all = BTreeMap::new();
+            for worker in workers {
+                all.extend(worker.join().expect("a worker panicked")?);
+            }
+            Ok(all)
+        })
+    }
+
+    fn compare(&self, file: &str, servers: &Servers) -> Result<Comparison> {
+        let redis = self.baseline(file, servers)?;
+        if redis.passed.is_empty() {
+            let piccolo = Results::default();
+            return Ok(Comparison { redis, piccolo });
         }
-        let folder = tempfile::tempdir()?;
-        let server = Recipe::redis(redis, folder.path().join("redis"), Fsync::Never).start(0)?;
-        let passed = (self.run)(file, server.port)?.passed;
-        fs::create_dir_all(&self.baseline)?;
-        let lines: String = passed.iter().map(|name| format!("{name}\n")).collect();
-        fs::write(kept, lines)?;
-        Ok(passed)
+        eprintln!("running {file}");
+        let piccolo = self.run_to_the_end(file, &servers.scratch, |folder| {
+            let recipe = Recipe::piccolo(&servers.piccolo, folder, Fsync::Never)?;
+            let server = recipe.with_arguments("--set http.enabled=false").start(0)?;
+            // The suites start endless scripts, which only the budget ends.
+            Connection::open(server.port, PATIENCE)?
+                .ask("CONFIG SET script-max-steps 100000000")?;
+            Ok(server)
+        })?;
+        Ok(Comparison { redis, piccolo })
+    }
+
+    /// The results of a file on Redis. An interrupted run is not cached.
+    fn baseline(&self, file: &str, servers: &Servers) -> Result<Results> {
+        let cached = self.baseline.join(file.replace('/', "-"));
+        if let Ok(names) = fs::read_to_string(&cached) {
+            return Ok(Results {
+                passed: names.lines().map(str::to_owned).collect(),
+                ..Results::default()
+            });
+        }
+        let results = self.run_to_the_end(file, &servers.scratch, |folder| {
+            Recipe::redis(&servers.redis, folder, Fsync::Never).start(0)
+        })?;
+        if results.interruption.is_none() {
+            fs::create_dir_all(&self.baseline)?;
+            let lines = results.passed.iter().map(|name| format!("{name}\n"));
+            fs::write(cached, lines.collect::<String>())?;
+        }
+        Ok(results)
+    }
+
+    /// Runs a file on a fresh server, as often as [`without_culprits`] needs.
+    fn run_to_the_end(
+        &self,
+        file: &str,
+        scratch: &Path,
+        start: impl Fn(PathBuf) -> Result<Server>,
+    ) -> Result<Results> {
+        without_culprits(|skipped| {
+            let folder = tempfile::tempdir_in(scratch)?;
+            let server = start(folder.path().join("server"))?;
+            (self.run)(file, server.port, skipped)
+        })
     }
 }
 
-fn with_server<T>(workspace: &Workspace, act: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
-    let folder = tempfile::tempdir_in(&workspace.target)?;
-    act(folder.path())
+/// Repeats an interrupted run without the tests that interrupted it, so that the later tests run. The skipped tests
+/// count as failed.
+fn without_culprits(mut run: impl FnMut(&[String]) -> Result<Results>) -> Result<Results> {
+    let mut culprits: BTreeMap<String, String> = BTreeMap::new();
+    loop {
+        let skipped: Vec<String> = culprits.keys().cloned().collect();
+        let mut results = run(&skipped)?;
+        if let Some(Interruption {
+            message,
+            culprit: Some(test),
+        }) = &results.interruption
+            && !culprits.contains_key(test)
+            && culprits.len() + 1 < ATTEMPTS
+        {
+            let failure = results.failed.get(test).unwrap_or(message);
+            culprits.insert(test.clone(), failure.clone());
+            continue;
+        }
+        results.failed.append(&mut culprits);
+        return Ok(results);
+    }
 }
 
 fn built(workspace: &Workspace) -> Result<PathBuf> {
@@ -212,7 +384,7 @@ fn built(workspace: &Workspace) -> Result<PathBuf> {
 }
 
 /// Reads lines of `file: test = reason`; a line without the last part goes on with the reason of the line before.
-fn reasons(text: &str) -> Result<BTreeMap<(String, String), String>> {
+fn reasons(text: &str) -> Result<Reasons> {
     let mut reasons = BTreeMap::new();
     let mut last = String::new();
     for line in text.lines() {
@@ -242,6 +414,48 @@ mod tests {
         assert_eq!(options.binary, Some("a/b".into()));
         assert!(Options::parse(&["--only"]).is_err());
         assert!(Options::parse(&["--fast"]).is_err());
+        let options = Options::parse(&["--suite", "redis-py", "--jobs", "3"]).unwrap();
+        assert_eq!(options.suite.as_deref(), Some("redis-py"));
+        assert_eq!(options.jobs, Some(3));
+        assert!(Options::parse(&["--suite", "valkey"]).is_err());
+        assert!(Options::parse(&["--jobs", "0"]).is_err());
+    }
+
+    fn passing(tests: std::ops::Range<usize>) -> Results {
+        Results {
+            passed: tests.map(|number| number.to_string()).collect(),
+            ..Results::default()
+        }
+    }
+
+    #[test]
+    fn the_report_counts_only_what_redis_passes() {
+        let reasons = reasons("= known\nf: 0\n").unwrap();
+        let report = |first| {
+            let (redis, piccolo) = (passing(0..200), passing(first..300));
+            Report::of(&[("f", Comparison { redis, piccolo })].into(), &reasons)
+        };
+        for (first, is_on_target, unexplained) in [(1, true, 0), (3, true, 2), (4, false, 3)] {
+            let report = report(first);
+            assert_eq!((report.expected, report.passed), (200, 200 - first));
+            assert_eq!(report.is_on_target(), is_on_target);
+            assert_eq!(report.unexplained, unexplained);
+        }
+    }
+
+    #[test]
+    fn tests_after_an_interruption_run_without_its_culprit() {
+        let results = without_culprits(|skipped| {
+            let mut results = passing(0..1 + skipped.len());
+            results.interruption = skipped.is_empty().then(|| Interruption {
+                message: "timeout".to_owned(),
+                culprit: Some("hangs".to_owned()),
+            });
+            Ok(results)
+        });
+        let results = results.unwrap();
+        assert_eq!((results.passed.len(), results.interruption), (2, None));
+        assert_eq!(results.failed["hangs"], "timeout");
     }
 
     #[test]

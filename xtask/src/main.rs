@@ -51,8 +51,11 @@ cargo xtask COMMAND
              --minutes N      duration of each scenario [default: 10]
              --only WORDS     selects scenarios by name, as pytest -k does
   conformance
-           runs the test suites of Redis and redis-py; reports the pass rate relative to Redis 7 and the
-           reason for each failure; downloads the suites to target/ and needs tclsh
+           runs the test suites of Redis and redis-py; reports the pass rate relative to Redis 8.8 and the
+           reason for each failure; fails below 98.5 % or on a failure without a reason; downloads the
+           suites to target/ and needs tclsh
+             --suite NAME     runs only redis or redis-py
+             --jobs N         files that run at a time [default: the number of cores]
              --only WORD      selects the files whose names contain WORD
              --binary PATH    uses this binary instead of building a release
   check-history FILE...
@@ -111,7 +114,7 @@ fn main() -> ExitCode {
             }
         },
         ["conformance", ref options @ ..] => match conformance::Options::parse(options) {
-            Ok(options) => conformance::run(&options).map(|()| true),
+            Ok(options) => conformance::run(&options),
             Err(problem) => {
                 eprintln!("xtask conformance: {problem}\n\n{USAGE}");
                 return ExitCode::from(2);

@@ -92,6 +92,12 @@ impl Tools {
         Ok(server)
     }
 
+    /// Redis 8.8, the baseline of the conformance suites.
+    pub(crate) fn redis_server_8(workspace: &Workspace) -> Result<PathBuf> {
+        conda::bring(&workspace.target.join("test-tools"), "redis-server", "8.8")
+            .context("redis-server 8.8 is not available")
+    }
+
     /// Valkey 9.1, for benchmarks.
     pub(crate) fn valkey_server(workspace: &Workspace) -> Result<PathBuf> {
         conda::bring(&workspace.target.join("test-tools"), "valkey-server", "9.1")

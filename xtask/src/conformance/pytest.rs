@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::Results;
+use super::{Interruption, Results};
 use crate::run::{program, streamed_quietly};
 
 /// The files that talk to a server, rather than test the library by itself.
@@ -29,6 +29,8 @@ pub(super) const FILES: &[&str] = &[
     "tests/test_asyncio/test_scripting.py",
 ];
 
+/// The options that decide which tests run.
+pub(super) const ARGUMENTS: &[&str] = &["-m", "not redismod and not ssl and not onlycluster"];
 /// How long a file may take.
 const PATIENCE_SECONDS: &str = "600";
 
@@ -42,12 +44,18 @@ pub(super) fn run(python: &Path, suite: &Path, file: &str, port: u16) -> Result<
         .args(["-m", "pytest", "-p", "no:cacheprovider", "--color=no", "-v"])
         .args(["--timeout=30", "--tb=line", "-rfE"])
         .args(["-o", "console_output_style=classic"])
-        .args(["-m", "not redismod and not ssl and not onlycluster"])
+        .args(ARGUMENTS)
         .arg(format!("--redis-url=redis://127.0.0.1:{port}/0"))
         .arg(file);
     let mut results = Results::default();
-    // That tests have failed is no failure of the run.
-    streamed_quietly(&mut pytest, |line| read(file, line, &mut results))?;
+    let status = streamed_quietly(&mut pytest, |line| read(file, line, &mut results))?;
+    // 1 means that tests failed, and 5 that none was selected.
+    if !matches!(status.code(), Some(0 | 1 | 5)) {
+        results.interruption = Some(Interruption {
+            message: format!("pytest ended with {status}"),
+            culprit: None,
+        });
+    }
     Ok(results)
 }
 

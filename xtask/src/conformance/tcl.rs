@@ -1,90 +1,121 @@
 //! Redis's own suite, in Tcl.
 
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
-use super::Results;
-use crate::run::{program, streamed_quietly};
+use super::{Interruption, Results};
+use crate::run::{output, program, streamed_quietly};
+use crate::servers::free_port;
 
-/// The files that say something about a server from outside.
-pub(super) const FILES: &[&str] = &[
-    "unit/type/string",
-    "unit/type/incr",
-    "unit/type/list",
-    "unit/type/list-2",
-    "unit/type/list-3",
-    "unit/type/set",
-    "unit/type/zset",
-    "unit/type/hash",
-    "unit/type/stream",
-    "unit/type/stream-cgroups",
-    "unit/expire",
-    "unit/scan",
-    "unit/keyspace",
-    "unit/multi",
-    "unit/scripting",
-    "unit/functions",
-    "unit/pubsub",
-    "unit/sort",
-    "unit/bitops",
-    "unit/bitfield",
-    "unit/geo",
-    "unit/hyperloglog",
-    "unit/protocol",
-    "unit/auth",
-    "unit/info",
-    "unit/querybuf",
-    "unit/dump",
-    "unit/introspection",
+/// The options that decide which tests run. The two tags mark tests of Redis's internals: its DEBUG subcommands, which
+/// a default Redis refuses too, and the bytes of its replication stream. The skipped test does not use the server: it
+/// points redis-cli at a fixed port.
+pub(super) const ARGUMENTS: &[&str] = &[
+    "--tags",
+    "-needs:debug -needs:repl",
+    "--skiptest",
+    "/hinting - no server",
 ];
+/// How long a file may take, and one test.
+const FILE_SECONDS: &str = "1200";
+const TEST_SECONDS: &str = "120";
 
-/// What needs a Redis that the suite has started itself.
-const TAGS: &str = "-needs:debug -needs:repl -needs:save -needs:config-maxmemory";
-/// How long a file may take.
-const PATIENCE_SECONDS: &str = "300";
+/// Gives the suite the redis-cli that came with `server`, and lists all its files.
+pub(super) fn prepare(suite: &Path, server: &Path) -> Result<Vec<String>> {
+    let (cli, link) = (
+        server.with_file_name("redis-cli"),
+        suite.join("src/redis-cli"),
+    );
+    ensure!(cli.exists(), "the suite needs {}", cli.display());
+    if link.is_symlink() {
+        fs::remove_file(&link)?;
+    }
+    symlink(cli, link)?;
+    let files = output(program("./runtest").current_dir(suite).arg("--list-tests"))?;
+    Ok(files.lines().map(str::to_owned).collect())
+}
 
-pub(super) fn run(suite: &Path, file: &str, port: u16) -> Result<Results> {
+pub(super) fn run(suite: &Path, file: &str, port: u16, skipped: &[String]) -> Result<Results> {
+    // Each run coordinates its processes through one of the 32 ports below its base port.
+    let base_port = free_port()? + 32;
     let mut runtest = program("timeout");
     runtest
         .current_dir(suite)
         .env("TERM", "dumb")
-        .args(["--kill-after=5", PATIENCE_SECONDS, "./runtest"])
+        .args(["--kill-after=5", FILE_SECONDS, "./runtest"])
         .args(["--host", "127.0.0.1", "--port", &port.to_string()])
-        .args(["--single", file, "--tags", TAGS])
-        .args(["--singledb", "--durable", "--clients", "1"]);
-    let mut results = Results::default();
+        .args(["--baseport", &base_port.to_string()])
+        .args(["--single", file, "--timeout", TEST_SECONDS])
+        .args(["--durable", "--clients", "1"])
+        // Other files run in the same directory.
+        .args(["--dont-clean", "--dont-pre-clean"])
+        .args(ARGUMENTS);
+    for test in skipped {
+        runtest.args(["--skiptest", test]);
+    }
     let mut reading = Reading::default();
-    // How it ends says nothing that its lines have not said.
-    streamed_quietly(&mut runtest, |line| reading.read(line, &mut results))?;
-    Ok(results)
+    // The exit status adds nothing to the output.
+    streamed_quietly(&mut runtest, |line| reading.read(line))?;
+    Ok(reading.finish())
 }
 
-/// A test whose failure is told in the lines that follow.
+/// The state of parsing the output of a run.
 #[derive(Default)]
 struct Reading {
-    failed: Option<String>,
+    results: Results,
+    last_failed: Option<String>,
+    /// The next line describes the failure of `last_failed`.
+    awaits_failure: bool,
+    has_ended: bool,
 }
 
 impl Reading {
-    fn read(&mut self, line: &str, results: &mut Results) {
+    fn read(&mut self, line: &str) {
+        let awaited_failure = std::mem::take(&mut self.awaits_failure);
         if let Some(rest) = line.strip_prefix("[ok]: ") {
             // Followed by the time, in parentheses.
-            results.pass(rest.rsplit_once(" (").map_or(rest, |(name, _)| name));
+            let name = rest.rsplit_once(" (").map_or(rest, |(name, _)| name);
+            self.results.pass(name);
         } else if let Some(rest) = line.strip_prefix("[err]: ") {
-            let name = rest
-                .rsplit_once(" in tests/")
-                .map_or(rest, |(name, _)| name);
-            results.failed.insert(name.to_owned(), String::new());
-            self.failed = Some(name.to_owned());
-            return;
-        } else if let Some(name) = self.failed.take()
-            && !line.starts_with('[')
+            // An error outside a test ends the enclosing block of tests.
+            let Some((name, _)) = rest.rsplit_once(" in tests/") else {
+                return self.interrupt(line);
+            };
+            self.results.failed.insert(name.to_owned(), String::new());
+            self.last_failed = Some(name.to_owned());
+            self.awaits_failure = true;
+        } else if line.starts_with("[exception]: ") {
+            self.interrupt(line);
+        } else if line.starts_with("sock")
+            && let Some((_, state)) = line.split_once(" => (")
         {
-            results.failed.insert(name, line.trim().to_owned());
-            return;
+            // The state of the test client, after a timeout.
+            if let Some(name) = state.strip_prefix("IN PROGRESS) ") {
+                self.last_failed = Some(name.to_owned());
+            }
+            self.interrupt(&format!("no progress in {TEST_SECONDS} s"));
+        } else if line.trim() == "The End" {
+            self.has_ended = true;
+        } else if awaited_failure && let Some(name) = self.last_failed.clone() {
+            self.results.failed.insert(name, line.trim().to_owned());
         }
-        self.failed = None;
+    }
+
+    fn interrupt(&mut self, message: &str) {
+        self.results.interruption.get_or_insert(Interruption {
+            message: message.to_owned(),
+            culprit: self.last_failed.clone(),
+        });
+    }
+
+    fn finish(mut self) -> Results {
+        if !self.has_ended {
+            self.interrupt("the run did not reach its end");
+        }
+        self.results
     }
 }
 
@@ -92,20 +123,41 @@ impl Reading {
 mod tests {
     use super::*;
 
+    const LINES: [&str; 4] = [
+        "[ok]: SET and GET (an item) (12 ms)",
+        "[err]: DEL a in list in tests/unit/keyspace.tcl",
+        "Expected '1' to be '2'",
+        "[ignore]: needs more",
+    ];
+
+    fn read(ending: &[&str]) -> Results {
+        let mut reading = Reading::default();
+        LINES
+            .iter()
+            .chain(ending)
+            .for_each(|line| reading.read(line));
+        reading.finish()
+    }
+
     #[test]
     fn lines_of_the_suite_are_read() {
-        let mut results = Results::default();
-        let mut reading = Reading::default();
-        for line in [
-            "[ok]: SET and GET (an item) (12 ms)",
-            "[err]: DEL a in list in tests/unit/keyspace.tcl",
-            "Expected '1' to be '2'",
-            "[ignore]: needs more",
-        ] {
-            reading.read(line, &mut results);
-        }
+        let results = read(&["     The End"]);
         assert!(results.passed.contains("SET and GET (an item)"));
         assert_eq!(results.failed["DEL a in list"], "Expected '1' to be '2'");
         assert_eq!((results.passed.len(), results.failed.len()), (1, 1));
+        assert_eq!(results.interruption, None);
+    }
+
+    #[test]
+    fn an_interruption_names_the_test_to_skip() {
+        for (ending, culprit) in [
+            (&["[err]: ading reply", "The End"][..], "DEL a in list"),
+            (&["[exception]: Executing test client"], "DEL a in list"),
+            (&["sock55 => (IN PROGRESS) BLPOP", "The End"], "BLPOP"),
+            (&[], "DEL a in list"),
+        ] {
+            let interruption = read(ending).interruption.unwrap();
+            assert_eq!(interruption.culprit.as_deref(), Some(culprit));
+        }
     }
 }

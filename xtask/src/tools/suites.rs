@@ -12,31 +12,96 @@ use crate::run::{output, program};
 use crate::workspace::Workspace;
 
 /// The redis-py whose suite is run.
-const REDIS_PY: &str = "8.1.0";
+pub(crate) const REDIS_PY: &str = "8.1.0";
 
-/// The sources of Redis 7, whose `runtest` drives any server. Needs `tclsh`, and a Debian-like system to take them from.
-pub(crate) fn of_redis(workspace: &Workspace) -> Result<PathBuf> {
+/// Debian's releases in the order in which they get a new Redis.
+const NEWEST_RELEASES: [&str; 3] = ["experimental", "unstable", "testing"];
+
+/// The newest sources of Redis that Debian has, and their version. Their `runtest` drives any server.
+/// Needs `tclsh`, and a Debian-like system whose mirror and keyring are used.
+pub(crate) fn of_redis(workspace: &Workspace) -> Result<(PathBuf, String)> {
     output(program("sh").args(["-c", "echo exit | tclsh"]))
         .context("there is no tclsh in the path (Debian: package tcl)")?;
-    bring(workspace, "redis-suite", |home| {
-        println!("the suite of Redis: downloading its sources");
-        let parts = home.join("sources.d");
-        fs::create_dir_all(&parts)?;
-        for source in source_lists()? {
-            let name = source.file_name().context("a list has a name")?;
-            let text = fs::read_to_string(&source)?;
-            fs::write(parts.join(name), for_sources(&text))?;
+    let suite = bring(workspace, "redis-suite-newest", |home| {
+        let mut lists = Vec::new();
+        for path in source_lists()? {
+            let text = fs::read_to_string(&path)?;
+            lists.push((path, text));
         }
-        let lists = [
-            "Dir::Etc::sourcelist=/dev/null".to_owned(),
-            format!("Dir::Etc::sourceparts={}", parts.display()),
-        ];
-        let apt = Apt::new(home.join("apt"), &lists)?;
-        apt.get(&["update"])
-            .context("cannot list the sources of this system")?;
-        apt.get(&["source", "--download-only", "redis"])?;
-        unpack(&apt.home, ".orig.tar.gz", home)
-    })
+        for release in NEWEST_RELEASES {
+            println!("the suite of Redis: downloading its sources from {release}");
+            match download_redis(&home.join(release), &lists, Some(release)) {
+                Ok(downloads) => return unpack(&downloads, ".orig.tar.gz", home),
+                Err(error) => {
+                    println!("the suite of Redis: not available from {release}: {error:#}")
+                }
+            }
+        }
+        println!("the suite of Redis: falling back to the older sources of this system's release");
+        let downloads = download_redis(&home.join("system"), &lists, None)?;
+        unpack(&downloads, ".orig.tar.gz", home)
+    })?;
+    let header = fs::read_to_string(suite.join("src/version.h"))?;
+    let version = header
+        .split('"')
+        .nth(1)
+        .context("src/version.h names no version")?;
+    Ok((suite, version.to_owned()))
+}
+
+/// Downloads the source package of `release`, or of the system's own releases, and returns its directory.
+/// apt checks the signatures with the keyrings that the system's lists name.
+fn download_redis(
+    home: &Path,
+    lists: &[(PathBuf, String)],
+    release: Option<&str>,
+) -> Result<PathBuf> {
+    let parts = home.join("sources.d");
+    fs::create_dir_all(&parts)?;
+    for (path, text) in lists {
+        let text = match release {
+            Some(release) => for_release(&for_sources(text), release),
+            None => for_sources(text),
+        };
+        fs::write(
+            parts.join(path.file_name().context("a list has a name")?),
+            text,
+        )?;
+    }
+    let options = [
+        "Dir::Etc::sourcelist=/dev/null".to_owned(),
+        format!("Dir::Etc::sourceparts={}", parts.display()),
+    ];
+    let apt = Apt::new(home.join("apt"), &options)?;
+    apt.get(&["update"])
+        .context("cannot list the source packages")?;
+    apt.get(&["source", "--download-only", "redis"])?;
+    Ok(apt.home)
+}
+
+/// The entries of a source list that name Debian's main archive, changed to `release`.
+fn for_release(list: &str, release: &str) -> String {
+    let is_archive = |word: &str| word.trim_end_matches('/').ends_with("/debian");
+    let mut entries = String::new();
+    for line in list.lines().filter(|line| line.starts_with("deb-src ")) {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        if let Some(at) = words.iter().position(|word| is_archive(word)) {
+            entries += &format!("{} {release} main\n", words[..=at].join(" "));
+        }
+    }
+    for stanza in list.split("\n\n") {
+        let mut uris = stanza.lines().filter(|line| line.starts_with("URIs:"));
+        if uris.any(|line| is_archive(line.trim_end())) {
+            for line in stanza.lines() {
+                entries += &match line.split_once(':') {
+                    Some(("Suites", _)) => format!("Suites: {release}\n"),
+                    _ => format!("{line}\n"),
+                };
+            }
+            entries.push('\n');
+        }
+    }
+    entries
 }
 
 /// The sources of redis-py, and a Python that has what its tests import.
@@ -139,6 +204,20 @@ mod tests {
         assert_eq!(for_sources(old), "# main\ndeb-src http://a stable main\n");
         let new = "Types: deb\nURIs: http://a\n";
         assert_eq!(for_sources(new), "Types: deb-src\nURIs: http://a\n");
+    }
+
+    #[test]
+    fn another_release_comes_from_the_main_archive() {
+        let old =
+            "deb-src [a=b] http://a/debian/ stable main contrib\ndeb-src http://b/apt x main\n";
+        assert_eq!(
+            for_release(old, "sid"),
+            "deb-src [a=b] http://a/debian/ sid main\n"
+        );
+        let new =
+            "URIs: http://a/debian\nSuites: x y\nSigned-By: k\n\nURIs: http://a/debian-security\n";
+        let expected = "URIs: http://a/debian\nSuites: sid\nSigned-By: k\n\n";
+        assert_eq!(for_release(new, "sid"), expected);
     }
 
     #[test]
