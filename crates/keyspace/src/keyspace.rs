@@ -46,6 +46,8 @@ pub struct Keyspace {
     pub(crate) budget: Budget,
     /// Not part of the state: decided before each command.
     pub(crate) is_over_budget: bool,
+    /// Not part of the state: each entry takes it. See [`Keyspace::take_scheduled_fields`].
+    pub(crate) scheduled_fields: usize,
     /// How many keys were evicted. Not part of the state.
     pub(crate) evicted: u64,
     pub(crate) versions: Versions,
@@ -121,6 +123,7 @@ impl Keyspace {
             full: false,
             budget: Budget::UNLIMITED,
             is_over_budget: false,
+            scheduled_fields: 0,
             evicted: 0,
             versions: Versions::default(),
             scripts: Scripts::default(),
@@ -211,17 +214,19 @@ impl Keyspace {
         entry.is_live(now).then_some(entry)
     }
 
-    /// Whether the stamp tells of every key of a database whether it has expired by `now`. What has not
+    /// Whether the stamp tells of every key and hash field of a database whether it has expired by `now`. What has not
     /// expired by the stamp but has by then is gone or not as the next entry's stamp will say, and until
     /// then nobody may be told either. May say no where the stamp does tell.
     pub fn is_settled(&self, db: Db, now: Timestamp) -> bool {
-        let earliest = self.database(db).earliest();
+        let earliest = self.database(db).next_expiry();
         now <= self.stamp || earliest.is_none_or(|expires_at| expires_at > now)
     }
 
     /// The same of one key, exactly.
     pub fn is_key_settled(&self, db: Db, key: &[u8], now: Timestamp) -> bool {
-        self.is_settled(db, now) || self.entry(db, key).is_none_or(|entry| entry.is_live(now))
+        let is_settled =
+            |entry: Entry<'_>| entry.is_live(now) && !self.has_unsettled_field(entry, now);
+        self.is_settled(db, now) || self.entry(db, key).is_none_or(is_settled)
     }
 
     /// The SCAN cursor from which a walk visits that slot and what comes after it.
@@ -346,9 +351,12 @@ impl Keyspace {
                 .map_or(0, |snapshot| snapshot.memory_used())
     }
 
-    /// The earliest `expires_at` among all keys, leaving out those that no sweep will remove.
+    /// The earliest `expires_at` among all keys and hash fields, leaving out those that no sweep will remove.
     pub fn next_expiry(&self) -> Option<Timestamp> {
-        self.databases.iter().filter_map(Database::earliest).min()
+        self.databases
+            .iter()
+            .filter_map(Database::next_expiry)
+            .min()
     }
 
     /// Asserts that all parts agree with each other.

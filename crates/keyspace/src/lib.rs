@@ -45,6 +45,7 @@ pub use settings::{Settings, SettingsFull};
 pub use snapshot::digest::StateDigest;
 pub use snapshot::loader::{SnapshotError, SnapshotLoader};
 pub use snapshot::scan::{Fragment, Scanned, scan_snapshot};
+pub use tables::deadlines::FIELD_EXPIRY_MAX;
 pub use tables::entry::Entry;
 pub use tables::hasher::Place;
 pub use tables::prefetch::Sought;

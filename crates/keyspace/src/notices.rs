@@ -144,6 +144,10 @@ pub(crate) struct Notices {
     noted: Classes,
     /// How many keys have expired.
     pub(crate) expired: u64,
+    /// How many hash fields have.
+    pub(crate) expired_fields: u64,
+    /// Databases were swapped while keys were heeded.
+    has_swapped: bool,
 }
 
 impl Keyspace {
@@ -174,6 +178,11 @@ impl Keyspace {
     /// The keys that were gathered since the last call.
     pub fn take_touched(&mut self) -> Vec<(Db, Vec<u8>)> {
         std::mem::take(&mut self.notices.touched)
+    }
+
+    /// Whether databases were swapped since the last call, while keys were heeded. Then any key may have changed.
+    pub fn take_swapped(&mut self) -> bool {
+        std::mem::take(&mut self.notices.has_swapped)
     }
 
     /// Something has happened to a key.
@@ -261,6 +270,30 @@ impl Notices {
         self.expired += 1;
         if self.wanted.contains(Class::Expired) {
             self.gather(Class::Expired, "expired", db, key);
+        }
+    }
+
+    /// That many expired fields of a hash are removed.
+    #[inline]
+    pub(crate) fn fields_expired(&mut self, db: Db, key: &[u8], count: usize) {
+        self.expired_fields += count as u64;
+        if count > 0 && self.wanted.contains(Class::Hash) {
+            self.gather(Class::Hash, "hexpired", db, key);
+        }
+    }
+
+    /// A hash is removed with its last expired field.
+    pub(crate) fn emptied(&mut self, db: Db, key: &[u8]) {
+        if self.wanted.contains(Class::Generic) {
+            self.gather(Class::Generic, "del", db, key);
+        }
+    }
+
+    /// A database is swapped with another one.
+    pub(crate) fn swapped(&mut self, db: Db) {
+        self.has_swapped |= !self.heeded.is_empty();
+        if self.wanted.contains(Class::Flushed) {
+            self.gather(Class::Flushed, ALL_CHANGED, db, b"");
         }
     }
 

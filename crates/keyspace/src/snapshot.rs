@@ -6,7 +6,7 @@
 //! lacking hands its old form to the snapshot first: the entry itself where it is replaced or
 //! removed, a copy where it changes in place. So a write never pays more than one entry, and no
 //! more than the changed part of the data exists twice. A flushed database is set aside whole, and the
-//! walk goes on in it.
+//! walk goes on in it. Swapped databases are written under the numbers that they had at the beginning.
 //!
 //! A value made of parts is written piece by piece, over as many steps as it takes. The snapshot has it
 //! frozen meanwhile: a copy that shares its parts, of which a write copies the one that it changes.
@@ -55,6 +55,8 @@ pub(crate) struct Snapshot {
     entries: u64,
     /// The databases that held something at the beginning.
     dbs: Vec<Db>,
+    /// For each current database number, the one that its content had at the beginning.
+    origins: [Db; Db::COUNT],
     position: Position,
     /// Former entries that were not written yet.
     kept: VecDeque<Kept>,
@@ -156,16 +158,25 @@ impl Snapshot {
 
     /// Takes over a lacking entry that the keyspace has no more.
     pub(crate) fn keep(&mut self, db: Db, item: Item) {
-        let bytes = item.occupied().allocated_bytes();
+        let (db, bytes) = (self.origin(db), item.occupied().allocated_bytes());
         self.kept_bytes += bytes;
         self.kept.push_back(Kept { db, item, bytes });
     }
 
     /// Keeps the former state of a lacking entry that is about to change.
     pub(crate) fn keep_copy(&mut self, db: Db, entry: Entry<'_>) {
-        let kept = Kept::copy_of(db, entry);
+        let kept = Kept::copy_of(self.origin(db), entry);
         self.kept_bytes += kept.bytes;
         self.kept.push_back(kept);
+    }
+
+    /// The databases of these numbers were swapped.
+    pub(crate) fn note_swap(&mut self, [one, other]: [usize; 2]) {
+        self.origins.swap(one, other);
+    }
+
+    fn origin(&self, db: Db) -> Db {
+        self.origins[usize::from(db.number())]
     }
 
     /// All that the snapshot keeps of the values, to be freed.
@@ -177,6 +188,7 @@ impl Snapshot {
 
     /// Takes over a flushed database; gives it back if it holds nothing that is lacking.
     pub(crate) fn set_aside(&mut self, db: Db, database: Database) -> Option<Database> {
+        let db = self.origin(db);
         let is_aside = self.aside.iter().any(|(aside, _)| *aside == db);
         if is_aside || !self.dbs.contains(&db) || self.position.slot == Slot::COUNT {
             return Some(database);
@@ -318,7 +330,10 @@ impl Snapshot {
         // What stands in a database after its flush is new.
         let database = match &aside {
             Some((_, database)) => database,
-            None => &databases[usize::from(db.number())],
+            None => {
+                let current = self.origins.iter().position(|origin| *origin == db);
+                &databases[current.expect("swaps only permute the numbers")]
+            }
         };
         let mut passed = 0;
         let mut rest = None;
@@ -423,6 +438,9 @@ impl Keyspace {
             crc: 0,
             entries: 0,
             dbs: Db::all().filter(|&db| self.len(db) > 0).collect(),
+            origins: std::array::from_fn(|number| {
+                Db::new(number as u8).expect("it is below the count")
+            }),
             position: Position::default(),
             kept: VecDeque::new(),
             kept_bytes: 0,

@@ -1,6 +1,7 @@
 //! Where keys are stored: databases, the hash table of each slot, entries, and the index of expiry times.
 
 pub(crate) mod database;
+pub(crate) mod deadlines;
 pub(crate) mod entry;
 pub(crate) mod expiry;
 pub(crate) mod hasher;

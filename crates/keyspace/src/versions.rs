@@ -6,6 +6,9 @@
 //! said of an absent key errs in one direction alone: it may be taken for changed because another one was made and
 //! removed. All this is part of the state and of snapshots: replicas agree on it, whoever leads.
 //!
+//! SWAPDB changes every key of two databases without touching their entries. So the number of a database's last swap is
+//! kept too, and is mixed into what its entries carry.
+//!
 //! Left out: that a key which was there expires meanwhile is for the reader's time to tell ([`Keyspace::is_at`]).
 
 use base::{Db, Timestamp};
@@ -35,6 +38,8 @@ pub(crate) struct Versions {
     flushed: [u64; Db::COUNT],
     /// The highest version that was removed, for each bucket; empty before the first.
     removed: Vec<u64>,
+    /// The number that the last swap of each database drew.
+    swapped: [u64; Db::COUNT],
 }
 
 impl Versions {
@@ -61,6 +66,20 @@ impl Versions {
         self.flushed[db] = self.written[db];
     }
 
+    /// The databases of these numbers are swapped.
+    pub(crate) fn note_swap(&mut self, dbs: [usize; 2]) {
+        self.changes += 1;
+        for db in dbs {
+            (self.written[db], self.swapped[db]) = (self.changes, self.changes);
+        }
+    }
+
+    /// The version of a present key. It is the one that the entry carries until the database is first swapped.
+    fn of_present(&self, db: Db, carried: u32) -> u32 {
+        let swapped = self.swapped[usize::from(db.number())];
+        carried ^ (swapped.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
+    }
+
     /// The number of which an entry carries the low bits. One that is 2^32 changes old is taken for newer, which makes
     /// a key look changed.
     fn whole(&self, version: u32) -> u64 {
@@ -72,17 +91,19 @@ impl Versions {
     fn was_there(&self, db: Db, hash: u64, since: u64, stale: Option<u32>) -> bool {
         let removed = self.removed.get(bucket(db, hash)).copied().unwrap_or(0);
         let stale = stale.map_or(0, |version| self.whole(version));
-        removed > since || stale > since || self.flushed[usize::from(db.number())] > since
+        let db = usize::from(db.number());
+        removed > since || stale > since || self.flushed[db].max(self.swapped[db]) > since
     }
 
     /// Appends all of it: the counter, `written` and `flushed` of each database, and of each bucket that is not 0 its
-    /// number, as u16, and what it holds; all else is u64.
+    /// number, as u16, and what it holds; all else is u64. `swapped` follows like further buckets.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.changes.to_le_bytes());
         for number in self.written.iter().chain(&self.flushed) {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        for (bucket, version) in self.removed.iter().enumerate() {
+        let swapped = (BUCKETS..).zip(&self.swapped);
+        for (bucket, version) in self.removed.iter().enumerate().chain(swapped) {
             if *version > 0 {
                 out.extend_from_slice(&(bucket as u16).to_le_bytes());
                 out.extend_from_slice(&version.to_le_bytes());
@@ -103,16 +124,21 @@ impl Versions {
         while let Some((bucket, rest)) = bytes.split_first_chunk() {
             bytes = rest;
             let bucket = usize::from(u16::from_le_bytes(*bucket));
-            if bucket < least || bucket >= BUCKETS {
+            if bucket < least || bucket >= BUCKETS + Db::COUNT {
                 return Err("removals are out of order");
             }
             least = bucket + 1;
+            if let Some(db) = bucket.checked_sub(BUCKETS) {
+                versions.swapped[db] = take_u64(&mut bytes)?;
+                continue;
+            }
             versions.removed.resize(BUCKETS, 0);
             versions.removed[bucket] = take_u64(&mut bytes)?;
         }
         let numbers = versions.written.iter().chain(&versions.flushed);
         if numbers
             .chain(&versions.removed)
+            .chain(&versions.swapped)
             .any(|&number| number > versions.changes)
             || !bytes.is_empty()
         {
@@ -139,7 +165,7 @@ impl Keyspace {
     /// How a key stands at `now`.
     pub fn version(&self, db: Db, key: &[u8], now: Timestamp) -> Version {
         match self.get(db, key, now) {
-            Some(entry) => Version::Present(entry.version()),
+            Some(entry) => Version::Present(self.versions.of_present(db, entry.version())),
             None => Version::Absent(self.versions.changes),
         }
     }
@@ -153,7 +179,11 @@ impl Keyspace {
         let live = entry.is_some_and(|entry| entry.is_live(self.stamp));
         match version {
             Version::Present(version) => {
-                live && entry.is_some_and(|entry| entry.version() == version)
+                // The sweep of an expired field draws a version, but it may not have come yet.
+                live && entry.is_some_and(|entry| {
+                    self.versions.of_present(db, entry.version()) == version
+                        && entry.first_field_expiry().is_none_or(|at| at > self.stamp)
+                })
             }
             Version::Absent(since) => {
                 let stale = entry.map(|entry| entry.version());

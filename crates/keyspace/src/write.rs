@@ -84,15 +84,16 @@ impl Keyspace {
                 database.insert(self.hasher, place, spot, Item::string(&head, value));
             }
             Ok(spot) => {
-                if !database.item(place, spot).occupied().is_live(stamp) {
-                    self.notices.expired(db, key);
+                let old = database.item(place, spot).occupied();
+                if !old.is_live(stamp) {
+                    self.notices.entry_expired(db, old, stamp);
                     self.notices.new_key(db, key);
                 }
                 let old = database.update(self.hasher, place, spot, |item| {
                     let entry = item.occupied();
                     head.accessed = entry.access().kept(counted, stamp).used(stamp);
                     if expiry == Expiry::Keep {
-                        head.expires_at = entry.expires_at().filter(|&at| at > stamp);
+                        head.expires_at = entry.expires_at().filter(|_| entry.is_live(stamp));
                     }
                     let lacking = snapshot.is_some_and(|snapshot| snapshot.lacks(entry));
                     // A large string is written over, and what is shorter gives little back.
@@ -316,9 +317,24 @@ impl Keyspace {
         }
     }
 
+    /// Exchanges the contents of two databases, in constant time. WATCH takes every key of both for changed, and so do
+    /// client-side caches and blocked clients. Format 1 cannot hold the result.
+    pub fn swap_dbs(&mut self, one: Db, other: Db) {
+        if one == other || self.len(one) + self.len(other) == 0 {
+            return;
+        }
+        let numbers = [one, other].map(|db| usize::from(db.number()));
+        self.databases.swap(numbers[0], numbers[1]);
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.note_swap(numbers);
+        }
+        self.versions.note_swap(numbers);
+        self.notices.swapped(one);
+    }
+
     /// Removes at most `limit` of the keys that expired at or before the stamp, in the order of
-    /// (`expires_at`, slot, database, hash, key); how many it removed. What expires in the year 2527
-    /// or later is never swept.
+    /// (`expires_at`, slot, database, hash, key), and at most as many hash fields; how many of both it removed. A key
+    /// that expires in the year 2527 or later is never swept.
     pub fn sweep(&mut self, limit: usize) -> usize {
         let mut removed = 0;
         while removed < limit
@@ -338,11 +354,14 @@ impl Keyspace {
             self.discarded_bytes += waiting_bytes;
             removed += 1;
         }
-        removed
+        removed + self.sweep_fields(limit)
     }
 
     fn first_due(&self) -> Option<(Db, Slot)> {
-        let earliest = self.next_expiry().filter(|&at| at <= self.stamp)?;
+        let earliest = Db::all()
+            .filter_map(|db| self.database(db).earliest())
+            .min();
+        let earliest = earliest.filter(|&at| at <= self.stamp)?;
         Db::all()
             .filter(|&db| self.database(db).earliest() == Some(earliest))
             .filter_map(|db| Some((self.database(db).earliest_slot()?, db)))
@@ -358,11 +377,12 @@ impl Keyspace {
     /// Where a live key is, or else where it would be inserted; an expired one is dropped.
     pub(crate) fn find_or_gap(&mut self, db: Db, place: Place, key: &[u8]) -> Result<Spot, Spot> {
         let spot = self.database(db).find(self.hasher, place, key)?;
-        let entry = self.database(db).item(place, spot).occupied();
+        let database = &self.databases[usize::from(db.number())];
+        let entry = database.item(place, spot).occupied();
         if entry.is_live(self.stamp) {
             return Ok(spot);
         }
-        self.notices.expired(db, key);
+        self.notices.entry_expired(db, entry, self.stamp);
         self.discard(db, place, spot);
         self.database(db).find(self.hasher, place, key)
     }
@@ -375,8 +395,24 @@ impl Keyspace {
         spot: Spot,
         change: impl FnOnce(&mut Item) -> R,
     ) -> R {
-        let (stamp, epoch) = (self.stamp, self.epoch);
-        let version = self.versions.draw(db);
+        let (stamp, version) = (self.stamp, self.versions.draw(db));
+        self.rewrite(db, place, spot, |item| {
+            let result = change(item);
+            item.occupied().touch(stamp);
+            item.set_version(version);
+            result
+        })
+    }
+
+    /// The same without a new version, and without counting as a use of the key.
+    pub(crate) fn rewrite<R>(
+        &mut self,
+        db: Db,
+        place: Place,
+        spot: Spot,
+        change: impl FnOnce(&mut Item) -> R,
+    ) -> R {
+        let epoch = self.epoch;
         let snapshot = self.snapshot.as_mut();
         let database = &mut self.databases[usize::from(db.number())];
         database.update(self.hasher, place, spot, |item| {
@@ -387,8 +423,6 @@ impl Keyspace {
             }
             let result = change(item);
             item.occupied().set_epoch(epoch);
-            item.occupied().touch(stamp);
-            item.set_version(version);
             result
         })
     }

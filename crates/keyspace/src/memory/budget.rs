@@ -10,6 +10,7 @@ use crate::keyspace::{Keyspace, mixed};
 use crate::memory::eviction::Policy;
 use crate::memory::size_class;
 use crate::tables::database::Database;
+use crate::tables::deadlines::Deadline;
 use crate::tables::entry::Entry;
 use crate::types::object::Object;
 
@@ -58,6 +59,7 @@ impl Entry<'_> {
             }
         };
         let head = header + self.key().len();
+        let index = index + usize::from(self.may_have_field_expiry()) * Deadline::BYTES;
         index + parts + (head + run).next_multiple_of(16).max(size_class(run))
     }
 }

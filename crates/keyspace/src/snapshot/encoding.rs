@@ -33,7 +33,8 @@
 //!
 //! The first piece starts with the same without the value and its length. Elements follow, as the object
 //! writes them, and a piece ends after the element that brings it to [`SLICE_BYTES`]. A count of 1 tells the last
-//! piece, the others have 0.
+//! piece, the others have 0. In a large hash whose fields may expire, each value is followed by its expiry in ms, LEB128,
+//! or 0 for none.
 
 use base::{Timestamp, varint};
 

@@ -39,7 +39,9 @@ pub struct Fragment<'s> {
     pub expires_at: Option<Timestamp>,
     /// The sum of [`View::count`] over all fragments of the key.
     pub total: usize,
-    /// The elements. Of a stream, only the last fragment has the complete consumer groups.
+    /// Of a hash, the earliest field expiry in all fragments of the key; none if no field has one.
+    pub earliest_field_expiry: Option<Timestamp>,
+    /// The elements. A fragment of a hash may have none. Of a stream, only the last fragment has the complete consumer groups.
     pub value: View<'s>,
     /// Whether this fragment completes the value.
     pub is_last: bool,
@@ -47,8 +49,8 @@ pub struct Fragment<'s> {
 
 type Visit<'v> = dyn FnMut(Scanned<'_>) -> io::Result<()> + 'v;
 
-/// Visits the content of the snapshot that starts at the input's position. Keys that had expired by the snapshot's
-/// stamp are left out.
+/// Visits the content of the snapshot that starts at the input's position. Keys and hash fields that had expired by
+/// the snapshot's stamp are left out.
 ///
 /// # Errors
 /// Those of `input` and `visit`, or a [`SnapshotError`] wrapped as [`ErrorKind::InvalidData`].
@@ -166,9 +168,11 @@ impl<R: Read + Seek> Scan<R> {
                 View::String(bytes)
             } else {
                 item = Item::packed(&head_of(&head, Access(0)), bytes);
-                View::of(item.occupied(), self.hasher)
+                View::of(item.occupied(), self.hasher, self.stamp)
             };
-            visit(fragment(db, &head, value.count(), value, true))?;
+            Summary::default()
+                .with(value)
+                .visit(db, &head, value, true, visit)?;
         }
         Ok(())
     }
@@ -184,13 +188,15 @@ impl<R: Read + Seek> Scan<R> {
         let has_expired = self.has_expired(&head);
         if header.count == 1 && !has_expired {
             return self.pieces(&head, header, body, &mut |value, _| {
-                visit(fragment(db, &head, value.count(), value, true))
+                Summary::default()
+                    .with(value)
+                    .visit(db, &head, value, true, visit)
             });
         }
         let (position, offset, crc) = (self.input.stream_position()?, self.offset, self.crc);
-        let mut total = 0;
+        let mut summary = Summary::default();
         self.pieces(&head, header, body, &mut |value, _| {
-            total += value.count();
+            summary = summary.with(value);
             Ok(())
         })?;
         if has_expired {
@@ -199,7 +205,7 @@ impl<R: Read + Seek> Scan<R> {
         self.input.seek(SeekFrom::Start(position))?;
         (self.offset, self.crc) = (offset, crc);
         self.pieces(&head, header, body, &mut |value, is_last| {
-            visit(fragment(db, &head, total, value, is_last))
+            summary.visit(db, &head, value, is_last, visit)
         })
     }
 
@@ -223,7 +229,7 @@ impl<R: Read + Seek> Scan<R> {
             }
             self.valid(object.read_piece(self.hasher, piece))?;
             let is_last = header.count == 1;
-            visit(View::of(item.occupied(), self.hasher), is_last)?;
+            visit(View::of(item.occupied(), self.hasher, self.stamp), is_last)?;
             if is_last {
                 return Ok(());
             }
@@ -239,21 +245,48 @@ impl<R: Read + Seek> Scan<R> {
     }
 }
 
-fn fragment<'s>(
-    db: Db,
-    head: &StoredHead<'s>,
+/// The properties of a whole value that each of its fragments reports.
+#[derive(Clone, Copy, Default)]
+struct Summary {
     total: usize,
-    value: View<'s>,
-    is_last: bool,
-) -> Scanned<'s> {
-    Scanned::Fragment(Fragment {
-        db,
-        key: head.key,
-        expires_at: head.expires_at,
-        total,
-        value,
-        is_last,
-    })
+    earliest_field_expiry: Option<Timestamp>,
+}
+
+impl Summary {
+    /// Adds a fragment.
+    fn with(self, value: View<'_>) -> Summary {
+        let earliest = match value {
+            View::Hash(hash) => hash.earliest_expiry(),
+            _ => None,
+        };
+        Summary {
+            total: self.total + value.count(),
+            earliest_field_expiry: earliest.into_iter().chain(self.earliest_field_expiry).min(),
+        }
+    }
+
+    /// Visits a fragment, unless it is of a hash whose fields have all expired.
+    fn visit(
+        self,
+        db: Db,
+        head: &StoredHead<'_>,
+        value: View<'_>,
+        is_last: bool,
+        visit: &mut Visit<'_>,
+    ) -> io::Result<()> {
+        if head.kind == Kind::Hash && self.total == 0 {
+            return Ok(());
+        }
+        visit(Scanned::Fragment(Fragment {
+            db,
+            key: head.key,
+            expires_at: head.expires_at,
+            total: self.total,
+            earliest_field_expiry: self.earliest_field_expiry,
+            value,
+            is_last,
+        }))
+    }
 }
 
 fn invalid(error: SnapshotError) -> io::Error {

@@ -6,6 +6,7 @@
 use base::{Slot, Timestamp};
 
 use crate::memory::size_class;
+use crate::tables::deadlines::Deadlines;
 use crate::tables::entry::{Entry, Item};
 use crate::tables::expiry::{BLOCK_SLOTS, BLOCKS, Due, Mark, Marks};
 use crate::tables::hasher::{Hasher, Place};
@@ -16,6 +17,9 @@ use crate::tables::table::{SPLIT_AT, Spot, Table};
 pub(crate) struct Database {
     blocks: Vec<Option<Box<Block>>>,
     due: Due,
+    /// The hashes with field expiries, each by its earliest one and its [`position`]; not maintained once the
+    /// database is flushed.
+    hashes: Deadlines,
     keys: usize,
     expiring: usize,
     /// The memory of entries, tables and marks.
@@ -51,6 +55,13 @@ impl SlotTable {
     }
 }
 
+const SLOT_BITS: u32 = Slot::COUNT.ilog2();
+
+/// A key's slot, followed by the first bits of its hash.
+fn position(place: Place) -> u64 {
+    (place.slot.index() as u64) << (u64::BITS - SLOT_BITS) | place.hash >> SLOT_BITS
+}
+
 impl Database {
     pub(crate) fn len(&self) -> usize {
         self.keys
@@ -68,6 +79,7 @@ impl Database {
         let blocks = self.blocks.iter().filter(|block| block.is_some()).count();
         self.memory
             + self.due.bytes()
+            + self.hashes.memory_bytes()
             + size_class(self.blocks.capacity() * size_of::<Option<Box<Block>>>())
             + blocks * size_class(size_of::<Block>())
     }
@@ -75,6 +87,44 @@ impl Database {
     /// The earliest expiry, exactly.
     pub(crate) fn earliest(&self) -> Option<Timestamp> {
         self.due.earliest()
+    }
+
+    pub(crate) fn hash_deadlines(&self) -> &Deadlines {
+        &self.hashes
+    }
+
+    /// The earliest expiry of a hash field.
+    #[inline]
+    pub(crate) fn earliest_field(&self) -> Option<Timestamp> {
+        Some(self.hashes.get(0)?.expires_at())
+    }
+
+    /// The earliest expiry of a key or a hash field.
+    #[inline]
+    pub(crate) fn next_expiry(&self) -> Option<Timestamp> {
+        match (self.earliest(), self.earliest_field()) {
+            (Some(key), Some(field)) => Some(key.min(field)),
+            (key, field) => key.or(field),
+        }
+    }
+
+    /// Where the hash with the earliest field expiry is; of several, the first in the order of (slot, hash, key).
+    ///
+    /// # Panics
+    /// If no field has an expiry.
+    pub(crate) fn earliest_hash(&self, hasher: Hasher) -> (Place, Spot) {
+        let deadline = self.hashes.get(0).expect("a field has an expiry");
+        let (low, high) = deadline.positions().into_inner();
+        let slot = Slot::new((low >> (u64::BITS - SLOT_BITS)) as u16);
+        let (low, high) = (low << SLOT_BITS, !(!high << SLOT_BITS));
+        let table = &self.slot(slot).expect("a deadline has its slot").table;
+        let (spot, entry) = table
+            .range(hasher, low, high)
+            .map(|(spot, item)| (spot, item.occupied()))
+            .find(|(_, entry)| entry.first_field_expiry() == Some(deadline.expires_at()))
+            .expect("a deadline has its hash");
+        let hash = hasher.hash(entry.key());
+        (Place { slot, hash }, spot)
     }
 
     /// The lowest slot that has the earliest expiry.
@@ -149,6 +199,8 @@ impl Database {
     pub(crate) fn insert(&mut self, hasher: Hasher, place: Place, spot: Spot, item: Item) -> Spot {
         let entry = item.occupied();
         self.data_bytes += entry.data_bytes();
+        self.hashes
+            .update(position(place), None, entry.first_field_expiry());
         let (bytes, expires_at) = (entry.allocated_bytes(), entry.expires_at());
         let block = self.block_mut(place.slot);
         block.keys += 1;
@@ -173,6 +225,8 @@ impl Database {
         let kept = slot.table.bytes();
         self.memory = self.memory + kept - table_bytes - entry.allocated_bytes();
         self.data_bytes -= entry.data_bytes();
+        self.hashes
+            .update(position(place), entry.first_field_expiry(), None);
         self.keys -= 1;
         self.expiry_changed(hasher, place, entry.expires_at(), None);
         item
@@ -189,11 +243,13 @@ impl Database {
         let item = self.slot_mut(place.slot).table.item_mut(spot);
         let entry = item.occupied();
         let (old_bytes, old_expiry) = (entry.allocated_bytes(), entry.expires_at());
-        let old_data_bytes = entry.data_bytes();
+        let (old_data_bytes, old_field) = (entry.data_bytes(), entry.first_field_expiry());
         let result = change(item);
         let entry = item.occupied();
         let (bytes, expiry) = (entry.allocated_bytes(), entry.expires_at());
+        let field = entry.first_field_expiry();
         self.data_bytes = entry.data_bytes() + self.data_bytes - old_data_bytes;
+        self.hashes.update(position(place), old_field, field);
         self.memory = self.memory + bytes - old_bytes;
         self.expiry_changed(hasher, place, old_expiry, expiry);
         result
@@ -361,7 +417,19 @@ impl Database {
             (self.keys, self.expiring, self.memory)
         );
         let items = self.slots_from(0).flat_map(|(_, slot)| slot.table.iter());
-        let sizes = items.map(|item| item.occupied().data_bytes());
+        let items: Vec<&Item> = items.collect();
+        let deadlines = items
+            .iter()
+            .map(|item| item.occupied())
+            .filter_map(|entry| {
+                let position = position(hasher.place(entry.key()));
+                Some(super::deadlines::Deadline::new(
+                    entry.first_field_expiry()?,
+                    position,
+                ))
+            });
+        self.hashes.check(deadlines.collect());
+        let sizes = items.iter().map(|item| item.occupied().data_bytes());
         assert_eq!(sizes.sum::<usize>(), self.data_bytes);
         for (number, block) in self.blocks.iter().enumerate() {
             let Some(block) = block else { continue };

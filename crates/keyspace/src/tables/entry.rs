@@ -108,8 +108,13 @@ impl<'k> Entry<'k> {
 
     /// How the value is kept.
     pub fn encoding(&self) -> Encoding {
-        Encoding::of_number(self.header().form & 0x0f)
+        Encoding::of_number(self.encoding_number())
             .expect("the encoding was written by this module")
+    }
+
+    #[inline]
+    pub(crate) fn encoding_number(&self) -> u8 {
+        self.header().form & 0x0f
     }
 
     /// Visits the value, of whatever kind, as the bytes that it takes in a snapshot, one bounded piece after another.
@@ -192,9 +197,11 @@ impl<'k> Entry<'k> {
         }
     }
 
-    /// Whether the entry is there for a reader at `now`.
+    /// Whether the entry is there for a reader at `now`: neither its key nor all of its fields have expired.
+    #[inline]
     pub(crate) fn is_live(&self, now: Timestamp) -> bool {
         self.expires_at().is_none_or(|at| at > now)
+            && !(self.may_have_field_expiry() && self.all_fields_expired(now))
     }
 
     /// What the last change of the key drew.

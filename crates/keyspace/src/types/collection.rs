@@ -33,7 +33,19 @@ pub(crate) struct ValueMut<'a> {
     pub(crate) hasher: Hasher,
 }
 
-impl ValueMut<'_> {
+impl<'a> ValueMut<'a> {
+    pub(crate) fn new(item: &'a mut Item, limits: &'a Limits, hasher: Hasher) -> ValueMut<'a> {
+        ValueMut {
+            item,
+            limits,
+            hasher,
+        }
+    }
+
+    pub(crate) fn entry(&self) -> Entry<'_> {
+        self.item.occupied()
+    }
+
     pub(crate) fn encoding(&self) -> Encoding {
         self.item.occupied().encoding()
     }

@@ -1,7 +1,14 @@
-//! Hashes: fields, each with a value.
+//! Hashes: fields, each with a value and an optional expiry.
 //!
 //! A small one is packed, field and value in turn, in the order in which the fields came; a large one is a table
-//! in the order of the fields' hashes.
+//! in the order of the fields' hashes. The first field expiry changes the encoding for good: a small hash becomes
+//! [`triples`], and a large one gets an index of its expiries.
+//!
+//! An expired field stays stored until it is swept or overwritten, but no view shows or counts it.
+
+pub(crate) mod expiry;
+pub(crate) mod triples;
+mod write;
 
 use base::{Db, Timestamp};
 
@@ -9,25 +16,50 @@ use crate::keyspace::Keyspace;
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
-use crate::types::collection::{Absent, ValueMut};
-use crate::types::limits::Limits;
 use crate::types::member::Member;
 use crate::types::members::Members;
 use crate::types::object::Object;
 use crate::types::packed::{Element, Encoded, Packed};
 use crate::types::value::{Encoding, Kind, WrongKind};
 
-/// A hash, to be read. It is never empty.
+pub use write::HashMut;
+
+/// A hash as it is at one time, to be read. That of a live key is never empty.
 #[derive(Clone, Copy)]
 pub struct Hash<'k> {
     form: Form<'k>,
     hasher: Hasher,
+    now: Timestamp,
 }
 
 #[derive(Clone, Copy)]
 enum Form<'k> {
-    Packed(Packed<'k>),
+    Pairs(Packed<'k>),
+    Triples(Packed<'k>),
     Table(&'k Members),
+}
+
+impl<'k> Form<'k> {
+    #[inline]
+    fn of(entry: Entry<'k>) -> Form<'k> {
+        if let Some(Object::Members(members)) = entry.object() {
+            return Form::Table(members);
+        }
+        let packed = Packed::new(entry.run().expect("a small hash is packed"));
+        match entry.may_have_field_expiry() {
+            true => Form::Triples(packed),
+            false => Form::Pairs(packed),
+        }
+    }
+
+    /// The number of stored fields, expired or not.
+    fn len(self) -> usize {
+        match self {
+            Form::Pairs(packed) => packed.len() / 2,
+            Form::Triples(packed) => packed.len() / 3,
+            Form::Table(members) => members.len(),
+        }
+    }
 }
 
 /// A field and its value.
@@ -38,71 +70,125 @@ fn pair(member: &Member) -> Pair<'_> {
 }
 
 impl<'k> Hash<'k> {
-    pub(crate) fn of(entry: Entry<'k>, hasher: Hasher) -> Hash<'k> {
-        let form = match entry.object() {
-            Some(Object::Members(members)) => Form::Table(members),
-            _ => Form::Packed(Packed::new(entry.run().expect("a small hash is packed"))),
-        };
-        Hash { form, hasher }
+    pub(crate) fn of(entry: Entry<'k>, hasher: Hasher, now: Timestamp) -> Hash<'k> {
+        let form = Form::of(entry);
+        Hash { form, hasher, now }
+    }
+
+    fn is_live(&self, expires_at: Option<Timestamp>) -> bool {
+        expires_at.is_none_or(|at| at > self.now)
     }
 
     /// How many fields it has.
     #[expect(clippy::len_without_is_empty, reason = "a hash is never empty")]
     pub fn len(&self) -> usize {
+        self.form.len() - self.expired_len()
+    }
+
+    /// How many expired fields await the sweep. Walks pass over them.
+    pub fn expired_len(&self) -> usize {
         match self.form {
-            Form::Packed(packed) => packed.len() / 2,
-            Form::Table(members) => members.len(),
+            Form::Pairs(_) => 0,
+            Form::Triples(packed) => triples::iter(packed)
+                .take_while(|triple| triple.has_expired(self.now))
+                .count(),
+            Form::Table(members) => members.deadlines().count_due(self.now),
+        }
+    }
+
+    /// The earliest expiry of a field; none if no field has one.
+    pub fn earliest_expiry(&self) -> Option<Timestamp> {
+        match self.form {
+            Form::Pairs(_) => None,
+            Form::Triples(packed) => {
+                let mut triples = triples::iter(packed);
+                let first = triples.find(|triple| !triple.has_expired(self.now));
+                first?.expires_at
+            }
+            Form::Table(members) => Some(members.deadlines().get(self.expired_len())?.expires_at()),
         }
     }
 
     /// The value of a field.
     pub fn get(&self, field: &[u8]) -> Option<Element<'k>> {
-        match self.form {
-            Form::Packed(packed) => {
+        self.get_with_expiry(field).map(|(value, _)| value)
+    }
+
+    /// The value of a field, and when it expires.
+    #[inline]
+    pub fn get_with_expiry(&self, field: &[u8]) -> Option<(Element<'k>, Option<Timestamp>)> {
+        let stored = match self.form {
+            Form::Pairs(packed) => {
                 let at = packed.find(&Encoded::of(field), 2)?;
-                Some(packed.at(packed.after(at)).0)
+                (packed.at(packed.after(at)).0, None)
+            }
+            Form::Triples(packed) => {
+                let triple = triples::find(packed, field)?;
+                (triple.pair.1, triple.expires_at)
             }
             Form::Table(members) => {
                 let member = members.get(self.hasher, field)?;
-                Some(Element::Bytes(member.value()))
+                (Element::Bytes(member.value()), member.expires_at())
             }
-        }
+        };
+        self.is_live(stored.1).then_some(stored)
     }
 
     /// Visits all fields with their values, in an order that is part of the state.
     pub fn for_each(&self, visit: &mut dyn FnMut(Pair<'k>)) {
+        self.walk(|pair, _| visit(pair));
+    }
+
+    /// The same, with the expiry of each field.
+    pub fn for_each_with_expiry(&self, visit: &mut dyn FnMut(Pair<'k>, Option<Timestamp>)) {
+        self.walk(visit);
+    }
+
+    fn walk(&self, mut visit: impl FnMut(Pair<'k>, Option<Timestamp>)) {
         match self.form {
-            Form::Packed(packed) => {
+            Form::Pairs(packed) => {
                 let mut elements = packed.iter().map(|(_, element)| element);
                 while let (Some(field), Some(value)) = (elements.next(), elements.next()) {
-                    visit((field, value));
+                    visit((field, value), None);
                 }
             }
-            Form::Table(members) => members.iter().for_each(|member| visit(pair(member))),
+            Form::Triples(packed) => triples::iter(packed)
+                .filter(|triple| !triple.has_expired(self.now))
+                .for_each(|triple| visit(triple.pair, triple.expires_at)),
+            Form::Table(members) => members
+                .iter()
+                .filter(|member| self.is_live(member.expires_at()))
+                .for_each(|member| visit(pair(member), member.expires_at())),
         }
     }
 
-    /// The field of that number in the order, with its value.
+    /// The field of that number, with its value. Each field has one number: its place in the order, unless expired
+    /// fields await the sweep.
     ///
     /// # Panics
     /// If there are not so many.
     pub fn nth(&self, index: usize) -> Pair<'k> {
+        let at = |packed: Packed<'k>, element: usize| {
+            let (field, next) = packed.at(packed.offset_of(element));
+            (field, packed.at(next).0)
+        };
         match self.form {
-            Form::Packed(packed) => {
-                let (field, next) = packed.at(packed.offset_of(index * 2));
-                (field, packed.at(next).0)
+            Form::Pairs(packed) => at(packed, index * 2),
+            Form::Triples(packed) => at(packed, (self.expired_len() + index) * 3),
+            Form::Table(members) => {
+                let member = members.nth_live(self.hasher, index, self.now);
+                pair(member.expect("the field is there"))
             }
-            Form::Table(members) => pair(members.nth(index).expect("the field is there")),
         }
     }
 
-    /// The fields of those numbers, with their values.
+    /// The fields of those numbers, with their values. Different numbers give different fields.
     ///
     /// # Panics
     /// If there are not so many.
     pub fn each(&self, indices: &[usize]) -> Vec<Pair<'k>> {
         // One walk over all costs as much as finding some of them by number.
-        if indices.len() <= self.len() / 64 {
+        if indices.len() <= self.form.len() / self.expired_len().max(64) {
             return indices.iter().map(|&index| self.nth(index)).collect();
         }
         let mut pairs = Vec::with_capacity(self.len());
@@ -111,120 +197,28 @@ impl<'k> Hash<'k> {
     }
 
     /// Visits about `count` fields from a cursor on, and gives the cursor to go on from; 0 stands for the
-    /// start and for the end. A small hash is visited whole.
+    /// start and for the end. A small hash is visited whole. Expired fields are passed over but count as work.
     pub fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(Pair<'k>)) -> u64 {
         match self.form {
-            Form::Packed(_) => {
+            Form::Pairs(_) | Form::Triples(_) => {
                 self.for_each(visit);
                 0
             }
             Form::Table(members) => members.scan(self.hasher, cursor, count, &mut |member| {
-                visit(pair(member));
+                if self.is_live(member.expires_at()) {
+                    visit(pair(member));
+                }
             }),
         }
     }
 }
 
-/// A hash that is being changed; see [`Keyspace::change_hash`].
-pub struct HashMut<'a>(ValueMut<'a>);
-
-impl HashMut<'_> {
-    /// The value of a field.
-    pub fn get(&self, field: &[u8]) -> Option<Element<'_>> {
-        self.read().get(field)
+impl Entry<'_> {
+    /// Whether it is a hash in an encoding with field expiries.
+    #[inline]
+    pub(crate) fn may_have_field_expiry(&self) -> bool {
+        self.encoding_number() >= Encoding::ListpackEx as u8
     }
-
-    /// How many fields it has.
-    pub fn len(&self) -> usize {
-        self.read().len()
-    }
-
-    /// Whether it has none. If so at the end, the key is removed.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    fn read(&self) -> Hash<'_> {
-        let form = match self.0.object() {
-            Some(Object::Members(members)) => Form::Table(members),
-            _ => Form::Packed(self.0.packed()),
-        };
-        Hash {
-            form,
-            hasher: self.0.hasher,
-        }
-    }
-
-    /// Sets a field; true if it is new.
-    pub fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
-        let hasher = self.0.hasher;
-        if self.0.run().is_some() && !self.fits(field, value) {
-            self.unpack();
-        }
-        if let Some(Object::Members(members)) = self.0.object_mut() {
-            return members.insert(hasher, field, value);
-        }
-        let packed = self.0.packed();
-        let (field, value) = (Encoded::of(field), Encoded::of(value));
-        let mut new = Vec::with_capacity(field.size() + value.size());
-        if let Some(at) = packed.find(&field, 2) {
-            let start = packed.after(at);
-            let end = packed.after(start);
-            value.push(&mut new);
-            self.0.edit(start..end, 1, &new, 1);
-            return false;
-        }
-        let end = packed.end();
-        let full = packed.len() / 2 >= most_packed(self.0.limits);
-        field.push(&mut new);
-        value.push(&mut new);
-        self.0.edit(end..end, 0, &new, 2);
-        if full {
-            self.unpack();
-        }
-        true
-    }
-
-    /// Removes a field; false when it is absent.
-    pub fn remove(&mut self, field: &[u8]) -> bool {
-        let hasher = self.0.hasher;
-        if let Some(Object::Members(members)) = self.0.object_mut() {
-            return members.remove(hasher, field).is_some();
-        }
-        let packed = self.0.packed();
-        let Some(at) = packed.find(&Encoded::of(field), 2) else {
-            return false;
-        };
-        let end = packed.after(packed.after(at));
-        self.0.edit(at..end, 2, &[], 0);
-        true
-    }
-
-    /// Whether both may stand in a packed hash.
-    fn fits(&self, field: &[u8], value: &[u8]) -> bool {
-        let most = self.0.limits.hash_max_listpack_value;
-        field.len() <= most && value.len() <= most
-    }
-
-    fn unpack(&mut self) {
-        let mut members = Members::default();
-        let hash = self.read();
-        members.reserve(hash.len() + 1);
-        hash.for_each(&mut |(field, value)| {
-            field.with_bytes(|field| {
-                value.with_bytes(|value| members.insert(hash.hasher, field, value));
-            });
-        });
-        self.0
-            .set_object(Encoding::Hashtable, Object::Members(members));
-    }
-}
-
-/// So many fields may be packed.
-fn most_packed(limits: &Limits) -> usize {
-    limits
-        .hash_max_listpack_entries
-        .min(Limits::PACKED_ELEMENTS_MAX / 2)
 }
 
 impl Keyspace {
@@ -236,41 +230,7 @@ impl Keyspace {
         let entry = self.collection(db, key, Kind::Hash, now)?;
         Ok(entry.map(|entry| {
             entry.touch(now);
-            Hash::of(entry, self.hasher)
+            Hash::of(entry, self.hasher, now)
         }))
-    }
-
-    /// Changes the hash at a key; none if it is absent and left so. A hash that is empty afterwards is
-    /// removed. Whoever may find nothing to change looks first, with [`Keyspace::hash`].
-    ///
-    /// # Errors
-    /// When the key holds something else.
-    pub fn change_hash<R>(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        absent: Absent,
-        change: impl FnOnce(&mut HashMut<'_>) -> R,
-    ) -> Result<Option<R>, WrongKind> {
-        self.change_collection(db, key, Kind::Hash, absent, |value| {
-            change(&mut HashMut(value))
-        })
-    }
-
-    /// Builds a hash and puts it in the place of what the key holds, whatever that is. If `build` fails, nothing is
-    /// changed; if it leaves the hash empty, the key is absent.
-    ///
-    /// # Errors
-    /// That of `build`.
-    pub fn put_hash<E>(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        expires_at: Option<Timestamp>,
-        build: impl FnOnce(&mut HashMut<'_>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        self.put_collection(db, key, Kind::Hash, expires_at, |value| {
-            build(&mut HashMut(value))
-        })
     }
 }

@@ -11,15 +11,18 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr;
 use std::slice;
 
+use base::Timestamp;
+
 use crate::memory::size_class;
+use crate::tables::deadlines::{EXPIRY_BYTES, decode_expiry, encode_expiry};
 use crate::tables::places::Placed;
 use crate::tables::prefetch::prefetch_two_lines;
 
 /// A place of a collection's table: nothing, or an element that it owns, and 16 bits of the hash of its
 /// key.
 ///
-/// The tag stands in the high 16 bits, the address in the low 48; an empty place is 0. The
-/// allocation is:
+/// The tag stands in the high 16 bits, the address in the low 48; an empty place is 0. Addresses are even,
+/// and the lowest bit is [`EXPIRING`]. The allocation is:
 ///
 /// | bytes | what |
 /// | --- | --- |
@@ -27,12 +30,16 @@ use crate::tables::prefetch::prefetch_two_lines;
 /// | 1 or 5 | the value's length, likewise |
 /// | | the key |
 /// | | the value |
+/// | 6 | the expiry of a hash field, with [`EXPIRING`] |
 ///
 /// It has the size class of all this, so that a value that stays in the class is changed in place.
 pub(crate) struct Member(u64);
 
 const ADDRESS_BITS: u32 = 48;
 const ADDRESS_MASK: u64 = (1 << ADDRESS_BITS) - 1;
+
+/// Flag: an expiry follows the value.
+const EXPIRING: u64 = 1;
 
 /// The byte that says that a `u32` with the real length follows.
 const LONG: u8 = u8::MAX;
@@ -48,14 +55,16 @@ struct Shape {
     key_at: usize,
     key_len: usize,
     value_len: usize,
+    is_expiring: bool,
 }
 
 impl Shape {
-    fn of(key: &[u8], value: &[u8]) -> Shape {
+    fn of(key: &[u8], value: &[u8], is_expiring: bool) -> Shape {
         Shape {
             key_at: length_bytes(key.len()) + length_bytes(value.len()),
             key_len: key.len(),
             value_len: value.len(),
+            is_expiring,
         }
     }
 
@@ -63,8 +72,12 @@ impl Shape {
         self.key_at + self.key_len
     }
 
-    fn size(self) -> usize {
+    fn expiry_at(self) -> usize {
         self.value_at() + self.value_len
+    }
+
+    fn size(self) -> usize {
+        self.expiry_at() + usize::from(self.is_expiring) * EXPIRY_BYTES
     }
 }
 
@@ -73,8 +86,8 @@ impl Member {
     ///
     /// # Panics
     /// If the key or the value is 4 GiB or longer.
-    pub(crate) fn new(key: &[u8], value: &[u8]) -> Member {
-        let shape = Shape::of(key, value);
+    pub(crate) fn new(key: &[u8], value: &[u8], expires_at: Option<Timestamp>) -> Member {
+        let shape = Shape::of(key, value, expires_at.is_some());
         let layout = layout(shape.size());
         // SAFETY: the layout has two bytes at the least.
         let at = unsafe { alloc(layout) };
@@ -94,7 +107,47 @@ impl Member {
         }
         let address = at.expose_provenance() as u64;
         assert!(address & !ADDRESS_MASK == 0, "user addresses have 48 bits");
-        Member(address)
+        let mut member = Member(address | u64::from(shape.is_expiring));
+        if let Some(expires_at) = expires_at {
+            member.write_expiry(expires_at);
+        }
+        member
+    }
+
+    /// When the field expires, if it does.
+    #[inline]
+    pub(crate) fn expires_at(&self) -> Option<Timestamp> {
+        self.is_expiring().then(|| {
+            let bytes = self.bytes(self.shape().expiry_at(), EXPIRY_BYTES);
+            decode_expiry(bytes.try_into().expect("the range has that length"))
+        })
+    }
+
+    /// Sets or clears the expiry; without an allocation where one replaces another.
+    pub(crate) fn set_expiry(&mut self, expires_at: Option<Timestamp>) {
+        match (self.is_expiring(), expires_at) {
+            (false, None) => {}
+            (true, Some(expires_at)) => self.write_expiry(expires_at),
+            _ => *self = self.rebuilt(self.value(), expires_at),
+        }
+    }
+
+    fn is_expiring(&self) -> bool {
+        self.0 & EXPIRING != 0
+    }
+
+    fn write_expiry(&mut self, expires_at: Timestamp) {
+        assert!(self.is_expiring(), "the member has space for an expiry");
+        let (bytes, offset) = (encode_expiry(expires_at), self.shape().expiry_at());
+        // SAFETY: with the flag, the allocation has these bytes after the value, and `self` is borrowed mutably.
+        unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), self.at().add(offset), EXPIRY_BYTES) };
+    }
+
+    /// A new element with the same key and tag.
+    fn rebuilt(&self, value: &[u8], expires_at: Option<Timestamp>) -> Member {
+        let mut other = Member::new(self.key(), value, expires_at);
+        other.set_tag(self.tag());
+        other
     }
 
     /// What belongs to the key.
@@ -103,11 +156,10 @@ impl Member {
         self.bytes(shape.value_at(), shape.value_len)
     }
 
-    /// Puts another value in the place of this one; without an allocation where it has the size class of
-    /// the old.
-    pub(crate) fn set_value(&mut self, value: &[u8]) {
+    /// Replaces the value and the expiry; without an allocation where the size class stays.
+    pub(crate) fn set_value(&mut self, value: &[u8], expires_at: Option<Timestamp>) {
         let old = self.shape();
-        let new = Shape::of(self.key(), value);
+        let new = Shape::of(self.key(), value, expires_at.is_some());
         if old.key_at == new.key_at && size_class(old.size()) == size_class(new.size()) {
             let at = self.at();
             // SAFETY: the new value ends within the size class, which is the allocation's size, the length takes
@@ -116,10 +168,12 @@ impl Member {
                 write_length(at.add(length_bytes(old.key_len)), value.len());
                 ptr::copy_nonoverlapping(value.as_ptr(), at.add(new.value_at()), value.len());
             }
+            self.0 = self.0 & !EXPIRING | u64::from(new.is_expiring);
+            if let Some(expires_at) = expires_at {
+                self.write_expiry(expires_at);
+            }
         } else {
-            let mut other = Member::new(self.key(), value);
-            other.set_tag(self.tag());
-            *self = other;
+            *self = self.rebuilt(value, expires_at);
         }
     }
 
@@ -130,7 +184,7 @@ impl Member {
 
     fn at(&self) -> *mut u8 {
         assert!(self.0 != 0, "the place holds an element");
-        ptr::with_exposed_provenance_mut((self.0 & ADDRESS_MASK) as usize)
+        ptr::with_exposed_provenance_mut((self.0 & ADDRESS_MASK & !EXPIRING) as usize)
     }
 
     fn length_at(&self, offset: usize) -> usize {
@@ -151,11 +205,12 @@ impl Member {
             key_at: length_bytes(key_len) + length_bytes(value_len),
             key_len,
             value_len,
+            is_expiring: self.is_expiring(),
         }
     }
 
     fn bytes(&self, at: usize, len: usize) -> &[u8] {
-        // SAFETY: the caller names the range of the key or of the value, which lie in the allocation, are
+        // SAFETY: the caller names the range of the key, value or expiry, which lie in the allocation, are
         // initialised, and do not change while the member is borrowed.
         unsafe { slice::from_raw_parts(self.at().add(at), len) }
     }
@@ -192,9 +247,7 @@ impl Clone for Member {
         if self.is_empty() {
             return Member::EMPTY;
         }
-        let mut other = Member::new(self.key(), self.value());
-        other.set_tag(self.tag());
-        other
+        self.rebuilt(self.value(), self.expires_at())
     }
 }
 
@@ -211,7 +264,7 @@ impl Drop for Member {
 }
 
 fn layout(size: usize) -> Layout {
-    Layout::from_size_align(size_class(size), 1)
+    Layout::from_size_align(size_class(size), 2)
         .expect("an element is far smaller than the address space")
 }
 
@@ -248,10 +301,10 @@ mod tests {
             let key = vec![b'k'; key_len];
             for old in lengths {
                 for new in lengths {
-                    let mut member = Member::new(&key, &vec![1; old]);
+                    let mut member = Member::new(&key, &vec![1; old], None);
                     member.set_tag(0xabcd);
                     let copy = member.clone();
-                    member.set_value(&vec![2; new]);
+                    member.set_value(&vec![2; new], None);
                     assert_eq!((member.key(), member.tag()), (key.as_slice(), 0xabcd));
                     assert_eq!(member.value(), vec![2; new]);
                     assert_eq!((copy.key(), copy.value()), (key.as_slice(), &*vec![1; old]));
@@ -264,7 +317,10 @@ mod tests {
 
     #[test]
     fn a_short_member_takes_two_bytes_beside_itself() {
-        assert_eq!(Member::new(&[b'x'; 14], b"").allocated_bytes(), 16);
-        assert_eq!(Member::new(&[b'x'; 14], &[b'y'; 16]).allocated_bytes(), 32);
+        assert_eq!(Member::new(&[b'x'; 14], b"", None).allocated_bytes(), 16);
+        assert_eq!(
+            Member::new(&[b'x'; 14], &[b'y'; 16], None).allocated_bytes(),
+            32
+        );
     }
 }

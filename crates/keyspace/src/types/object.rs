@@ -4,8 +4,11 @@
 //! memory in proportion to the number of parts, and a change after it copies the part that it touches. They
 //! stand in snapshots as pieces of a bounded size.
 
+use base::{Timestamp, varint};
+
 use crate::memory::size_class;
-use crate::snapshot::encoding::{decode_length, encode_length, take};
+use crate::snapshot::encoding::{decode_length, decode_number, encode_length, take};
+use crate::tables::deadlines::FIELD_EXPIRY_MAX;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
 use crate::types::elements::Elements;
@@ -27,6 +30,9 @@ pub(crate) enum Object {
     Stream(Box<Log>),
 }
 
+// The index of field expiries costs other values nothing.
+const _: () = assert!(size_class(size_of::<Object>()) == 64);
+
 /// A collection of more memory is not freed on the way.
 const FREED_AT_ONCE_BYTES: usize = 64 << 10;
 
@@ -43,6 +49,9 @@ impl Object {
         match (kind, encoding) {
             (Kind::Hash | Kind::Set, Encoding::Hashtable) => {
                 Some(Object::Members(Members::default()))
+            }
+            (Kind::Hash, Encoding::HashtableEx) => {
+                Some(Object::Members(Members::default().with_expiries()))
             }
             (Kind::SortedSet, Encoding::Skiplist) => Some(Object::SortedSet(Box::default())),
             (Kind::List, Encoding::Quicklist) => Some(Object::List(Elements::default())),
@@ -107,6 +116,9 @@ impl Object {
                     encode_length(value.len(), out);
                     out.extend_from_slice(key);
                     out.extend_from_slice(value);
+                    if members.has_expiries() {
+                        varint::put(out, member.expires_at().map_or(0, Timestamp::millis));
+                    }
                     written = true;
                 }
                 None
@@ -143,7 +155,15 @@ impl Object {
                     let value_len = decode_length(&mut piece)?;
                     let key = take(&mut piece, key_len)?;
                     let value = take(&mut piece, value_len)?;
-                    if !members.insert(hasher, key, value) {
+                    let millis = match members.has_expiries() {
+                        true => decode_number(&mut piece)?,
+                        false => 0,
+                    };
+                    if millis > FIELD_EXPIRY_MAX.millis() {
+                        return Err("a field expiry is out of range");
+                    }
+                    let expires_at = (millis > 0).then(|| Timestamp::from_millis(millis));
+                    if members.set(hasher, key, value, |_| expires_at).is_some() {
                         return Err("duplicate element");
                     }
                 }

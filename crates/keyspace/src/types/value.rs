@@ -2,6 +2,7 @@
 
 use base::Timestamp;
 
+use crate::types::hash::triples;
 use crate::types::intset::Intset;
 use crate::types::packed::{Packed, number_of};
 use crate::types::sorted_set::is_sorted_set;
@@ -45,7 +46,7 @@ impl Kind {
 #[error("the key holds another kind of value")]
 pub struct WrongKind;
 
-/// What a write does to the expiry of its key.
+/// What a write does to the expiry of its key, or of a hash field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
     /// The key does not expire.
@@ -78,10 +79,14 @@ pub enum Encoding {
     Skiplist = 7,
     /// A stream.
     Stream = 8,
+    /// A small hash whose fields may expire. Not in format 1.
+    ListpackEx = 9,
+    /// A large hash whose fields may expire. Not in format 1.
+    HashtableEx = 10,
 }
 
 impl Encoding {
-    const ALL: [Encoding; 9] = [
+    const ALL: [Encoding; 11] = [
         Encoding::Int,
         Encoding::Embstr,
         Encoding::Raw,
@@ -91,6 +96,8 @@ impl Encoding {
         Encoding::Quicklist,
         Encoding::Skiplist,
         Encoding::Stream,
+        Encoding::ListpackEx,
+        Encoding::HashtableEx,
     ];
 
     pub(crate) fn of_number(number: u8) -> Option<Encoding> {
@@ -105,7 +112,8 @@ impl Encoding {
             Encoding::Raw => "raw",
             Encoding::Listpack => "listpack",
             Encoding::Intset => "intset",
-            Encoding::Hashtable => "hashtable",
+            Encoding::ListpackEx => "listpackex",
+            Encoding::Hashtable | Encoding::HashtableEx => "hashtable",
             Encoding::Quicklist => "quicklist",
             Encoding::Skiplist => "skiplist",
             Encoding::Stream => "stream",
@@ -141,6 +149,9 @@ impl Encoding {
             }
             (Kind::Hash, Encoding::Listpack) => Packed::checked(run)
                 .is_some_and(|packed| packed.len() > 0 && packed.len().is_multiple_of(2)),
+            (Kind::Hash, Encoding::ListpackEx) => {
+                Packed::checked(run).is_some_and(triples::is_valid)
+            }
             _ => false,
         }
     }

@@ -1,5 +1,7 @@
 //! A read-only view of a value of any type.
 
+use base::Timestamp;
+
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
 use crate::{Hash, Keyspace, Kind, List, Set, SortedSet, Stream};
@@ -22,13 +24,13 @@ pub enum View<'k> {
 }
 
 impl<'k> View<'k> {
-    pub(crate) fn of(entry: Entry<'k>, hasher: Hasher) -> View<'k> {
+    pub(crate) fn of(entry: Entry<'k>, hasher: Hasher, now: Timestamp) -> View<'k> {
         match entry.kind() {
             Kind::String => View::String(entry.string().expect("the entry holds a string")),
             Kind::List => View::List(List::of(entry)),
             Kind::Set => View::Set(Set::of(entry, hasher)),
             Kind::SortedSet => View::SortedSet(SortedSet::of(entry, hasher)),
-            Kind::Hash => View::Hash(Hash::of(entry, hasher)),
+            Kind::Hash => View::Hash(Hash::of(entry, hasher, now)),
             Kind::Stream => View::Stream(Stream::of(entry)),
         }
     }
@@ -47,8 +49,8 @@ impl<'k> View<'k> {
 }
 
 impl Keyspace {
-    /// The value of an entry of this keyspace. Does not count as a use of the key.
+    /// The value of an entry of this keyspace, without the hash fields that have expired by the stamp. Does not count as a use of the key.
     pub fn view<'k>(&self, entry: Entry<'k>) -> View<'k> {
-        View::of(entry, self.hasher)
+        View::of(entry, self.hasher, self.stamp)
     }
 }

@@ -1,0 +1,145 @@
+//! Field expiry across the keyspace: when a hash as a whole is gone, the sweep, and the counts.
+//!
+//! Each database indexes its hashes by their earliest field expiry. A hash whose fields have all expired is absent,
+//! like an expired key.
+
+use base::{Db, Timestamp};
+
+use super::{Form, Hash, HashMut, triples};
+use crate::keyspace::Keyspace;
+use crate::notices::Notices;
+use crate::tables::entry::Entry;
+use crate::tables::hasher::Place;
+use crate::tables::table::Spot;
+use crate::types::collection::ValueMut;
+
+impl Entry<'_> {
+    /// The earliest expiry of a stored field, which may have passed.
+    #[inline]
+    pub(crate) fn first_field_expiry(&self) -> Option<Timestamp> {
+        if !self.may_have_field_expiry() {
+            return None;
+        }
+        match Form::of(*self) {
+            Form::Pairs(_) => None,
+            Form::Triples(packed) => triples::iter(packed).next()?.expires_at,
+            Form::Table(members) => Some(members.deadlines().get(0)?.expires_at()),
+        }
+    }
+
+    /// Whether every field of a hash has expired by `now`.
+    #[inline(never)]
+    pub(crate) fn all_fields_expired(&self, now: Timestamp) -> bool {
+        let last = match Form::of(*self) {
+            Form::Pairs(_) => None,
+            Form::Triples(packed) => triples::last_expiry(packed),
+            Form::Table(members) => members.last_expiry(),
+        };
+        last.is_some_and(|at| at <= now)
+    }
+}
+
+impl Notices {
+    /// An entry that is not live at `stamp` is removed: its key has expired, or all of its fields have.
+    pub(crate) fn entry_expired(&mut self, db: Db, entry: Entry<'_>, stamp: Timestamp) {
+        if entry.expires_at().is_some_and(|at| at <= stamp) {
+            self.expired(db, entry.key());
+        } else {
+            self.fields_expired(db, entry.key(), Form::of(entry).len());
+            self.emptied(db, entry.key());
+        }
+    }
+}
+
+impl Keyspace {
+    /// How many hashes of a database have a field with an expiry, including those that wait for the sweep.
+    pub fn hashes_with_expiry(&self, db: Db) -> usize {
+        self.database(db).hash_deadlines().len()
+    }
+
+    /// How many fields were removed because they had expired, since this keyspace was made or loaded.
+    pub fn expired_fields(&self) -> u64 {
+        self.notices.expired_fields
+    }
+
+    /// How many field expiries were set since the last call. A sweep must be allowed at least as many removals, or
+    /// expired fields could pile up under load.
+    pub fn take_scheduled_fields(&mut self) -> usize {
+        std::mem::take(&mut self.scheduled_fields)
+    }
+
+    /// [`Keyspace::is_key_settled`] for a read that looks only at these fields of a hash.
+    pub fn are_fields_settled(&self, db: Db, key: &[u8], fields: &[&[u8]], now: Timestamp) -> bool {
+        let Some(entry) = self.entry(db, key) else {
+            return true;
+        };
+        let outlasts = |expires_at: Option<Timestamp>| expires_at.is_none_or(|at| at > now);
+        let is_settled = |field: &&[u8]| {
+            let found = Hash::of(entry, self.hasher, self.stamp).get_with_expiry(field);
+            outlasts(found.and_then(|(_, expires_at)| expires_at))
+        };
+        outlasts(entry.expires_at())
+            && (outlasts(entry.first_field_expiry()) || fields.iter().all(is_settled))
+    }
+
+    /// Whether a field of an entry expires after the stamp and by `now`.
+    pub(crate) fn has_unsettled_field(&self, entry: Entry<'_>, now: Timestamp) -> bool {
+        let next = || Hash::of(entry, self.hasher, self.stamp).earliest_expiry();
+        entry.may_have_field_expiry() && next().is_some_and(|at| at <= now)
+    }
+
+    /// Removes at most `limit` fields that expired at or before the stamp; how many. Hashes take turns in the order of
+    /// (earliest expiry, database, slot, hash, key). One without a live field goes as a whole and counts once.
+    pub(crate) fn sweep_fields(&mut self, limit: usize) -> usize {
+        let mut removed = 0;
+        while removed < limit
+            && let Some(db) = self.first_with_expired_field()
+        {
+            let (place, spot) = self.database(db).earliest_hash(self.hasher);
+            let database = &self.databases[usize::from(db.number())];
+            let entry = database.item(place, spot).occupied();
+            if !entry.is_live(self.stamp) {
+                self.notices.entry_expired(db, entry, self.stamp);
+                // As in the sweep of keys, all large values can wait to be freed elsewhere.
+                let waiting_bytes = std::mem::take(&mut self.discarded_bytes);
+                self.discard(db, place, spot);
+                self.discarded_bytes += waiting_bytes;
+                removed += 1;
+                continue;
+            }
+            let version = Some(self.versions.draw(db));
+            let sweep = |hash: &mut HashMut<'_>| hash.sweep(limit - removed);
+            let count = self.rewrite_hash(db, place, spot, version, sweep);
+            let item = self.databases[usize::from(db.number())].item(place, spot);
+            self.notices
+                .fields_expired(db, item.occupied().key(), count);
+            removed += count;
+        }
+        removed
+    }
+
+    fn first_with_expired_field(&self) -> Option<Db> {
+        let earliest = Db::all().filter_map(|db| Some((self.database(db).earliest_field()?, db)));
+        let (expires_at, db) = earliest.min()?;
+        (expires_at <= self.stamp).then_some(db)
+    }
+
+    /// Changes a hash without counting that as a use of its key. It must not become empty.
+    pub(super) fn rewrite_hash<R>(
+        &mut self,
+        db: Db,
+        place: Place,
+        spot: Spot,
+        version: Option<u32>,
+        change: impl FnOnce(&mut HashMut<'_>) -> R,
+    ) -> R {
+        let (limits, hasher, stamp) = (self.limits, self.hasher, self.stamp);
+        self.rewrite(db, place, spot, |item| {
+            if let Some(version) = version {
+                item.set_version(version);
+            }
+            let value = ValueMut::new(item, &limits, hasher);
+            change(&mut HashMut::new(value, stamp))
+        })
+    }
+}

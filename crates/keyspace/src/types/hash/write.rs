@@ -1,0 +1,344 @@
+//! Changing a hash. A field that has expired by the stamp counts as absent, and is removed when a write meets it.
+
+use base::{Db, Format, Timestamp};
+
+use super::{Form, Hash, triples};
+use crate::keyspace::Keyspace;
+use crate::tables::deadlines::FIELD_EXPIRY_MAX;
+use crate::types::collection::{Absent, ValueMut};
+use crate::types::limits::Limits;
+use crate::types::members::Members;
+use crate::types::object::Object;
+use crate::types::packed::{ELEMENTS_MAX, Element, Encoded};
+use crate::types::value::{Encoding, Expiry, Kind, WrongKind};
+
+// One field beyond the limit is added before a hash is unpacked.
+const _: () = assert!((Limits::PACKED_ELEMENTS_MAX / 2 + 1) * 3 <= ELEMENTS_MAX);
+
+/// A hash that is being changed; see [`Keyspace::change_hash`].
+pub struct HashMut<'a> {
+    value: ValueMut<'a>,
+    stamp: Timestamp,
+    /// Fields with equal expiries keep the order in which they are set. Commands put the newest first, as Redis does.
+    is_loading: bool,
+    /// How many expired fields were removed.
+    expired: usize,
+    /// How many expiries were set.
+    scheduled: usize,
+}
+
+impl<'a> HashMut<'a> {
+    pub(super) fn new(value: ValueMut<'a>, stamp: Timestamp) -> HashMut<'a> {
+        HashMut {
+            value,
+            stamp,
+            is_loading: false,
+            expired: 0,
+            scheduled: 0,
+        }
+    }
+
+    /// The value of a field.
+    pub fn get(&self, field: &[u8]) -> Option<Element<'_>> {
+        self.read().get(field)
+    }
+
+    /// How many fields it has.
+    pub fn len(&self) -> usize {
+        self.read().len()
+    }
+
+    /// Whether it has none. If so at the end, the key is removed.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The hash as it is now.
+    pub fn read(&self) -> Hash<'_> {
+        Hash::of(self.value.entry(), self.value.hasher, self.stamp)
+    }
+
+    /// Sets a field, without an expiry; true if it is new.
+    pub fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
+        self.set_with_expiry(field, value, Expiry::Clear)
+    }
+
+    /// Sets a field; true if it is new. With an expiry at or before the stamp, the field is absent afterwards. One beyond
+    /// [`FIELD_EXPIRY_MAX`] is lowered to that. Format 1 cannot hold [`Expiry::At`].
+    pub fn set_with_expiry(&mut self, field: &[u8], value: &[u8], mut expiry: Expiry) -> bool {
+        if self.value.run().is_some() && !self.fits(field, value) {
+            self.unpack();
+        }
+        if let Expiry::At(at) = &mut expiry {
+            self.allow_expiry();
+            if *at <= self.stamp {
+                return !self.remove(field);
+            }
+            *at = FIELD_EXPIRY_MAX.min(*at);
+            self.scheduled += 1;
+        }
+        let (hasher, stamp) = (self.value.hasher, self.stamp);
+        let has_triples = self.value.entry().may_have_field_expiry();
+        let old = match self.value.object_mut() {
+            Some(Object::Members(members)) => {
+                let old = members.set(hasher, field, value, |old| expiry.applied_to(old, stamp));
+                return !self.was_live(old);
+            }
+            _ if has_triples => self.set_triple(field, value, expiry),
+            _ => self.set_pair(field, value).then_some(None),
+        };
+        if old.is_none() && self.read().form.len() > most_packed(self.value.limits) {
+            self.unpack();
+        }
+        !self.was_live(old)
+    }
+
+    /// Sets or clears the expiry of a field, as [`HashMut::set_with_expiry`] would; false when the field is absent.
+    pub fn set_expiry(&mut self, field: &[u8], expires_at: Option<Timestamp>) -> bool {
+        if self.get(field).is_none() {
+            return false;
+        }
+        let expires_at = expires_at.map(|at| at.min(FIELD_EXPIRY_MAX));
+        if let Some(at) = expires_at {
+            self.allow_expiry();
+            if at <= self.stamp {
+                return self.remove(field);
+            }
+            self.scheduled += 1;
+        }
+        let hasher = self.value.hasher;
+        if let Some(Object::Members(members)) = self.value.object_mut() {
+            members.set_expiry(hasher, field, expires_at);
+        } else if self.value.entry().may_have_field_expiry() {
+            let value = self.get(field).expect("the field is there");
+            let value = value.to_bytes().into_owned();
+            self.set_triple(field, &value, expires_at.map_or(Expiry::Clear, Expiry::At));
+        }
+        true
+    }
+
+    /// Removes a field; false when it is absent.
+    pub fn remove(&mut self, field: &[u8]) -> bool {
+        let hasher = self.value.hasher;
+        if let Some(Object::Members(members)) = self.value.object_mut() {
+            let old = members.remove(hasher, field);
+            return self.was_live(old.map(|member| member.expires_at()));
+        }
+        let packed = self.value.packed();
+        let (range, elements, expires_at) = if self.value.entry().may_have_field_expiry() {
+            let Some(triple) = triples::find(packed, field) else {
+                return false;
+            };
+            (triple.range, 3, triple.expires_at)
+        } else {
+            let Some(at) = packed.find(&Encoded::of(field), 2) else {
+                return false;
+            };
+            (at..packed.after(packed.after(at)), 2, None)
+        };
+        self.value.edit(range, elements, &[], 0);
+        self.was_live(Some(expires_at))
+    }
+
+    /// Removes at most `limit` expired fields, the earliest first; how many.
+    pub(super) fn sweep(&mut self, limit: usize) -> usize {
+        let count = self.read().expired_len().min(limit);
+        let hasher = self.value.hasher;
+        if let Some(Object::Members(members)) = self.value.object_mut() {
+            (0..count).for_each(|_| members.remove_earliest(hasher));
+        } else if count > 0 {
+            let packed = self.value.packed();
+            let last = triples::iter(packed).nth(count - 1);
+            let range = packed.start()..last.expect("they were counted").range.end;
+            self.value.edit(range, count * 3, &[], 0);
+        }
+        count
+    }
+
+    /// Whether a field that was replaced or removed, given by its expiry, was there for readers.
+    fn was_live(&mut self, old: Option<Option<Timestamp>>) -> bool {
+        let has_expired = old.flatten().is_some_and(|at| at <= self.stamp);
+        self.expired += usize::from(has_expired);
+        old.is_some() && !has_expired
+    }
+
+    /// True if the field was stored before.
+    fn set_pair(&mut self, field: &[u8], value: &[u8]) -> bool {
+        let packed = self.value.packed();
+        let (field, value) = (Encoded::of(field), Encoded::of(value));
+        let mut new = Vec::with_capacity(field.size() + value.size());
+        if let Some(at) = packed.find(&field, 2) {
+            let start = packed.after(at);
+            let end = packed.after(start);
+            value.push(&mut new);
+            self.value.edit(start..end, 1, &new, 1);
+            return true;
+        }
+        let end = packed.end();
+        field.push(&mut new);
+        value.push(&mut new);
+        self.value.edit(end..end, 0, &new, 2);
+        false
+    }
+
+    /// Returns the former expiry if the field was stored before.
+    fn set_triple(
+        &mut self,
+        field: &[u8],
+        value: &[u8],
+        expiry: Expiry,
+    ) -> Option<Option<Timestamp>> {
+        let old = triples::find(self.value.packed(), field);
+        let old = old.map(|triple| (triple.range, triple.expires_at));
+        let old_expiry = old.as_ref().map(|(_, expires_at)| *expires_at);
+        let expires_at = expiry.applied_to(old_expiry.flatten(), self.stamp);
+        let mut new = Vec::new();
+        let pair = (Element::Bytes(field), Element::Bytes(value));
+        triples::push(pair, expires_at, &mut new);
+        match old {
+            Some((range, old)) if old == expires_at && !matches!(expiry, Expiry::At(_)) => {
+                self.value.edit(range, 3, &new, 3);
+                return old_expiry;
+            }
+            Some((range, _)) => self.value.edit(range, 3, &[], 0),
+            None => {}
+        }
+        let packed = self.value.packed();
+        let next = expires_at.and_then(|at| {
+            let stays_before = |other| other < at || self.is_loading && other == at;
+            triples::iter(packed).find(|triple| !triple.expires_at.is_some_and(stays_before))
+        });
+        let offset = next.map_or(packed.end(), |triple| triple.range.start);
+        self.value.edit(offset..offset, 0, &new, 3);
+        old_expiry
+    }
+
+    /// Changes to the encoding that can hold expiries. A table takes constant time for that.
+    fn allow_expiry(&mut self) {
+        if self.value.entry().may_have_field_expiry() {
+            return;
+        }
+        if let Some(Object::Members(members)) = self.value.object_mut() {
+            let members = Object::Members(std::mem::take(members).with_expiries());
+            return self.value.set_object(Encoding::HashtableEx, members);
+        }
+        let count = u16::try_from(self.len() * 3).expect("packed collections are bounded");
+        let mut run = count.to_le_bytes().to_vec();
+        self.read()
+            .for_each(&mut |pair| triples::push(pair, None, &mut run));
+        self.value.set_run(Encoding::ListpackEx, &run);
+    }
+
+    /// Whether both may stand in a packed hash.
+    fn fits(&self, field: &[u8], value: &[u8]) -> bool {
+        let most = self.value.limits.hash_max_listpack_value;
+        field.len() <= most && value.len() <= most
+    }
+
+    fn unpack(&mut self) {
+        // Expired fields move along, so that the sweep still reports them.
+        let hash = Hash::of(self.value.entry(), self.value.hasher, Timestamp::ZERO);
+        let (encoding, mut members) = match hash.form {
+            Form::Triples(_) => (Encoding::HashtableEx, Members::default().with_expiries()),
+            _ => (Encoding::Hashtable, Members::default()),
+        };
+        members.reserve(hash.len() + 1);
+        hash.for_each_with_expiry(&mut |(field, value), expires_at| {
+            field.with_bytes(|field| {
+                value.with_bytes(|value| members.set(hash.hasher, field, value, |_| expires_at));
+            });
+        });
+        self.value.set_object(encoding, Object::Members(members));
+    }
+}
+
+impl Expiry {
+    /// The expiry of a field after a write. One that has passed is not kept: the field is a new one.
+    fn applied_to(self, old: Option<Timestamp>, stamp: Timestamp) -> Option<Timestamp> {
+        match self {
+            Expiry::Clear => None,
+            Expiry::Keep => old.filter(|&at| at > stamp),
+            Expiry::At(at) => Some(at),
+        }
+    }
+}
+
+/// So many fields may be packed.
+fn most_packed(limits: &Limits) -> usize {
+    limits
+        .hash_max_listpack_entries
+        .min(Limits::PACKED_ELEMENTS_MAX / 2)
+}
+
+impl Keyspace {
+    /// Changes the hash at a key; none if it is absent and left so. A hash that is empty afterwards is
+    /// removed. Whoever may find nothing to change looks first, with [`Keyspace::hash`].
+    ///
+    /// # Errors
+    /// When the key holds something else.
+    pub fn change_hash<R>(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        absent: Absent,
+        change: impl FnOnce(&mut HashMut<'_>) -> R,
+    ) -> Result<Option<R>, WrongKind> {
+        let stamp = self.stamp;
+        let (mut expired, mut scheduled, mut stranded) = (0, 0, 0);
+        let result = self.change_collection(db, key, Kind::Hash, absent, |value| {
+            let mut hash = HashMut::new(value, stamp);
+            let result = change(&mut hash);
+            (expired, scheduled) = (hash.expired, hash.scheduled);
+            if !hash.value.entry().is_live(stamp) {
+                stranded = hash.read().expired_len();
+            }
+            result
+        })?;
+        self.scheduled_fields += scheduled;
+        self.notices.fields_expired(db, key, expired + stranded);
+        // Only expired fields are left. The caller reports the key's removal, so the sweep must not find it.
+        if stranded > 0 {
+            let place = self.place(key);
+            let spot = self.database(db).find(self.hasher, place, key);
+            self.discard(db, place, spot.expect("the hash was changed just now"));
+        }
+        Ok(result)
+    }
+
+    /// Builds a hash and puts it in the place of what the key holds, whatever that is. If `build` fails, nothing is
+    /// changed; if it leaves the hash empty, the key is absent.
+    ///
+    /// # Errors
+    /// That of `build`.
+    pub fn put_hash<E>(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        expires_at: Option<Timestamp>,
+        build: impl FnOnce(&mut HashMut<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (stamp, mut scheduled) = (self.stamp, 0);
+        self.put_collection(db, key, Kind::Hash, expires_at, |value| {
+            let mut hash = HashMut::new(value, stamp);
+            hash.is_loading = true;
+            build(&mut hash)?;
+            scheduled = hash.scheduled;
+            Ok(())
+        })?;
+        self.scheduled_fields += scheduled;
+        Ok(())
+    }
+
+    /// Gives a small hash the encoding `listpackex`, as Redis does for every attempt to set an expiry, even one that
+    /// changes no field. WATCH does not see it as a change.
+    pub fn allow_field_expiry(&mut self, db: Db, key: &[u8]) {
+        debug_assert!(self.format() > Format::V1);
+        let is_small_hash = self.entry(db, key).is_some_and(|entry| {
+            (entry.kind(), entry.encoding()) == (Kind::Hash, Encoding::Listpack)
+        });
+        let place = self.place(key);
+        if is_small_hash && let Some(spot) = self.find_live(db, place, key) {
+            self.rewrite_hash(db, place, spot, None, |hash| hash.allow_expiry());
+        }
+    }
+}
