@@ -57,7 +57,8 @@ pub use types::packed::{Element, number_of};
 pub use types::set::{Set, SetMut};
 pub use types::sorted_set::{SortedSet, SortedSetMut};
 pub use types::stream_log::{
-    Consumer, Counters, Fields, Group, Pending, StreamEntry, StreamId, Trim, TrimWork,
+    Consumer, Counters, Fields, Group, Idmp, IdmpRecord, IdmpTracked, Pending, StreamEntry,
+    StreamId, Trim, TrimWork,
 };
 pub use types::streams::{Stream, StreamMut};
 pub use types::value::{Encoding, Expiry, Kind, WrongKind};

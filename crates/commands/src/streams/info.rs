@@ -201,7 +201,7 @@ fn progress<'k>(stream: Stream<'k>, group: &'k Group) -> [(Reply<'k>, Reply<'k>)
     [
         field("last-delivered-id", ids::reply(group.last_id())),
         field("entries-read", known(group.entries_read().map(i128::from))),
-        field("lag", known(group.lag(stream.counters()))),
+        field("lag", known(group.lag(stream.counters(), base::Format::V1))),
     ]
 }
 

@@ -293,7 +293,7 @@ impl Reader<'_> {
         }
         self.change_group(keyspace, key, |group| {
             for id in delivered {
-                group.read(id, counters);
+                group.read(id, counters, base::Format::V1);
                 if !self.reading.is_acknowledged {
                     group.assign(id, self.consumer, stamp, 1);
                 }

@@ -1,5 +1,6 @@
 //! Streams: what they hold, what they cost, and their way through snapshots.
 
+mod extensions;
 mod simple;
 
 use std::ops::Range;
@@ -290,6 +291,7 @@ fn records_of_a_stream_that_cannot_be_are_refused() {
     let mut keyspace = Keyspace::new(7);
     add(&mut keyspace, b"key", 0..150, b"v");
     deliver(&mut keyspace, b"key", 0..2, b"Alice");
+    extensions::extend(&mut keyspace, b"key", 3);
     let entry = keyspace.get(DB, b"key", Timestamp::ZERO);
     let object = entry.and_then(|entry| entry.object());
     let pieces = |object: &Object| {
@@ -335,5 +337,5 @@ fn streams_take_less_than_in_redis() {
     let before = keyspace.memory_used();
     deliver(&mut keyspace, b"{t}key", 0..100_000, b"Alice");
     let each = (keyspace.memory_used() - before) as f64 / 100_000.0;
-    assert!(each < 70.0, "{each} bytes for each that is pending");
+    assert!(each < 110.0, "{each} bytes for each that is pending");
 }

@@ -1,6 +1,7 @@
 //! How large a collection may be and still be packed, and the budgets of scripts.
 
 use crate::settings::Settings;
+use crate::types::stream_log::Idmp;
 
 /// The thresholds at which collections leave their packed form, under the names of Redis's
 /// configuration. They decide what `OBJECT ENCODING` tells and in which order a collection is walked, so they
@@ -30,6 +31,8 @@ pub struct Limits {
     pub stream_node_max_bytes: usize,
     /// `stream-node-max-entries`.
     pub stream_node_max_entries: usize,
+    /// `stream-idmp-duration` and `stream-idmp-maxsize`: the deduplication state of a new stream.
+    pub stream_idmp: Idmp,
     /// `hll-sparse-max-bytes`: the string of a HyperLogLog.
     pub hll_sparse_max_bytes: usize,
     /// `script-max-steps`.
@@ -58,6 +61,9 @@ impl Limits {
     /// Changes the threshold of that name in Redis's configuration; false if none has it.
     pub(crate) fn set(&mut self, name: &str, number: i64) -> bool {
         let size = usize::try_from(number).unwrap_or_default();
+        let within = |range: std::ops::RangeInclusive<u32>| {
+            number.clamp((*range.start()).into(), (*range.end()).into()) as u32
+        };
         match name {
             "hash-max-listpack-entries" => self.hash_max_listpack_entries = size,
             "hash-max-listpack-value" => self.hash_max_listpack_value = size,
@@ -72,6 +78,8 @@ impl Limits {
             }
             "stream-node-max-bytes" => self.stream_node_max_bytes = size,
             "stream-node-max-entries" => self.stream_node_max_entries = size,
+            "stream-idmp-duration" => self.stream_idmp.duration_secs = within(Idmp::DURATIONS_SECS),
+            "stream-idmp-maxsize" => self.stream_idmp.max_size = within(Idmp::MAX_SIZES),
             "hll-sparse-max-bytes" => self.hll_sparse_max_bytes = size,
             "script-max-steps" => self.script_max_steps = number.unsigned_abs(),
             "script-max-memory" => self.script_max_memory = size,
@@ -96,6 +104,7 @@ impl Default for Limits {
             list_max_listpack_size: -2,
             stream_node_max_bytes: 4096,
             stream_node_max_entries: 100,
+            stream_idmp: Idmp::default(),
             hll_sparse_max_bytes: 3000,
             script_max_steps: 3_000_000_000,
             script_max_memory: 1 << 30,

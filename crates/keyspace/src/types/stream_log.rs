@@ -9,6 +9,7 @@
 
 mod group;
 mod id;
+mod idmp;
 mod node;
 mod pieces;
 
@@ -18,6 +19,8 @@ use crate::types::order::Order;
 
 pub use group::{Consumer, Group, Pending};
 pub use id::StreamId;
+use idmp::Producers;
+pub use idmp::{Idmp, IdmpRecord, IdmpTracked};
 use node::Node;
 pub use node::{Fields, StreamEntry};
 
@@ -31,6 +34,9 @@ pub(crate) struct Log {
     entries_added: u64,
     /// Once there is a group.
     groups: Option<Order<Group>>,
+    idmp: Idmp,
+    /// Once there is a deduplication record.
+    producers: Option<Box<Producers>>,
     /// The memory of nodes and groups beside their places in the trees.
     bytes: usize,
     /// The content of nodes and groups.
@@ -103,12 +109,14 @@ pub enum TrimWork {
 impl Log {
     /// See [`crate::memory::budget`].
     pub(crate) fn data_bytes(&self) -> usize {
-        128 + self.data_bytes + 64 * self.nodes.len()
+        let producers = self.producers.as_ref().map_or(0, |all| all.data_bytes);
+        128 + self.data_bytes + 64 * self.nodes.len() + producers
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
         let groups = self.groups.as_ref().map_or(0, Order::bytes);
-        size_class(size_of::<Log>()) + self.nodes.bytes() + groups + self.bytes
+        let producers = self.producers.as_ref().map_or(0, |all| all.memory_bytes());
+        size_class(size_of::<Log>()) + self.nodes.bytes() + groups + producers + self.bytes
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -224,6 +232,15 @@ impl Log {
 
     /// Deletes an entry; false if there is none of that id.
     pub(crate) fn delete(&mut self, id: StreamId) -> bool {
+        let was_there = self.trim_entry(id);
+        if was_there {
+            self.max_deleted_id = self.max_deleted_id.max(id);
+        }
+        was_there
+    }
+
+    /// Like [`Log::delete`], but leaves the greatest deleted id unchanged.
+    pub(crate) fn trim_entry(&mut self, id: StreamId) -> bool {
         let Some(rank) = self.node_of(id) else {
             return false;
         };
@@ -233,7 +250,6 @@ impl Log {
         self.change_node(rank, |node| node.delete(id));
         self.drop_if_empty(rank);
         self.len -= 1;
-        self.max_deleted_id = self.max_deleted_id.max(id);
         true
     }
 
@@ -412,6 +428,10 @@ impl Log {
             group.check();
         }
         assert_eq!(bytes, self.bytes);
+        assert!(self.idmp.is_valid());
+        if let Some(producers) = &self.producers {
+            producers.check(self.idmp);
+        }
         let nodes = self.nodes.range(0..self.nodes.len());
         let sizes = nodes
             .map(|node| node.bytes().len())

@@ -1,13 +1,15 @@
 //! Streams as commands see them.
 
-use base::{Db, Timestamp};
+use base::{Db, Format, Timestamp};
 
 use crate::keyspace::Keyspace;
 use crate::tables::entry::Entry;
 use crate::types::collection::{Absent, ValueMut};
 use crate::types::limits::Limits;
 use crate::types::object::Object;
-use crate::types::stream_log::{Counters, Group, Log, StreamEntry, StreamId, Trim, TrimWork};
+use crate::types::stream_log::{
+    Counters, Group, Idmp, IdmpRecord, IdmpTracked, Log, StreamEntry, StreamId, Trim, TrimWork,
+};
 use crate::types::value::{Encoding, Kind, WrongKind};
 
 /// A stream, to be read. It may have no entries.
@@ -102,6 +104,36 @@ impl<'k> Stream<'k> {
     pub fn groups_len(&self) -> usize {
         self.0.groups_len()
     }
+
+    /// The deduplication settings and counters.
+    pub fn idmp(&self) -> Idmp {
+        self.0.idmp()
+    }
+
+    /// The producers that have unexpired deduplication records at `now`, in the order of their names: each name, the
+    /// number of those records, and the records from the oldest on. Nothing has expired at [`Timestamp::ZERO`].
+    pub fn producers(
+        &self,
+        now: Timestamp,
+    ) -> impl Iterator<
+        Item = (
+            &'k [u8],
+            usize,
+            impl Iterator<Item = &'k IdmpRecord> + use<'k>,
+        ),
+    > + use<'k> {
+        self.0.producers(now)
+    }
+
+    /// Counts producers and records, in time proportional to the expired ones.
+    pub fn idmp_tracked(&self, now: Timestamp) -> IdmpTracked {
+        self.0.idmp_tracked(now)
+    }
+
+    /// The entry id that a producer's idempotent id was given, unless its record has expired.
+    pub fn find_idmp(&self, producer: &[u8], iid: &[u8], now: Timestamp) -> Option<StreamId> {
+        self.0.find_idmp(producer, iid, now)
+    }
 }
 
 /// A stream that is being changed; see [`Keyspace::change_stream`].
@@ -113,7 +145,9 @@ pub struct StreamMut<'a> {
 impl<'a> StreamMut<'a> {
     fn of(value: &'a mut ValueMut<'_>) -> StreamMut<'a> {
         if value.object().is_none() {
-            value.set_object(Encoding::Stream, Object::Stream(Box::default()));
+            let mut log = Box::<Log>::default();
+            log.set_idmp(value.limits.stream_idmp);
+            value.set_object(Encoding::Stream, Object::Stream(log));
         }
         let limits = value.limits;
         match value.object_mut() {
@@ -138,6 +172,11 @@ impl<'a> StreamMut<'a> {
     /// Deletes an entry; false if there is none of that id.
     pub fn delete(&mut self, id: StreamId) -> bool {
         self.log.delete(id)
+    }
+
+    /// Removes one entry as trimming does: the greatest deleted id stays. False if there is none of that id.
+    pub fn trim_entry(&mut self, id: StreamId) -> bool {
+        self.log.trim_entry(id)
     }
 
     /// Removes entries from the first on; how many.
@@ -183,6 +222,30 @@ impl<'a> StreamMut<'a> {
     ) -> Option<R> {
         self.log.change_group(name, change)
     }
+
+    /// Sets the deduplication settings and counters. A change of the settings drops all records. Not for format 1.
+    ///
+    /// # Panics
+    /// Unless [`Idmp::is_valid`].
+    pub fn set_idmp(&mut self, idmp: Idmp) {
+        self.log.set_idmp(idmp);
+    }
+
+    /// Appends a deduplication record, and drops the producer's oldest if it has too many. The counters stay.
+    /// False if the producer has a record of that iid, even an expired one. Not for format 1.
+    pub fn record_idmp(&mut self, producer: &[u8], iid: &[u8], id: StreamId) -> bool {
+        self.log.record_idmp(producer, iid, id)
+    }
+
+    /// Drops a producer's record of that iid, if it has one, and all its earlier records.
+    pub fn forget_idmp(&mut self, producer: &[u8], iid: &[u8]) {
+        self.log.forget_idmp(producer, iid);
+    }
+
+    /// Frees all expired records of one producer, and a bounded number of the others'.
+    pub fn expire_idmp(&mut self, producer: Option<&[u8]>, now: Timestamp) {
+        self.log.expire_idmp(producer, now);
+    }
 }
 
 impl Keyspace {
@@ -219,6 +282,28 @@ impl Keyspace {
         self.change_collection(db, key, Kind::Stream, absent, |mut value| {
             change(&mut StreamMut::of(&mut value))
         })
+    }
+
+    /// Changes the groups, counters or deduplication state of an existing stream. From format 2 on, WATCH does not
+    /// see such a change.
+    ///
+    /// # Errors
+    /// When the key holds something else.
+    pub fn change_stream_metadata<R>(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        change: impl FnOnce(&mut StreamMut<'_>) -> R,
+    ) -> Result<Option<R>, WrongKind> {
+        let version = self.entry(db, key).map(|entry| entry.version());
+        let result = self.change_stream(db, key, Absent::Leave, change)?;
+        if let Some(version) = version.filter(|_| self.format() > Format::V1) {
+            let (place, hasher) = (self.place(key), self.hasher);
+            let spot = self.find_live(db, place, key).expect("streams stay");
+            let database = self.database_mut(db);
+            database.update(hasher, place, spot, |item| item.set_version(version));
+        }
+        Ok(result)
     }
 
     /// Builds a stream and puts it in the place of what the key holds, whatever that is. If `build` fails, nothing

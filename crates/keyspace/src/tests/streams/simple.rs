@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use base::{Db, Timestamp};
+use base::{Db, Format, Timestamp};
 use proptest::prelude::*;
 
 use crate::tests::model::{Content, Model, Value};
 use crate::tests::operations::{Field, field};
-use crate::{Absent, Encoding, Keyspace, Stream, StreamId, Trim, TrimWork, WrongKind};
+use crate::{Absent, Encoding, Idmp, Keyspace, Stream, StreamId, Trim, TrimWork, WrongKind};
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -19,6 +19,9 @@ pub(in crate::tests) struct Simple {
     max_deleted_id: StreamId,
     entries_added: u64,
     groups: BTreeMap<Vec<u8>, SimpleGroup>,
+    idmp: Idmp,
+    /// Each producer's records, from the oldest on.
+    producers: BTreeMap<Vec<u8>, Vec<(Vec<u8>, StreamId)>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,9 +29,26 @@ struct SimpleGroup {
     last_id: StreamId,
     entries_read: Option<u64>,
     /// To whom, when, how often.
-    pending: BTreeMap<StreamId, (Vec<u8>, Timestamp, u64)>,
+    pending: BTreeMap<StreamId, (Option<Vec<u8>>, Timestamp, u64)>,
+    claim_order: Vec<StreamId>,
     /// When they were seen and active.
     consumers: BTreeMap<Vec<u8>, (Timestamp, Option<Timestamp>)>,
+}
+
+impl SimpleGroup {
+    fn put(&mut self, id: StreamId, to: Option<Vec<u8>>, at: Timestamp, deliveries: u64) {
+        self.pending.insert(id, (to, at, deliveries));
+        self.claim_order.retain(|other| *other != id);
+        self.claim_order.push(id);
+        self.sort();
+    }
+
+    fn sort(&mut self) {
+        let pending = &self.pending;
+        self.claim_order.retain(|id| pending.contains_key(id));
+        self.claim_order
+            .sort_by_key(|id| (pending[id].0.is_some(), pending[id].1));
+    }
 }
 
 impl Simple {
@@ -66,7 +86,7 @@ impl Simple {
             );
             let pending = group.pending_from(StreamId::MIN).map(|pending| {
                 assert!(group.pending(pending.id).is_some());
-                let consumer = pending.consumer().to_vec();
+                let consumer = (!pending.is_released()).then(|| pending.consumer().to_vec());
                 (
                     pending.id,
                     (consumer, pending.delivered_at, pending.deliveries),
@@ -80,11 +100,23 @@ impl Simple {
                 last_id: group.last_id(),
                 entries_read: group.entries_read(),
                 pending: pending.collect(),
+                claim_order: group.pending_by_age().map(|pending| pending.id).collect(),
                 consumers: consumers.collect(),
             };
             assert_eq!(simple.pending.len(), group.pending_len());
+            let released = simple.pending.values().filter(|(to, ..)| to.is_none());
+            assert_eq!(released.count(), group.released_len());
+            assert!(group.released().all(|pending| pending.is_released()));
             assert_eq!(simple.consumers.len(), group.consumers_len());
             (group.name().to_vec(), simple)
+        });
+        let producers = stream.producers(Timestamp::ZERO).map(|(name, _, records)| {
+            let records = records.map(|record| {
+                let found = stream.find_idmp(name, record.iid(), Timestamp::ZERO);
+                assert_eq!(found, Some(record.id));
+                (record.iid().to_vec(), record.id)
+            });
+            (name.to_vec(), records.collect())
         });
         let simple = Simple {
             entries: entries.collect(),
@@ -92,6 +124,8 @@ impl Simple {
             max_deleted_id: counters.max_deleted_id,
             entries_added: counters.entries_added,
             groups: groups.collect(),
+            idmp: stream.idmp(),
+            producers: producers.collect(),
         };
         assert_eq!(simple.groups.len(), stream.groups_len());
         simple
@@ -139,6 +173,13 @@ pub(in crate::tests) enum StreamChange {
     Deliver(bool, Field, u8),
     Acknowledge(bool, usize),
     RemoveConsumer(bool, Field),
+    Release(bool, usize),
+    /// Sets the maximum number of records.
+    ConfigureIdmp(u32),
+    /// A producer, an iid and the ms of the entry id.
+    Record(u8, u8, u64),
+    /// Frees the records up to that ms.
+    Expire(u64),
 }
 
 pub(in crate::tests) fn stream_change() -> impl Strategy<Value = StreamChange> {
@@ -156,6 +197,10 @@ pub(in crate::tests) fn stream_change() -> impl Strategy<Value = StreamChange> {
             .prop_map(|(g, f, n)| StreamChange::Deliver(g, f, n)),
         4 => (any::<bool>(), number()).prop_map(|(g, n)| StreamChange::Acknowledge(g, n)),
         1 => (any::<bool>(), field()).prop_map(|(g, f)| StreamChange::RemoveConsumer(g, f)),
+        4 => (any::<bool>(), number()).prop_map(|(g, n)| StreamChange::Release(g, n)),
+        1 => (1..4_u32).prop_map(StreamChange::ConfigureIdmp),
+        6 => (0..3_u8, 0..6_u8, 0..9_u64).prop_map(|(p, i, ms)| StreamChange::Record(p, i, ms)),
+        1 => (0..9_u64).prop_map(StreamChange::Expire),
     ]
 }
 
@@ -241,8 +286,8 @@ impl StreamChange {
                         let ids = ids.into_iter().filter(|id| *id > after);
                         let ids: Vec<StreamId> = ids.take(count.into()).collect();
                         for &id in &ids {
-                            group.read(id, counters);
-                            group.assign(id, &consumer.bytes(), now, u64::from(count));
+                            group.read(id, counters, Format::V1);
+                            group.assign_last(id, &consumer.bytes(), now, u64::from(count));
                             group.set_active(&consumer.bytes(), Some(now));
                         }
                         ids.len()
@@ -262,6 +307,25 @@ impl StreamChange {
                         group.remove_consumer(&consumer.bytes())
                     });
                     removed.flatten().unwrap_or(777)
+                }
+                StreamChange::Release(other, number) => {
+                    let id = nth(ids(stream).into_iter(), number);
+                    let done = stream.change_group(group_name(other), |group| group.release(id, 2));
+                    usize::from(done.is_some())
+                }
+                StreamChange::ConfigureIdmp(max_size) => {
+                    let idmp = stream.read().idmp();
+                    stream.set_idmp(Idmp { max_size, ..idmp });
+                    0
+                }
+                StreamChange::Record(producer, iid, ms) => {
+                    usize::from(stream.record_idmp(&[producer], &[iid], StreamId { ms, seq: 1 }))
+                }
+                StreamChange::Expire(ms) => {
+                    let now = Timestamp::from_millis(100_000 + ms);
+                    let tracked = stream.read().idmp_tracked(now);
+                    stream.expire_idmp(None, now);
+                    100 * tracked.producers + tracked.records
                 }
             }
         });
@@ -361,18 +425,55 @@ impl StreamChange {
                     return 777;
                 };
                 let id = nth(group.pending.keys().copied(), number);
-                usize::from(group.pending.remove(&id).is_some())
+                let was_pending = group.pending.remove(&id).is_some();
+                group.sort();
+                usize::from(was_pending)
             }
             StreamChange::RemoveConsumer(other, consumer) => {
                 let Some(group) = stream.groups.get_mut(group_name(other)) else {
                     return 777;
                 };
                 let pending = group.pending.len();
-                group.pending.retain(|_, (of, ..)| *of != consumer.bytes());
+                group
+                    .pending
+                    .retain(|_, (of, ..)| *of != Some(consumer.bytes()));
+                group.sort();
                 match group.consumers.remove(&consumer.bytes()) {
                     Some(_) => pending - group.pending.len(),
                     None => 777,
                 }
+            }
+            StreamChange::Release(other, number) => {
+                let id = stream.nth(number);
+                let group = stream.groups.get_mut(group_name(other));
+                let done = group.map(|group| group.put(id, None, Timestamp::ZERO, 2));
+                usize::from(done.is_some())
+            }
+            StreamChange::ConfigureIdmp(max_size) => {
+                if std::mem::replace(&mut stream.idmp.max_size, max_size) != max_size {
+                    stream.producers.clear();
+                }
+                0
+            }
+            StreamChange::Record(producer, iid, ms) => {
+                let records = stream.producers.entry(vec![producer]).or_default();
+                if records.iter().any(|(other, _)| *other == [iid]) {
+                    return 0;
+                }
+                records.push((vec![iid], StreamId { ms, seq: 1 }));
+                if records.len() > stream.idmp.max_size as usize {
+                    records.remove(0);
+                }
+                1
+            }
+            StreamChange::Expire(ms) => {
+                stream.producers.retain(|_, records| {
+                    let expired = records.iter().take_while(|(_, id)| id.ms <= ms).count();
+                    records.drain(..expired);
+                    !records.is_empty()
+                });
+                let producers = stream.producers.values();
+                producers.map(|records| 100 + records.len()).sum()
             }
         }
     }
@@ -381,8 +482,7 @@ impl StreamChange {
 impl Simple {
     fn deliver(&mut self, group: &[u8], to: &[u8], count: u8, now: Timestamp) -> Option<usize> {
         let group = self.groups.get_mut(group)?;
-        let consumer = group.consumers.entry(to.to_vec()).or_default();
-        consumer.0 = now;
+        group.consumers.entry(to.to_vec()).or_default().0 = now;
         let ids = self.entries.keys().filter(|id| **id > group.last_id);
         let ids: Vec<StreamId> = ids.take(count.into()).copied().collect();
         let len = self.entries.len();
@@ -401,9 +501,8 @@ impl Simple {
                 _ => None,
             };
             group.last_id = id;
-            let pending = (to.to_vec(), now, u64::from(count));
-            group.pending.insert(id, pending);
-            consumer.1 = Some(now);
+            group.put(id, Some(to.to_vec()), now, u64::from(count));
+            group.consumers.get_mut(to)?.1 = Some(now);
         }
         Some(ids.len())
     }

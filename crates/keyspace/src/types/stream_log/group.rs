@@ -1,11 +1,11 @@
 //! Consumer groups: how far each has read, what was delivered and not yet acknowledged, and to whom.
 //!
-//! Invariants: what is pending in a group is pending at just one of its consumers; the group and the consumer both have it,
-//! in the order of ids. Groups and consumers are in the order of their names.
+//! Invariants: a pending entry belongs to one consumer, or to none after XNACK has released it. The group and the consumer
+//! both have it, in the order of ids, and the group also in claim order. Groups and consumers are in the order of their names.
 
 use std::sync::Arc;
 
-use base::Timestamp;
+use base::{Format, Timestamp};
 
 use super::Counters;
 use super::id::StreamId;
@@ -16,7 +16,7 @@ use crate::types::order::{Keyed, Order};
 pub(super) type Name = Arc<[u8]>;
 
 /// Two counters and the bytes.
-fn name_bytes(name: &[u8]) -> usize {
+pub(super) fn name_bytes(name: &[u8]) -> usize {
     size_class(16 + name.len())
 }
 
@@ -27,6 +27,7 @@ pub struct Group {
     last_id: StreamId,
     entries_read: Option<u64>,
     pending: Order<Pending>,
+    claim_order: Order<ClaimKey>,
     consumers: Order<Consumer>,
     /// The memory of the consumers beside their places in the tree.
     consumers_bytes: usize,
@@ -45,17 +46,56 @@ impl Keyed for Group {
 pub struct Pending {
     /// Its id.
     pub id: StreamId,
-    /// When it was last delivered.
+    /// When it was last delivered; zero if it is released.
     pub delivered_at: Timestamp,
     /// How often it was.
     pub deliveries: u64,
-    consumer: Name,
+    /// See [`ClaimKey`].
+    pub(super) tiebreak: u64,
+    consumer: Option<Name>,
 }
 
 impl Pending {
-    /// The name of the consumer to which it was delivered.
+    /// The name of the consumer to which it was delivered; empty if it is released.
     pub fn consumer(&self) -> &[u8] {
-        &self.consumer
+        self.consumer.as_deref().unwrap_or_default()
+    }
+
+    /// Whether XNACK has released it, so that it has no consumer.
+    pub fn is_released(&self) -> bool {
+        self.consumer.is_none()
+    }
+
+    fn claim_key(&self) -> ClaimKey {
+        ClaimKey {
+            time: ClaimKey::time((!self.is_released()).then_some(self.delivered_at)),
+            tiebreak: self.tiebreak,
+            id: self.id,
+        }
+    }
+}
+
+/// The position of a pending entry for `XREADGROUP CLAIM`: released entries first, then the others by delivery time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ClaimKey {
+    time: u64,
+    /// Keeps entries of the same time in the order of their arrival. It is 0 as long as that is the order of their ids,
+    /// and always in format 1.
+    tiebreak: u64,
+    id: StreamId,
+}
+
+impl ClaimKey {
+    fn time(delivered_at: Option<Timestamp>) -> u64 {
+        delivered_at.map_or(0, |at| at.millis().saturating_add(1))
+    }
+}
+
+impl Keyed for ClaimKey {
+    type Key = ClaimKey;
+
+    fn key(&self) -> &ClaimKey {
+        self
     }
 }
 
@@ -116,6 +156,7 @@ impl Group {
             entries_read,
             pending: Order::default(),
             consumers: Order::default(),
+            claim_order: Order::default(),
             consumers_bytes: 0,
         }
     }
@@ -129,6 +170,7 @@ impl Group {
     pub(super) fn memory_bytes(&self) -> usize {
         name_bytes(&self.name)
             + self.pending.bytes()
+            + self.claim_order.bytes()
             + self.consumers.bytes()
             + self.consumers_bytes
     }
@@ -149,9 +191,15 @@ impl Group {
     }
 
     /// How many entries the group has yet to read, as far as that is known. It may be less than none after XSETID.
-    pub fn lag(&self, counters: Counters) -> Option<i128> {
+    pub fn lag(&self, counters: Counters, format: Format) -> Option<i128> {
         if counters.entries_added == 0 {
             return Some(0);
+        }
+        // It has read nothing of what is there, and none of that was deleted.
+        let first = counters.first_id;
+        let is_all_unread = self.last_id < first && counters.max_deleted_id < first;
+        if format > Format::V1 && (is_all_unread || counters.len == 0) {
+            return Some(counters.len as i128);
         }
         let known = self
             .entries_read
@@ -159,9 +207,7 @@ impl Group {
         if let Some(read) = known.or_else(|| counters.entries_up_to(self.last_id)) {
             return Some(i128::from(counters.entries_added) - i128::from(read));
         }
-        // It has read nothing of what is there, and none of that was deleted.
-        let first = counters.first_id;
-        (self.last_id < first && counters.max_deleted_id < first).then_some(counters.len as i128)
+        is_all_unread.then_some(counters.len as i128)
     }
 
     /// Sets how far the group has read.
@@ -176,12 +222,17 @@ impl Group {
     }
 
     /// Counts an entry as read. The counters are those of the stream.
-    pub fn read(&mut self, id: StreamId, counters: Counters) {
+    pub fn read(&mut self, id: StreamId, counters: Counters, format: Format) {
         if id <= self.last_id {
             return;
         }
+        let may_have_skipped = if format == Format::V1 {
+            counters.has_tombstone_from(id)
+        } else {
+            self.last_id < counters.first_id || counters.has_tombstone_from(self.last_id)
+        };
         match self.entries_read {
-            Some(read) if !counters.has_tombstone_from(id) => {
+            Some(read) if !may_have_skipped => {
                 self.entries_read = Some(read.saturating_add(1));
             }
             _ if counters.entries_added > 0 => self.entries_read = counters.entries_up_to(id),
@@ -216,6 +267,23 @@ impl Group {
     /// What is pending with that id.
     pub fn pending(&self, id: StreamId) -> Option<&Pending> {
         Some(self.pending.get(self.pending_rank(id).ok()?))
+    }
+
+    /// The pending entries in claim order: released ones in the order of their release, then the others from the
+    /// longest idle on.
+    pub fn pending_by_age(&self) -> impl Iterator<Item = &Pending> {
+        let keys = self.claim_order.range(0..self.claim_order.len());
+        keys.map(|key| self.pending(key.id).expect("both trees have it"))
+    }
+
+    /// How many pending entries are released.
+    pub fn released_len(&self) -> usize {
+        self.claim_order.partition_point(|key| key.time == 0)
+    }
+
+    /// The released entries, in the order of their release.
+    pub fn released(&self) -> impl Iterator<Item = &Pending> {
+        self.pending_by_age().take(self.released_len())
     }
 
     /// The consumers, in the order of their names.
@@ -279,7 +347,8 @@ impl Group {
         self.consumers_bytes -= consumer.memory_bytes();
         for id in consumer.pending_from(StreamId::MIN) {
             let rank = self.pending_rank(id).expect("the group has it too");
-            self.pending.take(rank);
+            let old = self.pending.take(rank);
+            self.unindex(old.claim_key());
         }
         Some(consumer.pending_len())
     }
@@ -295,35 +364,91 @@ impl Group {
         result
     }
 
-    /// Makes an entry pending at a consumer, whether it was pending at another one, at this one or not.
+    /// Makes an entry pending at a consumer, whether it was pending at another one, at this one or not. Among entries of
+    /// the same delivery time it is claimed in the order of ids.
     ///
     /// # Panics
     /// If there is no consumer of that name.
     pub fn assign(&mut self, id: StreamId, to: &[u8], delivered_at: Timestamp, deliveries: u64) {
-        let rank = self.consumer_rank(to).expect("the consumer is there");
-        let consumer = Name::clone(&self.consumers.get(rank).name);
+        self.put(id, Some((to, delivered_at)), deliveries, Some(0));
+    }
+
+    /// Like [`Group::assign`], but the entry is claimed after all others of the same delivery time. Not for format 1.
+    pub fn assign_last(&mut self, id: StreamId, to: &[u8], at: Timestamp, deliveries: u64) {
+        self.put(id, Some((to, at)), deliveries, None);
+    }
+
+    /// Makes an entry pending without a consumer, after all other released ones, whether it was pending or not.
+    /// Not for format 1.
+    pub fn release(&mut self, id: StreamId, deliveries: u64) {
+        self.put(id, None, deliveries, None);
+    }
+
+    /// Inserts or replaces a pending entry. Without a tiebreak, it comes last among those of its time.
+    pub(super) fn put(
+        &mut self,
+        id: StreamId,
+        delivery: Option<(&[u8], Timestamp)>,
+        deliveries: u64,
+        tiebreak: Option<u64>,
+    ) {
+        let (to, delivered_at) = delivery.unzip();
+        let consumer = to.map(|to| {
+            let rank = self.consumer_rank(to).expect("the consumer is there");
+            Name::clone(&self.consumers.get(rank).name)
+        });
+        let rank = self.pending_rank(id);
+        if let Ok(rank) = rank {
+            self.unindex(self.pending.get(rank).claim_key());
+        }
         let new = Pending {
             id,
-            delivered_at,
+            delivered_at: delivered_at.unwrap_or(Timestamp::ZERO),
             deliveries,
+            tiebreak: self.index(id, ClaimKey::time(delivered_at), tiebreak),
             consumer,
         };
-        match self.pending_rank(id) {
+        match rank {
             Ok(rank) => {
                 let old = self
                     .pending
                     .change(rank, |pending| std::mem::replace(pending, new));
-                if *old.consumer == *to {
+                if old.consumer.as_deref() == to {
                     return;
                 }
-                self.remove_from(&old.consumer, id);
+                if let Some(owner) = &old.consumer {
+                    self.remove_from(owner, id);
+                }
             }
             Err(rank) => self.pending.insert(rank, new),
         }
-        self.change_consumer(to, |consumer| {
-            let rank = consumer.pending.partition_point(|other| *other < id);
-            consumer.pending.insert(rank, id);
+        if let Some(to) = to {
+            self.change_consumer(to, |consumer| {
+                let rank = consumer.pending.partition_point(|other| *other < id);
+                consumer.pending.insert(rank, id);
+            });
+        }
+    }
+
+    /// Adds an entry to the claim order. Returns its tiebreak.
+    fn index(&mut self, id: StreamId, time: u64, tiebreak: Option<u64>) -> u64 {
+        let order = &mut self.claim_order;
+        let tiebreak = tiebreak.unwrap_or_else(|| {
+            let end = order.partition_point(|other| other.time <= time);
+            let last = end.checked_sub(1).map(|rank| order.get(rank));
+            let last = last.filter(|last| last.time == time);
+            last.map_or(0, |last| {
+                last.tiebreak.saturating_add(u64::from(id < last.id))
+            })
         });
+        let key = ClaimKey { time, tiebreak, id };
+        order.insert(order.partition_point(|other| *other < key), key);
+        tiebreak
+    }
+
+    fn unindex(&mut self, key: ClaimKey) {
+        let rank = self.claim_order.partition_point(|other| *other < key);
+        assert_eq!(self.claim_order.take(rank), key, "both trees have it");
     }
 
     /// Takes an entry from what is pending; false if it was not.
@@ -332,7 +457,10 @@ impl Group {
             return false;
         };
         let old = self.pending.take(rank);
-        self.remove_from(&old.consumer, id);
+        self.unindex(old.claim_key());
+        if let Some(owner) = &old.consumer {
+            self.remove_from(owner, id);
+        }
         true
     }
 
@@ -367,7 +495,7 @@ impl Group {
 
     /// The rank of the consumer of what is pending.
     pub(super) fn rank_of_consumer(&self, pending: &Pending) -> usize {
-        self.consumer_rank(&pending.consumer)
+        self.consumer_rank(pending.consumer())
             .expect("the consumer is there")
     }
 
@@ -386,11 +514,16 @@ impl Group {
         assert_eq!(bytes, self.consumers_bytes);
         of_consumers.sort();
         let pending = self.pending_from(StreamId::MIN);
+        let mut keys: Vec<ClaimKey> = pending.map(Pending::claim_key).collect();
+        assert!(keys.is_sorted_by(|one, other| one.id < other.id));
+        keys.sort();
+        assert!(self.claim_order.range(0..self.claim_order.len()).eq(&keys));
+        let pending = self.pending_from(StreamId::MIN);
         let pending: Vec<_> = pending
+            .filter(|pending| !pending.is_released())
             .map(|pending| (pending.id, pending.consumer()))
             .collect();
         assert_eq!(pending, of_consumers);
-        assert!(pending.is_sorted_by(|one, other| one.0 < other.0));
         assert!(
             self.consumers()
                 .is_sorted_by(|one, other| one.name < other.name)

@@ -7,15 +7,20 @@
 //! | 2 | a group, which those below belong to: last id (ms and seq), entries read (8 bytes, all ones if unknown), the length of its name, its name |
 //! | 3 | a consumer: seen at, active at (8 bytes, all ones if never), the length of its name, its name |
 //! | 4 | what is pending: id (ms and seq), delivered at (8 bytes each), how often, the number of its consumer in the order of names |
+//! | 5 | as 4, then its tiebreak in the claim order, which is not 0 |
+//! | 6 | a released pending entry: id (ms and seq, 8 bytes each), delivery count, tiebreak |
+//! | 7 | deduplication, unless it has the defaults: duration, maximum size (4 bytes each), records added, duplicates (8 bytes each) |
+//! | 8 | a producer's first record: the length of the producer's name, its name, then as 9 |
+//! | 9 | a further record of that producer: the entry id (ms and seq, 8 bytes each), the length of the iid, the iid |
 //!
-//! Nodes, groups, consumers of a group and what is pending in it come in their order. Numbers of 4 and 8 bytes are
-//! little-endian, lengths and the last two of what is pending are LEB128 in the shortest form.
+//! Nodes, groups, consumers of a group, what is pending in it, producers and their records come in their order. Numbers of
+//! 4 and 8 bytes are little-endian, the others are LEB128 in the shortest form. Format 1 has only records 0 to 4.
 
 use base::{Timestamp, varint};
 
 use super::group::{Consumer, Group, Pending};
 use super::node::Node;
-use super::{Log, StreamId};
+use super::{Idmp, Log, StreamId};
 use crate::snapshot::encoding::{decode_length, decode_number, encode_length, take};
 use crate::types::object::Progress;
 
@@ -24,6 +29,11 @@ const NODE: u8 = 1;
 const GROUP: u8 = 2;
 const CONSUMER: u8 = 3;
 const PENDING: u8 = 4;
+const PENDING_TIED: u8 = 5;
+const RELEASED: u8 = 6;
+const IDMP: u8 = 7;
+const PRODUCER: u8 = 8;
+const IDMP_RECORD: u8 = 9;
 
 /// Stands for a number that is unknown, and for a moment that never was.
 const NONE: u64 = u64::MAX;
@@ -90,11 +100,30 @@ fn write_consumer(consumer: &Consumer, out: &mut Vec<u8>) {
 }
 
 fn write_pending(group: &Group, pending: &Pending, out: &mut Vec<u8>) {
-    out.push(PENDING);
+    if pending.is_released() {
+        out.push(RELEASED);
+        push_id(pending.id, out);
+        varint::put(out, pending.deliveries);
+        varint::put(out, pending.tiebreak);
+        return;
+    }
+    let is_tied = pending.tiebreak != 0;
+    out.push(if is_tied { PENDING_TIED } else { PENDING });
     push_id(pending.id, out);
     out.extend_from_slice(&pending.delivered_at.millis().to_le_bytes());
     varint::put(out, pending.deliveries);
     encode_length(group.rank_of_consumer(pending), out);
+    if is_tied {
+        varint::put(out, pending.tiebreak);
+    }
+}
+
+fn write_idmp(idmp: Idmp, out: &mut Vec<u8>) {
+    out.push(IDMP);
+    out.extend_from_slice(&idmp.duration_secs.to_le_bytes());
+    out.extend_from_slice(&idmp.max_size.to_le_bytes());
+    out.extend_from_slice(&idmp.added.to_le_bytes());
+    out.extend_from_slice(&idmp.duplicates.to_le_bytes());
 }
 
 /// Writes items while there is room, from a number on; the number of the first that was not written.
@@ -126,8 +155,8 @@ fn headed<T, I: Iterator<Item = T>>(
 
 impl Log {
     /// As [`Object::write_piece`](crate::types::object::Object::write_piece). The first number of the progress tells what is being written:
-    /// 0 the stream and its nodes, from then on a group with its consumers and what is pending in it, in turn. The
-    /// second one counts the records of that.
+    /// 0 the stream and its nodes, from then on a group with its consumers and what is pending in it, in turn, and then the
+    /// deduplication settings and each producer. The second one counts the records of that.
     pub(crate) fn write_piece(
         &self,
         from: Progress,
@@ -148,7 +177,28 @@ impl Log {
                         None => self.write_head(out),
                     })
                 }
-                Some(None) => return None,
+                Some(None) => match part - 1 - 2 * self.groups_len() {
+                    0 => {
+                        let changed = Some(self.idmp).filter(|idmp| *idmp != Idmp::default());
+                        write_some(changed.into_iter(), 0, until, out, write_idmp)
+                    }
+                    rank => {
+                        let all = &self.producers.as_ref()?.by_name;
+                        let producer = (rank <= all.len()).then(|| all.get(rank - 1))?;
+                        let records = producer.queue.range(number..producer.queue.len());
+                        let records = (number..).zip(records);
+                        write_some(records, number, until, out, |(at, record), out| {
+                            if at == 0 {
+                                out.push(PRODUCER);
+                                push_bytes(&producer.name, out);
+                            } else {
+                                out.push(IDMP_RECORD);
+                            }
+                            push_id(record.id, out);
+                            push_bytes(record.iid(), out);
+                        })
+                    }
+                },
                 Some(Some(group)) if part % 2 == 1 => {
                     let records = headed(number, |rank| group.consumers_at(rank));
                     write_some(
@@ -206,24 +256,74 @@ impl Log {
                         Ok(())
                     })?;
                 }
-                PENDING => {
-                    let id = take_id(&mut piece)?;
-                    let delivered_at = Timestamp::from_millis(take_u64(&mut piece)?);
-                    let deliveries = decode_number(&mut piece)?;
-                    let consumer = decode_length(&mut piece)?;
-                    self.change_last_group(|group| {
-                        if group.last_pending().is_some_and(|last| last.id >= id) {
-                            return Err("pending entries are out of order");
-                        }
-                        let consumer = group.consumer_at(consumer);
-                        let name = consumer.ok_or("a pending entry has no consumer")?;
-                        let name = name.name().to_vec();
-                        group.assign(id, &name, delivered_at, deliveries);
-                        Ok(())
-                    })?;
+                kind @ (PENDING | PENDING_TIED | RELEASED) => {
+                    self.read_pending(kind, &mut piece)?
                 }
+                IDMP => self.read_idmp(&mut piece)?,
+                kind @ (PRODUCER | IDMP_RECORD) => self.read_record(kind, &mut piece)?,
                 _ => return Err("unknown stream record type"),
             }
+        }
+        Ok(())
+    }
+
+    fn read_pending(&mut self, kind: u8, piece: &mut &[u8]) -> Result<(), &'static str> {
+        let id = take_id(piece)?;
+        let is_owned = kind != RELEASED;
+        let delivered_at = is_owned.then(|| take_u64(piece)).transpose()?;
+        let deliveries = decode_number(piece)?;
+        let consumer = is_owned.then(|| decode_length(piece)).transpose()?;
+        let tiebreak = match kind {
+            PENDING => 0,
+            _ => decode_number(piece)?,
+        };
+        self.change_last_group(|group| {
+            if group.last_pending().is_some_and(|last| last.id >= id) {
+                return Err("pending entries are out of order");
+            }
+            let consumer = consumer.map(|rank| {
+                let consumer = group.consumer_at(rank);
+                consumer.ok_or("a pending entry has no consumer")
+            });
+            let name = consumer.transpose()?.map(|found| found.name().to_vec());
+            let delivered_at = delivered_at.map(Timestamp::from_millis);
+            let delivery = name.as_deref().zip(delivered_at);
+            group.put(id, delivery, deliveries, Some(tiebreak));
+            Ok(())
+        })
+    }
+
+    fn read_idmp(&mut self, piece: &mut &[u8]) -> Result<(), &'static str> {
+        let idmp = Idmp {
+            duration_secs: take_u32(piece)?,
+            max_size: take_u32(piece)?,
+            added: take_u64(piece)?,
+            duplicates: take_u64(piece)?,
+        };
+        if !idmp.is_valid() || self.producers.is_some() {
+            return Err("invalid deduplication settings");
+        }
+        self.idmp = idmp;
+        Ok(())
+    }
+
+    fn read_record(&mut self, kind: u8, piece: &mut &[u8]) -> Result<(), &'static str> {
+        let all = self.producers.as_ref().map(|all| &all.by_name);
+        let last = all.map(|all| all.get(all.len() - 1));
+        let name = if kind == PRODUCER {
+            let name = take_bytes(piece)?;
+            if last.is_some_and(|last| *last.name >= *name) {
+                return Err("producers are not in the order of their names");
+            }
+            name.into()
+        } else {
+            let last = last.filter(|last| last.queue.len() < self.idmp.max_size as usize);
+            let last = last.ok_or("a deduplication record fits no producer")?;
+            last.name.clone()
+        };
+        let id = take_id(piece)?;
+        if !self.record_idmp(&name, take_bytes(piece)?, id) {
+            return Err("duplicate idempotent id");
         }
         Ok(())
     }
