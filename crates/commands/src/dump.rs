@@ -4,7 +4,7 @@ pub(crate) mod file;
 mod reading;
 mod writing;
 
-use base::Timestamp;
+use base::{Format, Timestamp};
 use keyspace::{Class, Keyspace};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
@@ -70,6 +70,15 @@ const BUSY_KEY: Reply<'static> = Reply::refusal("BUSYKEY Target key name already
 const NOT_A_PAYLOAD: Reply<'static> =
     Reply::refusal("ERR DUMP payload version or checksum are wrong");
 const BAD_DATA: Reply<'static> = Reply::refusal("ERR Bad data format");
+
+/// The bytes before the footer of a payload. Format 1 accepts only the versions up to Redis 7.2.
+pub(crate) fn open<'p>(keyspace: &Keyspace, payload: &'p [u8]) -> Result<&'p [u8], Reply<'static>> {
+    let opened = match keyspace.format() == Format::V1 {
+        true => rdb::open_strict(payload),
+        false => rdb::open(payload),
+    };
+    opened.map_err(|_| NOT_A_PAYLOAD)
+}
 
 fn dump<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let Some(entry) = keyspace.get(context.db, args[1], context.now) else {
@@ -141,7 +150,14 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
             Some(Timestamp::from_millis(at.cast_unsigned()))
         }
     };
-    let value = rdb::open(args[3]).map_err(|_| NOT_A_PAYLOAD)?;
+    let opened;
+    let value = if keyspace.format() == Format::V1 {
+        rdb::Value::read_strict(open(keyspace, args[3])?)
+    } else {
+        opened = rdb::open_value(args[3]).map_err(|_| NOT_A_PAYLOAD)?;
+        rdb::Value::read(opened.as_ref().map_err(|_| BAD_DATA)?)
+    };
+    let value = value.map_err(|_| BAD_DATA)?;
     let is_past = expires_at.is_some_and(|at| at <= context.stamp);
     if is_past {
         // What is malformed is refused all the same.

@@ -76,7 +76,7 @@ const SPARSE: &[u8] = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xfd\x80\xfc";
 
 /// Values of all kinds in all forms.
 fn values() -> Vec<Vec<u8>> {
-    let samples = crate::samples::samples()
+    let samples = crate::samples::all_samples()
         .into_iter()
         .map(|sample| sample.value);
     let string = |bytes: &[u8]| {

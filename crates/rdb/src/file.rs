@@ -2,7 +2,7 @@
 //!
 //! | bytes | what |
 //! | --- | --- |
-//! | 9 | `REDIS` and the version in four digits |
+//! | 9 | `REDIS` and the version in four digits, or `VALKEY` and three digits |
 //! | | parts, each a byte that tells what it is, and its content |
 //! | 1 | 255 |
 //! | 8 | since version 5 the checksum of all before it, little-endian, or zeros |
@@ -10,23 +10,30 @@
 //! A part is an entry, which is the form of its value, its key and the value, or something that says more about those that
 //! follow, such as their database or when the next one expires.
 //!
-//! Values are found, not read: what they hold is copied as it stands.
+//! Values are found, not read: what they hold is copied as it stands. The input is never read ahead, so after the
+//! checksum it stands at the first byte that follows the file.
 
 use std::io::{self, ErrorKind, Read};
 
 use crate::crc64;
-use crate::foreign::{EXPIRING_HASH, EXPIRING_LISTPACK, Foreign, MODULE_VALUE, module_name};
+use crate::dialect::{CANDIDATE_HASH_HEADER, Dialect};
+use crate::foreign::{ARRAY, Foreign, MODULE_VALUE, letters, module_name};
 use crate::form::Form;
 use crate::reader::{COMPRESSED, NUMBER_8, NUMBER_16, NUMBER_32, Reader, WIDE_32, WIDE_64};
-use crate::{Corrupt, STRING_BYTES_MAX};
+use crate::{Corrupt, STRING_BYTES_MAX, auxiliary};
 
 /// What is read at once at most, so that a length that lies takes no memory.
 const PIECE_BYTES: u64 = 64 << 10;
 
 /// The oldest version whose files end with a checksum.
-const WITH_CHECKSUM: u32 = 5;
+const WITH_CHECKSUM: u16 = 5;
 
 // What a part is; others are forms of values.
+/// Redis Enterprise writes these two, each with one length.
+const ENTERPRISE_LRU: u8 = 107;
+const ENTERPRISE_SLOT: u8 = 121;
+/// In Valkey, a slot import in progress.
+pub(crate) const KEY_METADATA: u8 = 243;
 const SLOT: u8 = 244;
 pub(crate) const FUNCTIONS: u8 = 245;
 const MODULE: u8 = 247;
@@ -101,12 +108,16 @@ pub struct File<R> {
     offset: u64,
     checksum: u64,
     has_checksum: bool,
+    dialect: Dialect,
     db: u64,
     /// What was read since [`File::begin`].
     found: Vec<u8>,
     /// It was more than a string may have, and is not kept.
     is_too_long: bool,
     skips_values: bool,
+    value_bytes_max: usize,
+    /// The field [`auxiliary::ACTIVE_TIMES`] of the next entry.
+    active_times: Option<Vec<u8>>,
 }
 
 impl<R: Read> File<R> {
@@ -115,21 +126,41 @@ impl<R: Read> File<R> {
     /// # Errors
     /// It cannot be read, or is no dump file.
     pub fn open(input: R) -> Result<File<R>, FileError> {
-        let mut file = File {
+        let mut file = File::new(input);
+        file.pass(9)?;
+        let digits = file.found.strip_prefix(b"REDIS");
+        let digits = digits.or_else(|| file.found.strip_prefix(b"VALKEY"));
+        let version = digits.and_then(number_of);
+        let version = version.ok_or_else(|| file.corrupt("not an RDB file"))?;
+        file.has_checksum = version >= WITH_CHECKSUM;
+        file.dialect = Dialect::of_version(version);
+        Ok(file)
+    }
+
+    fn new(input: R) -> File<R> {
+        File {
             input,
             offset: 0,
             checksum: 0,
             has_checksum: true,
+            dialect: Dialect::Shared,
             db: 0,
             found: Vec::new(),
             is_too_long: false,
             skips_values: false,
-        };
-        file.pass(9)?;
-        let version = file.found.strip_prefix(b"REDIS").and_then(number_of);
-        let version = version.ok_or_else(|| file.corrupt("not an RDB file"))?;
-        file.has_checksum = version >= WITH_CHECKSUM;
-        Ok(file)
+            value_bytes_max: STRING_BYTES_MAX,
+            active_times: None,
+        }
+    }
+
+    /// The input, which stands behind the last byte that was read.
+    pub fn get_mut(&mut self) -> &mut R {
+        &mut self.input
+    }
+
+    /// From now on values of any size are kept in memory: none is reported as [`Foreign::TooLong`].
+    pub fn keep_long_values(&mut self) {
+        self.value_bytes_max = usize::MAX;
     }
 
     /// From now on values are checksummed but not kept in memory: each is reported as [`Foreign::TooLong`].
@@ -158,7 +189,7 @@ impl<R: Read> File<R> {
         &mut self,
         mut auxiliary: impl FnMut(&[u8], Vec<u8>),
     ) -> Result<Option<Part>, FileError> {
-        let mut expires_at = None;
+        let (mut expires_at, mut metadata) = (None, None);
         loop {
             self.begin();
             match self.byte()? {
@@ -173,25 +204,37 @@ impl<R: Read> File<R> {
                 SLOT => self.lengths(3)?,
                 AUXILIARY => {
                     let (name, value) = (self.read_string()?, self.read_string()?);
-                    auxiliary(&name, value);
+                    match &name[..] {
+                        auxiliary::ACTIVE_TIMES => self.active_times = Some(value),
+                        _ => auxiliary(&name, value),
+                    }
                 }
                 FREQUENCY => self.pass(1)?,
-                IDLE => self.lengths(1)?,
+                IDLE | ENTERPRISE_LRU | ENTERPRISE_SLOT => self.lengths(1)?,
+                KEY_METADATA if self.dialect == Dialect::Valkey => {
+                    self.string()?;
+                    self.each(|file| file.lengths(2))?;
+                }
+                KEY_METADATA => metadata = self.key_metadata()?,
                 FUNCTIONS => return Ok(Some(Part::Functions(self.read_string()?))),
                 MODULE => {
+                    self.is_too_long = true;
                     let name = module_name(self.length()?);
                     self.lengths(2)?;
                     self.module_parts()?;
                     return Ok(Some(Part::Module(name)));
                 }
                 kind => {
+                    let form = self.form(kind)?;
                     let key = self.read_string()?;
                     self.begin();
-                    self.found.push(kind);
                     self.is_too_long = self.skips_values;
                     let start = self.offset;
-                    let foreign = self.value(kind)?;
-                    let value = match foreign {
+                    let foreign = match form {
+                        Some(form) => self.value(form).map(|()| None)?,
+                        None => Some(self.foreign_value(kind)?),
+                    };
+                    let value = match foreign.or(metadata) {
                         Some(foreign) => Err(foreign),
                         None if self.is_too_long => Err(Foreign::TooLong),
                         None => Ok(std::mem::take(&mut self.found)),
@@ -237,7 +280,7 @@ impl<R: Read> File<R> {
         let mut left = len;
         while left > 0 {
             let piece = left.min(PIECE_BYTES) as usize;
-            if self.found.len() + piece > STRING_BYTES_MAX {
+            if self.found.len() + piece > self.value_bytes_max {
                 self.found = Vec::new();
                 self.is_too_long = true;
             }
@@ -313,6 +356,9 @@ impl<R: Read> File<R> {
     fn read_string(&mut self) -> Result<Vec<u8>, FileError> {
         self.begin();
         self.string()?;
+        if self.is_too_long {
+            return Err(self.corrupt("a string is too long"));
+        }
         let string = Reader::new(&self.found).string();
         string
             .map(std::borrow::Cow::into_owned)
@@ -327,11 +373,28 @@ impl<R: Read> File<R> {
         (0..self.length()?).try_for_each(|_| pass(self))
     }
 
-    /// Finds the end of a value; why nobody else can read it, if so.
-    fn value(&mut self, kind: u8) -> Result<Option<Foreign>, FileError> {
-        let Ok(form) = Form::of_number(kind) else {
-            return self.foreign_value(kind).map(Some);
-        };
+    /// The type that was just read; none for a foreign one whose end can be found.
+    fn form(&self, kind: u8) -> Result<Option<Form>, FileError> {
+        let form = Form::of_number(kind).ok();
+        if self.dialect.shares(kind) && (form.is_some() || matches!(kind, MODULE_VALUE | ARRAY)) {
+            return Ok(form);
+        }
+        let offset = self.offset;
+        Err(FileError::Unknown { offset, kind })
+    }
+
+    /// Reads a value, and puts its type before it.
+    fn value(&mut self, form: Form) -> Result<(), FileError> {
+        let active_times = self.active_times.take();
+        if self.dialect.is_candidate_hash(form as u8) {
+            self.found.extend_from_slice(&CANDIDATE_HASH_HEADER);
+            return self.expiring_fields();
+        }
+        if let (Form::Stream2, Some(times)) = (form, active_times) {
+            self.found.push(Form::Stream3 as u8);
+            return self.stream(form, Some(&times));
+        }
+        self.found.push(form as u8);
         match form {
             Form::String
             | Form::HashZipmap
@@ -341,6 +404,7 @@ impl<R: Read> File<R> {
             | Form::HashZiplist
             | Form::HashListpack
             | Form::SortedSetListpack
+            | Form::HashListpackCandidate
             | Form::SetListpack => self.string()?,
             Form::List | Form::Set | Form::ListQuicklist => self.each(File::string)?,
             Form::Hash => self.each(|file| file.strings(2))?,
@@ -359,13 +423,35 @@ impl<R: Read> File<R> {
                 file.length()?;
                 file.string()
             })?,
-            Form::Stream | Form::Stream2 | Form::Stream3 => self.stream(form)?,
+            Form::HashValkey => self.each(|file| {
+                file.strings(2)?;
+                file.pass(8)
+            })?,
+            Form::HashExpiring => {
+                self.pass(8)?;
+                self.expiring_fields()?;
+            }
+            Form::HashListpackExpiring => {
+                self.pass(8)?;
+                self.string()?;
+            }
+            Form::Stream | Form::Stream2 | Form::Stream3 | Form::Stream4 | Form::Stream5 => {
+                self.stream(form, None)?;
+            }
         }
-        Ok(None)
+        Ok(())
     }
 
-    fn stream(&mut self, form: Form) -> Result<(), FileError> {
-        let (is_counted, is_active) = (form != Form::Stream, form == Form::Stream3);
+    fn expiring_fields(&mut self) -> Result<(), FileError> {
+        self.each(|file| {
+            file.length()?;
+            file.strings(2)
+        })
+    }
+
+    /// Reads a stream, and inserts the next 8 bytes of `active_times` after each consumer's seen time.
+    fn stream(&mut self, form: Form, mut active_times: Option<&[u8]>) -> Result<(), FileError> {
+        let (is_counted, is_active) = (form >= Form::Stream2, form >= Form::Stream3);
         self.each(|file| file.strings(2))?;
         self.lengths(if is_counted { 8 } else { 3 })?;
         self.each(|file| {
@@ -378,35 +464,70 @@ impl<R: Read> File<R> {
             file.each(|file| {
                 file.string()?;
                 file.pass(if is_active { 16 } else { 8 })?;
+                if let Some(times) = &mut active_times {
+                    let time = times.split_off(..8);
+                    let time = time.ok_or_else(|| file.corrupt("a consumer has no active time"))?;
+                    file.found.extend_from_slice(time);
+                }
                 file.each(|file| file.pass(16))
-            })
-        })
+            })?;
+            if form >= Form::Stream5 {
+                file.each(|file| file.pass(16))?;
+            }
+            Ok(())
+        })?;
+        if form >= Form::Stream4 {
+            self.lengths(2)?;
+            self.each(|file| {
+                file.string()?;
+                file.each(|file| {
+                    file.string()?;
+                    file.lengths(2)
+                })
+            })?;
+            self.lengths(2)?;
+        }
+        Ok(())
     }
 
+    /// Skips a module's value or an array.
     fn foreign_value(&mut self, kind: u8) -> Result<Foreign, FileError> {
-        match kind {
-            MODULE_VALUE => {
-                let name = module_name(self.length()?);
-                self.module_parts()?;
-                return Ok(Foreign::Module(name));
-            }
-            EXPIRING_HASH => {
-                self.pass(8)?;
-                self.each(|file| {
-                    file.length()?;
-                    file.strings(2)
-                })?;
-            }
-            EXPIRING_LISTPACK => {
-                self.pass(8)?;
-                self.string()?;
-            }
-            _ => {
-                let offset = self.offset;
-                return Err(FileError::Unknown { offset, kind });
+        // Nothing of it is kept.
+        self.is_too_long = true;
+        if kind == MODULE_VALUE {
+            let name = module_name(self.length()?);
+            self.module_parts()?;
+            return Ok(Foreign::Module(name));
+        }
+        // The number of elements, the optional insert index, and each element's index, tag and content.
+        let count = self.length()?;
+        if self.length()? != 0 {
+            self.length()?;
+        }
+        for _ in 0..count {
+            self.length()?;
+            match self.length()? {
+                0 | 3 => self.string()?,
+                1 | 2 => self.pass(8)?,
+                _ => return Err(self.corrupt("an array is malformed")),
             }
         }
-        Ok(Foreign::ExpiringFields)
+        Ok(Foreign::Array)
+    }
+
+    /// Skips the metadata that modules attached to a key. Returns the first class that must not be ignored.
+    fn key_metadata(&mut self) -> Result<Option<Foreign>, FileError> {
+        const MAY_BE_IGNORED: u32 = 1;
+        let mut required = None;
+        self.each(|file| {
+            // Four letters, five bits of version, and three of flags.
+            let class = u32::from_le_bytes(file.array()?);
+            if class & MAY_BE_IGNORED == 0 && required.is_none() {
+                required = Some(Foreign::Metadata(letters((class >> 8).into(), 4)));
+            }
+            file.module_parts()
+        })?;
+        Ok(required)
     }
 
     /// What a module has written: numbers and strings, each with its kind before it.
@@ -424,6 +545,16 @@ impl<R: Read> File<R> {
     }
 }
 
-fn number_of(digits: &[u8]) -> Option<u32> {
+/// The rest of a payload behind its key metadata.
+pub(crate) fn skip_key_metadata(bytes: &[u8]) -> Result<&[u8], Foreign> {
+    let mut file = File::new(bytes);
+    match file.key_metadata() {
+        Ok(None) => Ok(file.input),
+        Ok(Some(required)) => Err(required),
+        Err(_) => Err(Foreign::Unknown(KEY_METADATA)),
+    }
+}
+
+fn number_of(digits: &[u8]) -> Option<u16> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }

@@ -1,24 +1,28 @@
 //! Values that are known to be there and are not read.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use crate::STRING_BYTES_MAX;
+use crate::dialect::{CANDIDATE_HASH_HEADER, Dialect};
+use crate::file::{KEY_METADATA, skip_key_metadata};
 use crate::form::Form;
-use crate::payload::{NotAPayload, VERSION_READ, parts, seal};
+use crate::payload::{NotAPayload, VERSION_READ, known_parts, parts, seal};
 use crate::reader::Reader;
 
 // Forms of such values.
 pub(crate) const MODULE_VALUE: u8 = 7;
-pub(crate) const EXPIRING_HASH: u8 = 24;
-pub(crate) const EXPIRING_LISTPACK: u8 = 25;
+pub(crate) const ARRAY: u8 = 28;
 
 /// Why a value cannot be taken over.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Foreign {
     /// It is of the module type of that name, which alone can read it.
     Module(String),
-    /// It is a hash whose fields expire, as there are since Redis 7.4.
-    ExpiringFields,
+    /// A module has attached metadata of this class to the key, and does not allow loading the key without it.
+    Metadata(String),
+    /// It is an array of Redis 8.8.
+    Array,
     /// It takes more than [`STRING_BYTES_MAX`](crate::STRING_BYTES_MAX).
     TooLong,
     /// It is of a form that a later version of Redis has.
@@ -29,24 +33,59 @@ impl fmt::Display for Foreign {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Foreign::Module(name) => write!(f, "values of the module type {name}"),
-            Foreign::ExpiringFields => f.write_str("hashes whose fields expire"),
+            Foreign::Metadata(name) => write!(f, "keys with module metadata of the class {name}"),
+            Foreign::Array => f.write_str("values of the type array"),
             Foreign::TooLong => f.write_str("values of more than 512 MiB"),
-            Foreign::Unknown(form) => {
-                write!(f, "values of a kind that a later Redis has (form {form})")
-            }
+            Foreign::Unknown(form) => write!(f, "values of the unsupported RDB type {form}"),
         }
     }
 }
 
 /// The name in the id of a module type: nine letters of six bits each, before ten bits of version.
 pub(crate) fn module_name(id: u64) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let letter = |place: u32| char::from(LETTERS[(id >> (10 + 6 * place) & 0x3f) as usize]);
-    (0..9).rev().map(letter).collect()
+    letters(id >> 10, 9)
 }
 
-/// A payload as [`open`](crate::open) takes it, made of one of any version: later ones have kinds of values more, but write the
-/// older kinds as before.
+/// The name in the lowest bits of `bits`, six for each letter.
+pub(crate) fn letters(bits: u64, count: u32) -> String {
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let letter = |place: u32| char::from(LETTERS[(bits >> (6 * place) & 0x3f) as usize]);
+    (0..count).rev().map(letter).collect()
+}
+
+/// The value in a payload of Redis or Valkey, as [`Value::read`](crate::Value::read) takes it. The inner error is the
+/// reason why it cannot be read.
+///
+/// # Errors
+/// Those of [`open`](crate::open).
+pub fn open_value(payload: &[u8]) -> Result<Result<Cow<'_, [u8]>, Foreign>, NotAPayload> {
+    let (value, version) = known_parts(payload)?;
+    Ok(normalize(value, Dialect::of_version(version)))
+}
+
+fn normalize(mut value: &[u8], dialect: Dialect) -> Result<Cow<'_, [u8]>, Foreign> {
+    if let ([KEY_METADATA, rest @ ..], Dialect::Redis) = (value, dialect) {
+        value = skip_key_metadata(rest)?;
+    }
+    let Some((&kind, rest)) = value.split_first() else {
+        // `Value::read` refuses it.
+        return Ok(Cow::Borrowed(value));
+    };
+    match kind {
+        _ if !dialect.shares(kind) => Err(Foreign::Unknown(kind)),
+        _ if dialect.is_candidate_hash(kind) => Ok([&CANDIDATE_HASH_HEADER, rest].concat().into()),
+        _ if Form::of_number(kind).is_ok() => Ok(Cow::Borrowed(value)),
+        MODULE_VALUE => Err(match Reader::new(rest).length() {
+            Ok(id) => Foreign::Module(module_name(id)),
+            Err(_) => Foreign::Unknown(kind),
+        }),
+        ARRAY => Err(Foreign::Array),
+        _ => Err(Foreign::Unknown(kind)),
+    }
+}
+
+/// Converts a payload of any version to one of at most [`VERSION_READ`], so that a cluster in format 1 restores it if it
+/// knows the type. Later versions add types, but write the older ones as before.
 ///
 /// # Errors
 /// It is no payload, or why its value cannot be read.
@@ -56,23 +95,14 @@ pub fn adopt(mut payload: Vec<u8>) -> Result<Result<Vec<u8>, Foreign>, NotAPaylo
     if payload.len() > STRING_BYTES_MAX {
         return Ok(Err(Foreign::TooLong));
     }
-    let Some((&form, rest)) = value.split_first() else {
-        return Err(NotAPayload);
-    };
-    if Form::of_number(form).is_err() {
-        return Ok(Err(match form {
-            MODULE_VALUE => {
-                let id = Reader::new(rest).length().map_err(|_| NotAPayload)?;
-                Foreign::Module(module_name(id))
-            }
-            22..=EXPIRING_LISTPACK => Foreign::ExpiringFields,
-            _ => Foreign::Unknown(form),
-        }));
+    match normalize(value, Dialect::of_version(version)) {
+        Err(foreign) => return Ok(Err(foreign)),
+        Ok(normal) if normal.is_empty() => return Err(NotAPayload),
+        Ok(_) if version <= VERSION_READ => return Ok(Ok(payload)),
+        Ok(Cow::Borrowed(normal)) if normal.len() == value.len() => payload.truncate(value.len()),
+        Ok(normal) => payload = normal.into_owned(),
     }
-    if version > VERSION_READ {
-        payload.truncate(payload.len() - 10);
-        seal(&mut payload, VERSION_READ);
-    }
+    seal(&mut payload, VERSION_READ);
     Ok(Ok(payload))
 }
 
@@ -96,8 +126,12 @@ mod tests {
         assert_eq!(adopt(sealed(known, 12)), Ok(Ok(sealed(known, 11))));
         assert_eq!(adopt(sealed(known, 80)), Ok(Ok(sealed(known, 11))));
         for (value, foreign) in [
-            (&b"\x18\0"[..], Foreign::ExpiringFields),
-            (b"\x1c\0", Foreign::Unknown(28)),
+            (&b"\x1c\0"[..], Foreign::Array),
+            (b"\x1d\0", Foreign::Unknown(29)),
+            (
+                b"\xf3\x01\0\x83\x10\0\x02\x05\0\0\x01v",
+                Foreign::Metadata("ABCD".to_owned()),
+            ),
             // ReJSON-RL, version 3.
             (
                 b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\0",
@@ -106,6 +140,10 @@ mod tests {
         ] {
             assert_eq!(adopt(sealed(value, 12)), Ok(Err(foreign)));
         }
+        // Metadata that its module allows to be ignored.
+        let with_metadata = [b"\xf3\x01\x01\x83\x10\0\x02\x05\0", &known[..]].concat();
+        assert_eq!(adopt(sealed(&with_metadata, 13)), Ok(Ok(sealed(known, 11))));
+        assert_eq!(adopt(sealed(b"\x18\0", 80)), Ok(Err(Foreign::Unknown(24))));
         let mut damaged = sealed(known, 12);
         damaged[3] ^= 1;
         assert_eq!(adopt(damaged), Err(NotAPayload));

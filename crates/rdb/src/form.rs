@@ -1,11 +1,12 @@
 //! The byte that tells how a value is written.
 
 use crate::Corrupt;
+use crate::payload::{VERSION_VALKEY, VERSION_WRITTEN};
 
 macro_rules! forms {
     ($($(#[$doc:meta])* $form:ident = $number:literal,)*) => {
         /// How a value is written, by its number in RDB.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(crate) enum Form {
             $($(#[$doc])* $form = $number,)*
         }
@@ -48,4 +49,32 @@ forms! {
     SetListpack = 20,
     /// With the time when consumers were last given something, since Redis 7.2.
     Stream3 = 21,
+    /// Valkey 9: each field and value, then its expiry time in 8 bytes, or -1. Redis's type 22 is read as
+    /// [`Form::HashExpiring`], see [`Dialect`](crate::dialect::Dialect).
+    HashValkey = 22,
+    /// [`Form::HashListpackExpiring`] without the earliest time, from the release candidates of Redis 7.4.
+    HashListpackCandidate = 23,
+    /// Redis 7.4: the earliest expiry time in 8 bytes, the number of fields, and before each field and value a length: 0
+    /// without expiry, else 1 more than the distance from the earliest time.
+    HashExpiring = 24,
+    /// Redis 7.4: the earliest expiry time in 8 bytes, then a listpack of fields, values and expiry times, or 0.
+    HashListpackExpiring = 25,
+    /// With the state of idempotent producers, since Redis 8.6.
+    Stream4 = 26,
+    /// With the entries that XNACK released, since Redis 8.8.
+    Stream5 = 27,
+}
+
+impl Form {
+    /// The oldest version of RDB that has this type, but at least the one that is written.
+    pub(crate) fn version(self) -> u16 {
+        match self {
+            Form::SetListpack | Form::Stream3 => 11,
+            Form::HashListpackCandidate | Form::HashExpiring | Form::HashListpackExpiring => 12,
+            Form::Stream4 => 13,
+            Form::Stream5 => 14,
+            Form::HashValkey => VERSION_VALKEY,
+            _ => VERSION_WRITTEN,
+        }
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! It knows bytes and no keyspace. A payload is a value and a footer with version and checksum ([`open`], [`seal`]).
 //! [`Value::read`] tells what a value is, and its parts are visited one after another, in whatever way Redis 2.6 to
-//! 7.2 wrote them; [`Writer`] writes values as Redis 7.0 reads them. A [`File`] gives the values of a dump file one after another, as
+//! 8.8 or Valkey 9.1 wrote them; [`Writer`] writes values as Redis 7.0 reads them. A [`File`] gives the values of a dump file one after another, as
 //! they stand there, and a [`FileWriter`] writes such a file.
 //!
 //! Whatever the bytes are, they are read or refused: every length is checked against what is there, and nothing is
@@ -13,6 +13,7 @@
 
 pub mod auxiliary;
 mod crc64;
+mod dialect;
 mod file;
 mod file_writer;
 mod foreign;
@@ -32,11 +33,13 @@ mod zipmap;
 
 pub use file::{Entry, File, FileError, Part};
 pub use file_writer::FileWriter;
-pub use foreign::{Foreign, adopt};
+pub use foreign::{Foreign, adopt, open_value};
 pub use libraries::{read_libraries, write_libraries};
-pub use payload::{NotAPayload, VERSION_READ, VERSION_WRITTEN, open, seal};
+pub use payload::{
+    NotAPayload, VERSION_READ, VERSION_WRITTEN, open, open_strict, seal, seal_oldest,
+};
 pub use reader::STRING_BYTES_MAX;
-pub use stream::{EntriesRead, Id, Stream, StreamPart};
+pub use stream::{EntriesRead, Id, Idempotence, Producer, Stream, StreamPart};
 pub use value::{Hash, List, Set, SortedSet, Value};
 pub use writer::{NodeWriter, Writer};
 

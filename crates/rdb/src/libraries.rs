@@ -4,7 +4,6 @@
 
 use std::borrow::Cow;
 
-use crate::payload::open;
 use crate::reader::Reader;
 use crate::{Corrupt, Writer};
 
@@ -21,14 +20,11 @@ pub fn write_libraries<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
     writer.seal()
 }
 
-/// The texts of libraries; none if the footer is not that of a payload.
+/// The texts of the libraries in what [`open`](crate::open) returns.
 ///
 /// # Errors
-/// What follows is no library.
-pub fn read_libraries(payload: &[u8]) -> Result<Option<Vec<Cow<'_, [u8]>>>, Corrupt> {
-    let Ok(value) = open(payload) else {
-        return Ok(None);
-    };
+/// A part is no library.
+pub fn read_libraries(value: &[u8]) -> Result<Vec<Cow<'_, [u8]>>, Corrupt> {
     let mut reader = Reader::new(value);
     let mut texts = Vec::new();
     while reader.len() > 0 {
@@ -37,7 +33,7 @@ pub fn read_libraries(payload: &[u8]) -> Result<Option<Vec<Cow<'_, [u8]>>>, Corr
         }
         texts.push(reader.string()?);
     }
-    Ok(Some(texts))
+    Ok(texts)
 }
 
 #[cfg(test)]
@@ -48,9 +44,8 @@ mod tests {
     fn libraries_read_back() {
         let texts: [&[u8]; 2] = [b"#!lua name=a\n", b"#!lua name=b\n"];
         let payload = write_libraries(texts.into_iter());
-        let read = read_libraries(&payload).expect("it was just written");
-        assert_eq!(read.expect("it has a footer"), texts);
-        assert_eq!(read_libraries(b"nothing of the kind"), Ok(None));
-        assert!(read_libraries(&Writer::of_string(b"text")).is_err());
+        let value = crate::open(&payload).expect("it has a footer");
+        assert_eq!(read_libraries(value).expect("it was just written"), texts);
+        assert!(read_libraries(b"\x00\x04text").is_err());
     }
 }

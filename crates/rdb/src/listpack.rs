@@ -18,6 +18,8 @@
 //! | `11110000`, 4 more | as many bytes as these tell |
 //! | `11110001` to `11110100` | a number of 2, 3, 4 or 8 bytes |
 //!
+//! For the lengths 2^14 - 1, 2^21 - 1 and 2^28 - 1, Redis up to 8.6 writes a leading zero byte that Redis 8.8 and Valkey 9.1 omit.
+//!
 //! What is not said to be big-endian is little-endian.
 
 use crate::Corrupt;
@@ -34,16 +36,15 @@ pub(crate) struct Listpack<'p> {
     found: usize,
     /// None after the end.
     rest: Option<Reader<'p>>,
+    /// See [`Value::read_strict`](crate::Value::read_strict).
+    is_strict: bool,
 }
 
-/// The length that follows an element, in as many bytes as are told.
-fn tail(len: usize) -> ([u8; 5], usize) {
+/// The length that follows an element, in as many bytes as are told. `is_minimal` omits a leading zero byte.
+fn tail(len: usize, is_minimal: bool) -> ([u8; 5], usize) {
     let bytes = match len {
         0..=127 => 1,
-        128..16_383 => 2,
-        16_383..2_097_151 => 3,
-        2_097_151..268_435_455 => 4,
-        _ => 5,
+        _ => ((len + usize::from(!is_minimal)).ilog2() / 7 + 1) as usize,
     };
     let mut tail = [0; 5];
     for (at, byte) in tail[..bytes].iter_mut().enumerate() {
@@ -54,7 +55,7 @@ fn tail(len: usize) -> ([u8; 5], usize) {
 }
 
 impl<'p> Listpack<'p> {
-    pub(crate) fn open(bytes: &'p [u8]) -> Result<Listpack<'p>, Corrupt> {
+    pub(crate) fn open(bytes: &'p [u8], is_strict: bool) -> Result<Listpack<'p>, Corrupt> {
         let mut reader = Reader::new(bytes);
         if u32::from_le_bytes(reader.array()?) as usize != bytes.len() {
             return Err(CORRUPT);
@@ -63,6 +64,7 @@ impl<'p> Listpack<'p> {
             told: u16::from_le_bytes(reader.array()?),
             found: 0,
             rest: Some(reader),
+            is_strict,
         })
     }
 
@@ -95,7 +97,8 @@ impl<'p> Listpack<'p> {
             }
             _ => return Err(CORRUPT),
         };
-        let (tail, bytes) = tail(start.len() - reader.len());
+        let is_minimal = !self.is_strict && { reader }.byte()? != 0;
+        let (tail, bytes) = tail(start.len() - reader.len(), is_minimal);
         if reader.take(bytes)? != &tail[..bytes] {
             return Err(CORRUPT);
         }
@@ -148,7 +151,7 @@ impl Builder {
                 self.bytes.extend_from_slice(bytes);
             }
         }
-        let (tail, bytes) = tail(self.bytes.len() - start);
+        let (tail, bytes) = tail(self.bytes.len() - start, false);
         self.bytes.extend_from_slice(&tail[..bytes]);
         self.count += 1;
     }

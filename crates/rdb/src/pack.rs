@@ -58,7 +58,7 @@ pub(crate) enum Pack<'p> {
 
 impl<'p> Pack<'p> {
     /// The run that stands in a value of that form.
-    pub(crate) fn open(form: Form, bytes: &'p [u8]) -> Result<Pack<'p>, Corrupt> {
+    pub(crate) fn open(form: Form, bytes: &'p [u8], is_strict: bool) -> Result<Pack<'p>, Corrupt> {
         Ok(match form {
             Form::SetIntset => Pack::Intset(Intset::open(bytes)?),
             Form::HashZipmap => Pack::Zipmap(Zipmap::open(bytes)?),
@@ -66,7 +66,7 @@ impl<'p> Pack<'p> {
             | Form::SortedSetZiplist
             | Form::HashZiplist
             | Form::ListQuicklist => Pack::Ziplist(Ziplist::open(bytes)?),
-            _ => Pack::Listpack(Listpack::open(bytes)?),
+            _ => Pack::Listpack(Listpack::open(bytes, is_strict)?),
         })
     }
 

@@ -6,11 +6,13 @@
 //! | how many entries, the last id | as lengths, an id as two of them |
 //! | the first id, the greatest deleted one, how many entries were ever added | the same; since Redis 7.0 |
 //! | groups | their number; each as below |
+//! | idempotent producers | since 8.6: the duration and size limits, the number of producers, for each its name, the number of its ids and these (a string and an entry's id), then how many were added and how many were duplicates |
 //!
 //! A group is its name, its last id, how many entries it has read (since 7.0; all ones if unknown), the number of
 //! entries that are pending and these (id, when they were delivered, how often), the number of consumers and these: name, when it was last seen, when it was last
 //! given something (since 7.2), the number of entries that are pending at it and their ids. These ids have 16
-//! bytes, big-endian, moments 8, little-endian.
+//! bytes, big-endian, moments 8, little-endian. Since 8.8 the group ends with the number of pending entries that XNACK released,
+//! which have no consumer, and their ids in the order of redelivery.
 //!
 //! The listpack of a node has:
 //!
@@ -67,7 +69,7 @@ pub enum EntriesRead {
 }
 
 /// A part of a stream. They come in the order in which they stand here: all entries, the counters, and each group with its consumers,
-/// each of which with what is pending at it.
+/// each of which with what is pending at it, and its released entries; last the state of idempotent producers.
 #[derive(Debug)]
 pub enum StreamPart<'p> {
     /// An entry; ids ascend.
@@ -115,6 +117,52 @@ pub enum StreamPart<'p> {
         /// How often it was.
         deliveries: u64,
     },
+    /// A pending entry of the last group that XNACK released. They come in the order of redelivery.
+    Nacked {
+        /// The id of the entry, which may be gone.
+        id: Id,
+        /// How often it was delivered.
+        deliveries: u64,
+    },
+    /// The state of idempotent producers, in the encodings that have it.
+    Idempotence(&'p Idempotence),
+}
+
+/// What a stream remembers for XADD's options IDMP and IDMPAUTO.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Idempotence {
+    /// How long an idempotent id is remembered; from 1 to 86,400.
+    pub duration_seconds: u64,
+    /// How many are remembered per producer; from 1 to 10,000.
+    pub max_size: u64,
+    /// The producers.
+    pub producers: Vec<Producer>,
+    /// How many entries were ever added with an idempotent id.
+    pub added: u64,
+    /// How many duplicates were ever detected.
+    pub duplicates: u64,
+}
+
+/// An idempotent producer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Producer {
+    /// Its id.
+    pub name: Vec<u8>,
+    /// Its idempotent ids, each with the id of its entry, oldest first.
+    pub ids: Vec<(Vec<u8>, Id)>,
+}
+
+/// The state of a new stream in a Redis with the default configuration.
+impl Default for Idempotence {
+    fn default() -> Idempotence {
+        Idempotence {
+            duration_seconds: 100,
+            max_size: 100,
+            producers: Vec::new(),
+            added: 0,
+            duplicates: 0,
+        }
+    }
 }
 
 /// What visits the parts.
@@ -124,6 +172,7 @@ type Visit<'v> = dyn FnMut(StreamPart<'_>) -> Result<(), Corrupt> + 'v;
 pub struct Stream<'b> {
     pub(crate) form: Form,
     pub(crate) rest: Reader<'b>,
+    pub(crate) is_strict: bool,
 }
 
 impl Stream<'_> {
@@ -137,7 +186,12 @@ impl Stream<'_> {
             let key = self.rest.string()?;
             let key = <[u8; 16]>::try_from(&*key).map_err(|_| CORRUPT)?;
             let node = self.rest.string()?;
-            live += read_node(Id::of_bytes(key), &node, &mut last, visit)?;
+            let node = Listpack::open(&node, self.is_strict)?;
+            // XTRIM MINID leaves a node of deleted entries if the last of them is not below the threshold.
+            match read_node(Id::of_bytes(key), node, &mut last, visit)? {
+                0 if self.is_strict => return Err(CORRUPT),
+                count => live += count,
+            }
         }
         let count = self.rest.length()?;
         let last_id = self.id()?;
@@ -159,7 +213,32 @@ impl Stream<'_> {
         for _ in 0..self.rest.length()? {
             self.read_group(visit)?;
         }
+        if self.form >= Form::Stream4 {
+            visit(StreamPart::Idempotence(&self.idempotence()?))?;
+        }
         self.rest.finish()
+    }
+
+    fn idempotence(&mut self) -> Result<Idempotence, Corrupt> {
+        let (duration_seconds, max_size) = (self.rest.length()?, self.rest.length()?);
+        if !(1..=86_400).contains(&duration_seconds) || !(1..=10_000).contains(&max_size) {
+            return Err(Corrupt("the IDMP limits of a stream are out of range"));
+        }
+        let mut producers = Vec::new();
+        for _ in 0..self.rest.length()? {
+            let (name, mut ids) = (self.rest.string()?.into_owned(), Vec::new());
+            for _ in 0..self.rest.length()? {
+                ids.push((self.rest.string()?.into_owned(), self.id()?));
+            }
+            producers.push(Producer { name, ids });
+        }
+        Ok(Idempotence {
+            duration_seconds,
+            max_size,
+            producers,
+            added: self.rest.length()?,
+            duplicates: self.rest.length()?,
+        })
     }
 
     fn id(&mut self) -> Result<Id, Corrupt> {
@@ -202,6 +281,13 @@ impl Stream<'_> {
         for _ in 0..self.rest.length()? {
             self.read_consumer(&mut pending, visit)?;
         }
+        if self.form >= Form::Stream5 {
+            for _ in 0..self.rest.length()? {
+                let id = Id::of_bytes(self.rest.array()?);
+                let (_, deliveries) = take_pending(&mut pending, id)?;
+                visit(StreamPart::Nacked { id, deliveries })?;
+            }
+        }
         match pending.iter().all(|(.., is_taken)| *is_taken) {
             true => Ok(()),
             false => Err(NOT_PENDING),
@@ -215,9 +301,9 @@ impl Stream<'_> {
     ) -> Result<(), Corrupt> {
         let name = self.rest.string()?;
         let seen_at = self.moment()?;
-        let active_at = match self.form {
-            Form::Stream3 => self.moment()?,
-            _ => seen_at,
+        let active_at = match self.form >= Form::Stream3 {
+            true => self.moment()?,
+            false => seen_at,
         };
         visit(StreamPart::Consumer {
             name: &name,
@@ -227,19 +313,27 @@ impl Stream<'_> {
         let mut before = None;
         for _ in 0..self.rest.length()? {
             let id = Id::of_bytes(self.rest.array()?);
-            let found = pending.binary_search_by_key(&id, |pending| pending.0);
-            let (_, delivered_at, deliveries, is_taken) =
-                &mut pending[found.map_err(|_| NOT_PENDING)?];
-            if std::mem::replace(is_taken, true) || before.replace(id) >= Some(id) {
+            let (delivered_at, deliveries) = take_pending(pending, id)?;
+            if before.replace(id) >= Some(id) {
                 return Err(NOT_PENDING);
             }
             visit(StreamPart::Pending {
                 id,
-                delivered_at: *delivered_at,
-                deliveries: *deliveries,
+                delivered_at,
+                deliveries,
             })?;
         }
         Ok(())
+    }
+}
+
+/// The delivery time and count of a pending entry that no consumer has yet, which is then marked as taken.
+fn take_pending(pending: &mut [(Id, u64, u64, bool)], id: Id) -> Result<(u64, u64), Corrupt> {
+    let found = pending.binary_search_by_key(&id, |pending| pending.0);
+    let (_, delivered_at, deliveries, is_taken) = &mut pending[found.map_err(|_| NOT_PENDING)?];
+    match std::mem::replace(is_taken, true) {
+        true => Err(NOT_PENDING),
+        false => Ok((*delivered_at, *deliveries)),
     }
 }
 
@@ -263,11 +357,10 @@ fn text(element: Element<'_>) -> Cow<'_, [u8]> {
 /// Visits the entries of a node; how many of them are not deleted. `last` is the id of the entry before.
 fn read_node(
     first: Id,
-    node: &[u8],
+    mut node: Listpack<'_>,
     last: &mut Option<Id>,
     visit: &mut Visit<'_>,
 ) -> Result<u64, Corrupt> {
-    let mut node = Listpack::open(node)?;
     let (live, deleted) = (next_count(&mut node)?, next_count(&mut node)?);
     let mut names = Vec::new();
     for _ in 0..next_count(&mut node)? {
@@ -317,7 +410,7 @@ fn read_node(
     }
     // What follows the last entry, if anything, is no part of it.
     match node.next() {
-        None if live > 0 => Ok(live),
+        None => Ok(live),
         _ => Err(CORRUPT),
     }
 }

@@ -36,13 +36,29 @@ const PLAIN: u64 = 1;
 const PACKED: u64 = 2;
 
 impl<'b> Value<'b> {
-    /// Reads what stands before the footer of a payload.
+    /// Reads a value as [`open_value`](crate::open_value) or a [`File`](crate::File) returns it.
     ///
     /// # Errors
-    /// It is no value of Redis 2.6 to 7.2, or one of a module.
+    /// It is no value of Redis 2.6 to 8.8 or Valkey 9.1, or one of a foreign type.
     pub fn read(value: &'b [u8]) -> Result<Value<'b>, Corrupt> {
+        Value::read_as(value, false)
+    }
+
+    /// As [`Value::read`] in Piccolo's format 1, whose log entries must keep their results.
+    ///
+    /// # Errors
+    /// Also for types after those of Redis 7.2, for the shorter listpack lengths of Redis 8.8, and for a stream node whose
+    /// entries are all deleted.
+    pub fn read_strict(value: &'b [u8]) -> Result<Value<'b>, Corrupt> {
+        Value::read_as(value, true)
+    }
+
+    fn read_as(value: &'b [u8], is_strict: bool) -> Result<Value<'b>, Corrupt> {
         let mut rest = Reader::new(value);
         let form = Form::of_number(rest.byte()?)?;
+        if is_strict && form > Form::Stream3 {
+            return Err(Corrupt("unknown value type"));
+        }
         Ok(match form {
             Form::String => {
                 let string = rest.string()?;
@@ -50,30 +66,53 @@ impl<'b> Value<'b> {
                 Value::String(string)
             }
             Form::List | Form::ListZiplist | Form::ListQuicklist | Form::ListQuicklist2 => {
-                Value::List(List { form, rest })
+                Value::List(List {
+                    form,
+                    rest,
+                    is_strict,
+                })
             }
-            Form::Set | Form::SetIntset | Form::SetListpack => Value::Set(Set { form, rest }),
-            Form::Hash | Form::HashZipmap | Form::HashZiplist | Form::HashListpack => {
-                Value::Hash(Hash { form, rest })
-            }
+            Form::Set | Form::SetIntset | Form::SetListpack => Value::Set(Set {
+                form,
+                rest,
+                is_strict,
+            }),
+            Form::Hash
+            | Form::HashZipmap
+            | Form::HashZiplist
+            | Form::HashListpack
+            | Form::HashValkey
+            | Form::HashListpackCandidate
+            | Form::HashExpiring
+            | Form::HashListpackExpiring => Value::Hash(Hash {
+                form,
+                rest,
+                is_strict,
+            }),
             Form::SortedSet
             | Form::SortedSet2
             | Form::SortedSetZiplist
-            | Form::SortedSetListpack => Value::SortedSet(SortedSet { form, rest }),
-            Form::Stream | Form::Stream2 | Form::Stream3 => Value::Stream(Stream { form, rest }),
+            | Form::SortedSetListpack => Value::SortedSet(SortedSet {
+                form,
+                rest,
+                is_strict,
+            }),
+            Form::Stream | Form::Stream2 | Form::Stream3 | Form::Stream4 | Form::Stream5 => {
+                Value::Stream(Stream {
+                    form,
+                    rest,
+                    is_strict,
+                })
+            }
         })
     }
 }
 
 /// Visits the elements of a run; whether there was one.
-fn visit_run(
-    form: Form,
-    run: &[u8],
-    visit: &mut dyn FnMut(&[u8]) -> Visited,
-) -> Result<bool, Corrupt> {
+fn visit_run(run: Pack<'_>, visit: &mut dyn FnMut(&[u8]) -> Visited) -> Result<bool, Corrupt> {
     let mut digits = itoa::Buffer::new();
     let mut found = false;
-    for element in Pack::open(form, run)? {
+    for element in run {
         visit(element?.bytes(&mut digits))?;
         found = true;
     }
@@ -84,6 +123,7 @@ fn visit_run(
 pub struct List<'b> {
     form: Form,
     rest: Reader<'b>,
+    is_strict: bool,
 }
 
 impl List<'_> {
@@ -112,7 +152,7 @@ impl List<'_> {
                     visit(&part)?;
                     true
                 }
-                PACKED => visit_run(self.form, &part, visit)?,
+                PACKED => visit_run(Pack::open(self.form, &part, self.is_strict)?, visit)?,
                 _ => return Err(NO_LIST),
             };
         }
@@ -125,6 +165,7 @@ impl List<'_> {
 pub struct Set<'b> {
     form: Form,
     rest: Reader<'b>,
+    is_strict: bool,
 }
 
 impl Set<'_> {
@@ -140,7 +181,8 @@ impl Set<'_> {
             }
             count > 0
         } else {
-            visit_run(self.form, &self.rest.string()?, visit)?
+            let run = self.rest.string()?;
+            visit_run(Pack::open(self.form, &run, self.is_strict)?, visit)?
         };
         self.rest.finish()?;
         if found { Ok(()) } else { Err(EMPTY) }
@@ -151,34 +193,87 @@ impl Set<'_> {
 pub struct Hash<'b> {
     form: Form,
     rest: Reader<'b>,
+    is_strict: bool,
 }
 
+/// The latest expiry time of a hash field in Redis. Later ones, which Valkey allows, are read as this one.
+const FIELD_EXPIRES_AT_MAX: u64 = (1 << 48) - 1;
+
+const BAD_EXPIRY: Corrupt = Corrupt("the expiry time of a hash field is out of range");
+
+/// Visits a field, its value, and its expiry time in Unix milliseconds.
+type VisitField<'v> = dyn FnMut(&[u8], &[u8], Option<u64>) -> Visited + 'v;
+
 impl Hash<'_> {
-    /// Visits all fields, each with its value.
+    /// Visits all fields, each with its value and its expiry time, which is from 1 to 2^48 - 1 and may have passed.
     ///
     /// # Errors
     /// They are malformed, there is none, or `visit` refuses one.
-    pub fn for_each(
-        mut self,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visited,
-    ) -> Result<(), Corrupt> {
+    pub fn for_each(mut self, visit: &mut VisitField<'_>) -> Result<(), Corrupt> {
+        let earliest = match self.form {
+            Form::HashExpiring | Form::HashListpackExpiring => {
+                u64::from_le_bytes(self.rest.array()?)
+            }
+            _ => 0,
+        };
         let mut found = false;
-        if self.form == Form::Hash {
-            for _ in 0..self.rest.length()? {
-                visit(&self.rest.string()?, &self.rest.string()?)?;
-                found = true;
+        let mut visit = |field: &[u8], value: &[u8], expires_at: Option<u64>| {
+            found = true;
+            if expires_at.is_some_and(|at| at > FIELD_EXPIRES_AT_MAX) {
+                return Err(BAD_EXPIRY);
             }
-        } else {
-            let run = self.rest.string()?;
-            let mut pairs = Pack::open(self.form, &run)?;
-            let mut digits = (itoa::Buffer::new(), itoa::Buffer::new());
-            while let Some((field, value)) = pairs.next_pair()? {
-                visit(field.bytes(&mut digits.0), value.bytes(&mut digits.1))?;
-                found = true;
+            visit(field, value, expires_at.map(|at| at.max(1)))
+        };
+        match self.form {
+            Form::Hash | Form::HashExpiring | Form::HashValkey => {
+                self.table(earliest, &mut visit)?
             }
+            _ => self.packed(&mut visit)?,
         }
         self.rest.finish()?;
         if found { Ok(()) } else { Err(EMPTY) }
+    }
+
+    fn table(&mut self, earliest: u64, visit: &mut VisitField<'_>) -> Visited {
+        for _ in 0..self.rest.length()? {
+            let mut expires_at = None;
+            if self.form == Form::HashExpiring {
+                let distance = self.rest.length()?.checked_sub(1);
+                expires_at = distance.map(|distance| earliest.saturating_add(distance));
+            }
+            let (field, value) = (self.rest.string()?, self.rest.string()?);
+            if self.form == Form::HashValkey {
+                expires_at = match self.rest.number::<8>()? {
+                    ..-1 => return Err(BAD_EXPIRY),
+                    -1 => None,
+                    at => Some(at.cast_unsigned().min(FIELD_EXPIRES_AT_MAX)),
+                };
+            }
+            visit(&field, &value, expires_at)?;
+        }
+        Ok(())
+    }
+
+    fn packed(&mut self, visit: &mut VisitField<'_>) -> Visited {
+        let run = self.rest.string()?;
+        let mut elements = Pack::open(self.form, &run, self.is_strict)?;
+        let mut digits = (itoa::Buffer::new(), itoa::Buffer::new());
+        while let Some((field, value)) = elements.next_pair()? {
+            let mut expires_at = None;
+            if matches!(
+                self.form,
+                Form::HashListpackCandidate | Form::HashListpackExpiring
+            ) {
+                let at = elements.next().ok_or(BAD_EXPIRY)??.number()?;
+                expires_at = (at != 0).then_some(at.cast_unsigned());
+            }
+            visit(
+                field.bytes(&mut digits.0),
+                value.bytes(&mut digits.1),
+                expires_at,
+            )?;
+        }
+        Ok(())
     }
 }
 
@@ -186,6 +281,7 @@ impl Hash<'_> {
 pub struct SortedSet<'b> {
     form: Form,
     rest: Reader<'b>,
+    is_strict: bool,
 }
 
 impl SortedSet<'_> {
@@ -213,7 +309,7 @@ impl SortedSet<'_> {
             }
         } else {
             let run = self.rest.string()?;
-            let mut pairs = Pack::open(self.form, &run)?;
+            let mut pairs = Pack::open(self.form, &run, self.is_strict)?;
             let mut digits = itoa::Buffer::new();
             while let Some((member, score)) = pairs.next_pair()? {
                 let score = match score {

@@ -1,12 +1,16 @@
 //! Dump files are read entry by entry, and whatever is wrong with one is noticed.
 
-use rdb::{File, FileError, Foreign, Part};
+use rdb::{File, FileError, Part};
 
-use crate::samples::samples;
+use crate::samples::all_samples as samples;
 
 /// A file with that content, and its checksum.
 fn file(content: &[u8]) -> Vec<u8> {
-    let mut file = [b"REDIS0011", content, b"\xff"].concat();
+    file_of(b"REDIS0011", content)
+}
+
+fn file_of(header: &[u8], content: &[u8]) -> Vec<u8> {
+    let mut file = [header, content, b"\xff"].concat();
     // A payload ends with the same checksum, of what is before its last eight bytes.
     let mut payload = file.clone();
     let version = payload.split_off(payload.len() - 2);
@@ -75,8 +79,10 @@ fn what_cannot_be_taken_is_passed_over_and_told() {
         b"\x07\x04json",
         id,
         written,
-        b"\x18\x04hash\0\0\0\0\0\0\0\0\x01\x00\x01f\x01v",
-        b"\x19\x04pack\0\0\0\0\0\0\0\0\x03abc",
+        b"\x1c\x05array\x03\x01\x07\x00\x03\x01z\x01\x01integer!\x09\x00\x02hi",
+        // Key metadata that is required, and such that may be ignored.
+        b"\xf3\x01\x00\x83\x10\0\x02\x05\0\x00\x04meta\x01v",
+        b"\xf3\x01\x01\x83\x10\0\x02\x05\0",
         b"\x00\x01k\x01v",
     ];
     let parts = read(&file(&content.concat())).unwrap();
@@ -94,23 +100,47 @@ fn what_cannot_be_taken_is_passed_over_and_told() {
             }
         })
         .collect();
-    let expiring = Foreign::ExpiringFields;
     assert_eq!(
         told,
         [
             "#!lua name=mine\nhi()".to_owned(),
             "ReJSON-RL".to_owned(),
             "json: values of the module type ReJSON-RL".to_owned(),
-            format!("hash: {expiring}"),
-            format!("pack: {expiring}"),
+            "array: values of the type array".to_owned(),
+            "meta: keys with module metadata of the class ABCD".to_owned(),
             "k [0, 1, 118]".to_owned(),
         ]
     );
-    let unknown = file(b"\x1c\x01k\x01v");
+    let unknown = file(b"\x1d\x01k\x01v");
     assert!(matches!(
         read(&unknown),
-        Err(FileError::Unknown { kind: 28, .. })
+        Err(FileError::Unknown { kind: 29, .. })
     ));
+}
+
+#[test]
+fn the_header_decides_what_the_disputed_bytes_mean() {
+    let value = |header: &[u8], content: &[u8]| match read(&file_of(header, content))?.pop() {
+        Some(Part::Entry(entry)) => Ok::<_, FileError>(entry.value.unwrap()),
+        other => panic!("{other:?}"),
+    };
+    // A slot import, then a hash.
+    let valkey = b"\xf3\x03job\x01\x00\x05\x16\x01k\x01\x01f\x01v\x09\0\0\0\0\0\0\0";
+    let expected = b"\x16\x01\x01f\x01v\x09\0\0\0\0\0\0\0";
+    assert_eq!(value(b"VALKEY080", valkey).unwrap(), expected);
+    let redis = b"\x16\x01k\x01\x09\x01f\x01v";
+    let expected = b"\x18\x01\0\0\0\0\0\0\0\x01\x09\x01f\x01v";
+    assert_eq!(value(b"REDIS0012", redis).unwrap(), expected);
+    let error = value(b"VALKEY080", b"\x18\x01k").unwrap_err();
+    assert_eq!(error.to_string(), "after 10 bytes: unsupported RDB type 24");
+}
+
+#[test]
+fn nothing_is_read_beyond_the_checksum() {
+    let bytes = [whole(), b"*1\r\n".to_vec()].concat();
+    let mut file = File::open(&bytes[..]).unwrap();
+    while file.next_part().unwrap().is_some() {}
+    assert_eq!(*file.get_mut(), b"*1\r\n");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use rdb::{Corrupt, EntriesRead, StreamPart, Value, Writer, open};
 
-use crate::samples::samples;
+use crate::samples::{all_samples as samples, is_after_redis_7_2};
 
 /// What a value holds, in words.
 fn content(value: &[u8]) -> Result<Vec<String>, Corrupt> {
@@ -18,7 +18,7 @@ fn content(value: &[u8]) -> Result<Vec<String>, Corrupt> {
         Value::List(list) => list.for_each(&mut |element| add(format!("{element:?}")))?,
         Value::Set(set) => set.for_each(&mut |member| add(format!("{member:?}")))?,
         Value::Hash(hash) => {
-            hash.for_each(&mut |field, value| add(format!("{field:?} {value:?}")))?;
+            hash.for_each(&mut |field, value, at| add(format!("{field:?} {value:?} {at:?}")))?;
         }
         Value::SortedSet(set) => {
             set.for_each(&mut |member, score| add(format!("{member:?} {score}")))?;
@@ -74,7 +74,55 @@ fn streams_tell_what_their_version_knows() {
         .collect();
     // Three entries, one of them deleted; counters; a group, a consumer, and what is pending.
     let known = (7, (3, 2), EntriesRead::Known(1));
-    assert_eq!(told, [(7, (2, 0), EntriesRead::Untold), known, known]);
+    // Then the state of producers, and a released entry.
+    let [with_producers, with_nacks] = [8, 9].map(|parts| (parts, known.1, known.2));
+    let oldest = (7, (2, 0), EntriesRead::Untold);
+    assert_eq!(told, [oldest, known, known, with_producers, with_nacks]);
+}
+
+#[test]
+fn hash_fields_have_their_expiry_times() {
+    let sample = samples().into_iter().find(|sample| sample.value[0] == 24);
+    let expected = ["[102] [118] Some(1099511627776)", "[103] [53] None"];
+    assert_eq!(content(&sample.unwrap().value).unwrap(), expected);
+    // The same in the release candidates of Redis 7.4, whose type 22 is not Valkey's.
+    let mut payload = b"\x16\x02\x81\0\0\x01\0\0\0\0\0\x01f\x01v\x00\x01g\xc0\x05".to_vec();
+    rdb::seal(&mut payload, 12);
+    let value = rdb::open_value(&payload).unwrap().unwrap();
+    assert_eq!(content(&value).unwrap(), expected);
+    // Valkey allows later times than Redis.
+    let late = content(b"\x16\x01\x01f\x01v\0\0\0\0\0\0\0\x7f").unwrap();
+    assert_eq!(late, ["[102] [118] Some(281474976710655)"]);
+    assert!(content(b"\x18\0\0\0\0\0\0\x01\0\x01\x01\x01f\x01v").is_err());
+}
+
+#[test]
+fn strict_reading_refuses_the_later_types() {
+    for sample in samples() {
+        let is_refused = Value::read_strict(&sample.value).is_err();
+        assert_eq!(is_refused, is_after_redis_7_2(&sample));
+    }
+}
+
+#[test]
+fn both_encodings_of_a_listpack_element_of_16383_bytes_are_read() {
+    for (length, is_old) in [(&b"\x00\xff\xff"[..], true), (b"\x7f\xff", false)] {
+        let elements = [
+            b"\x01\0\xf0\xfa\x3f\0\0",
+            &[b'x'; 16_378][..],
+            length,
+            b"\xff",
+        ]
+        .concat();
+        let size = elements.len() as u32 + 4;
+        let head = [&b"\x14\x80"[..], &size.to_be_bytes(), &size.to_le_bytes()];
+        let value = [head.concat(), elements].concat();
+        assert_eq!(content(&value).unwrap().len(), 1);
+        let Ok(Value::Set(set)) = Value::read_strict(&value) else {
+            panic!("it is a set");
+        };
+        assert_eq!(set.for_each(&mut |_| Ok(())).is_ok(), is_old);
+    }
 }
 
 #[test]

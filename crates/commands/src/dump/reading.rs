@@ -13,13 +13,13 @@ pub(super) fn put(
     db: Db,
     key: &[u8],
     expires_at: Option<Timestamp>,
-    value: &[u8],
+    value: Value<'_>,
 ) -> Result<(), Corrupt> {
     let once = |is_new: bool| match is_new {
         true => Ok(()),
         false => Err(Corrupt("duplicate element")),
     };
-    match Value::read(value)? {
+    match value {
         Value::String(string) => {
             let expiry = expires_at.map_or(Expiry::Clear, Expiry::At);
             keyspace.set(db, key, &string, expiry);
@@ -38,7 +38,10 @@ pub(super) fn put(
             members.for_each(&mut |member, score| once(set.set(member, score).is_none()))
         }),
         Value::Hash(fields) => keyspace.put_hash(db, key, expires_at, |hash| {
-            fields.for_each(&mut |field, value| once(hash.set(field, value)))
+            fields.for_each(&mut |field, value, expires_at| match expires_at {
+                None => once(hash.set(field, value)),
+                Some(_) => Err(Corrupt("unsupported field expiry")),
+            })
         }),
         Value::Stream(parts) => keyspace.put_stream(db, key, expires_at, |stream| {
             let mut builder = StreamBuilder {
@@ -127,6 +130,10 @@ impl StreamBuilder<'_, '_> {
                 let delivered_at = Timestamp::from_millis(delivered_at);
                 group.assign(stream_id(id), consumer, delivered_at, deliveries);
             }),
+            StreamPart::Idempotence(state) if *state == rdb::Idempotence::default() => {}
+            StreamPart::Nacked { .. } | StreamPart::Idempotence(_) => {
+                return Err(Corrupt("unsupported stream state"));
+            }
         }
         Ok(())
     }

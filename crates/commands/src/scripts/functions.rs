@@ -393,15 +393,8 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]]) -> Outcome<'static> {
             ));
         }
     }
-    let texts = match rdb::read_libraries(args[0]) {
-        Ok(Some(texts)) => texts,
-        Ok(None) => {
-            return Err(Reply::refusal(
-                "ERR DUMP payload version or checksum are wrong",
-            ));
-        }
-        Err(corrupt) => return Err(Reply::error(format_args!("ERR {corrupt}"))),
-    };
+    let texts = rdb::read_libraries(crate::dump::open(keyspace, args[0])?)
+        .map_err(|corrupt| Reply::error(format_args!("ERR {corrupt}")))?;
     let mut libraries = match flushes {
         true => Libraries::new(),
         false => keyspace.libraries().clone(),

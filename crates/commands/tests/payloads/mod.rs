@@ -2,7 +2,7 @@
 //!
 //! Shared by the tests and by the fuzz targets `restore` and `dump_file`.
 
-use base::{Db, Timestamp};
+use base::{Db, Format, Timestamp};
 use commands::{Handler, ReadContext, Reply, WriteContext, apply, by_name};
 use keyspace::Keyspace;
 use rdb::{File, Part};
@@ -66,15 +66,27 @@ fn dump(keyspace: &mut Keyspace, key: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// Takes a value as RESTORE would, with a footer that fits.
+/// Takes a value as RESTORE would, with the footers of Redis 7.2 (in format 1), Redis 8.8 and Valkey 9.
 ///
 /// # Panics
 /// When it is refused and something has changed, or when what DUMP gives of it, then and after some calls, makes another
 /// value.
 pub(crate) fn check(value: &[u8]) {
+    check_as(value, 11, Some(Format::V1));
+    check_as(value, 14, None);
+    // The only type that Valkey reads differently.
+    if value.first() == Some(&22) {
+        check_as(value, 80, None);
+    }
+}
+
+fn check_as(value: &[u8], version: u16, format: Option<Format>) {
     let mut payload = value.to_vec();
-    rdb::seal(&mut payload, rdb::VERSION_READ);
+    rdb::seal(&mut payload, version);
     let mut keyspace = Keyspace::new(1);
+    if let Some(format) = format {
+        keyspace.set_format(format);
+    }
     assert!(restore(
         &mut keyspace,
         b"key",
@@ -100,21 +112,21 @@ fn check_copy(keyspace: &mut Keyspace) {
     }
 }
 
-/// Reads a dump file after its head, to its end or to where it is damaged, and takes all its values.
+/// Reads a dump file of Redis and of Valkey after its head, to its end or to where it is damaged, and takes all its values.
 ///
 /// # Panics
-/// As [`check`], and when more is found than there is.
+/// As [`check`], and when more is read than there is.
 pub(crate) fn check_file(after_head: &[u8]) {
-    let bytes = [b"REDIS0011", after_head].concat();
-    let mut file = File::open(&bytes[..]).unwrap();
-    let mut found = 0;
-    while let Ok(Some(part)) = file.next_part() {
-        if let Part::Entry(entry) = part
-            && let Ok(value) = entry.value
-        {
-            found += value.len();
-            check(&value);
+    for head in [b"REDIS0014", b"VALKEY080"] {
+        let bytes = [head, after_head].concat();
+        let mut file = File::open(&bytes[..]).unwrap();
+        while let Ok(Some(part)) = file.next_part() {
+            if let Part::Entry(entry) = part
+                && let Ok(value) = entry.value
+            {
+                check_as(&value, rdb::VERSION_READ, None);
+            }
         }
+        assert!(file.offset() <= bytes.len() as u64);
     }
-    assert!(found <= bytes.len() && file.offset() <= bytes.len() as u64);
 }

@@ -66,7 +66,16 @@ fn transcode(snapshot: &[u8]) -> io::Result<Content> {
         {
             // A keyspace with the source's seed puts the members in the source's order.
             let (mut copy, db) = (Keyspace::new(7), Db::default());
-            assert!(put(&mut copy, db, b"key", None, &value).is_ok());
+            assert!(
+                put(
+                    &mut copy,
+                    db,
+                    b"key",
+                    None,
+                    rdb::Value::read(&value).unwrap()
+                )
+                .is_ok()
+            );
             value = payload(copy.view(copy.entry(db, b"key").unwrap()));
         } else {
             rdb::seal(&mut value, rdb::VERSION_WRITTEN);
