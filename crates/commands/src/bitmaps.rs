@@ -6,6 +6,7 @@ pub(crate) mod fields;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use base::Format;
 use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
@@ -62,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.6.0",
             summary: "Counts the bits that are set in the string at a key.",
             complexity: "O(N), N being the length of the range",
-            syntax: "key [start end [BYTE | BIT]]",
+            syntax: "key [start [end [BYTE | BIT]]]",
             ..BITMAP
         },
         handler: reads!(bitcount),
@@ -95,7 +96,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.6.0",
             summary: "Combines strings bit by bit and stores the result.",
             complexity: "O(N), N being the total length of the strings",
-            syntax: "operation destkey key [key ...]",
+            syntax: "<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]",
             ..BITMAP
         },
         handler: writes!(bitop),
@@ -210,26 +211,67 @@ fn span(start: i64, end: i64, bits: bool, string: &[u8]) -> Option<Span> {
     }
 }
 
+/// The range of BITCOUNT or BITPOS.
+#[derive(Default)]
+struct Range {
+    start: i64,
+    end: Option<i64>,
+    counts_bits: bool,
+}
+
 fn bitcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    let Some(entry) = keyspace.get(context.db, args[1], context.now) else {
-        return Ok(Reply::ZERO);
-    };
-    entry.touch(context.now);
-    let string = string_of(&entry)?;
-    let span = match args[2..] {
-        [] => span(0, -1, false, string),
+    let is_format1 = keyspace.format() == Format::V1;
+    let parse = || match args[2..] {
+        [] => Ok(Range::default()),
+        // Valkey's form.
+        [start] if !is_format1 => Ok(Range {
+            start: integer(start)?,
+            ..Range::default()
+        }),
         [start, end, ref unit @ ..] if unit.len() <= 1 => {
             let (start, end) = (integer(start)?, integer(end)?);
-            // Both before the first one would otherwise meet there.
-            if start < 0 && end < 0 && start > end {
-                return Ok(Reply::ZERO);
-            }
-            let bits = unit.first().map_or(Ok(false), |unit| counts_bits(unit))?;
-            span(start, end, bits, string)
+            let counts_bits = match unit {
+                [unit] if !(is_format1 && is_reversed(start, end)) => counts_bits(unit)?,
+                _ => false,
+            };
+            Ok(Range {
+                start,
+                end: Some(end),
+                counts_bits,
+            })
         }
-        _ => return Err(SYNTAX),
+        _ => Err(SYNTAX),
     };
+    let Some((string, range)) = string_and_range(keyspace, args[1], parse(), context)? else {
+        return Ok(Reply::ZERO);
+    };
+    let end = range.end.unwrap_or(-1);
+    let span = span(range.start, end, range.counts_bits, string)
+        .filter(|_| !is_reversed(range.start, end));
     Ok(span.map_or(0, |span| count(string, span)).into())
+}
+
+/// Such a range is empty, although both ends may be clamped to the first index.
+fn is_reversed(start: i64, end: i64) -> bool {
+    start < 0 && end < 0 && start > end
+}
+
+/// The string at a key with the parsed range. Format 1 reports a malformed range only if the key holds a string.
+fn string_and_range<'k>(
+    keyspace: &'k Keyspace,
+    key: &[u8],
+    range: Result<Range, Reply<'static>>,
+    context: ReadContext,
+) -> Result<Option<(&'k [u8], Range)>, Reply<'static>> {
+    let range = match keyspace.format() {
+        Format::V1 => range,
+        _ => Ok(range?),
+    };
+    let Some(entry) = keyspace.get(context.db, key, context.now) else {
+        return Ok(None);
+    };
+    entry.touch(context.now);
+    Ok(Some((string_of(&entry)?, range?)))
 }
 
 fn count(string: &[u8], span: Span) -> usize {
@@ -251,23 +293,28 @@ fn bitpos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
         bit @ 0..=1 => bit == 1,
         _ => return Err(Reply::refusal("ERR The bit argument must be 1 or 0.")),
     };
-    let Some(entry) = keyspace.get(context.db, args[1], context.now) else {
+    let parse = || {
+        let mut range = Range::default();
+        match args[3..] {
+            [] => {}
+            [start, ref rest @ ..] if rest.len() <= 2 => {
+                range.start = integer(start)?;
+                range.counts_bits = rest.get(1).map_or(Ok(false), |unit| counts_bits(unit))?;
+                range.end = rest.first().map(|end| integer(end)).transpose()?;
+            }
+            _ => return Err(SYNTAX),
+        }
+        Ok(range)
+    };
+    let Some((string, range)) = string_and_range(keyspace, args[1], parse(), context)? else {
         return Ok(if set { NONE } else { Reply::ZERO });
     };
-    entry.touch(context.now);
-    let string = string_of(&entry)?;
-    let (start, end, bits) = match args[3..] {
-        [] => (0, None, false),
-        [start] => (integer(start)?, None, false),
-        [start, end] => (integer(start)?, Some(integer(end)?), false),
-        [start, end, unit] => {
-            let start = integer(start)?;
-            let bits = counts_bits(unit)?;
-            (start, Some(integer(end)?), bits)
-        }
-        _ => return Err(SYNTAX),
-    };
-    let Some(span) = span(start, end.unwrap_or(-1), bits, string) else {
+    let Range {
+        start,
+        end,
+        counts_bits,
+    } = range;
+    let Some(span) = span(start, end.unwrap_or(-1), counts_bits, string) else {
         return Ok(NONE);
     };
     let found = find(string, span, set);
@@ -298,33 +345,56 @@ fn find(string: &[u8], span: Span, set: bool) -> Option<usize> {
     })
 }
 
-fn bitop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    let (operation, destination, sources) = (args[1], args[2], &args[3..]);
-    let combine: fn(&[&[u8]]) -> Vec<u8> = match operation {
-        name if is(name, "AND") => |strings| fold(strings, |one, other| one & other),
-        name if is(name, "OR") => |strings| fold(strings, |one, other| one | other),
-        name if is(name, "XOR") => |strings| fold(strings, |one, other| one ^ other),
-        name if is(name, "NOT") && sources.len() > 1 => {
+/// An operator of BITOP, of the first source and the others.
+type Operator = fn(&[u8], &[&[u8]]) -> Vec<u8>;
+
+fn operator(name: &[u8], sources: usize, format: Format) -> Result<Operator, Reply<'static>> {
+    let name = name.to_ascii_uppercase();
+    Ok(match &name[..] {
+        b"AND" => |first, others| fold(&[&[first], others].concat(), |one, other| one & other),
+        b"OR" => |first, others| union(&[&[first], others].concat()),
+        b"XOR" => |first, others| fold(&[&[first], others].concat(), |one, other| one ^ other),
+        b"NOT" if sources > 1 => {
             return Err(Reply::refusal(
                 "ERR BITOP NOT must be called with a single source key.",
             ));
         }
-        name if is(name, "NOT") => |strings| strings[0].iter().map(|byte| !byte).collect(),
+        b"NOT" => |first, _| first.iter().map(|byte| !byte).collect(),
+        _ if format == Format::V1 => return Err(SYNTAX),
+        b"DIFF" | b"DIFF1" | b"ANDOR" if sources < 2 => {
+            return Err(Reply::error(format_args!(
+                "ERR BITOP {} must be called with at least two source keys.",
+                name.escape_ascii()
+            )));
+        }
+        b"DIFF" => |first, others| padded(first, union(others), |first, any| first & !any),
+        b"DIFF1" => |first, others| padded(first, union(others), |first, any| !first & any),
+        b"ANDOR" => |first, others| padded(first, union(others), |first, any| first & any),
+        b"ONE" => |first, others| in_exactly_one(&[&[first], others].concat()),
         _ => return Err(SYNTAX),
-    };
-    // Each string with how often it counts. To none of the operations three times differ from once.
-    let mut named = BTreeMap::new();
-    for key in sources {
+    })
+}
+
+fn bitop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let (destination, sources) = (args[2], &args[3..]);
+    let combine = operator(args[1], sources.len(), keyspace.format())?;
+    let string_at = |key: &[u8]| {
         let entry = keyspace.entry(context.db, key);
         let entry = entry.inspect(|entry| entry.touch(context.stamp));
-        let string = entry.map_or(Ok(&b""[..]), |entry| string_of(&entry))?;
-        let (_, times) = named.entry(key).or_insert((string, 0));
-        *times = *times % 2 + 1;
+        entry.map_or(Ok(&b""[..]), |entry| string_of(&entry))
+    };
+    let first = string_at(sources[0])?;
+    // Each other string with how often it counts. To no operator does four times differ from twice.
+    let mut named = BTreeMap::new();
+    for key in &sources[1..] {
+        let (_, times) = named.entry(key).or_insert((string_at(key)?, 0));
+        *times = if *times == 3 { 2 } else { *times + 1 };
     }
-    let strings = named.into_values();
-    let strings = strings.flat_map(|(string, times)| std::iter::repeat_n(string, times));
-    let strings = strings.inspect(|string| work::bytes(string.len()));
-    let result = combine(&strings.collect::<Vec<_>>());
+    let others = named.into_values();
+    let others = others.flat_map(|(string, times)| std::iter::repeat_n(string, times));
+    let others = others.inspect(|string| work::bytes(string.len()));
+    let result = combine(first, &others.collect::<Vec<_>>());
+    work::bytes(first.len());
     work::bytes(result.len());
     if !result.is_empty() {
         keyspace.set(context.db, destination, &result, Expiry::Clear);
@@ -333,6 +403,36 @@ fn bitop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
         delete(keyspace, context.db, destination);
     }
     Ok(result.len().into())
+}
+
+fn union(strings: &[&[u8]]) -> Vec<u8> {
+    fold(strings, |one, other| one | other)
+}
+
+/// Two strings combined byte by byte; the shorter one ends in zeros.
+fn padded(first: &[u8], mut second: Vec<u8>, with: impl Fn(u8, u8) -> u8) -> Vec<u8> {
+    second.resize(second.len().max(first.len()), 0);
+    let (both, rest) = second.split_at_mut(first.len());
+    for (byte, first) in both.iter_mut().zip(first) {
+        *byte = with(*first, *byte);
+    }
+    for byte in rest {
+        *byte = with(0, *byte);
+    }
+    second
+}
+
+/// The bits that are set in exactly one of the strings.
+fn in_exactly_one(strings: &[&[u8]]) -> Vec<u8> {
+    let len = strings.iter().map(|string| string.len()).max().unwrap_or(0);
+    let (mut once, mut again) = (vec![0; len], vec![0; len]);
+    for string in strings {
+        for ((once, again), byte) in once.iter_mut().zip(&mut again).zip(*string) {
+            *again |= *once & byte;
+            *once = (*once | byte) & !*again;
+        }
+    }
+    once
 }
 
 /// All strings combined byte by byte; the shorter ones end in zeros.

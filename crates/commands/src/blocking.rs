@@ -250,8 +250,11 @@ pub(crate) fn timeout(arg: &[u8]) -> Result<Option<Duration>, Reply<'static>> {
         Reply::refusal("ERR timeout is not a float or out of range");
     const NEGATIVE: Reply<'static> = Reply::refusal("ERR timeout is negative");
     let millis = (score::parse(arg).ok_or(NOT_A_FLOAT)? * 1000.0).ceil();
-    if millis < 0.0 || millis >= i64::MAX as f64 {
+    if millis < 0.0 {
         return Err(NEGATIVE);
+    }
+    if millis >= i64::MAX as f64 {
+        return Err(Reply::refusal("ERR timeout is out of range"));
     }
     let timeout = Duration::from_millis(millis as u64);
     Ok(Some(timeout).filter(|timeout| !timeout.is_zero()))

@@ -36,7 +36,13 @@ pub fn is_script(command: &Command) -> bool {
 pub fn of(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
     let bytes: usize = args.iter().map(|arg| arg.len()).sum();
     let data = match command.spec.name {
-        "set" => 0,
+        "set"
+            if !args[3..]
+                .iter()
+                .any(|arg| is(arg, "ifdeq") || is(arg, "ifdne")) =>
+        {
+            0
+        }
         _ => of_data(command, args, keyspace, db),
     };
     data.saturating_add(ARGUMENT * args.len() + bytes / 4)
@@ -80,16 +86,16 @@ fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> us
         "lpop" | "rpop" | "spop" | "zpopmin" | "zpopmax" => args.get(2).map_or(0, elements),
         "lmpop" | "blmpop" | "zmpop" | "bzmpop" | "xautoclaim" => count().map_or(0, elements),
         "xreadgroup" => count().map_or_else(|| size() / FREE, elements),
-        "del" | "unlink" | "evict" | "getdel" | "getset" | "rename" | "renamenx" | "move"
-        | "lrem" | "linsert" | "xgroup" => size() / FREE,
+        "set" | "del" | "delex" | "unlink" | "evict" | "getdel" | "getset" | "rename"
+        | "renamenx" | "move" | "lrem" | "linsert" | "xgroup" => size() / FREE,
         "zremrangebyscore" | "zremrangebyrank" | "zremrangebylex" => match size() {
             size @ ..SMALL_BYTES => size / FREE,
             _ => asked_for(spec.name, args, keyspace, db).unwrap_or(0) * ELEMENT,
         },
         "ltrim" => trimmed_from_list(args, keyspace, db).unwrap_or(0) * TRIMMED,
         "xadd" | "xtrim" => trimmed_from_stream(args, keyspace, db).unwrap_or(0) * TRIMMED,
-        "setex" | "psetex" | "mset" | "msetnx" | "geoadd" | "lset" | "lmove" | "blmove"
-        | "rpoplpush" | "brpoplpush" | "blpop" | "brpop" => 0,
+        "setex" | "psetex" | "mset" | "msetnx" | "msetex" | "geoadd" | "lset" | "lmove"
+        | "blmove" | "rpoplpush" | "brpoplpush" | "blpop" | "brpop" => 0,
         // Each pattern looks up one key per element.
         "sort" => size().saturating_mul(REBUILD * args.len()),
         _ if spec.flags.contains(Flags::FAST) || is_script(command) => 0,

@@ -1,5 +1,7 @@
 //! Strings as numbers: INCR, DECR and their variants.
 
+pub(crate) mod bounded;
+
 use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, integer, owned, string_of};

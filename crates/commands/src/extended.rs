@@ -6,6 +6,7 @@
 
 mod natural;
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use natural::Natural;
@@ -26,7 +27,9 @@ pub(crate) enum Extended {
         mantissa: u64,
         exponent: i32,
     },
-    Infinite,
+    Infinite {
+        negative: bool,
+    },
 }
 
 impl Extended {
@@ -35,6 +38,48 @@ impl Extended {
         mantissa: 0,
         exponent: 0,
     };
+
+    /// The largest finite number.
+    pub(crate) const MAX: Extended = Extended::Finite {
+        negative: false,
+        mantissa: u64::MAX,
+        exponent: EXPONENT_MAX,
+    };
+
+    pub(crate) const fn negated(mut self) -> Extended {
+        let (Extended::Finite { negative, .. } | Extended::Infinite { negative }) = &mut self;
+        *negative = !*negative;
+        self
+    }
+
+    /// The numerical order, in which both zeros are equal.
+    pub(crate) fn compare(self, other: Extended) -> Ordering {
+        // Mantissas are normalized, except at the least exponent.
+        let key = |number| {
+            let (negative, magnitude) = match number {
+                Extended::Finite { mantissa: 0, .. } => (false, 0),
+                Extended::Finite {
+                    negative,
+                    mantissa,
+                    exponent,
+                } => (
+                    negative,
+                    i128::from(exponent - EXPONENT_MIN) << 64 | i128::from(mantissa),
+                ),
+                Extended::Infinite { negative } => (negative, i128::MAX),
+            };
+            if negative { -magnitude } else { magnitude }
+        };
+        key(self).cmp(&key(other))
+    }
+
+    /// What parsing or printing it costs a script: more with the number of digits.
+    pub(crate) fn steps(self) -> u64 {
+        match self {
+            Extended::Finite { exponent, .. } => 50 + 3 * u64::from(exponent.unsigned_abs()),
+            Extended::Infinite { .. } => 0,
+        }
+    }
 
     /// Reads what `strtold` of glibc reads to the end: decimal and hexadecimal numbers and
     /// infinities; but no leading space, no NaN, and nothing too large or too small to tell from zero.
@@ -48,7 +93,7 @@ impl Extended {
             _ => (false, text),
         };
         if digits.eq_ignore_ascii_case(b"inf") || digits.eq_ignore_ascii_case(b"infinity") {
-            return Some(Extended::Infinite);
+            return Some(Extended::Infinite { negative });
         }
         match digits {
             [b'0', b'x' | b'X', rest @ ..] => parse_hexadecimal(negative, rest),

@@ -32,6 +32,14 @@ pub fn fixed_setting(name: &str) -> Option<u64> {
     }
 }
 
+/// Whether scripts may not call a command that later formats allow them.
+pub(crate) fn is_refused_in_scripts(spec: &Spec) -> bool {
+    matches!(
+        spec.name,
+        "blpop" | "brpop" | "blmove" | "brpoplpush" | "bzpopmin" | "bzpopmax"
+    )
+}
+
 /// A coordinate as a script sees it.
 pub(crate) fn coordinate(number: f64) -> String {
     match score::without_zeros(&format!("{number:.17}")) {
@@ -42,6 +50,7 @@ pub(crate) fn coordinate(number: f64) -> String {
 
 /// Errors and HELP lines that a script can store: the current text, then the text of format 1.
 const TEXTS: &[(&str, &str)] = &[
+    ("ERR timeout is out of range", "ERR timeout is negative"),
     (
         "ERR SWAPDB is not supported: it would rewrite every key of both databases. SELECT the other database, or \
          use MOVE or COPY",

@@ -2,6 +2,7 @@
 
 mod area;
 mod cell;
+mod polygon;
 pub(crate) mod search;
 
 use keyspace::{Keyspace, SortedSet};
@@ -57,7 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "geohash",
             arity: -2,
             summary: "Returns the positions of members as geohashes.",
-            syntax: "key member [member ...]",
+            syntax: "key [member [member ...]]",
             ..GEO
         },
         handler: reads!(geohash),
@@ -68,7 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "geopos",
             arity: -2,
             summary: "Returns the longitudes and latitudes of members.",
-            syntax: "key member [member ...]",
+            syntax: "key [member [member ...]]",
             ..GEO
         },
         handler: reads!(geopos),

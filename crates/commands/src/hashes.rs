@@ -219,7 +219,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.8.0",
             summary: "Scans the fields of a hash with a cursor.",
             complexity: "O(1) per call, O(N) for a full scan, N being the number of fields",
-            syntax: "key cursor [MATCH pattern] [COUNT count]",
+            syntax: "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
             tips: &["nondeterministic_output"],
             ..WHOLE
         },
@@ -407,7 +407,7 @@ fn hincrbyfloat(
 ) -> Outcome<'static> {
     let increment =
         Extended::parse(args[3]).ok_or(Reply::refusal("ERR value is not a valid float"))?;
-    if increment == Extended::Infinite {
+    if matches!(increment, Extended::Infinite { .. }) {
         return Err(Reply::refusal("ERR value is NaN or Infinity"));
     }
     let before = match field(keyspace, args, context)? {
@@ -429,11 +429,12 @@ fn hscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     let Some(hash) = hash(keyspace, args, context)? else {
         return Ok(scan::page(0, Vec::new()));
     };
-    let options = Options::of_collection(&args[3..])?;
+    let options = Options::parse(&args[3..], Some(keyspace::Kind::Hash), keyspace.format())?;
     let mut found = Vec::new();
     let next = hash.scan(cursor, options.count, &mut |(field, value)| {
         if field.with_bytes(|field| options.wants(field)) {
-            found.extend([field.into(), value.into()]);
+            found.push(field.into());
+            found.extend((!options.names_only).then(|| value.into()));
         }
     });
     Ok(scan::page(next, found))

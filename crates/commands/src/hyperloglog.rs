@@ -72,7 +72,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ],
             summary: "Stores the union of several HyperLogLogs.",
             complexity: "O(N), N being the number of keys",
-            syntax: "destkey sourcekey [sourcekey ...]",
+            syntax: "destkey [sourcekey [sourcekey ...]]",
             ..HYPERLOGLOG
         },
         handler: writes!(pfmerge),

@@ -27,6 +27,7 @@ mod bitmaps;
 pub mod blocking;
 mod chance;
 mod clock;
+mod compared;
 pub mod cost;
 mod counters;
 mod database;

@@ -1,9 +1,11 @@
 //! The options of SET and GETEX, and moments of expiry.
 
-use base::Timestamp;
+use base::{Format, Timestamp};
+use keyspace::Expiry;
 
 use crate::Reply;
 use crate::argument::{SYNTAX, integer, is};
+use crate::compared::Comparison;
 
 /// How a time is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +29,7 @@ impl Unit {
         matches!(self, Unit::Seconds | Unit::Millis)
     }
 
-    fn of_option(arg: &[u8]) -> Option<Unit> {
+    pub(crate) fn of_option(arg: &[u8]) -> Option<Unit> {
         let units = [
             Unit::Seconds,
             Unit::Millis,
@@ -66,13 +68,18 @@ pub(crate) enum Condition {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SetOptions<'a> {
     pub(crate) condition: Option<Condition>,
+    /// `IFEQ` or one like it, with its argument.
+    pub(crate) comparison: Option<(Comparison, &'a [u8])>,
     pub(crate) get: bool,
     pub(crate) lifetime: Option<Lifetime<'a>>,
 }
 
 impl<'a> SetOptions<'a> {
     /// Reads what follows key and value.
-    pub(crate) fn parse(args: &[&'a [u8]]) -> Result<SetOptions<'a>, Reply<'static>> {
+    pub(crate) fn parse(
+        args: &[&'a [u8]],
+        format: Format,
+    ) -> Result<SetOptions<'a>, Reply<'static>> {
         let mut options = SetOptions::default();
         let mut rest = args;
         while let [arg, tail @ ..] = rest {
@@ -94,6 +101,17 @@ impl<'a> SetOptions<'a> {
                 options.condition = condition;
             } else if is(arg, "GET") {
                 options.get = true;
+            } else if let Some(comparison) = Comparison::of_option(arg) {
+                let conflicts = options.condition.is_some()
+                    || options
+                        .comparison
+                        .is_some_and(|(other, _)| other != comparison);
+                match rest.split_off_first() {
+                    Some(argument) if !conflicts && format > Format::V1 => {
+                        options.comparison = Some((comparison, argument));
+                    }
+                    _ => return Err(SYNTAX),
+                }
             } else {
                 Lifetime::parse(
                     &mut options.lifetime,
@@ -105,6 +123,23 @@ impl<'a> SetOptions<'a> {
             }
         }
         Ok(options)
+    }
+
+    /// What the options do to the key's expiry.
+    pub(crate) fn expiry(&self, stamp: Timestamp, command: &str) -> Result<Expiry, Reply<'static>> {
+        Ok(match self.lifetime {
+            Some(Lifetime::Until(unit, time)) => {
+                Expiry::At(positive_expiry(unit, time, stamp, command)?)
+            }
+            Some(Lifetime::Keep) => Expiry::Keep,
+            Some(Lifetime::Persist) | None => Expiry::Clear,
+        })
+    }
+
+    /// Whether `NX` or `XX` allows the write.
+    pub(crate) fn allows(&self, is_present: impl FnOnce() -> bool) -> bool {
+        self.condition
+            .is_none_or(|condition| is_present() == (condition == Condition::Present))
     }
 }
 

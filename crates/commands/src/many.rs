@@ -1,9 +1,10 @@
-//! Several strings at once: MGET, MSET, MSETNX.
+//! Several strings at once: MGET, MSET, MSETNX, MSETEX.
 
 use keyspace::{Class, Expiry, Keyspace};
 
-use crate::argument::{Outcome, string_of};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::argument::{Outcome, SYNTAX, parse_integer, string_of};
+use crate::lifetime::SetOptions;
+use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::split::{Gather, Split};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
@@ -77,10 +78,37 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Sets several keys to strings unless one of them exists.",
             complexity: "O(N), N being the number of keys",
             syntax: "key value [key value ...]",
-            tips: &["request_policy:multi_shard", "response_policy:agg_min"],
             ..MANY
         },
         handler: writes!(msetnx),
+    },
+    Command {
+        id: CommandId(353),
+        spec: Spec {
+            name: "msetex",
+            arity: -4,
+            flags: Flags::WRITE.with(Flags::DENYOOM),
+            keys: &[KeySpec {
+                flags: KeyFlags::OW.with(KeyFlags::UPDATE),
+                begin: Begin::Index(1),
+                find: Find::KeyNum {
+                    number: 0,
+                    first: 1,
+                    step: 2,
+                },
+            }],
+            since: "8.4.0",
+            summary: "Sets several keys to strings with one TTL, optionally only if none or all of them exist.",
+            complexity: "O(N), N being the number of keys",
+            syntax: "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
+                     EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
+            tips: &[
+                "request_policy:multi_shard",
+                "response_policy:all_succeeded",
+            ],
+            ..MANY
+        },
+        handler: writes!(msetex),
     },
 ];
 
@@ -109,15 +137,21 @@ fn pairs<'a>(args: &'a [&'a [u8]], name: &str) -> Result<&'a [[&'a [u8]; 2]], Re
     }
 }
 
-fn set_all(keyspace: &mut Keyspace, pairs: &[[&[u8]; 2]], context: WriteContext) {
+fn set_all(keyspace: &mut Keyspace, pairs: &[[&[u8]; 2]], expiry: Expiry, context: WriteContext) {
     for [key, value] in pairs {
-        keyspace.set(context.db, key, value, Expiry::Clear);
+        keyspace.set(context.db, key, value, expiry);
+        if matches!(expiry, Expiry::At(_)) {
+            keyspace.notice(Class::Generic, "expire", context.db, key);
+        }
         keyspace.notice(Class::String, "set", context.db, key);
+        if matches!(expiry, Expiry::At(at) if at <= context.stamp) {
+            keyspace.notice(Class::Expired, "expired", context.db, key);
+        }
     }
 }
 
 fn mset(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    set_all(keyspace, pairs(args, "mset")?, context);
+    set_all(keyspace, pairs(args, "mset")?, Expiry::Clear, context);
     Ok(Reply::Ok)
 }
 
@@ -129,6 +163,27 @@ fn msetnx(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     {
         return Ok(Reply::ZERO);
     }
-    set_all(keyspace, pairs, context);
+    set_all(keyspace, pairs, Expiry::Clear, context);
+    Ok(Reply::ONE)
+}
+
+fn msetex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    let count = parse_integer(args[1]).filter(|count| (1..=i64::from(i32::MAX)).contains(count));
+    let count = count.ok_or(Reply::refusal("ERR invalid numkeys value"))?;
+    let (pairs, options) = args[2..]
+        .split_at_checked(count as usize * 2)
+        .ok_or(Reply::refusal("ERR wrong number of key-value pairs"))?;
+    let (pairs, _) = pairs.as_chunks();
+    let options = SetOptions::parse(options, keyspace.format())?;
+    if options.get || options.comparison.is_some() {
+        return Err(SYNTAX);
+    }
+    let expiry = options.expiry(context.stamp, "msetex")?;
+    let is_allowed =
+        |[key, _]: &[&[u8]; 2]| options.allows(|| keyspace.entry(context.db, key).is_some());
+    if !pairs.iter().all(is_allowed) {
+        return Ok(Reply::ZERO);
+    }
+    set_all(keyspace, pairs, expiry, context);
     Ok(Reply::ONE)
 }

@@ -1,5 +1,6 @@
 //! OBJECT: how a value is kept.
 
+use base::Format;
 use keyspace::{Encoding, Entry, Eviction, Keyspace, Kind, Policy};
 
 use crate::argument::{Outcome, is, parse_integer};
@@ -94,10 +95,10 @@ fn object<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
     let Some(entry) = keyspace.get(context.db, key, context.now) else {
         return Ok(Reply::Null);
     };
+    let is_format1 = keyspace.format() == Format::V1;
     if is(subcommand, "ENCODING") {
         let name = match entry.kind() {
-            // All versions of Redis know this name for a list; 7.2 has another one for small lists.
-            Kind::List => Encoding::Quicklist.name(),
+            Kind::List if is_format1 => Encoding::Quicklist.name(),
             _ => entry.encoding().name(),
         };
         Ok(Reply::bulk(name.as_bytes()))
@@ -110,11 +111,13 @@ fn object<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
             )),
         }
     } else if is(subcommand, "REFCOUNT") {
-        Ok(Reply::Integer(if is_shared(&entry, keyspace.eviction()) {
-            i64::from(i32::MAX)
-        } else {
-            1
-        }))
+        Ok(Reply::Integer(
+            if is_format1 && is_shared(&entry, keyspace.eviction()) {
+                i64::from(i32::MAX)
+            } else {
+                1
+            },
+        ))
     } else if keyspace.eviction().policy.counts_uses() {
         Ok(Reply::Integer(i64::from(entry.frequency(context.now))))
     } else {
@@ -126,7 +129,7 @@ fn object<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
     }
 }
 
-/// Whether Redis would not store this number but point to one of the 10,000 that it keeps. It does not where it
+/// Whether Redis 7.0 would not store this number but point to one of the 10,000 that it keeps. It does not where it
 /// has to know of each use.
 fn is_shared(entry: &Entry<'_>, eviction: &Eviction) -> bool {
     let is_watched = matches!(eviction.policy, Policy::Lru(_) | Policy::Lfu(_));

@@ -28,6 +28,8 @@ pub enum Reply<'k> {
     Double(f64),
     /// A coordinate. It differs from a double only for scripts in format 1 entries.
     Decimal(f64),
+    /// A number with more digits than a double has, as text: a double in RESP3, a bulk string in RESP2. Not in format 1.
+    LongDouble(String),
     /// A truth value; 1 or 0 in RESP2.
     Boolean(bool),
     /// A whole number of any size, in digits; a bulk string in RESP2.
@@ -120,7 +122,7 @@ impl<'k> Reply<'k> {
             Reply::Bulk(bytes) => bytes.len(),
             Reply::Error(text) => text.len(),
             Reply::Simple(text) => text.len(),
-            Reply::Status(text) => text.len(),
+            Reply::Status(text) | Reply::LongDouble(text) => text.len(),
             Reply::BigNumber(text) | Reply::Verbatim { text, .. } => text.len(),
             Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => all(replies),
             Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
@@ -172,6 +174,7 @@ impl<'k> Reply<'k> {
             Reply::Integer(number) => Reply::Integer(number),
             Reply::Double(number) => Reply::Double(number),
             Reply::Decimal(number) => Reply::Decimal(number),
+            Reply::LongDouble(digits) => Reply::LongDouble(digits),
             Reply::Boolean(truth) => Reply::Boolean(truth),
             Reply::BigNumber(digits) => Reply::BigNumber(digits),
             Reply::Bulk(bytes) => Reply::Bulk(Cow::Owned(bytes.into_owned())),

@@ -1,6 +1,7 @@
 //! Finding keys: SCAN, KEYS, RANDOMKEY.
 
-use keyspace::Keyspace;
+use base::Format;
+use keyspace::{Keyspace, Kind};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
 use crate::keys::kind_name;
@@ -27,7 +28,11 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Scans the keys of the database with a cursor.",
             complexity: "O(1) per call, O(N) for a full scan, N being the number of keys",
             syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-            tips: &["nondeterministic_output", "request_policy:special"],
+            tips: &[
+                "nondeterministic_output",
+                "request_policy:special",
+                "response_policy:special",
+            ],
             split: Split::ByCursor,
             ..GENERIC
         },
@@ -55,7 +60,11 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 1,
             summary: "Returns a key picked at random.",
             complexity: "O(1)",
-            tips: &["request_policy:all_shards", "nondeterministic_output"],
+            tips: &[
+                "request_policy:all_shards",
+                "response_policy:special",
+                "nondeterministic_output",
+            ],
             split: Split::Everywhere(Gather::AnyOne),
             ..GENERIC
         },
@@ -98,41 +107,50 @@ pub(crate) struct Options<'a> {
     pub(crate) count: usize,
     wanted: Option<&'a [u8]>,
     kind: Option<&'a [u8]>,
+    /// `NOVALUES`, or Valkey's `NOSCORES`.
+    pub(crate) names_only: bool,
 }
 
 impl<'a> Options<'a> {
-    /// The options of a walk through a collection, which has no types to choose.
-    pub(crate) fn of_collection(args: &[&'a [u8]]) -> Result<Options<'a>, Reply<'static>> {
-        let options = Options::parse(args)?;
-        if options.kind.is_some() {
-            return Err(SYNTAX);
-        }
-        Ok(options)
-    }
-
-    fn parse(args: &[&'a [u8]]) -> Result<Options<'a>, Reply<'static>> {
+    /// The options of a scan of a collection of that kind, or of the keys.
+    pub(crate) fn parse(
+        mut args: &[&'a [u8]],
+        of: Option<Kind>,
+        format: Format,
+    ) -> Result<Options<'a>, Reply<'static>> {
         let mut options = Options {
             count: 10,
             wanted: None,
             kind: None,
+            names_only: false,
         };
-        let mut rest = args;
-        while let [option, value, tail @ ..] = rest {
-            rest = tail;
+        while let Some(option) = args.split_off_first() {
+            let mut value = || args.split_off_first().copied().ok_or(SYNTAX);
+            let is_new = format > Format::V1;
             if is(option, "COUNT") {
-                options.count = usize::try_from(integer(value)?)
+                options.count = usize::try_from(integer(value()?)?)
                     .ok()
                     .filter(|&count| count > 0)
                     .ok_or(SYNTAX)?;
             } else if is(option, "MATCH") {
-                options.wanted = pattern(value);
-            } else if is(option, "TYPE") {
-                options.kind = Some(*value);
+                options.wanted = pattern(value()?);
+            } else if is(option, "TYPE") && (of.is_none() || !is_new) {
+                options.kind = Some(value()?);
+            } else if is(option, "NOVALUES") && is_new {
+                if of != Some(Kind::Hash) {
+                    return Err(Reply::refusal(
+                        "ERR NOVALUES option can only be used in HSCAN",
+                    ));
+                }
+                options.names_only = true;
+            } else if is(option, "NOSCORES") && is_new && of == Some(Kind::SortedSet) {
+                options.names_only = true;
             } else {
                 return Err(SYNTAX);
             }
         }
-        if !rest.is_empty() {
+        // Format 1 checks the later options first.
+        if of.is_some() && options.kind.is_some() {
             return Err(SYNTAX);
         }
         Ok(options)
@@ -153,7 +171,7 @@ pub(crate) fn page<'k>(next: u64, found: Vec<Reply<'k>>) -> Reply<'k> {
 
 fn scan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let cursor = cursor(args[1])?;
-    let options = Options::parse(&args[2..])?;
+    let options = Options::parse(&args[2..], None, keyspace.format())?;
     // The walk also passes expired keys, which it does not show.
     work::add(options.count.min(keyspace.len(context.db)), work::VISIT);
     let mut found = Vec::new();

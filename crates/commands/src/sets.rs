@@ -333,7 +333,7 @@ fn sscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     let Some(set) = set(keyspace, args, context)? else {
         return Ok(scan::page(0, Vec::new()));
     };
-    let options = Options::of_collection(&args[3..])?;
+    let options = Options::parse(&args[3..], Some(keyspace::Kind::Set), keyspace.format())?;
     let mut found = Vec::new();
     let next = set.scan(cursor, options.count, &mut |member| {
         if member.with_bytes(|member| options.wants(member)) {

@@ -219,7 +219,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.8.0",
             summary: "Scans the members and scores of a sorted set with a cursor.",
             complexity: "O(1) per call, O(N) for a full scan, N being the number of members",
-            syntax: "key cursor [MATCH pattern] [COUNT count]",
+            syntax: "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
             tips: &["nondeterministic_output"],
             ..SORTED_SET
         },
@@ -559,7 +559,11 @@ fn zscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     let Some(set) = set(keyspace, args, context)? else {
         return Ok(scan::page(0, Vec::new()));
     };
-    let options = Options::of_collection(&args[3..])?;
+    let options = Options::parse(
+        &args[3..],
+        Some(keyspace::Kind::SortedSet),
+        keyspace.format(),
+    )?;
     // Redis 8.8 still gives 17 digits here, unless the set is packed.
     let text = |score| match set.is_packed() && keyspace.format() != Format::V1 {
         true => owned(DoubleText::new(score).as_bytes()),
@@ -568,7 +572,8 @@ fn zscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     let mut found = Vec::new();
     let next = set.scan(cursor, options.count, &mut |member, score| {
         if member.with_bytes(|member| options.wants(member)) {
-            found.extend([member.into(), text(score)]);
+            found.push(member.into());
+            found.extend((!options.names_only).then(|| text(score)));
         }
     });
     Ok(scan::page(next, found))

@@ -14,6 +14,7 @@ pub use keys::{Begin, Find, KeySpec};
 
 use crate::Reply;
 use crate::argument::is;
+use crate::compared::Comparison;
 use crate::split::Split;
 
 /// A command or a subcommand as Redis 7 describes it.
@@ -168,10 +169,22 @@ impl Spec {
     /// What a call does with the keys of a rule, where that depends on its options.
     fn flags_of(&self, rule: &KeySpec, call: &[&[u8]]) -> KeyFlags {
         const CHANGE: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE);
+        let compares = |options: &[&[u8]]| {
+            options
+                .iter()
+                .any(|option| Comparison::of_option(option).is_some())
+        };
         match (self.name, call) {
             ("set", [_, _, _, options @ ..]) if options.iter().any(|option| is(option, "get")) => {
                 CHANGE
             }
+            ("set", [_, _, _, options @ ..]) if compares(options) => {
+                KeyFlags::RW.with(KeyFlags::UPDATE)
+            }
+            ("delex", [_, _, options @ ..]) if compares(options) => {
+                KeyFlags::RW.with(KeyFlags::DELETE)
+            }
+            ("delex", _) => KeyFlags::RM.with(KeyFlags::DELETE),
             ("set", _) => KeyFlags::OW.with(KeyFlags::UPDATE),
             ("bitfield", [_, _, operations @ ..]) if only_get(operations) => {
                 KeyFlags::RO.with(KeyFlags::ACCESS)

@@ -1,11 +1,12 @@
 //! Strings as a whole: GET, SET and their variants.
 
+use base::Format;
 use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, owned, string_of};
 use crate::expiry;
 use crate::keys::delete;
-use crate::lifetime::{Condition, Lifetime, SetOptions, Unit, positive_expiry};
+use crate::lifetime::{Lifetime, SetOptions, Unit, positive_expiry};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
@@ -42,7 +43,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, READ_WRITE.with(KeyFlags::VARIABLE_FLAGS))],
             summary: "Sets a key to a string, replacing a value of any type.",
-            syntax: "key value [NX | XX] [GET] [EX seconds | PX milliseconds | \
+            syntax: "key value [NX | XX | IFEQ compared-value | IFNE compared-value | IFDEQ digest | IFDNE digest] \
+                     [GET] [EX seconds | PX milliseconds | \
                      EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
             ..STRING
         },
@@ -52,6 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(3),
         spec: Spec {
             name: "setnx",
+            deprecated: Some(("2.6.12", "`SET` with the `NX` argument")),
             arity: 3,
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
             keys: &[KeySpec::one(1, KeyFlags::OW.with(KeyFlags::INSERT))],
@@ -65,6 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(4),
         spec: Spec {
             name: "setex",
+            deprecated: Some(("2.6.12", "`SET` with the `EX` argument")),
             arity: 4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE))],
@@ -79,6 +83,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(5),
         spec: Spec {
             name: "psetex",
+            deprecated: Some(("2.6.12", "`SET` with the `PX` argument")),
             arity: 4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE))],
@@ -160,6 +165,10 @@ fn current(
 
 /// Sets a key, and says so.
 fn put(keyspace: &mut Keyspace, key: &[u8], value: &[u8], expiry: Expiry, context: WriteContext) {
+    if matches!(expiry, Expiry::At(at) if at <= context.stamp) && keyspace.format() > Format::V1 {
+        delete(keyspace, context.db, key);
+        return;
+    }
     keyspace.set(context.db, key, value, expiry);
     keyspace.notice(Class::String, "set", context.db, key);
     if let Expiry::At(at) = expiry {
@@ -177,23 +186,21 @@ fn set(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcom
         put(keyspace, key, value, Expiry::Clear, context);
         return Ok(Reply::Ok);
     }
-    let options = SetOptions::parse(&args[3..])?;
-    let expiry = match options.lifetime {
-        Some(Lifetime::Until(unit, time)) => {
-            Expiry::At(positive_expiry(unit, time, context.stamp, "set")?)
-        }
-        Some(Lifetime::Keep) => Expiry::Keep,
-        Some(Lifetime::Persist) | None => Expiry::Clear,
-    };
+    let options = SetOptions::parse(&args[3..], keyspace.format())?;
+    let expiry = options.expiry(context.stamp, "set")?;
     let (reply, otherwise) = if options.get {
         let before = current(keyspace, key, context)?.unwrap_or(Reply::Null);
         (before.clone(), before)
     } else {
         (Reply::Ok, Reply::Null)
     };
-    if let Some(condition) = options.condition {
-        let present = keyspace.entry(context.db, key).is_some();
-        if present != (condition == Condition::Present) {
+    if !options.allows(|| keyspace.entry(context.db, key).is_some()) {
+        return Ok(otherwise);
+    }
+    if let Some((comparison, argument)) = options.comparison {
+        let entry = keyspace.entry(context.db, key);
+        let string = entry.as_ref().map(string_of).transpose()?;
+        if !comparison.passes(string, argument)? {
             return Ok(otherwise);
         }
     }

@@ -79,6 +79,7 @@ mod kind {
     pub(super) const PAIRS: u8 = 18;
     pub(super) const BY_KEY: u8 = 19;
     pub(super) const DECIMAL: u8 = 20;
+    pub(super) const LONG_DOUBLE: u8 = 21;
 }
 
 /// The statuses that commands on data answer, beside `OK` and `QUEUED`.
@@ -122,6 +123,7 @@ fn encode_at(reply: &Reply<'_>, levels: usize, out: &mut Vec<u8>) {
         }
         Reply::Boolean(false) => out.push(kind::FALSE),
         Reply::Boolean(true) => out.push(kind::TRUE),
+        Reply::LongDouble(digits) => put_bytes(kind::LONG_DOUBLE, digits.as_bytes(), out),
         Reply::BigNumber(digits) => put_bytes(kind::BIG_NUMBER, digits.as_bytes(), out),
         Reply::Bulk(bytes) => put_bytes(kind::BULK, bytes, out),
         Reply::Verbatim { format, text } => {
@@ -225,6 +227,11 @@ impl<'a> Decoder<'a> {
                     return Err(WireError::Malformed);
                 }
                 Reply::BigNumber(text.to_owned())
+            }
+            kind::LONG_DOUBLE => {
+                let text = self.text()?;
+                text.parse::<f64>().map_err(|_| WireError::Malformed)?;
+                Reply::LongDouble(text.to_owned())
             }
             kind::BULK => Reply::Bulk(Cow::Owned(self.slice()?.to_vec())),
             kind::VERBATIM => {

@@ -1,5 +1,7 @@
 //! What the records of the commands tell against what a real Redis tells of its own.
 
+use std::collections::BTreeSet;
+
 use commands::{Argument, ArgumentKind, Begin, COMMANDS, Find, KeySpec, Spec};
 use golden::Value;
 use golden::socket::Client;
@@ -116,32 +118,43 @@ fn without_notes(value: Value) -> Value {
     }
 }
 
-/// The record as Redis 7.0, the oracle, has it: what 7.2 added is taken away.
-fn of_oracle(spec: Spec) -> Spec {
-    match spec.name {
-        "zrank" | "zrevrank" => Spec {
-            arity: 3,
-            syntax: "key member",
-            ..spec
-        },
-        _ => spec,
-    }
+/// Connections to Redis 8.8 and Valkey 9.1, in RESP3.
+fn references() -> Option<[(Redis, Client); 2]> {
+    let servers = [Redis::start_8()?, Redis::start_valkey()?];
+    Some(servers.map(|server| {
+        let mut client = Client::connect(server.address).unwrap();
+        client.hello(3).unwrap();
+        (server, client)
+    }))
 }
 
 #[test]
 fn command_info_is_that_of_redis() {
-    let Some(redis) = Redis::start() else { return };
-    let mut client = Client::connect(redis.address).unwrap();
-    client.hello(3).unwrap();
-    for command in COMMANDS
-        .iter()
-        .filter(|command| command.format() == base::Format::V1)
-    {
+    let Some(mut references) = references() else {
+        return;
+    };
+    let mut failures = String::new();
+    for command in COMMANDS {
         let name = command.spec.name;
-        let theirs = without_notes(client.call(&["COMMAND", "INFO", name]).unwrap());
-        let ours = Value::Array(vec![info(&of_oracle(command.spec))]);
-        assert_eq!(ours.to_string(), theirs.to_string(), "{name}");
+        let replies = references
+            .iter_mut()
+            .map(|(_, client)| client.call(&["COMMAND", "INFO", name]).unwrap());
+        let theirs = replies
+            .map(without_notes)
+            .find(|reply| *reply != Value::Array(vec![Value::Null]));
+        let theirs = theirs
+            .unwrap_or_else(|| panic!("no reference has {name}"))
+            .to_string();
+        let ours = without_notes(Value::Array(vec![info(&command.spec)])).to_string();
+        if let Some((ours, theirs)) = ours
+            .lines()
+            .zip(theirs.lines())
+            .find(|(ours, theirs)| ours != theirs)
+        {
+            failures += &format!("{name}: `{}`, Redis has `{}`\n", ours.trim(), theirs.trim());
+        }
     }
+    assert!(failures.is_empty(), "{failures}");
 }
 
 fn get<'a>(map: &'a Value, field: &str) -> Option<&'a Value> {
@@ -210,38 +223,63 @@ fn our_outline(arguments: &[Argument]) -> String {
     each.collect()
 }
 
+/// Commands with the same tokens in another outline: they combine the options of both servers, nest them differently,
+/// or take a digest, which Redis calls an integer.
+const OTHER_OUTLINE: &[&str] = &[
+    "delex",
+    "geosearch",
+    "geosearchstore",
+    "set",
+    "xinfo|stream",
+];
+
+fn tokens(outline: &str) -> BTreeSet<&str> {
+    let words = outline.split([' ', '(', ')']);
+    words
+        .filter(|word| word.starts_with(|first: char| first.is_ascii_uppercase()))
+        .collect()
+}
+
 #[test]
 fn command_docs_are_those_of_redis() {
-    let Some(redis) = Redis::start() else { return };
-    let mut client = Client::connect(redis.address).unwrap();
-    client.hello(3).unwrap();
-    for command in COMMANDS
+    let Some(mut references) = references() else {
+        return;
+    };
+    let mut failures = String::new();
+    let specs = COMMANDS
         .iter()
-        .filter(|command| command.format() == base::Format::V1)
-    {
-        let spec = &command.spec;
-        let docs = client.call(&["COMMAND", "DOCS", spec.name]).unwrap();
-        let docs = get(&docs, spec.name).unwrap();
-        for spec in [spec].into_iter().chain(spec.subcommands) {
-            let name = spec.name;
-            let docs = match get(docs, "subcommands") {
-                Some(subcommands) if name.contains('|') => get(subcommands, name).unwrap(),
-                _ => docs,
-            };
-            assert_eq!(text(docs, "since").as_deref(), Some(spec.since), "{name}");
-            assert_eq!(text(docs, "group").as_deref(), Some(spec.group), "{name}");
-            let deprecated = text(docs, "deprecated_since").zip(text(docs, "replaced_by"));
-            let ours = spec
-                .deprecated
-                .map(|(since, by)| (since.to_owned(), by.to_owned()));
-            assert_eq!(ours, deprecated, "{name}");
+        .flat_map(|command| [&command.spec].into_iter().chain(command.spec.subcommands));
+    for spec in specs {
+        let name = spec.name;
+        let all = references.iter_mut().filter_map(|(_, client)| {
+            get(&client.call(&["COMMAND", "DOCS", name]).unwrap(), name).cloned()
+        });
+        let all: Vec<Value> = all.collect();
+        let docs = &all[0];
+        assert_eq!(text(docs, "since").as_deref(), Some(spec.since), "{name}");
+        assert_eq!(text(docs, "group").as_deref(), Some(spec.group), "{name}");
+        let deprecated = text(docs, "deprecated_since").zip(text(docs, "replaced_by"));
+        let ours = spec
+            .deprecated
+            .map(|(since, by)| (since.to_owned(), by.to_owned()));
+        assert_eq!(ours, deprecated, "{name}");
+        let outline_of = |docs| {
             let theirs = get(docs, "arguments").map(outline).unwrap_or_default();
             // To Redis, the height of a box is an argument that BYBOX has nothing to do with.
-            let theirs = theirs.replace(
+            theirs.replace(
                 "(integer BYBOX   )(integer    )",
                 "(block BYBOX   (integer    )(integer    ))",
-            );
-            assert_eq!(our_outline(&of_oracle(*spec).arguments()), theirs, "{name}");
+            )
+        };
+        // Valkey's outline counts where it has more options.
+        let (ours, theirs) = (
+            our_outline(&spec.arguments()),
+            all.iter().map(outline_of).collect::<Vec<_>>(),
+        );
+        let has_all_tokens = tokens(&ours) == tokens(&theirs.concat());
+        if !(has_all_tokens && (theirs.contains(&ours) || OTHER_OUTLINE.contains(&name))) {
+            failures += &format!("{name}\n  ours   {ours}\n  theirs {theirs:?}\n");
         }
     }
+    assert!(failures.is_empty(), "{failures}");
 }

@@ -30,6 +30,7 @@ fn render_other(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
         Reply::Double(number) | Reply::Decimal(number) => {
             encode::double(out, protocol, DoubleText::new(*number).as_bytes());
         }
+        Reply::LongDouble(digits) => encode::double(out, protocol, digits.as_bytes()),
         Reply::Boolean(truth) => encode::boolean(out, protocol, *truth),
         Reply::BigNumber(digits) => encode::big_number(out, protocol, digits),
         Reply::Verbatim { format, text } => {

@@ -3,24 +3,26 @@
 use std::f64::consts::PI;
 
 use super::cell::{Cell, Extent, Position, STEPS};
+use super::polygon::Polygon;
 
 /// The radius of a sphere that stands for the earth, in metres.
 const EARTH_RADIUS: f64 = 6_372_797.560856;
 /// Half of the width of a map in Web Mercator, in metres, as Redis has it.
 const HALF_OF_MAP: f64 = 20_037_726.37;
-const RADIAN: f64 = PI / 180.0;
+pub(super) const RADIAN: f64 = PI / 180.0;
 
-/// A circle or a rectangle, in a unit.
-#[derive(Clone, Copy, Debug)]
+/// A circle or a rectangle, in a unit; or a polygon.
+#[derive(Clone, Debug)]
 pub(super) enum Shape {
     Circle { radius: f64 },
     Rectangle { width: f64, height: f64 },
+    Polygon(Polygon),
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Area {
+pub(super) struct Area<'s> {
     pub(super) center: Position,
-    pub(super) shape: Shape,
+    pub(super) shape: &'s Shape,
     /// In metres.
     pub(super) unit: f64,
 }
@@ -43,10 +45,10 @@ fn along_meridian(one: Position, other: Position) -> f64 {
     EARTH_RADIUS * (other.latitude * RADIAN - one.latitude * RADIAN).abs()
 }
 
-impl Area {
+impl Area<'_> {
     /// How far a position in the area is from its centre, in metres; none for those outside.
     pub(super) fn distance_to(&self, position: Position) -> Option<f64> {
-        match self.shape {
+        match *self.shape {
             Shape::Circle { radius } => {
                 let distance = distance(self.center, position);
                 (distance <= radius * self.unit).then_some(distance)
@@ -60,14 +62,18 @@ impl Area {
                     && distance(position, beside) <= width * self.unit / 2.0;
                 is_in.then(|| distance(self.center, position))
             }
+            Shape::Polygon(ref polygon) => polygon
+                .contains(position)
+                .then(|| distance(self.center, position)),
         }
     }
 
     /// The longitudes and latitudes between which it lies.
     fn bounds(&self) -> (Extent, Extent) {
-        let (width, height) = match self.shape {
+        let (width, height) = match *self.shape {
             Shape::Circle { radius } => (radius, radius),
             Shape::Rectangle { width, height } => (width / 2.0, height / 2.0),
+            Shape::Polygon(ref polygon) => return polygon.bounds(),
         };
         let (width, height) = (self.unit * width, self.unit * height);
         let Position {
@@ -90,11 +96,12 @@ impl Area {
 
     /// In how many steps cells are made of which nine cover the area, as a rule.
     fn steps(&self) -> u32 {
-        let radius = match self.shape {
+        let radius = match *self.shape {
             Shape::Circle { radius } => radius,
             Shape::Rectangle { width, height } => {
                 (width / 2.0 * (width / 2.0) + height / 2.0 * (height / 2.0)).sqrt()
             }
+            Shape::Polygon(ref polygon) => polygon.radius(self.center),
         };
         let mut radius = radius * self.unit;
         if radius == 0.0 {

@@ -1,12 +1,13 @@
 //! What is in an area: GEOSEARCH, what stores its result, and the older GEORADIUS and GEORADIUSBYMEMBER.
 
-use base::{Db, Timestamp};
+use base::{Db, Format, Timestamp};
 use keyspace::{Element, Keyspace, SortedSet};
 
 use super::area::{Area, Shape};
 use super::cell::Position;
+use super::polygon::Polygon;
 use super::{GEO, READ, distance_reply, position, position_reply, unit};
-use crate::argument::{Outcome, SYNTAX, integer, is};
+use crate::argument::{Outcome, SYNTAX, integer, is, small_integer};
 use crate::selection::sorted_part;
 use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
@@ -55,9 +56,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "geosearch",
             arity: -7,
-            summary: "Returns the members in a circle or a rectangle.",
-            syntax: "key <FROMMEMBER member | FROMLONLAT longitude latitude> \
-                     <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> \
+            summary: "Returns the members in a circle, rectangle or polygon.",
+            syntax: "key [FROMMEMBER member | FROMLONLAT longitude latitude] \
+                     <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | \
+                     BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> \
                      [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
             ..SEARCH
         },
@@ -70,9 +72,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -8,
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[KeySpec::one(1, STORED), KeySpec::one(2, READ)],
-            summary: "Stores the members in a circle or a rectangle.",
-            syntax: "destination source <FROMMEMBER member | FROMLONLAT longitude latitude> \
-                     <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> \
+            summary: "Stores the members in a circle, rectangle or polygon.",
+            syntax: "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] \
+                     <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | \
+                     BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> \
                      [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
             ..SEARCH
         },
@@ -84,7 +87,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "georadius",
             summary: "Returns or stores the members within a radius of a point.",
             syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
-                     [COUNT count [ANY]] [ASC | DESC] [STORE key] [STOREDIST key]",
+                     [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
             ..RADIUS
         },
         handler: writes!(georadius),
@@ -116,7 +119,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ],
             summary: "Returns or stores the members within a radius of a given member.",
             syntax: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
-                     [COUNT count [ANY]] [ASC | DESC] [STORE key] [STOREDIST key]",
+                     [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
             deprecated: Some((
                 "6.2.0",
                 "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
@@ -211,6 +214,21 @@ fn rectangle(
     Ok((Shape::Rectangle { width, height }, unit(unit_name)?))
 }
 
+/// Reads the number of vertices and their positions; also returns the arguments after them.
+fn polygon<'o, 'a>(
+    count: &[u8],
+    args: &'o [&'a [u8]],
+) -> Result<(Polygon, &'o [&'a [u8]]), Reply<'static>> {
+    let count =
+        small_integer(count).map_err(|_| Reply::refusal("ERR invalid number of vertices"))?;
+    let parts = (count >= 3).then(|| args.split_at_checked(count as usize * 2));
+    let (coordinates, rest) = parts.flatten().ok_or(Reply::refusal(
+        "ERR GEOSEARCH BYPOLYGON must have at least 3 vertices",
+    ))?;
+    let vertices = coordinates.chunks(2).map(|pair| position(pair[0], pair[1]));
+    Ok((Polygon(vertices.collect::<Result<_, _>>()?), rest))
+}
+
 /// Where a member is; anywhere if there is no set.
 fn member_position(set: Option<SortedSet<'_>>, member: &[u8]) -> Result<Position, Reply<'static>> {
     let Some(set) = set else {
@@ -227,6 +245,7 @@ impl<'a> Search<'a> {
         form: Form,
         args: &[&'a [u8]],
         set: Option<SortedSet<'_>>,
+        format: Format,
     ) -> Result<Search<'a>, Reply<'static>> {
         let mut search = Search::default();
         let mut options = match form {
@@ -250,7 +269,21 @@ impl<'a> Search<'a> {
             Form::Options { stores: false } => &args[2..],
         };
         while let [option, rest @ ..] = options {
-            options = search.take(form, option, rest, set)?;
+            options = match rest {
+                [count, rest @ ..]
+                    if is(option, "BYPOLYGON")
+                        && format > Format::V1
+                        && !rest.is_empty()
+                        && search.center.is_none()
+                        && search.shape.is_none() =>
+                {
+                    let (polygon, rest) = polygon(count, rest)?;
+                    search.center = Some(polygon.center());
+                    search.shape = Some((Shape::Polygon(polygon), 1.0));
+                    rest
+                }
+                _ => search.take(form, option, rest, set)?,
+            };
         }
         search.check(form, args[0])?;
         Ok(search)
@@ -264,7 +297,9 @@ impl<'a> Search<'a> {
         rest: &'o [&'a [u8]],
         set: Option<SortedSet<'_>>,
     ) -> Result<&'o [&'a [u8]], Reply<'static>> {
-        let by_options = matches!(form, Form::Options { .. });
+        // A polygon leaves neither center nor shape to choose.
+        let by_options = matches!(form, Form::Options { .. })
+            && !matches!(self.shape, Some((Shape::Polygon(_), _)));
         let names_destination = matches!(
             form,
             Form::Around { stores: true } | Form::AroundMember { stores: true }
@@ -336,6 +371,15 @@ impl<'a> Search<'a> {
         Ok(rest)
     }
 
+    fn area(&self) -> Option<Area<'_>> {
+        let (shape, unit) = self.shape.as_ref()?;
+        Some(Area {
+            center: self.center?,
+            shape,
+            unit: *unit,
+        })
+    }
+
     fn check(&self, form: Form, name: &[u8]) -> Result<(), Reply<'static>> {
         let by_options = matches!(form, Form::Options { .. });
         if self.destination.is_some()
@@ -380,20 +424,18 @@ pub(crate) fn candidates(name: &str, args: &[&[u8]], keyspace: &Keyspace, db: Db
         _ => return None,
     };
     let set = keyspace.sorted_set_of(keyspace.entry(db, args[form.source()])?)?;
-    let search = Search::parse(form, args, Some(set)).ok()?;
-    let (shape, unit) = search.shape?;
-    let center = search.center?;
-    let area = Area {
-        center,
-        shape,
-        unit,
-    };
+    let search = Search::parse(form, args, Some(set), keyspace.format()).ok()?;
+    let area = search.area()?;
     let cells = area.cells().into_iter().map(|cell| {
         let (from, to) = cell.scores();
         let before = |bound: f64| set.count_before(|_, score| score < bound);
         before(to) - before(from)
     });
-    Some(cells.sum())
+    let per_member = match area.shape {
+        Shape::Polygon(polygon) => polygon.0.len().div_ceil(16),
+        _ => 1,
+    };
+    Some(cells.sum::<usize>().saturating_mul(per_member))
 }
 
 /// A member in the area.
@@ -413,14 +455,9 @@ fn find<'a, 'k>(
     args: &[&'a [u8]],
 ) -> Result<(Search<'a>, Vec<Found<'k>>), Reply<'static>> {
     let set = keyspace.sorted_set(db, args[form.source()], now)?;
-    let search = Search::parse(form, args, set)?;
-    let (Some(set), Some(center), Some((shape, unit))) = (set, search.center, search.shape) else {
+    let search = Search::parse(form, args, set, keyspace.format())?;
+    let (Some(set), Some(area)) = (set, search.area()) else {
         return Ok((search, Vec::new()));
-    };
-    let area = Area {
-        center,
-        shape,
-        unit,
     };
     let enough = if search.any { search.count } else { usize::MAX };
     let mut found = Vec::new();
@@ -467,7 +504,7 @@ fn find<'a, 'k>(
 }
 
 fn answer<'k>(search: &Search<'_>, found: Vec<Found<'k>>) -> Reply<'k> {
-    let unit = search.shape.map_or(1.0, |(_, unit)| unit);
+    let unit = search.area().map_or(1.0, |area| area.unit);
     let is_plain = !(search.with_distance || search.with_hash || search.with_position);
     let reply = |found: Found<'k>| {
         if is_plain {
@@ -511,7 +548,7 @@ fn write(
     let Some(destination) = search.destination else {
         return Ok(answer(&search, found).into_owned());
     };
-    let unit = search.shape.map_or(1.0, |(_, unit)| unit);
+    let unit = search.area().map_or(1.0, |area| area.unit);
     let scored = |found: Found<'_>| {
         let score = if search.stores_distances {
             found.distance / unit

@@ -18,7 +18,7 @@ const TAKEN: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELET
 const POPPING: Spec = Spec {
     arity: -3,
     since: "2.0.0",
-    flags: Flags::WRITE.with(Flags::NOSCRIPT).with(Flags::BLOCKING),
+    flags: Flags::WRITE.with(Flags::BLOCKING),
     keys: &[KeySpec::range(1, -2, 1, TAKEN)],
     complexity: "O(N), N being the number of keys",
     syntax: "key [key ...] timeout",
@@ -26,10 +26,7 @@ const POPPING: Spec = Spec {
 };
 
 const MOVING: Spec = Spec {
-    flags: Flags::WRITE
-        .with(Flags::DENYOOM)
-        .with(Flags::NOSCRIPT)
-        .with(Flags::BLOCKING),
+    flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::BLOCKING),
     keys: &[
         KeySpec::one(1, TAKEN),
         KeySpec::one(2, KeyFlags::RW.with(KeyFlags::INSERT)),

@@ -69,6 +69,12 @@ pub(super) fn to_value(
         Reply::Double(number) | Reply::Decimal(number) => {
             heap.string(DoubleText::new(*number).as_bytes())
         }
+        Reply::LongDouble(digits) if resp3 => field(
+            heap,
+            "double",
+            Value::Number(digits.parse().unwrap_or(f64::NAN)),
+        ),
+        Reply::LongDouble(digits) => heap.string(digits.as_bytes()),
         Reply::Boolean(truth) if resp3 => Ok(Value::Boolean(*truth)),
         Reply::Boolean(truth) => Ok(Value::Number(f64::from(u8::from(*truth)))),
         Reply::BigNumber(digits) if resp3 => text(heap, "big_number", digits.as_bytes()),

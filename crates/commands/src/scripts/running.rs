@@ -238,7 +238,9 @@ impl<'k> Running<'k> {
         let Ok(spec) = spec.check(args) else {
             return Err(WRONG_NUMBER.into());
         };
-        if spec.flags.contains(Flags::NOSCRIPT) {
+        if spec.flags.contains(Flags::NOSCRIPT)
+            || self.keyspace().format() == Format::V1 && format1::is_refused_in_scripts(spec)
+        {
             return Err(NOT_ALLOWED.into());
         }
         self.check_caller(spec, args)?;

@@ -78,10 +78,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(81),
         spec: Spec {
             name: "sinterstore",
-            keys: &[
-                KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE)),
-                STORING.keys[1],
-            ],
             summary: "Stores the intersection of the given sets.",
             complexity: EACH_SET,
             ..STORING

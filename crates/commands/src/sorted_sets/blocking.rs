@@ -18,10 +18,7 @@ const TAKEN: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELET
 const POPPING: Spec = Spec {
     arity: -3,
     since: "5.0.0",
-    flags: Flags::WRITE
-        .with(Flags::NOSCRIPT)
-        .with(Flags::FAST)
-        .with(Flags::BLOCKING),
+    flags: Flags::WRITE.with(Flags::FAST).with(Flags::BLOCKING),
     keys: &[KeySpec::range(1, -2, 1, TAKEN)],
     complexity: "O(log N), N being the number of members of the set",
     syntax: "key [key ...] timeout",

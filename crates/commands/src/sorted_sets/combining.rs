@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{Db, Timestamp};
+use base::{Db, Format, Timestamp};
 use keyspace::{Element, Keyspace, Kind, Set, SortedSet};
 
 use super::{SORTED_SET, Scores, into_owned, members_reply, numbered, store};
@@ -30,7 +30,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "6.2.0",
             summary: "Returns the union of sorted sets, combining their scores.",
             complexity: UNION,
-            syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
+            syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
             ..SORTED_SET
         },
         handler: reads!(zunion),
@@ -48,7 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.0.0",
             summary: "Stores the union of sorted sets, combining their scores.",
             complexity: UNION,
-            syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
+            syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
             ..SORTED_SET
         },
         handler: writes!(zunionstore),
@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "6.2.0",
             summary: "Returns the intersection of sorted sets, combining their scores.",
             complexity: INTER,
-            syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
+            syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
             ..SORTED_SET
         },
         handler: reads!(zinter),
@@ -81,7 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.0.0",
             summary: "Stores the intersection of sorted sets, combining their scores.",
             complexity: INTER,
-            syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
+            syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
             ..SORTED_SET
         },
         handler: writes!(zinterstore),
@@ -193,12 +193,21 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the sets that have it.
+    Count,
 }
 
 impl Aggregate {
+    fn weighted(self, score: f64, weight: f64) -> f64 {
+        match self {
+            Aggregate::Count => weight,
+            _ => score * weight,
+        }
+    }
+
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
-            Aggregate::Sum => not_nan(one + other),
+            Aggregate::Sum | Aggregate::Count => not_nan(one + other),
             Aggregate::Min if other < one => other,
             Aggregate::Max if other > one => other,
             Aggregate::Min | Aggregate::Max => one,
@@ -284,6 +293,8 @@ impl<'k> Call<'k> {
                     Aggregate::Min
                 } else if is(aggregate, "MAX") {
                     Aggregate::Max
+                } else if is(aggregate, "COUNT") && keyspace.format() > Format::V1 {
+                    Aggregate::Count
                 } else {
                     return Err(SYNTAX);
                 };
@@ -344,7 +355,7 @@ impl<'k> Call<'k> {
             let Some(source) = source else { continue };
             work::add(source.len(), work::INSERT);
             source.visit(&mut |member, score| {
-                let score = not_nan(score * weight);
+                let score = not_nan(self.aggregate.weighted(score, *weight));
                 all.entry(member.to_bytes())
                     .and_modify(|(_, sum)| *sum = self.aggregate.of(*sum, score))
                     .or_insert((member, score));
@@ -367,10 +378,13 @@ impl<'k> Call<'k> {
         };
         smallest.visit(&mut |member, score| {
             let combined = member.with_bytes(|member| {
-                let first = not_nan(score * weight);
+                let first = not_nan(self.aggregate.weighted(score, *weight));
                 others.iter().try_fold(first, |sum, (source, weight)| {
                     let score = source.score(member)?;
-                    Some(self.aggregate.of(sum, score * weight))
+                    Some(
+                        self.aggregate
+                            .of(sum, self.aggregate.weighted(score, *weight)),
+                    )
                 })
             });
             combined.is_none_or(|score| visit(member, score))

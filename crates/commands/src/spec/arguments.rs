@@ -94,9 +94,8 @@ impl Argument {
             | "limit" | "stop" | "score" | "min-score" | "max-score" | "weight" | "db"
             | "destination-db" | "index1" | "index2" | "bit" | "bit-offset" | "number"
             | "protover" | "client-id" | "entries-added" | "entries-read" | "longitude"
-            | "latitude" | "radius" | "width" | "height" | "ttl" | "frequency" | "timeout" => {
-                ArgumentKind::Integer
-            }
+            | "latitude" | "radius" | "width" | "height" | "num-vertices" | "ttl" | "frequency"
+            | "timeout" => ArgumentKind::Integer,
             _ if word.starts_with("unix-time") => ArgumentKind::UnixTime,
             _ => ArgumentKind::String,
         };

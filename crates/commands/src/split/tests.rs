@@ -107,7 +107,7 @@ fn records_split_as_their_tips_say() {
         }
         let gather = match (tip("request_policy:"), split) {
             // A client of Redis Cluster splits these and gives up that they happen at one moment.
-            ("multi_shard", Split::Never) if matches!(name, "mset" | "msetnx") => continue,
+            ("multi_shard", Split::Never) if matches!(name, "mset" | "msetex") => continue,
             ("multi_shard", Split::ByKey(gather)) => {
                 let call = [&b"name"[..]; 5];
                 let keys = command.spec.key_positions(&call);
@@ -124,7 +124,8 @@ fn records_split_as_their_tips_say() {
         let expected: &[Gather] = match tip("response_policy:") {
             "agg_sum" => &[Gather::Sum],
             "all_succeeded" => &[Gather::AllOk],
-            "" if keys.is_empty() => &[Gather::Append, Gather::AnyOne, Gather::Common],
+            "special" => &[Gather::AnyOne],
+            "" if keys.is_empty() => &[Gather::Append, Gather::Common],
             "" => &[Gather::InOrder],
             policy => panic!("{name}: {policy}"),
         };

@@ -73,7 +73,7 @@ fn what_encoding_does_not_write_is_refused() {
     for length in 0..whole.len() {
         assert_eq!(decoded(&whole[..length]), Err(WireError::Truncated));
     }
-    for kind in [0, 21, 255] {
+    for kind in [0, 22, 255] {
         assert_eq!(decoded(&[kind, 0, 0]), Err(WireError::Kind(kind)));
     }
     // Counts and lengths that no memory could hold.
@@ -112,6 +112,7 @@ fn some_reply() -> impl Strategy<Value = Reply<'static>> {
             .prop_map(Reply::Double),
         (-1e9..1e9).prop_map(Reply::Decimal),
         any::<bool>().prop_map(Reply::Boolean),
+        "-?[0-9]{1,40}\\.[0-9]{1,17}".prop_map(Reply::LongDouble),
         "-?[0-9]{1,40}".prop_map(Reply::BigNumber),
         proptest::collection::vec(any::<u8>(), 0..200).prop_map(|bytes| Reply::Bulk(bytes.into())),
         "\\PC{0,40}".prop_map(|text| Reply::Verbatim {

@@ -162,6 +162,8 @@ fn value(reply: Reply<'_>, protocol: u8) -> Value {
                 Value::Double(text)
             }
         }
+        Reply::LongDouble(digits) if old => Value::bulk(digits),
+        Reply::LongDouble(digits) => Value::Double(digits),
         Reply::Boolean(truth) if old => Value::Integer(i64::from(truth)),
         Reply::Boolean(truth) => Value::Boolean(truth),
         Reply::BigNumber(digits) if old => Value::bulk(digits),

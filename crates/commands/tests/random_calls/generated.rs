@@ -230,7 +230,14 @@ impl RandomCalls {
             "sha1" => b"ab7c767a28937208f4ef03930749524cb1c58658".to_vec(),
             "type" => self.random.pick(&["string", "hash", "SET", "list"]).into(),
             "value" if self.random.one_in(2) => self.value(),
-            "operation" => self.random.pick(&["and", "OR", "Xor", "NOT", "nor"]).into(),
+            "compared-value" => self.integer(),
+            // Those of "0" and "1", and one that is too short.
+            "digest" => self
+                .random
+                .pick(&["1982e3a7bb241055", "65CD25028F98F158", "65cd"])
+                .into(),
+            "bound" if self.random.one_in(4) => self.float(),
+            "bound" => self.small(),
             "encoding" if self.random.one_in(20) => {
                 self.random.pick(&["u64", "i65", "i0", "8"]).into()
             }

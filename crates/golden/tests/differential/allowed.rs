@@ -163,8 +163,8 @@ pub(crate) fn definite(mut call: Call) -> Option<Call> {
         }
         // Of one key alone it notes the count in the value, though it is a read.
         b"PFCOUNT" if call.len() == 2 => call.push(call[1].clone()),
-        // Redis 7.0 does not know the option that 7.2 added.
-        b"ZRANK" | b"ZREVRANK" => call.truncate(3),
+        // Only Valkey takes a start without an end.
+        b"BITCOUNT" if call.len() == 3 => call.push(b"-1".to_vec()),
         // Where texts that others give are equal, any order is right; of numbers, the elements themselves decide.
         b"SORT" | b"SORT_RO"
             if call
@@ -176,6 +176,10 @@ pub(crate) fn definite(mut call: Call) -> Option<Call> {
         _ => {}
     }
     let left_out = match name.as_slice() {
+        // With GET and a malformed digest, Redis 8.8 sends two replies.
+        b"SET" if call.iter().any(|arg| is(arg, "GET")) => call
+            .windows(2)
+            .any(|pair| (is(&pair[0], "IFDEQ") || is(&pair[0], "IFDNE")) && pair[1].len() != 16),
         // Redis is busy with so many until it has no memory left.
         b"SRANDMEMBER" | b"HRANDFIELD" | b"ZRANDMEMBER" => call
             .get(2)
@@ -310,6 +314,12 @@ pub(crate) fn alike_in(format: Format, call: &Call, ours: &Value, redis: &Value)
 
 /// Redis 7.0 prints scores with 17 digits, and coordinates with 17 decimals.
 fn alike_in_7(call: &Call, ours: &Value, redis: &Value) -> bool {
+    // Only scripts keep its text for a timeout that overflows.
+    if *ours == Value::Error("ERR timeout is out of range".to_owned())
+        && called(call).len() == call.len()
+    {
+        return matches!(redis, Value::Error(_));
+    }
     let print: fn(f64) -> String =
         match commands::by_name(&called(call)[0]).map(|command| command.spec.group) {
             Some("sorted-set") => |score| format!("{score:.16e}"),
@@ -337,16 +347,10 @@ fn alike_in_8(call: &Call, ours: &Value, redis: &Value) -> bool {
     let refuses =
         |reply: &Value, start: &str| matches!(reply, Value::Error(text) if text.starts_with(start));
     match name.as_slice() {
-        // It has an error of its own for a timeout that overflows.
-        _ if refuses(redis, "ERR timeout is out of range") => true,
-        // It checks the arguments before it looks at the key.
-        b"BITCOUNT" | b"BITPOS" => refuses(redis, "ERR"),
         // The error has another text.
         b"XREAD" | b"XREADGROUP" => {
             refuses(ours, "ERR Unbalanced") && refuses(redis, "ERR Unbalanced")
         }
-        // It calls a small list `listpack`.
-        b"OBJECT" => *ours == Value::bulk("quicklist") && *redis == Value::bulk("listpack"),
         // It has fields for idempotent XADD and for XNACK.
         b"XINFO" => alike(call, ours, &without_new_fields(redis)),
         _ => false,
@@ -382,4 +386,10 @@ pub(crate) fn readable(dumped: Value) -> Option<Value> {
         Value::Bulk(payload) => rdb::adopt(payload).unwrap().ok().map(Value::Bulk),
         other => Some(other),
     }
+}
+
+/// Whether a call can be compared in a format: Redis 7.0 lacks the WITHSCORE of ZRANK, which format 1 has.
+pub(crate) fn is_known(format: Format, call: &Call) -> bool {
+    let is_rank = matches!(&call[0].to_ascii_uppercase()[..], b"ZRANK" | b"ZREVRANK");
+    !(format == Format::V1 && is_rank && call.len() > 3)
 }

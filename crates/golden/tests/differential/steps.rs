@@ -2,7 +2,7 @@
 
 use base::Format;
 
-use super::allowed::{definite, is_comparable, waits};
+use super::allowed::{definite, is_comparable, is_known, waits};
 use crate::random_calls::{Random, RandomCalls};
 
 /// A command with its arguments.
@@ -132,6 +132,7 @@ fn call(format: Format, source: &mut RandomCalls) -> Option<Call> {
     } else {
         source.generated(|spec| is_comparable(format, spec))
     })
+    .filter(|call| is_known(format, call))
 }
 
 /// Whether a transaction takes a call, rather than being refused as a whole, and nothing has to be done right before it.
