@@ -2,13 +2,14 @@
 //!
 //! An entry's stamp says for good what has expired before it. A reader's clock may be ahead of the last
 //! stamp, and the next stamp may be less than that: another node leads then, or the clock was set back. So a
-//! key whose expiry lies between the two is neither there nor gone until an entry with a later stamp is
+//! key or hash field whose expiry lies between the two is neither there nor gone until an entry with a later stamp is
 //! applied; what looks at it waits for one.
 
 use base::{Db, Timestamp};
 use keyspace::Keyspace;
 
-use crate::{Categories, Spec};
+use crate::split::Split;
+use crate::{Categories, Spec, sort};
 
 /// Whether a read at `now` would tell of a key what no stamp has said yet. `args[0]` is the name.
 #[inline]
@@ -30,9 +31,25 @@ fn looks_at_unsettled(
     db: Db,
     now: Timestamp,
 ) -> bool {
+    // These do not wait for other fields of the hash. Taking `FIELDS` and its count for fields does no harm.
+    if matches!(
+        spec.name,
+        "hget"
+            | "hmget"
+            | "hexists"
+            | "hstrlen"
+            | "httl"
+            | "hpttl"
+            | "hexpiretime"
+            | "hpexpiretime"
+    ) {
+        return !keyspace.are_fields_settled(db, args[1], &args[2..], now);
+    }
     let mut keys = spec.key_positions(args).peekable();
-    // What names no key may look at all of them, and a script may whatever it names.
-    let may_look_at_all = keys.peek().is_none() || spec.categories.contains(Categories::SCRIPTING);
+    // What names no key may look at all of them, and a script or a pattern of SORT may whatever it names.
+    let may_look_at_all = keys.peek().is_none()
+        || spec.categories.contains(Categories::SCRIPTING)
+        || spec.split == Split::ByPattern && sort::patterns(args).next().is_some();
     may_look_at_all || keys.any(|key| !keyspace.is_key_settled(db, args[key], now))
 }
 
@@ -73,5 +90,30 @@ mod tests {
         keyspace.set_stamp(Timestamp::from_millis(2_000));
         assert!(!hangs(&keyspace, "get a", 5_000));
         assert!(!hangs(&keyspace, "scan 0", 2_000));
+    }
+
+    #[test]
+    fn only_what_may_see_a_field_that_expires_after_the_stamp_does() {
+        let mut keyspace = Keyspace::new(1);
+        run(&mut keyspace, "hset h a 1 b 2 c 3");
+        run(&mut keyspace, "hpexpireat h 1000 fields 1 a");
+        run(&mut keyspace, "hpexpireat h 2000 fields 1 b");
+        keyspace.set_stamp(Timestamp::from_millis(1_000));
+        for call in [
+            "hget h b",
+            "httl h fields 2 c b",
+            "hlen h",
+            "hgetall h",
+            "exists h",
+        ] {
+            assert!(!hangs(&keyspace, call, 1_999), "{call}");
+            assert!(hangs(&keyspace, call, 2_000), "{call}");
+        }
+        for call in ["hget h c", "hmget h a c", "hlen other", "sort_ro l"] {
+            assert!(!hangs(&keyspace, call, 5_000), "{call}");
+        }
+        assert!(hangs(&keyspace, "sort_ro l by *->b", 2_000));
+        run(&mut keyspace, "pexpireat h 3000");
+        assert!(hangs(&keyspace, "hget h c", 5_000));
     }
 }

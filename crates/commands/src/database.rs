@@ -2,10 +2,11 @@
 
 use keyspace::{Discarded, Keyspace};
 
-use crate::argument::{Outcome, SYNTAX, is};
+use crate::argument::{Outcome, SYNTAX, is, small_integer};
+use crate::keys::database;
 use crate::spec::{Categories, Flags, Spec};
 use crate::split::{Gather, Split};
-use crate::table::reads;
+use crate::table::{reads, writes};
 use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext};
 
 const SERVER: Spec = Spec {
@@ -61,22 +62,33 @@ pub(crate) const COMMANDS: &[Command] = &[
         handler: Handler::Flush(flushall),
     },
     Command {
-        id: CommandId(48),
+        id: CommandId(332),
         spec: Spec {
-            name: "swapdb",
-            arity: 3,
-            flags: Flags::WRITE.with(Flags::FAST),
-            categories: Categories::KEYSPACE.with(Categories::DANGEROUS),
-            since: "4.0.0",
-            summary: "Not supported: databases cannot be swapped.",
-            complexity: "O(1)",
-            syntax: "index1 index2",
-            ..SERVER
+            split: Split::Everywhere(Gather::AllOk),
+            ..SWAPDB
         },
-        // Nothing changes, so it need not go through the log to be refused.
-        handler: reads!(swapdb),
+        handler: writes!(swapdb),
     },
 ];
+
+const SWAPDB: Spec = Spec {
+    name: "swapdb",
+    arity: 3,
+    flags: Flags::WRITE.with(Flags::FAST),
+    categories: Categories::KEYSPACE.with(Categories::DANGEROUS),
+    since: "4.0.0",
+    summary: "Exchanges the contents of two databases.",
+    complexity: "O(1), plus the number of blocked clients",
+    syntax: "index1 index2",
+    ..SERVER
+};
+
+/// SWAPDB as format 1 has it: a read that always fails. Transactions in the log may hold its id.
+pub(crate) static SWAPDB_FORMAT1: Command = Command {
+    id: CommandId(48),
+    spec: SWAPDB,
+    handler: reads!(refuse_swapdb),
+};
 
 fn dbsize<'k>(keyspace: &'k Keyspace, _args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     Ok(keyspace.len(context.db).into())
@@ -108,7 +120,18 @@ fn flushall(keyspace: &mut Keyspace, args: &[&[u8]], _context: WriteContext) -> 
     flush(args, || keyspace.flush_all())
 }
 
-fn swapdb<'k>(_keyspace: &'k Keyspace, _args: &[&[u8]], _context: ReadContext) -> Outcome<'k> {
+fn swapdb(keyspace: &mut Keyspace, args: &[&[u8]], _context: WriteContext) -> Outcome<'static> {
+    small_integer(args[1]).map_err(|_| Reply::refusal("ERR invalid first DB index"))?;
+    small_integer(args[2]).map_err(|_| Reply::refusal("ERR invalid second DB index"))?;
+    keyspace.swap_dbs(database(args[1])?, database(args[2])?);
+    Ok(Reply::Ok)
+}
+
+fn refuse_swapdb<'k>(
+    _keyspace: &'k Keyspace,
+    _args: &[&[u8]],
+    _context: ReadContext,
+) -> Outcome<'k> {
     Err(Reply::refusal(
         "ERR SWAPDB is not supported: it would rewrite every key of both databases. SELECT the other database, or \
          use MOVE or COPY",

@@ -1,7 +1,10 @@
 //! Hashes: HSET, HGET and their kin.
 
+pub(crate) mod expiry;
+mod options;
+
 use base::Rng;
-use keyspace::{Absent, Class, Element, Hash, Keyspace};
+use keyspace::{Absent, Class, Element, Expiry, Hash, Keyspace};
 
 use crate::argument::{Outcome, integer, owned};
 use crate::chance::Picks;
@@ -9,7 +12,7 @@ use crate::extended::Extended;
 use crate::scan::{self, Options};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
 const HASH: Spec = Spec {
     categories: Categories::HASH,
@@ -250,6 +253,17 @@ fn hash<'k>(
     Ok(keyspace.hash(context.db, args[1], context.now)?)
 }
 
+/// The same for a read that walks or picks fields, and so passes over expired ones that await the sweep.
+fn whole_hash<'k>(
+    keyspace: &'k Keyspace,
+    args: &[&[u8]],
+    context: ReadContext,
+) -> Result<Option<Hash<'k>>, Reply<'static>> {
+    let hash = hash(keyspace, args, context)?;
+    work::add(hash.map_or(0, |hash| hash.expired_len()), work::VISIT);
+    Ok(hash)
+}
+
 /// Sets all pairs that follow the key; how many fields are new.
 fn set_all(
     keyspace: &mut Keyspace,
@@ -289,6 +303,7 @@ fn field<'k>(
     Ok(hash.and_then(|hash| hash.get(args[2])))
 }
 
+/// Sets a field, which keeps its expiry.
 fn set_one(
     keyspace: &mut Keyspace,
     args: &[&[u8]],
@@ -297,7 +312,7 @@ fn set_one(
     context: WriteContext,
 ) -> Result<(), Reply<'static>> {
     keyspace.change_hash(context.db, args[1], Absent::Make, |hash| {
-        hash.set(args[2], value);
+        hash.set_with_expiry(args[2], value, Expiry::Keep);
     })?;
     keyspace.notice(Class::Hash, event, context.db, args[1]);
     Ok(())
@@ -329,7 +344,7 @@ fn hmget<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
 
 fn hgetall<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut pairs = Vec::new();
-    if let Some(hash) = hash(keyspace, args, context)? {
+    if let Some(hash) = whole_hash(keyspace, args, context)? {
         pairs.reserve(hash.len());
         hash.for_each(&mut |(field, value)| pairs.push((field.into(), value.into())));
     }
@@ -338,7 +353,7 @@ fn hgetall<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
 
 fn hkeys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut fields = Vec::new();
-    if let Some(hash) = hash(keyspace, args, context)? {
+    if let Some(hash) = whole_hash(keyspace, args, context)? {
         fields.reserve(hash.len());
         hash.for_each(&mut |(field, _)| fields.push(field.into()));
     }
@@ -347,7 +362,7 @@ fn hkeys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
 
 fn hvals<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut values = Vec::new();
-    if let Some(hash) = hash(keyspace, args, context)? {
+    if let Some(hash) = whole_hash(keyspace, args, context)? {
         values.reserve(hash.len());
         hash.for_each(&mut |(_, value)| values.push(value.into()));
     }
@@ -443,13 +458,13 @@ fn hscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
 fn hrandfield<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut chance = Rng::new(context.random);
     let Some(count) = args.get(2..).filter(|options| !options.is_empty()) else {
-        let hash = hash(keyspace, args, context)?;
+        let hash = whole_hash(keyspace, args, context)?;
         return Ok(hash.map_or(Reply::Null, |hash| {
             hash.nth(chance.index(hash.len())).0.into()
         }));
     };
     let (picks, with_values) = Picks::parse_with(count, "WITHVALUES")?;
-    let Some(hash) = hash(keyspace, args, context)? else {
+    let Some(hash) = whole_hash(keyspace, args, context)? else {
         return Ok(Reply::Array(Vec::new()));
     };
     let picked = picks.pick(hash.len(), &mut chance);

@@ -249,7 +249,7 @@ fn rename_to(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> 
 }
 
 /// The database of that number.
-fn database(arg: &[u8]) -> Result<Db, Reply<'static>> {
+pub(crate) fn database(arg: &[u8]) -> Result<Db, Reply<'static>> {
     u8::try_from(small_integer(arg)?)
         .ok()
         .and_then(|number| Db::new(number).ok())

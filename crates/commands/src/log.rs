@@ -215,6 +215,7 @@ pub(crate) fn decode_listed<'a>(
 fn called_by_id(id: CommandId) -> Option<&'static Command> {
     by_id(id)
         .or_else(|| guarded::by_id(id))
+        .or_else(|| Some(&crate::database::SWAPDB_FORMAT1).filter(|swapdb| swapdb.id == id))
         .or_else(|| Some(&memory::USAGE).filter(|usage| usage.id == id))
 }
 

@@ -3,6 +3,7 @@
 use base::{Db, Format, Timestamp};
 use keyspace::{Discarded, Keyspace, Lookups};
 
+use crate::database::SWAPDB_FORMAT1;
 use crate::{Reply, Spec, eviction};
 
 /// A command's number in the log. It never changes and is never used again for another one.
@@ -29,6 +30,15 @@ impl Command {
             320..500 => Format::V2,
             _ => Format::V1,
         }
+    }
+
+    /// The command that has its name in `format`: itself, an earlier one that it replaced, or none.
+    #[inline]
+    pub fn in_format(&'static self, format: Format) -> Option<&'static Command> {
+        if self.format() <= format {
+            return Some(self);
+        }
+        Some(&SWAPDB_FORMAT1).filter(|old| old.spec.name == self.spec.name)
     }
 }
 
@@ -184,6 +194,7 @@ const SUBJECTS: &[&[Command]] = &[
     crate::dump::COMMANDS,
     crate::database::COMMANDS,
     crate::hashes::COMMANDS,
+    crate::hashes::expiry::COMMANDS,
     crate::sets::COMMANDS,
     crate::sets::combining::COMMANDS,
     crate::sorted_sets::COMMANDS,
@@ -311,7 +322,7 @@ pub fn by_name(name: &[u8]) -> Option<&'static Command> {
 
 /// The command of that name, if `format` has it.
 pub(crate) fn by_name_in(format: Format, name: &[u8]) -> Option<&'static Command> {
-    by_name(name).filter(|command| command.format() <= format)
+    by_name(name)?.in_format(format)
 }
 
 #[cfg(test)]
@@ -375,7 +386,6 @@ mod tests {
         (45, "dbsize"),
         (46, "flushdb"),
         (47, "flushall"),
-        (48, "swapdb"),
         (49, "hset"),
         (50, "hsetnx"),
         (51, "hmset"),
@@ -513,6 +523,19 @@ mod tests {
         (222, "pfmerge"),
         (223, "pfdebug"),
         (224, "pfselftest"),
+        (320, "hexpire"),
+        (321, "hpexpire"),
+        (322, "hexpireat"),
+        (323, "hpexpireat"),
+        (324, "httl"),
+        (325, "hpttl"),
+        (326, "hexpiretime"),
+        (327, "hpexpiretime"),
+        (328, "hpersist"),
+        (329, "hgetex"),
+        (330, "hsetex"),
+        (331, "hgetdel"),
+        (332, "swapdb"),
     ];
 
     #[test]

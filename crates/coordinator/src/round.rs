@@ -144,7 +144,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     pub fn execute(
         &mut self,
         session: &mut Session,
-        command: &'static Command,
+        mut command: &'static Command,
         args: &[&[u8]],
         mark: M,
     ) -> Taken<'_> {
@@ -155,9 +155,12 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             return self.reply(refusal);
         }
         // A node of an older format could neither apply the command nor serve it as the leader.
-        if command.format() > Format::V1 && command.format() > self.replicas.format() {
-            session.abort();
-            return self.reply(refusals::needs_upgrade(&command.spec));
+        if command.format() > Format::V1 {
+            let Some(available) = command.in_format(self.replicas.format()) else {
+                session.abort();
+                return self.reply(refusals::needs_upgrade(&command.spec));
+            };
+            command = available;
         }
         if let Some(transaction) = &mut session.transaction {
             let queued = transaction.queue(command, args, self.shards);

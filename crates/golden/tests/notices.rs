@@ -92,7 +92,8 @@ fn calls_say_what_redis_says() {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let script = std::fs::read_to_string(&path).unwrap();
-        if !redis.reference.plays(&script) {
+        // No time passes here, so it would be left to chance which of its fields have expired.
+        if !redis.reference.plays(&script) || path.ends_with("hash_expired.txt") {
             continue;
         }
         watched.client.call(&["FLUSHALL"]).unwrap();

@@ -50,12 +50,16 @@ pub struct KeyspaceMetrics {
     pub keys: [usize; Db::COUNT],
     /// The number of keys with an expiry, by database.
     pub expiring: [usize; Db::COUNT],
+    /// See [`Keyspace::hashes_with_expiry`], by database.
+    pub hashes_with_expiry: [usize; Db::COUNT],
     /// See [`Keyspace::memory_used`].
     pub memory_used: usize,
     /// See [`Keyspace::lookups`].
     pub lookups: Lookups,
     /// See [`Keyspace::expired_keys`].
     pub expired_keys: u64,
+    /// See [`Keyspace::expired_fields`].
+    pub expired_fields: u64,
     /// See [`Keyspace::evicted_keys`].
     pub evicted_keys: u64,
     /// The number of cached scripts.
@@ -69,15 +73,19 @@ pub struct KeyspaceMetrics {
 impl KeyspaceMetrics {
     fn of(keyspace: &Keyspace) -> KeyspaceMetrics {
         let (mut keys, mut expiring) = ([0; Db::COUNT], [0; Db::COUNT]);
+        let mut hashes_with_expiry = [0; Db::COUNT];
         for (at, db) in Db::all().enumerate() {
+            hashes_with_expiry[at] = keyspace.hashes_with_expiry(db);
             (keys[at], expiring[at]) = (keyspace.len(db), keyspace.expiring_len(db));
         }
         KeyspaceMetrics {
             keys,
             expiring,
+            hashes_with_expiry,
             memory_used: keyspace.memory_used(),
             lookups: keyspace.lookups(),
             expired_keys: keyspace.expired_keys(),
+            expired_fields: keyspace.expired_fields(),
             evicted_keys: keyspace.evicted_keys(),
             scripts: keyspace.script_count(),
             libraries: keyspace.libraries().len(),

@@ -498,6 +498,7 @@ impl Shared {
             totals.hits += lookups.hits;
             totals.misses += lookups.misses;
             totals.expired += keyspace.expired_keys;
+            totals.expired_fields += keyspace.expired_fields;
             totals.evicted += keyspace.evicted_keys;
         }
         totals

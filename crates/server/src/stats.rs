@@ -120,6 +120,7 @@ pub(crate) struct Totals {
     pub(crate) hits: u64,
     pub(crate) misses: u64,
     pub(crate) expired: u64,
+    pub(crate) expired_fields: u64,
     pub(crate) evicted: u64,
     pub(crate) connections: u64,
     pub(crate) rejected: u64,
@@ -161,6 +162,7 @@ impl Totals {
         self.hits = self.hits.saturating_sub(earlier.hits);
         self.misses = self.misses.saturating_sub(earlier.misses);
         self.expired = self.expired.saturating_sub(earlier.expired);
+        self.expired_fields = self.expired_fields.saturating_sub(earlier.expired_fields);
         self.evicted = self.evicted.saturating_sub(earlier.evicted);
         self.connections -= earlier.connections;
         self.rejected -= earlier.rejected;

@@ -22,8 +22,8 @@ use raft::eraftpb::Entry;
 use crate::effects::Effects;
 use crate::request::{Access, Commands, Request, Response};
 
-/// At most this many expired keys go with one entry, so that applying it stays short; or twice as many as it has commands, so
-/// that no more can come than go.
+/// At most this many expired keys, and as many hash fields, go with one entry, so that applying it stays short; or twice as
+/// many as it has commands and new field expiries, so that no more can come than go.
 const SWEEP_LIMIT: usize = 256;
 
 /// Budgets count flushed data as gone. Once an entry has added this much after a flush, it frees that data itself.
@@ -301,7 +301,8 @@ impl Batch {
     }
 
     fn finish(&self, keyspace: &mut Keyspace, effects: &mut Effects) {
-        keyspace.sweep(SWEEP_LIMIT.max(2 * self.position as usize));
+        let scheduled = self.position as usize + keyspace.take_scheduled_fields();
+        keyspace.sweep(SWEEP_LIMIT.max(2 * scheduled));
         keyspace.enforce_budget(0, !self.header.seed);
         keyspace.set_budget(Budget::UNLIMITED);
         keyspace.set_format(Format::LATEST);

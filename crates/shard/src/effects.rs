@@ -45,6 +45,8 @@ pub struct Effects {
     pub notices: Vec<(u64, Vec<Notice>)>,
     /// Keys to which something happened that [`Shard::heed`](crate::Shard::heed) asked for.
     pub touched: Vec<(Db, Vec<u8>)>,
+    /// Databases were swapped while keys were heeded, which touches all of them.
+    pub swapped: bool,
 }
 
 /// What became of a change to the map: whether it was taken into the log, and if so, whether the map

@@ -712,6 +712,7 @@ impl Shard {
             self.thrift.note_notices(self.now);
         }
         effects.touched.append(&mut keyspace.take_touched());
+        effects.swapped |= keyspace.take_swapped();
         self.time.note(keyspace.stamp(), self.now);
         self.raft.advance_apply_to(self.applied);
         self.compact();

@@ -91,8 +91,8 @@ impl Argument {
             }
             "index" | "rank" | "num-matches" | "seconds" | "milliseconds" | "offset" | "start"
             | "end" | "count" | "cursor" | "len" | "increment" | "decrement" | "numkeys"
-            | "limit" | "stop" | "score" | "min-score" | "max-score" | "weight" | "db"
-            | "destination-db" | "index1" | "index2" | "bit" | "bit-offset" | "number"
+            | "numfields" | "limit" | "stop" | "score" | "min-score" | "max-score" | "weight"
+            | "db" | "destination-db" | "index1" | "index2" | "bit" | "bit-offset" | "number"
             | "protover" | "client-id" | "entries-added" | "entries-read" | "longitude"
             | "latitude" | "radius" | "width" | "height" | "num-vertices" | "ttl" | "frequency"
             | "timeout" => ArgumentKind::Integer,

@@ -118,6 +118,8 @@ fn records_split_as_their_tips_say() {
                 assert!(keys.is_empty(), "{name}");
                 gather
             }
+            // Redis Cluster refuses it, so it has no tips.
+            ("", Split::Everywhere(Gather::AllOk)) if name == "swapdb" => continue,
             ("special", Split::ByCursor) | ("", Split::Never | Split::ByPattern) => continue,
             (policy, split) => panic!("{name}: {policy} and {split:?}"),
         };

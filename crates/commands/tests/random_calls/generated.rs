@@ -46,12 +46,16 @@ impl RandomCalls {
     pub(crate) fn generated(&mut self, wanted: impl Fn(&Spec) -> bool) -> Vec<Vec<u8>> {
         let spec = loop {
             let spec = &COMMANDS[self.random.below(COMMANDS.len())].spec;
-            let flushes = spec.name.starts_with("flush");
+            let flushes = spec.name.starts_with("flush") || spec.name == "swapdb";
             if wanted(spec) && (!flushes || self.random.one_in(20)) {
                 break spec;
             }
         };
         let mut args = vec![self.any_case(spec.name)];
+        if spec.group == "hash" && spec.syntax.contains("FIELDS") {
+            args.extend(self.hash_field_arguments(spec.name));
+            return args;
+        }
         let mut called = spec;
         if !spec.subcommands.is_empty() {
             called = &spec.subcommands[self.random.below(spec.subcommands.len())];
@@ -80,7 +84,7 @@ impl RandomCalls {
     }
 
     /// The group whose keys a call is about: that of the command as a rule.
-    fn group(&mut self, of_command: &'static str) -> &'static str {
+    pub(super) fn group(&mut self, of_command: &'static str) -> &'static str {
         let of_command = match of_command {
             "bitmap" => "string",
             group => group,
@@ -159,7 +163,7 @@ impl RandomCalls {
         }
     }
 
-    fn key_of(&mut self, group: &str) -> Vec<u8> {
+    pub(super) fn key_of(&mut self, group: &str) -> Vec<u8> {
         format!("{group}:{}", self.random.below(3)).into_bytes()
     }
 
@@ -167,7 +171,7 @@ impl RandomCalls {
     fn number(&mut self, name: &str) -> Vec<u8> {
         match name {
             "cursor" => b"0".to_vec(),
-            "db" | "destination-db" => self.database(),
+            "db" | "destination-db" | "index1" | "index2" => self.database(),
             "seconds" | "milliseconds" => self.span(),
             // Nothing expires while two that are compared run.
             "ttl" => self.random.pick(&["0", "0", "0", "900000000", "-1"]).into(),
@@ -276,7 +280,7 @@ impl RandomCalls {
     }
 
     /// An element of a collection: few, so that they meet; some too long for a small collection.
-    fn element(&mut self) -> Vec<u8> {
+    pub(super) fn element(&mut self) -> Vec<u8> {
         match self.random.below(40) {
             0 => vec![b'l'; SMALL_BYTES + self.random.below(3)],
             1 => self.value(),

@@ -2,6 +2,7 @@
 //! that calls meet. The same seed gives the same calls.
 
 mod generated;
+mod hash_fields;
 
 /// Picks the parts of calls.
 #[derive(Clone, Debug)]

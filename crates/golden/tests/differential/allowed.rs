@@ -18,6 +18,8 @@ fn alike(call: &Call, ours: &Value, redis: &Value) -> bool {
         // Time goes on between the two.
         b"TTL" | b"EXPIRETIME" => near(2),
         b"PTTL" | b"PEXPIRETIME" => near(5000),
+        b"HTTL" | b"HEXPIRETIME" => each_near(ours, redis, 2),
+        b"HPTTL" | b"HPEXPIRETIME" => each_near(ours, redis, 5000),
         b"XPENDING" | b"XINFO" => without_times(ours.clone()) == without_times(redis.clone()),
         // What is picked is left to chance, how much is not.
         b"RANDOMKEY" | b"SRANDMEMBER" | b"HRANDFIELD" | b"ZRANDMEMBER" => {
@@ -65,6 +67,18 @@ fn alike(call: &Call, ours: &Value, redis: &Value) -> bool {
             }
             _ => ours == redis || nearly(ours, redis),
         },
+    }
+}
+
+/// Whether arrays of times differ by at most so much at each place. The negative codes must be equal.
+fn each_near(ours: &Value, redis: &Value, most: u64) -> bool {
+    match (ours, redis) {
+        (Value::Integer(ours @ 0..), Value::Integer(redis @ 0..)) => ours.abs_diff(*redis) <= most,
+        (Value::Array(ours), Value::Array(redis)) if ours.len() == redis.len() => {
+            let mut pairs = ours.iter().zip(redis);
+            pairs.all(|(ours, redis)| each_near(ours, redis, most))
+        }
+        _ => ours == redis,
     }
 }
 
@@ -133,7 +147,8 @@ pub(crate) fn is_comparable(format: Format, spec: &Spec) -> bool {
         "delifeq",
     ];
     let command = commands::by_name(spec.name.as_bytes()).unwrap();
-    command.format() <= format && GROUPS.contains(&spec.group) && !LEFT_OUT.contains(&spec.name)
+    let is_on_data = GROUPS.contains(&spec.group) || spec.name == "swapdb";
+    command.format() <= format && is_on_data && !LEFT_OUT.contains(&spec.name)
 }
 
 /// Whether a command would have the client wait.

@@ -3,6 +3,7 @@
 mod behaviour;
 mod collections;
 mod digest;
+mod field_expiry;
 mod lists;
 mod model;
 mod operations;

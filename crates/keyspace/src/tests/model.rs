@@ -355,6 +355,18 @@ impl Model {
         self.map.clear();
     }
 
+    pub(super) fn swap_dbs(&mut self, one: Db, other: Db) {
+        let swapped = |db| match db {
+            _ if db == one => other,
+            _ if db == other => one,
+            _ => db,
+        };
+        let all = std::mem::take(&mut self.map).into_iter();
+        self.map = all
+            .map(|((db, key), value)| ((swapped(db), key), value))
+            .collect();
+    }
+
     /// The keys that a sweep removes, in its order.
     pub(super) fn sweep(&mut self, limit: usize, seed: u64) -> usize {
         let hasher = crate::tables::hasher::Hasher { seed };

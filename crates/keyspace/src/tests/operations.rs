@@ -30,6 +30,7 @@ pub(super) enum Operation {
     Copy(Db, Key, Db, Key),
     FlushDb(Db),
     FlushAll,
+    Swap(Db, Db),
     Sweep(usize),
     /// Time moves on.
     Stamp(u64),
@@ -164,6 +165,7 @@ pub(super) fn operation() -> impl Strategy<Value = Operation> {
         3 => (db(), key(), db(), key()).prop_map(|(d, f, e, t)| Operation::Copy(d, f, e, t)),
         1 => db().prop_map(Operation::FlushDb),
         1 => Just(Operation::FlushAll),
+        2 => (db(), db()).prop_map(|(d, e)| Operation::Swap(d, e)),
         2 => (0..5_usize).prop_map(Operation::Sweep),
         4 => (0..8_u64).prop_map(Operation::Stamp),
     ]
@@ -248,6 +250,10 @@ impl Operation {
                 drop(keyspace.flush_all());
                 0
             }
+            Operation::Swap(one, other) => {
+                keyspace.swap_dbs(one, other);
+                0
+            }
             Operation::Sweep(limit) => keyspace.sweep(limit),
             Operation::Stamp(millis) => {
                 keyspace.set_stamp(Timestamp::from_millis(keyspace.stamp().millis() + millis));
@@ -316,6 +322,10 @@ impl Operation {
             }
             Operation::FlushAll => {
                 model.flush_all();
+                0
+            }
+            Operation::Swap(one, other) => {
+                model.swap_dbs(one, other);
                 0
             }
             Operation::Sweep(limit) => model.sweep(limit, seed),

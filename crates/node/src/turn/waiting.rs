@@ -266,7 +266,10 @@ impl Turn {
             let now = clock.now(outside).monotonic;
             self.end_waits(leaves, requests, now, out);
         }
-        let touched = std::mem::take(&mut self.effects.touched);
+        let mut touched = std::mem::take(&mut self.effects.touched);
+        if std::mem::take(&mut self.effects.swapped) {
+            touched.extend(self.waits.awaited_keys().cloned());
+        }
         if self.waits.is_empty() {
             if let Some(shard) = &mut self.shard {
                 shard.heed(self.waits.heeds());

@@ -220,6 +220,11 @@ impl Waits {
         self.touches += u64::from(self.touched.len() > before);
     }
 
+    /// All keys that a blocked client waits for.
+    pub(super) fn awaited_keys(&self) -> impl Iterator<Item = &Key> {
+        self.queues.keys()
+    }
+
     /// Whether a look at the keyspace may do something.
     pub(super) fn has_touched(&self) -> bool {
         !self.touched.is_empty()

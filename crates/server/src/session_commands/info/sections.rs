@@ -184,6 +184,7 @@ pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
     fields.put("sync_full", 0);
     fields.put("sync_partial_ok", 0);
     fields.put("sync_partial_err", 0);
+    fields.put("expired_subkeys", totals.expired_fields);
     fields.put("expired_keys", totals.expired);
     fields.put("evicted_keys", totals.evicted);
     fields.put("evicted_clients", 0);
@@ -310,19 +311,20 @@ pub(super) fn cluster(_: &Shared, fields: &mut Fields) {
 pub(super) fn keyspace(shared: &Shared, fields: &mut Fields) {
     let metrics: Vec<_> = shared.store().keyspace_metrics().collect();
     for (at, db) in Db::all().enumerate() {
-        let (mut keys, mut expires) = (0, 0);
+        let (mut keys, mut expires, mut hashes) = (0, 0, 0);
         let mut ttls = 0;
         for (shard, keyspace) in metrics.iter().enumerate() {
             let expiring = keyspace.expiring[at];
             keys += keyspace.keys[at];
             expires += expiring;
+            hashes += keyspace.hashes_with_expiry[at];
             ttls += u128::from(shared.store().average_ttl_millis(shard, db)) * expiring as u128;
         }
         if keys > 0 {
             let average = ttls / (expires.max(1) as u128);
             fields.put(
                 &format!("db{}", db.number()),
-                format_args!("keys={keys},expires={expires},avg_ttl={average}"),
+                format_args!("keys={keys},expires={expires},avg_ttl={average},subexpiry={hashes}"),
             );
         }
     }

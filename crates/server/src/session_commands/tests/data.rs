@@ -225,7 +225,7 @@ fn info_counts_keys_memory_and_errors() {
     let info = node.say(&mut talk, "INFO");
     for part in [
         "\r\n# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=",
-        "\r\ndb9:keys=1,expires=0,avg_ttl=0\r\n",
+        "\r\ndb9:keys=1,expires=0,avg_ttl=0,subexpiry=0\r\n",
         "\r\ncluster_state:ok\r\n",
         "\r\nshards:1\r\nshards_led:1\r\n",
         "\r\nerrorstat_ERR:count=2\r\n",
