@@ -8,7 +8,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use base::Db;
+use base::{Db, Format, Timestamp};
 use keyspace::{Class, Classes, Keyspace, Kind};
 
 use crate::streams::blocking::ends;
@@ -99,7 +99,8 @@ impl Wait {
                 timeout,
             }),
             "xread" | "xreadgroup" => {
-                let checked = streams::blocking::check(args, command.handler.is_write());
+                let checked =
+                    streams::blocking::check(args, command.handler.is_write(), Format::LATEST);
                 checked.map(|(keys, timeout)| Wait {
                     kind: Kind::Stream,
                     keys,
@@ -156,6 +157,28 @@ impl Wait {
         most: usize,
     ) -> Option<usize> {
         streams::blocking::undelivered(keyspace, db, key, group, most)
+    }
+
+    /// Whether a call that reads in a group must run once before it waits, whoever else waits.
+    pub fn runs_first(keyspace: &Keyspace, db: Db, args: &[&[u8]], now: Timestamp) -> bool {
+        streams::blocking::runs_first(keyspace, db, args, now)
+    }
+
+    /// For a call that reads in a group with `CLAIM`: the ms after which it takes a pending entry.
+    pub fn min_idle(args: &[&[u8]]) -> Option<u64> {
+        streams::blocking::min_idle(args)
+    }
+
+    /// The idle times in ms of the first `most` pending entries that `CLAIM` considers, in descending order.
+    pub fn idle_in_group(
+        keyspace: &Keyspace,
+        db: Db,
+        key: &[u8],
+        group: &[u8],
+        now: Timestamp,
+        most: usize,
+    ) -> Vec<u64> {
+        streams::blocking::idle_times(keyspace, db, key, group, now, most).unwrap_or_default()
     }
 
     /// Whether a key has something for this very call, if it has something for any.

@@ -9,6 +9,7 @@ use keyspace::{Keyspace, NoTouch};
 
 use crate::argument::{is, parse_integer};
 use crate::sorted_sets::ranges::asked_for;
+use crate::streams::trimming;
 use crate::{Categories, Command, Flags, Handler, by_name, effort, growth, log};
 
 /// Looking up or storing one argument, beside its bytes.
@@ -93,7 +94,8 @@ fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> us
             _ => asked_for(spec.name, args, keyspace, db).unwrap_or(0) * ELEMENT,
         },
         "ltrim" => trimmed_from_list(args, keyspace, db).unwrap_or(0) * TRIMMED,
-        "xadd" | "xtrim" => trimmed_from_stream(args, keyspace, db).unwrap_or(0) * TRIMMED,
+        "xcfgset" => size() / FREE,
+        "xadd" | "xtrim" => trimming::estimate(args, keyspace, db).unwrap_or(0) * TRIMMED,
         "setex" | "psetex" | "mset" | "msetnx" | "msetex" | "geoadd" | "lset" | "lmove"
         | "blmove" | "rpoplpush" | "brpoplpush" | "blpop" | "brpop" => 0,
         // Each pattern looks up one key per element.
@@ -109,21 +111,6 @@ fn trimmed_from_list(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usiz
     let index = |arg| parse_integer(arg).map(|at| if at < 0 { at + len } else { at }.clamp(0, len));
     let kept = (index(args[3])? - index(args[2])?).max(0);
     Some((len - kept) as usize)
-}
-
-/// An upper bound: an exact `MINID` may remove all entries. `None` without trimming, or with `~`, which limits it.
-fn trimmed_from_stream(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
-    let mut options = args[2..]
-        .iter()
-        .filter(|arg| !is(arg, "nomkstream") && !is(arg, "="));
-    let kept = match (options.next()?, options.next()?) {
-        (by, count) if is(by, "maxlen") => usize::try_from(parse_integer(count)?).ok()?,
-        (by, id) if is(by, "minid") && !is(id, "~") => 0,
-        _ => return None,
-    };
-    let _no_touch = NoTouch::begin();
-    let stream = keyspace.stream(db, args[1], keyspace.stamp()).ok()??;
-    stream.len().checked_sub(kept)
 }
 
 /// A transaction cannot be suspended, so it is estimated before its first command has run.

@@ -28,6 +28,7 @@ pub fn fixed_setting(name: &str) -> Option<u64> {
     match name {
         "script-max-steps" => Some(SCRIPT_LIMITS.steps),
         "script-max-memory" => Some(SCRIPT_LIMITS.memory_bytes as u64),
+        "stream-idmp-duration" | "stream-idmp-maxsize" => Some(100),
         _ => None,
     }
 }

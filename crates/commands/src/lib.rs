@@ -82,6 +82,7 @@ pub use spec::{
     Argument, ArgumentKind, Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec,
     unknown_command,
 };
+pub use streams::replay::replayed;
 pub use table::{
     Applied, COMMANDS, Command, CommandId, Handler, ReadContext, WriteContext, apply, by_id,
     by_name,

@@ -1,20 +1,28 @@
 //! Streams: XADD, XRANGE and their kin on entries that are named. What reads several streams is in `reading`, consumer
 //! groups are in `groups`, what they wait for in `pending`, XINFO is in `info`.
+//!
+//! Format 2 behaves as Redis 8.8 does, and format 1 much as Redis 7.0.
 
 pub(crate) mod blocking;
+pub(crate) mod deleting;
 pub(crate) mod groups;
+pub(crate) mod idmp;
 mod ids;
 pub(crate) mod info;
 pub(crate) mod pending;
 pub(crate) mod reading;
-mod trimming;
+pub(crate) mod releasing;
+pub(crate) mod replay;
+pub(crate) mod trimming;
 
-use keyspace::{Absent, Class, Keyspace, StreamEntry, StreamId};
+use base::{Format, Timestamp};
+use keyspace::{Absent, Class, Group, Keyspace, StreamEntry, StreamId};
 
 use crate::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use idmp::IdmpOption;
 use ids::NewId;
 use trimming::Trimming;
 
@@ -35,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
             summary: "Appends an entry to a stream and optionally trims the stream.",
             complexity: "O(1), and O(N) where N entries are trimmed",
-            syntax: "key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
+            syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
             tips: &["nondeterministic_output"],
             ..STREAM
         },
@@ -98,7 +106,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
             summary: "Trims a stream to a maximum length or a minimum ID.",
             complexity: "O(N), N being the number of entries deleted; whole stream nodes are freed at once",
-            syntax: "key <<MAXLEN | MINID> [= | ~] threshold [LIMIT count]>",
+            syntax: "key <<MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]>",
             tips: &["nondeterministic_output"],
             ..STREAM
         },
@@ -143,28 +151,78 @@ fn number(number: u64) -> Reply<'static> {
     Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
+/// Delivery counts stop here, from format 2 on.
+const DELIVERIES_MAX: u64 = i64::MAX as u64;
+
+/// The delivery count after one more delivery.
+fn delivered_again(deliveries: u64, format: Format) -> u64 {
+    match format {
+        Format::V1 => deliveries.saturating_add(1),
+        _ => deliveries.min(DELIVERIES_MAX - 1) + 1,
+    }
+}
+
+/// Makes an entry pending at a consumer.
+fn assign(
+    group: &mut Group,
+    format: Format,
+    id: StreamId,
+    to: &[u8],
+    at: Timestamp,
+    deliveries: u64,
+) {
+    match format {
+        Format::V1 => group.assign(id, to, at, deliveries),
+        _ => group.assign_last(id, to, at, deliveries),
+    }
+}
+
+/// Where a command comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sender {
+    Client,
+    /// See [`replay`].
+    Primary,
+}
+
 fn xadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    add(keyspace, args, context, Sender::Client)
+}
+
+fn add(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    sender: Sender,
+) -> Outcome<'static> {
     let WriteContext { db, stamp, .. } = context;
-    let key = args[1];
+    let (key, format) = (args[1], keyspace.format());
     let (mut trimming, mut absent) = (Trimming::default(), Absent::Make);
-    let mut new_id = NewId::Next;
+    let (mut new_id, mut idmp) = (NewId::Next, None);
     let mut rest = &args[2..];
     while let [arg, fields @ ..] = rest {
         if **arg == *b"*" {
             rest = fields;
             break;
         }
-        if trimming.take(&mut rest)? {
+        if trimming.take(&mut rest, format)?
+            || format > Format::V1 && IdmpOption::take(&mut idmp, &mut rest)?
+        {
             continue;
         }
         rest = fields;
         if !is(arg, "NOMKSTREAM") {
             new_id = NewId::parse(arg)?;
+            if idmp.is_some() && sender == Sender::Client {
+                return Err(Reply::refusal(
+                    "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+                ));
+            }
             break;
         }
         absent = Absent::Leave;
     }
-    let trimming = trimming.finish(keyspace.limits(), false)?;
+    let trimming = trimming.finish(keyspace.limits(), false, sender)?;
     if rest.is_empty() || rest.len() % 2 == 1 {
         return Err(Reply::refusal(
             "ERR wrong number of arguments for 'xadd' command",
@@ -175,7 +233,17 @@ fn xadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
             "ERR The ID specified in XADD must be greater than 0-0",
         ));
     }
-    let last_id = match keyspace.stream(db, key, stamp)? {
+    let stream = keyspace.stream(db, key, stamp)?;
+    let identity = idmp.map(|option| option.identity(rest));
+    if let Some(identity) = identity.as_ref().filter(|_| new_id == NewId::Next) {
+        let first =
+            stream.and_then(|stream| stream.find_idmp(identity.producer, &identity.iid, stamp));
+        if first.is_some() || sender == Sender::Primary {
+            keyspace.change_stream_metadata(db, key, idmp::count_duplicate)?;
+            return Ok(first.map_or(Reply::Null, ids::reply));
+        }
+    }
+    let last_id = match stream {
         Some(stream) => stream.last_id(),
         None if absent == Absent::Leave => return Ok(Reply::Null),
         None => StreamId::MIN,
@@ -190,7 +258,12 @@ fn xadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     ))?;
     let trimmed = keyspace.change_stream(db, key, absent, |stream| {
         stream.append(id, rest);
-        trimming.map_or(0, |(to, work)| stream.trim(to, work))
+        match identity {
+            Some(identity) => identity.record(stream, id, stamp),
+            None => stream.expire_idmp(None, stamp),
+        }
+        let cut = trimming.and_then(|rule| rule.plan(stream.read()));
+        cut.map_or(0, |cut| cut.apply(stream))
     })?;
     keyspace.notice(Class::Stream, "xadd", db, key);
     if trimmed > Some(0) {
@@ -267,28 +340,47 @@ fn xdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
 }
 
 fn xtrim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    trim(keyspace, args, context, Sender::Client)
+}
+
+fn trim(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    sender: Sender,
+) -> Outcome<'static> {
     let mut trimming = Trimming::default();
     let mut rest = &args[2..];
     while !rest.is_empty() {
-        if !trimming.take(&mut rest)? {
+        if !trimming.take(&mut rest, keyspace.format())? {
             return Err(SYNTAX);
         }
     }
-    let Some((to, work)) = trimming.finish(keyspace.limits(), true)? else {
+    let Some(rule) = trimming.finish(keyspace.limits(), true, sender)? else {
         return Ok(Reply::ZERO);
     };
     let stream = keyspace.stream(context.db, args[1], context.stamp)?;
-    if !stream.is_some_and(|stream| stream.would_trim(to, work)) {
+    let Some(cut) = stream.and_then(|stream| rule.plan(stream)) else {
         return Ok(Reply::ZERO);
-    }
+    };
     let trimmed = keyspace.change_stream(context.db, args[1], Absent::Leave, |stream| {
-        stream.trim(to, work)
+        stream.expire_idmp(None, context.stamp);
+        cut.apply(stream)
     })?;
     keyspace.notice(Class::Stream, "xtrim", context.db, args[1]);
     Ok(trimmed.unwrap_or(0).into())
 }
 
 fn xsetid(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    set_id(keyspace, args, context, Sender::Client)
+}
+
+fn set_id(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    sender: Sender,
+) -> Outcome<'static> {
     let last_id = ids::parse(args[2])?;
     let (mut entries_added, mut max_deleted_id) = (None, None);
     let mut rest = &args[3..];
@@ -315,6 +407,12 @@ fn xsetid(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     }
     let stream = keyspace.stream(context.db, args[1], context.stamp)?;
     let stream = stream.ok_or(NO_SUCH_KEY)?;
+    let is_strict = keyspace.format() > Format::V1 && sender == Sender::Client;
+    if is_strict && last_id < stream.counters().max_deleted_id {
+        return Err(Reply::refusal(
+            "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+        ));
+    }
     if Some(last_id) < stream.last_entry() {
         return Err(Reply::refusal(
             "ERR The ID specified in XSETID is smaller than the target stream top item",
@@ -325,7 +423,7 @@ fn xsetid(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
-    keyspace.change_stream(context.db, args[1], Absent::Leave, |stream| {
+    keyspace.change_stream_metadata(context.db, args[1], |stream| {
         stream.set_last_id(last_id, entries_added, max_deleted_id);
     })?;
     keyspace.notice(Class::Stream, "xsetid", context.db, args[1]);

@@ -1,18 +1,18 @@
 //! A script that is running: what becomes of its commands.
 
 use base::{Db, Format};
-use keyspace::{Discarded, Keyspace, Kind};
+use keyspace::{Discarded, Keyspace};
 use script::{Error, Heap, Host, Value};
 
 use super::flags::ScriptFlags;
 use super::reply;
 use super::steps::Charge;
 use crate::argument::{STRING_BYTES_MAX, is};
-use crate::blocking::Wait;
 use crate::permission::{self, Denied, Permission};
 use crate::sort;
 use crate::spec::{Flags, Spec};
 use crate::split::{self, Split};
+use crate::streams::blocking::is_refused_in_script;
 use crate::table::{apply_if_full, by_name_in};
 use crate::{Applied, Command, Handler, ReadContext, Reply, WriteContext, cost, eviction, format1};
 
@@ -253,9 +253,7 @@ impl<'k> Running<'k> {
         if self.flags.no_writes && command.handler.is_write() {
             return Err(READ_ONLY.into());
         }
-        if command.spec.flags.contains(Flags::BLOCKING)
-            && Wait::of(command, args).is_some_and(|wait| wait.kind == Kind::Stream)
-        {
+        if is_refused_in_script(&command.spec, args, self.keyspace().format()) {
             let name = String::from_utf8_lossy(args[0]);
             return Err(format!(
                 "ERR {name} command is not allowed with BLOCK option from scripts"

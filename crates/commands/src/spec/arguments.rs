@@ -95,7 +95,7 @@ impl Argument {
             | "db" | "destination-db" | "index1" | "index2" | "bit" | "bit-offset" | "number"
             | "protover" | "client-id" | "entries-added" | "entries-read" | "longitude"
             | "latitude" | "radius" | "width" | "height" | "num-vertices" | "ttl" | "frequency"
-            | "timeout" => ArgumentKind::Integer,
+            | "timeout" | "numids" | "idmp-duration" | "idmp-maxsize" => ArgumentKind::Integer,
             _ if word.starts_with("unix-time") => ArgumentKind::UnixTime,
             _ => ArgumentKind::String,
         };

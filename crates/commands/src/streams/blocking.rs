@@ -3,21 +3,26 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use base::Db;
+use base::{Db, Format, Timestamp};
 use keyspace::{Keyspace, StreamId};
 
 use super::ids;
-use super::reading::Reading;
+use super::pending::idle;
+use super::reading::{Reading, claimable, no_group};
 use crate::argument::{Outcome, SYNTAX, owned};
-use crate::{ReadContext, Reply};
+use crate::{ReadContext, Reply, Spec};
+
+/// A blocking read that finds nothing is written to the log only if its consumer was last seen this many ms ago.
+const SEEN_PRECISION_MS: u64 = 100;
 
 /// What such a call waits for: where its keys are among the arguments, and for how long. It is refused here if it asks
 /// for what is there already, or does not wait.
 pub(crate) fn check(
     args: &[&[u8]],
     in_group: bool,
+    format: Format,
 ) -> Result<(Range<usize>, Option<Duration>), Reply<'static>> {
-    let reading = Reading::parse(&args[1..], in_group)?;
+    let reading = Reading::parse(&args[1..], in_group, format)?;
     let timeout = reading.block.ok_or(SYNTAX)?;
     if in_group && reading.reader.is_none() {
         return Err(SYNTAX);
@@ -25,7 +30,7 @@ pub(crate) fn check(
     for id in reading.ids {
         let is_new = match in_group {
             true => *id == b">",
-            false => *id == b"$" || ids::parse(id).is_ok(),
+            false => *id == b"$" || *id == b"+" && format > Format::V1 || ids::parse(id).is_ok(),
         };
         if !is_new {
             return Err(SYNTAX);
@@ -40,7 +45,7 @@ pub(crate) fn check(
 /// as long as that is so, and must find something then: entries that were deleted are no news.
 pub(crate) fn has_news(keyspace: &Keyspace, db: Db, args: &[&[u8]], key: &[u8]) -> bool {
     let in_group = args[0] == b"xreadgroup";
-    let Ok(reading) = Reading::parse(&args[1..], in_group) else {
+    let Ok(reading) = Reading::parse(&args[1..], in_group, keyspace.format()) else {
         return true;
     };
     let Ok(stream) = keyspace.stream(db, key, keyspace.stamp()) else {
@@ -52,7 +57,69 @@ pub(crate) fn has_news(keyspace: &Keyspace, db: Db, args: &[&[u8]], key: &[u8]) 
         return group.is_none_or(|group| Some(group.last_id()) < last_entry);
     }
     let mut ids = reading.keys.iter().zip(reading.ids);
-    ids.any(|(named, id)| *named == key && ids::parse(id).is_ok_and(|seen| Some(seen) < last_entry))
+    let is_behind = |id: &[u8]| match id {
+        b"+" => last_entry.is_some() || keyspace.format() == Format::V1,
+        _ => ids::parse(id).is_ok_and(|seen| Some(seen) < last_entry),
+    };
+    ids.any(|(named, id)| *named == key && is_behind(id))
+}
+
+/// Whether a script may not make this call. From format 2 on, `BLOCK` in a script returns at once.
+pub(crate) fn is_refused_in_script(spec: &Spec, args: &[&[u8]], format: Format) -> bool {
+    format == Format::V1
+        && matches!(spec.name, "xread" | "xreadgroup")
+        && check(args, spec.name == "xreadgroup", format).is_ok()
+}
+
+/// Whether an XREADGROUP must run once before it waits: to claim entries, to create or refresh its consumer, or to be
+/// refused in this format. A call that has new entries runs anyway, in its turn.
+pub(crate) fn runs_first(keyspace: &Keyspace, db: Db, args: &[&[u8]], now: Timestamp) -> bool {
+    let Ok(reading) = Reading::parse(&args[1..], true, keyspace.format()) else {
+        return true;
+    };
+    let Some((name, consumer)) = reading.reader.filter(|_| keyspace.format() > Format::V1) else {
+        return false;
+    };
+    let mut has_work = false;
+    for key in reading.keys {
+        let stream = keyspace.stream(db, key, keyspace.stamp()).ok().flatten();
+        let Some((stream, group)) = stream.and_then(|stream| Some((stream, stream.group(name)?)))
+        else {
+            return true;
+        };
+        if Some(group.last_id()) < stream.last_entry() {
+            return false;
+        }
+        let seen_at = group.consumer(consumer).map(|consumer| consumer.seen_at);
+        has_work |=
+            seen_at.is_none_or(|at| at.millis().saturating_add(SEEN_PRECISION_MS) <= now.millis());
+        has_work |= reading.min_idle.is_some_and(|min_idle| {
+            let oldest = claimable(stream, group).next();
+            oldest.is_some_and(|(pending, _)| idle(pending, now) >= min_idle)
+        });
+    }
+    has_work
+}
+
+/// The idle times in ms of the first `most` entries that `CLAIM` would consider, in descending order.
+pub(crate) fn idle_times(
+    keyspace: &Keyspace,
+    db: Db,
+    key: &[u8],
+    group: &[u8],
+    now: Timestamp,
+    most: usize,
+) -> Option<Vec<u64>> {
+    let stream = keyspace.stream(db, key, keyspace.stamp()).ok().flatten()?;
+    let oldest = claimable(stream, stream.group(group)?).take(most);
+    Some(oldest.map(|(pending, _)| idle(pending, now)).collect())
+}
+
+/// The argument of `CLAIM`.
+pub(crate) fn min_idle(args: &[&[u8]]) -> Option<u64> {
+    Reading::parse(&args[1..], true, Format::LATEST)
+        .ok()?
+        .min_idle
 }
 
 /// How many entries a group has yet to deliver, of `most` at the most. None if the stream or the group is gone, or something else
@@ -73,7 +140,7 @@ pub(crate) fn undelivered(
 
 /// The group in which a call reads.
 pub(crate) fn group<'a>(args: &'a [&'a [u8]]) -> Option<&'a [u8]> {
-    let reading = Reading::parse(&args[1..], true).ok()?;
+    let reading = Reading::parse(&args[1..], true, Format::LATEST).ok()?;
     reading.reader.map(|(group, _)| group)
 }
 
@@ -84,10 +151,12 @@ pub(crate) fn gone(
     args: &[&[u8]],
     key: &[u8],
 ) -> Option<Reply<'static>> {
-    let reading = Reading::parse(&args[1..], true).ok()?;
+    let reading = Reading::parse(&args[1..], true, keyspace.format()).ok()?;
     let (group, _) = reading.reader?;
     match keyspace.stream(db, key, keyspace.stamp()) {
         Ok(Some(stream)) if stream.group(group).is_some() => None,
+        Ok(_) if keyspace.format() > Format::V1 => Some(no_group(key, group)),
+        Err(wrong_kind) if keyspace.format() > Format::V1 => Some(wrong_kind.into()),
         Ok(Some(_)) => Some(Reply::refusal(
             "NOGROUP the consumer group this client was blocked on no longer exists",
         )),

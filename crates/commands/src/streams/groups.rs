@@ -1,8 +1,9 @@
 //! Consumer groups: XGROUP and XACK. Who reads is in `reading`, what was not acknowledged in `pending`.
 
-use keyspace::{Absent, Class, Keyspace, StreamId};
+use base::Format;
+use keyspace::{Absent, Class, Keyspace, StreamId, StreamMut};
 
-use super::{STREAM, ids};
+use super::{STREAM, Sender, ids};
 use crate::argument::{Outcome, integer, is};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec, lossy};
 use crate::table::writes;
@@ -155,12 +156,21 @@ impl Options {
 }
 
 fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
+    manage(keyspace, args, context, Sender::Client)
+}
+
+pub(super) fn manage(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    sender: Sender,
+) -> Outcome<'static> {
     let [_, subcommand, key, group, rest @ ..] = args else {
         return Ok(help::of(args[0]));
     };
     let WriteContext { db, stamp, .. } = context;
     let in_create = is(subcommand, "CREATE");
-    let options = if in_create || is(subcommand, "SETID") {
+    let mut options = if in_create || is(subcommand, "SETID") {
         Options::parse(args, in_create)?
     } else {
         Options::default()
@@ -174,7 +184,15 @@ fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     }
     let last_id = stream.map_or(StreamId::MIN, |stream| stream.last_id());
     let is_there = stream.is_some_and(|stream| stream.group(group).is_some());
+    let is_strict = keyspace.format() > Format::V1 && sender == Sender::Client;
+    if is_strict {
+        let added = stream.map_or(0, |stream| stream.counters().entries_added);
+        options.entries_read = options.entries_read.map(|read| read.min(added));
+    }
     if in_create {
+        if is_strict && args.len() > 8 {
+            return Err(wrong_subcommand(args));
+        }
         let id = match rest[0] {
             b"$" => last_id,
             id => ids::parse(id)?,
@@ -184,15 +202,18 @@ fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
                 "BUSYGROUP Consumer Group name already exists",
             ));
         }
-        keyspace.change_stream(db, key, Absent::Make, |stream| {
-            stream.make_group(group, id, options.entries_read)
-        })?;
+        let make = |stream: &mut StreamMut<'_>| stream.make_group(group, id, options.entries_read);
+        if stream.is_some() {
+            keyspace.change_stream_metadata(db, key, make)?;
+        } else {
+            keyspace.change_stream(db, key, Absent::Make, make)?;
+        }
         keyspace.notice(Class::Stream, "xgroup-create", db, key);
         return Ok(Reply::Ok);
     }
     if is(subcommand, "DESTROY") {
         if is_there {
-            keyspace.change_stream(db, key, Absent::Leave, |stream| stream.remove_group(group))?;
+            keyspace.change_stream_metadata(db, key, |stream| stream.remove_group(group))?;
             keyspace.notice(Class::Stream, "xgroup-destroy", db, key);
         }
         return Ok(is_there.into());
@@ -201,11 +222,14 @@ fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
         return Err(no_group_of(key, group));
     }
     if is(subcommand, "SETID") {
+        if is_strict && args.len() > 7 {
+            return Err(wrong_subcommand(args));
+        }
         let id = match rest[0] {
             b"$" => last_id,
             id => ids::parse_or_edge(id)?,
         };
-        keyspace.change_stream(db, key, Absent::Leave, |stream| {
+        keyspace.change_stream_metadata(db, key, |stream| {
             stream.change_group(group, |group| group.set_last_id(id, options.entries_read))
         })?;
         keyspace.notice(Class::Stream, "xgroup-setid", db, key);
@@ -213,7 +237,7 @@ fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     }
     let consumer = rest[0];
     if is(subcommand, "CREATECONSUMER") {
-        let made = keyspace.change_stream(db, key, Absent::Leave, |stream| {
+        let made = keyspace.change_stream_metadata(db, key, |stream| {
             stream.change_group(group, |group| group.make_consumer(consumer, stamp))
         })?;
         let made = made.flatten().unwrap_or(false);
@@ -222,7 +246,7 @@ fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
         }
         return Ok(made.into());
     }
-    let pending = keyspace.change_stream(db, key, Absent::Leave, |stream| {
+    let pending = keyspace.change_stream_metadata(db, key, |stream| {
         stream.change_group(group, |group| group.remove_consumer(consumer))
     })?;
     let pending = pending.flatten().flatten();
@@ -241,7 +265,7 @@ fn xack(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     if ids.iter().all(|id| group.pending(*id).is_none()) {
         return Ok(Reply::ZERO);
     }
-    let acknowledged = keyspace.change_stream(context.db, args[1], Absent::Leave, |stream| {
+    let acknowledged = keyspace.change_stream_metadata(context.db, args[1], |stream| {
         stream.change_group(args[2], |group| {
             let acknowledged = ids.iter().filter(|id| group.acknowledge(**id));
             acknowledged.count()

@@ -1,6 +1,6 @@
 //! XINFO: what a stream, its groups and their consumers look like.
 
-use base::Timestamp;
+use base::{Format, Timestamp};
 use keyspace::{Consumer, Group, Keyspace, Stream, StreamId};
 
 use super::groups::{no_group_of, wrong_subcommand};
@@ -8,7 +8,7 @@ use super::{STREAM, entry_reply, ids, number};
 use crate::argument::{NO_SUCH_KEY, Outcome, integer, is};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::reads;
-use crate::{Categories, Command, CommandId, ReadContext, Reply, help};
+use crate::{Categories, Command, CommandId, ReadContext, Reply, help, work};
 
 const SUBCOMMAND: Spec = Spec {
     flags: Flags::READONLY,
@@ -72,8 +72,11 @@ fn xinfo<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     let stream = keyspace
         .stream(context.db, key, context.now)?
         .ok_or(NO_SUCH_KEY)?;
+    let (format, now) = (keyspace.format(), context.now);
     if is(subcommand, "GROUPS") {
-        let groups = stream.groups().map(|group| group_reply(stream, group));
+        let groups = stream
+            .groups()
+            .map(|group| group_reply(stream, group, format));
         return Ok(Reply::Array(groups.collect()));
     }
     if is(subcommand, "CONSUMERS") {
@@ -84,10 +87,12 @@ fn xinfo<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         return Ok(Reply::Array(consumers.collect()));
     }
     match rest {
-        [] => Ok(stream_reply(stream)),
-        [full] if is(full, "FULL") => Ok(full_reply(stream, FEW)),
+        [] => Ok(stream_reply(stream, format, now)),
+        [full] if is(full, "FULL") => Ok(full_reply(stream, format, now, FEW)),
         [full, option, count] if is(full, "FULL") && is(option, "COUNT") => Ok(full_reply(
             stream,
+            format,
+            now,
             match integer(count)? {
                 ..0 => FEW,
                 0 => usize::MAX,
@@ -116,9 +121,9 @@ fn since(at: Timestamp, now: Timestamp) -> Reply<'static> {
 }
 
 /// What a stream counts.
-fn counters<'k>(stream: Stream<'k>) -> Fields<'k> {
+fn counters<'k>(stream: Stream<'k>, format: Format, now: Timestamp) -> Fields<'k> {
     let counters = stream.counters();
-    vec![
+    let mut fields = vec![
         field("length", stream.len()),
         field("radix-tree-keys", stream.nodes()),
         // Redis has a tree over them with more nodes than keys.
@@ -127,16 +132,29 @@ fn counters<'k>(stream: Stream<'k>) -> Fields<'k> {
         field("max-deleted-entry-id", ids::reply(counters.max_deleted_id)),
         field("entries-added", number(counters.entries_added)),
         field("recorded-first-entry-id", ids::reply(counters.first_id)),
-    ]
+    ];
+    if format > Format::V1 {
+        let (idmp, tracked) = (stream.idmp(), stream.idmp_tracked(now));
+        work::add(tracked.expired, work::VISIT);
+        fields.extend([
+            field("idmp-duration", number(idmp.duration_secs.into())),
+            field("idmp-maxsize", number(idmp.max_size.into())),
+            field("pids-tracked", tracked.producers),
+            field("iids-tracked", tracked.records),
+            field("iids-added", number(idmp.added)),
+            field("iids-duplicates", number(idmp.duplicates)),
+        ]);
+    }
+    fields
 }
 
-fn stream_reply(stream: Stream<'_>) -> Reply<'_> {
+fn stream_reply(stream: Stream<'_>, format: Format, now: Timestamp) -> Reply<'_> {
     let (from, to) = (StreamId::MIN, StreamId::MAX);
     let (first, last) = (
         stream.range(from, to).next(),
         stream.range_reversed(from, to).next(),
     );
-    let mut fields = counters(stream);
+    let mut fields = counters(stream, format, now);
     fields.extend([
         field("groups", stream.groups_len()),
         field("first-entry", first.map_or(Reply::Null, entry_reply)),
@@ -145,7 +163,7 @@ fn stream_reply(stream: Stream<'_>) -> Reply<'_> {
     Reply::Map(fields)
 }
 
-fn full_reply(stream: Stream<'_>, count: usize) -> Reply<'_> {
+fn full_reply(stream: Stream<'_>, format: Format, now: Timestamp, count: usize) -> Reply<'_> {
     let entries = stream.range(StreamId::MIN, StreamId::MAX).take(count);
     let groups = stream.groups().map(|group| {
         let pending = group.pending_from(StreamId::MIN).take(count);
@@ -160,15 +178,18 @@ fn full_reply(stream: Stream<'_>, count: usize) -> Reply<'_> {
         let consumers = group.consumers();
         let consumers = consumers.map(|consumer| full_consumer_reply(group, consumer, count));
         let mut fields = vec![field("name", Reply::bulk(group.name()))];
-        fields.extend(progress(stream, group));
+        fields.extend(progress(stream, group, format));
+        fields.push(field("pel-count", group.pending_len()));
+        if format > Format::V1 {
+            fields.push(field("nacked-count", group.released_len()));
+        }
         fields.extend([
-            field("pel-count", group.pending_len()),
             field("pending", Reply::Array(pending.collect())),
             field("consumers", Reply::Array(consumers.collect())),
         ]);
         Reply::Map(fields)
     });
-    let mut fields = counters(stream);
+    let mut fields = counters(stream, format, now);
     fields.extend([
         field("entries", Reply::Array(entries.map(entry_reply).collect())),
         field("groups", Reply::Array(groups.collect())),
@@ -197,21 +218,25 @@ fn full_consumer_reply<'k>(group: &'k Group, consumer: &'k Consumer, count: usiz
 }
 
 /// How far a group has read.
-fn progress<'k>(stream: Stream<'k>, group: &'k Group) -> [(Reply<'k>, Reply<'k>); 3] {
+fn progress<'k>(
+    stream: Stream<'k>,
+    group: &'k Group,
+    format: Format,
+) -> [(Reply<'k>, Reply<'k>); 3] {
     [
         field("last-delivered-id", ids::reply(group.last_id())),
         field("entries-read", known(group.entries_read().map(i128::from))),
-        field("lag", known(group.lag(stream.counters(), base::Format::V1))),
+        field("lag", known(group.lag(stream.counters(), format))),
     ]
 }
 
-fn group_reply<'k>(stream: Stream<'k>, group: &'k Group) -> Reply<'k> {
+fn group_reply<'k>(stream: Stream<'k>, group: &'k Group, format: Format) -> Reply<'k> {
     let mut fields = vec![
         field("name", Reply::bulk(group.name())),
         field("consumers", group.consumers_len()),
         field("pending", group.pending_len()),
     ];
-    fields.extend(progress(stream, group));
+    fields.extend(progress(stream, group, format));
     Reply::Map(fields)
 }
 

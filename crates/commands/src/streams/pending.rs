@@ -1,9 +1,9 @@
 //! What was delivered to consumers and not acknowledged: XPENDING, XCLAIM, XAUTOCLAIM.
 
-use base::Timestamp;
-use keyspace::{Absent, Class, Group, Keyspace, Pending, StreamId, StreamMut};
+use base::{Format, Timestamp};
+use keyspace::{Class, Group, Keyspace, Pending, StreamId, StreamMut};
 
-use super::{STREAM, entry_reply, ids, number};
+use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec, lossy};
 use crate::table::{reads, writes};
@@ -61,7 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// How many entries XAUTOCLAIM looks at for each that it may claim.
 const ATTEMPTS: usize = 10;
 
-fn no_group(key: &[u8], group: &[u8]) -> Reply<'static> {
+pub(super) fn no_group(key: &[u8], group: &[u8]) -> Reply<'static> {
     Reply::error(format_args!(
         "NOGROUP No such key '{}' or consumer group '{}'",
         lossy(key, usize::MAX),
@@ -70,8 +70,13 @@ fn no_group(key: &[u8], group: &[u8]) -> Reply<'static> {
 }
 
 /// For how many ms an entry was pending.
-fn idle(pending: &Pending, now: Timestamp) -> u64 {
+pub(super) fn idle(pending: &Pending, now: Timestamp) -> u64 {
     now.millis().saturating_sub(pending.delivered_at.millis())
+}
+
+/// Whether an entry has been idle for so long. A released one always has.
+fn is_idle(pending: &Pending, min_idle: u64, now: Timestamp) -> bool {
+    pending.is_released() || idle(pending, now) >= min_idle
 }
 
 /// The ms that an entry must have been pending to be claimed; a negative number is none.
@@ -164,13 +169,16 @@ impl<'a> PendingRange<'a> {
         let pending = of_group
             .take_while(|pending| pending.id <= self.end)
             .inspect(|_| work::add(1, work::VISIT))
-            .filter(|pending| idle(pending, now) >= self.min_idle)
+            .filter(|pending| is_idle(pending, self.min_idle, now))
             .take(self.count);
         let pending = pending.map(|pending| {
             Reply::Array(vec![
                 ids::reply(pending.id),
                 Reply::bulk(pending.consumer()),
-                number(idle(pending, now)),
+                match pending.is_released() {
+                    true => Reply::Integer(-1),
+                    false => number(idle(pending, now)),
+                },
                 number(pending.deliveries),
             ])
         });
@@ -180,6 +188,7 @@ impl<'a> PendingRange<'a> {
 
 /// How XCLAIM and XAUTOCLAIM make an entry pending at a consumer.
 struct Claim<'a> {
+    format: Format,
     group: &'a [u8],
     consumer: &'a [u8],
     /// Entries that were delivered later are left where they are.
@@ -200,6 +209,12 @@ enum Claimed {
 }
 
 impl Claim<'_> {
+    /// Notes that the consumer was seen; whether it was created. Format 1 waits until it has claimed something.
+    fn begin(&self, stream: &mut StreamMut<'_>, now: Timestamp) -> bool {
+        let see = |group: &mut Group| group.see_consumer(self.consumer, now);
+        self.format > Format::V1 && stream.change_group(self.group, see) == Some(true)
+    }
+
     /// Claims an entry; `made` becomes true if the consumer was made for it.
     fn claim(
         &self,
@@ -210,7 +225,7 @@ impl Claim<'_> {
     ) -> Claimed {
         let read = stream.read();
         let pending = read.group(self.group).and_then(|group| group.pending(id));
-        let is_early = pending.is_some_and(|pending| idle(pending, now) < self.min_idle);
+        let is_early = pending.is_some_and(|pending| !is_idle(pending, self.min_idle, now));
         let before = pending.map(|pending| pending.deliveries);
         let Some(entry) = read.get(id) else {
             if before.is_none() {
@@ -229,11 +244,21 @@ impl Claim<'_> {
         };
         // What is forced was delivered once before it is claimed.
         let before = before.unwrap_or(1);
-        let again = before.saturating_add(u64::from(!self.only_ids));
+        let again = match self.only_ids {
+            true => before,
+            false => delivered_again(before, self.format),
+        };
         stream.change_group(self.group, |group| {
             *made |= group.see_consumer(self.consumer, now);
             let deliveries = self.deliveries.unwrap_or(again);
-            group.assign(id, self.consumer, self.delivered_at, deliveries);
+            assign(
+                group,
+                self.format,
+                id,
+                self.consumer,
+                self.delivered_at,
+                deliveries,
+            );
             group.set_active(self.consumer, Some(now));
         });
         Claimed::Yes(reply)
@@ -248,6 +273,7 @@ fn xclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
         return Err(no_group(key, group));
     }
     let mut claim = Claim {
+        format: keyspace.format(),
         group,
         consumer: args[3],
         min_idle: min_idle(args[4], "ERR Invalid min-idle-time argument for XCLAIM")?,
@@ -263,7 +289,8 @@ fn xclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
         .collect();
     let last_id = claim.options(&args[5 + ids.len()..], now)?;
     let mut made = false;
-    let claimed = keyspace.change_stream(db, key, Absent::Leave, |stream| {
+    let claimed = keyspace.change_stream_metadata(db, key, |stream| {
+        made = claim.begin(stream, now);
         stream.change_group(group, |group| group.raise_last_id(last_id));
         let (mut claimed, mut bytes) = (Vec::new(), 0);
         for id in ids {
@@ -341,6 +368,7 @@ fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
     let WriteContext { db, stamp: now, .. } = context;
     let (key, group) = (args[1], args[2]);
     let mut claim = Claim {
+        format: keyspace.format(),
         group,
         consumer: args[3],
         min_idle: min_idle(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?,
@@ -373,7 +401,8 @@ fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
         return Err(no_group(key, group));
     }
     let (mut claimed, mut gone, mut made) = (Vec::new(), Vec::new(), false);
-    let next = keyspace.change_stream(db, key, Absent::Leave, |stream| {
+    let next = keyspace.change_stream_metadata(db, key, |stream| {
+        made = claim.begin(stream, now);
         let pending_from = |stream: &StreamMut<'_>, from| {
             let group = stream.read().group(group)?;
             Some(group.pending_from(from).next()?.id)

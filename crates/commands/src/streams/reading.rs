@@ -7,13 +7,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use keyspace::{Absent, Class, Group, Keyspace, Stream, StreamEntry, StreamId};
+use base::Format;
+use keyspace::{Class, Group, Keyspace, Pending, Stream, StreamEntry, StreamId};
 
-use super::{STREAM, entry_reply, ids};
+use super::pending::idle;
+use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
 use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec, lossy};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
 /// Keys after the word STREAMS, in the first half of what follows.
 const fn keys(from: i16) -> KeySpec {
@@ -52,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[keys(4)],
             summary: "Reads new or pending stream entries as a consumer of a group.",
             complexity: "O(N) for each stream, N being the number of entries returned",
-            syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
+            syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
             ..STREAM
         },
         handler: writes!(xreadgroup),
@@ -65,6 +67,8 @@ pub(super) struct Reading<'a> {
     count: usize,
     /// How long it waits for some; for ever if that is zero.
     pub(super) block: Option<Duration>,
+    /// `CLAIM`: pending entries that have been idle for this many ms are delivered first.
+    pub(super) min_idle: Option<u64>,
     /// Group and consumer.
     pub(super) reader: Option<(&'a [u8], &'a [u8])>,
     /// What is delivered does not wait for an acknowledgement.
@@ -79,10 +83,12 @@ impl<'a> Reading<'a> {
     pub(super) fn parse(
         args: &'a [&'a [u8]],
         in_group: bool,
+        format: Format,
     ) -> Result<Reading<'a>, Reply<'static>> {
         let mut reading = Reading {
             count: usize::MAX,
             block: None,
+            min_idle: None,
             reader: None,
             is_acknowledged: false,
             keys: &[],
@@ -92,7 +98,16 @@ impl<'a> Reading<'a> {
         loop {
             rest = match rest {
                 [option, timeout, rest @ ..] if is(option, "BLOCK") => {
-                    reading.block = Some(block(timeout)?);
+                    reading.block = Some(block(timeout, format)?);
+                    rest
+                }
+                [option, millis, rest @ ..] if is(option, "CLAIM") && format > Format::V1 => {
+                    if !in_group {
+                        return Err(Reply::refusal(
+                            "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
+                        ));
+                    }
+                    reading.min_idle = Some(min_idle(millis)?);
                     rest
                 }
                 [option, count, rest @ ..] if is(option, "COUNT") => {
@@ -104,10 +119,7 @@ impl<'a> Reading<'a> {
                 }
                 [option, streams @ ..] if is(option, "STREAMS") && !streams.is_empty() => {
                     if streams.len() % 2 == 1 {
-                        return Err(Reply::refusal(
-                            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be \
-                             specified.",
-                        ));
+                        return Err(unbalanced(in_group, format));
                     }
                     (reading.keys, reading.ids) = streams.split_at(streams.len() / 2);
                     break;
@@ -141,8 +153,34 @@ impl<'a> Reading<'a> {
     }
 }
 
-fn block(arg: &[u8]) -> Result<Duration, Reply<'static>> {
+fn unbalanced(in_group: bool, format: Format) -> Reply<'static> {
+    Reply::refusal(match (format, in_group) {
+        (Format::V1, _) => {
+            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
+        }
+        (_, true) => {
+            "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified."
+        }
+        (_, false) => {
+            "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified."
+        }
+    })
+}
+
+fn min_idle(arg: &[u8]) -> Result<u64, Reply<'static>> {
+    let millis = parse_integer(arg).ok_or(Reply::refusal(
+        "ERR min-idle-time is not an integer or out of range",
+    ))?;
+    u64::try_from(millis)
+        .map_err(|_| Reply::refusal("ERR min-idle-time must be a positive integer"))
+}
+
+/// Redis refuses a timeout whose deadline overflows. This bound does the same without a clock.
+const BLOCK_MS_MAX: i64 = i64::MAX - (1 << 41);
+
+fn block(arg: &[u8], format: Format) -> Result<Duration, Reply<'static>> {
     let refusal = match parse_integer(arg) {
+        Some(BLOCK_MS_MAX..) if format > Format::V1 => "ERR timeout is out of range",
         Some(millis @ 0..) => return Ok(Duration::from_millis(millis.unsigned_abs())),
         Some(_) => "ERR timeout is negative",
         None => "ERR timeout is not an integer or out of range",
@@ -156,6 +194,33 @@ fn after<'k>(stream: Stream<'k>, id: StreamId) -> impl Iterator<Item = StreamEnt
     next.flat_map(move |from| stream.range(from, StreamId::MAX))
 }
 
+/// The pending entries that `CLAIM` may take, in the order in which it does: those that are still in the stream.
+pub(super) fn claimable<'k>(
+    stream: Stream<'k>,
+    group: &'k Group,
+) -> impl Iterator<Item = (&'k Pending, StreamEntry<'k>)> {
+    let first_id = match stream.is_empty() {
+        true => StreamId::MAX,
+        false => stream.counters().first_id,
+    };
+    work::add(group.pending_before(first_id), 1);
+    group
+        .pending_by_age_from(first_id)
+        .filter_map(move |pending| {
+            work::add(1, work::VISIT);
+            Some((pending, stream.get(pending.id)?))
+        })
+}
+
+/// An entry in the reply to `CLAIM`, with its idle time and its earlier deliveries.
+fn claimed_reply(entry: StreamEntry<'_>, idle: u64, deliveries: u64) -> Reply<'static> {
+    let mut reply = entry_reply(entry).into_owned();
+    if let Reply::Array(parts) = &mut reply {
+        parts.extend([number(idle), number(deliveries)]);
+    }
+    reply
+}
+
 fn found<'k>(streams: Vec<(Reply<'k>, Reply<'k>)>) -> Reply<'k> {
     if streams.is_empty() {
         Reply::NullArray
@@ -165,7 +230,7 @@ fn found<'k>(streams: Vec<(Reply<'k>, Reply<'k>)>) -> Reply<'k> {
 }
 
 fn xread<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    let reading = Reading::parse(&args[1..], false)?;
+    let reading = Reading::parse(&args[1..], false, keyspace.format())?;
     let (mut streams, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
     for (key, id) in reading.streams() {
         // A stream may be named as often as somebody likes. Whoever names each once has all of them.
@@ -176,6 +241,10 @@ fn xread<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         let stream = keyspace.stream(context.db, key, context.now)?;
         let last_seen = match id {
             b"$" => stream.map_or(StreamId::MIN, |stream| stream.last_id()),
+            b"+" if keyspace.format() > Format::V1 => {
+                let last = stream.and_then(|stream| stream.last_entry());
+                last.and_then(StreamId::previous).unwrap_or(StreamId::MIN)
+            }
             b">" => {
                 return Err(Reply::refusal(
                     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
@@ -199,6 +268,14 @@ fn xread<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     Ok(found(streams))
 }
 
+pub(super) fn no_group(key: &[u8], group: &[u8]) -> Reply<'static> {
+    Reply::error(format_args!(
+        "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
+        lossy(key, usize::MAX),
+        lossy(group, usize::MAX),
+    ))
+}
+
 /// What a consumer asks of one stream.
 enum Wanted {
     /// `>`: what was delivered to nobody yet.
@@ -208,7 +285,8 @@ enum Wanted {
 }
 
 fn xreadgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    let reading = Reading::parse(&args[1..], true)?;
+    let format = keyspace.format();
+    let mut reading = Reading::parse(&args[1..], true, format)?;
     let (group, consumer) = reading
         .reader
         .ok_or(Reply::refusal("ERR Missing GROUP option for XREADGROUP"))?;
@@ -217,11 +295,7 @@ fn xreadgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
     for (key, id) in reading.streams() {
         let stream = keyspace.stream(context.db, key, context.stamp)?;
         if stream.and_then(|stream| stream.group(group)).is_none() {
-            return Err(Reply::error(format_args!(
-                "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
-                lossy(key, usize::MAX),
-                lossy(group, usize::MAX),
-            )));
+            return Err(no_group(key, group));
         }
         wanted.push(match id {
             b">" => Wanted::New,
@@ -229,6 +303,13 @@ fn xreadgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
                 return Err(Reply::refusal(
                     "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of \
                      this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would \
+                     just return an empty result set.",
+                ));
+            }
+            b"+" if format > Format::V1 => {
+                return Err(Reply::refusal(
+                    "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of \
+                     this consumer by specifying a proper ID, or use the > ID to get new messages. The + ID would \
                      just return an empty result set.",
                 ));
             }
@@ -241,7 +322,12 @@ fn xreadgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
         if bytes > Reply::OWNED_BYTES_MAX {
             break;
         }
+        if matches!(wanted, Wanted::PendingAfter(_)) {
+            // As in Redis, reading a history ends `CLAIM` for the streams after it too.
+            reading.min_idle = None;
+        }
         let reader = Reader {
+            format,
             group,
             consumer,
             reading: &reading,
@@ -262,6 +348,7 @@ fn xreadgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
 
 /// A consumer that reads.
 struct Reader<'a> {
+    format: Format,
     group: &'a [u8],
     consumer: &'a [u8],
     reading: &'a Reading<'a>,
@@ -269,7 +356,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Delivers what is new in a stream; none if nothing is.
+    /// Delivers what can be claimed and what is new in a stream; none if there is neither.
     fn deliver(
         &self,
         keyspace: &mut Keyspace,
@@ -280,27 +367,49 @@ impl Reader<'_> {
             return Ok(None);
         };
         let counters = stream.counters();
-        let last_id = stream
-            .group(self.group)
-            .map_or(StreamId::MAX, Group::last_id);
-        let (mut delivered, mut replies) = (Vec::new(), Vec::new());
-        for entry in after(stream, last_id).take(self.reading.count) {
-            delivered.push(entry.id);
-            replies.push(entry_reply(entry).into_owned());
+        let Some(group) = stream.group(self.group) else {
+            return Ok(None);
+        };
+        let (mut claimed, mut delivered, mut replies) = (Vec::new(), Vec::new(), Vec::new());
+        if let Some(min_idle) = self.reading.min_idle {
+            let due = claimable(stream, group);
+            let due = due.take_while(|(pending, _)| idle(pending, stamp) >= min_idle);
+            for (pending, entry) in due.take(self.reading.count) {
+                claimed.push((entry.id, delivered_again(pending.deliveries, self.format)));
+                replies.push(claimed_reply(
+                    entry,
+                    idle(pending, stamp),
+                    pending.deliveries,
+                ));
+            }
         }
-        if delivered.is_empty() {
+        for entry in after(stream, group.last_id()).take(self.reading.count - claimed.len()) {
+            delivered.push(entry.id);
+            replies.push(match self.reading.min_idle {
+                Some(_) => claimed_reply(entry, 0, 0),
+                None => entry_reply(entry).into_owned(),
+            });
+        }
+        if replies.is_empty() && self.format == Format::V1 {
             return Ok(None);
         }
         self.change_group(keyspace, key, |group| {
+            let mut is_active = self.format == Format::V1 || !claimed.is_empty();
+            for (id, deliveries) in claimed {
+                assign(group, self.format, id, self.consumer, stamp, deliveries);
+            }
             for id in delivered {
-                group.read(id, counters, base::Format::V1);
+                group.read(id, counters, self.format);
                 if !self.reading.is_acknowledged {
-                    group.assign(id, self.consumer, stamp, 1);
+                    assign(group, self.format, id, self.consumer, stamp, 1);
+                    is_active = true;
                 }
             }
-            group.set_active(self.consumer, Some(stamp));
+            if is_active {
+                group.set_active(self.consumer, Some(stamp));
+            }
         })?;
-        Ok(Some(replies))
+        Ok(Some(replies).filter(|replies| !replies.is_empty()))
     }
 
     /// Delivers once more what is pending at the consumer after an id. What was deleted meanwhile is told without
@@ -322,7 +431,7 @@ impl Reader<'_> {
                 let entry = stream.get(id);
                 if entry.is_some() {
                     let before = group.pending(id).map_or(0, |pending| pending.deliveries);
-                    delivered.push((id, before.saturating_add(1)));
+                    delivered.push((id, delivered_again(before, self.format)));
                 }
                 replies.push(entry.map_or_else(
                     || Reply::Array(vec![ids::reply(id), Reply::NullArray]),
@@ -332,7 +441,7 @@ impl Reader<'_> {
         }
         self.change_group(keyspace, key, |group| {
             for (id, deliveries) in delivered {
-                group.assign(id, self.consumer, stamp, deliveries);
+                assign(group, self.format, id, self.consumer, stamp, deliveries);
             }
         })?;
         Ok(replies)
@@ -346,7 +455,7 @@ impl Reader<'_> {
         change: impl FnOnce(&mut Group),
     ) -> Result<(), Reply<'static>> {
         let WriteContext { db, stamp, .. } = self.context;
-        let made = keyspace.change_stream(db, key, Absent::Leave, |stream| {
+        let made = keyspace.change_stream_metadata(db, key, |stream| {
             stream.change_group(self.group, |group| {
                 let made = group.see_consumer(self.consumer, stamp);
                 change(group);

@@ -4,10 +4,19 @@ use base::{Db, Timestamp};
 use keyspace::Keyspace;
 
 use super::blocking;
-use crate::{Reply, WriteContext, apply, by_name};
+use crate::{Command, Reply, WriteContext, apply, by_name, replayed};
 
 /// Runs a call at that moment, in ms.
 fn run(keyspace: &mut Keyspace, now: u64, call: &str) -> String {
+    run_as(keyspace, now, call, |command| command)
+}
+
+fn run_as(
+    keyspace: &mut Keyspace,
+    now: u64,
+    call: &str,
+    variant: fn(&'static Command) -> &'static Command,
+) -> String {
     let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
     let stamp = Timestamp::from_millis(now);
     keyspace.set_stamp(stamp);
@@ -17,7 +26,7 @@ fn run(keyspace: &mut Keyspace, now: u64, call: &str) -> String {
         seed: 0,
     };
     let command = by_name(args[0]).expect("the command is known");
-    show(&apply(keyspace, command, &args, context).reply)
+    show(&apply(keyspace, variant(command), &args, context).reply)
 }
 
 fn show(reply: &Reply<'_>) -> String {
@@ -95,7 +104,7 @@ fn consumers_tell_when_they_were_heard_of() {
     let full = run(&mut keyspace, 6_000, "xinfo stream s full");
     assert!(
         full.ends_with(
-            "pel-count:2 pending:[[1-0 ada 5000 2] [2-0 bob 3000 1]] \
+            "pel-count:2 nacked-count:0 pending:[[1-0 ada 5000 2] [2-0 bob 3000 1]] \
              consumers:[[name:ada seen-time:5000 active-time:1000 pel-count:1 pending:[[1-0 5000 2]]] \
              [name:bob seen-time:3000 active-time:3000 pel-count:1 pending:[[2-0 3000 1]]] \
              [name:eve seen-time:700 active-time:-1 pel-count:0 pending:[]]]]]]"
@@ -128,4 +137,59 @@ fn who_waits_is_run_only_when_it_finds_something() {
             }
         }
     }
+}
+
+#[test]
+fn idempotent_ids_expire_by_the_stamp() {
+    let mut keyspace = Keyspace::new(1);
+    let setting = ("stream-idmp-duration", Some(&b"2"[..]));
+    keyspace.change_settings(&[setting]).unwrap();
+    let mut run = |now, call: &str| run(&mut keyspace, now, call);
+    assert_eq!(run(1_000, "xadd s idmp p a * n 1"), "1000-0");
+    assert_eq!(run(2_000, "xadd s idmp q a * n 1"), "2000-0");
+    assert_eq!(run(2_999, "xadd s idmp p a * n 1"), "1000-0");
+    let info = run(3_000, "xinfo stream s");
+    let expected = "idmp-duration:2 idmp-maxsize:100 pids-tracked:1 iids-tracked:1 iids-added:2 iids-duplicates:1";
+    assert!(info.contains(expected), "{info}");
+    assert_eq!(run(3_000, "xadd s idmp p a * n 1"), "3000-0");
+    assert_eq!(run(4_999, "xadd s idmp p a * n 1"), "3000-0");
+    run(5_000, "xadd s * n 1");
+    let stream = keyspace.stream(Db::default(), b"s", Timestamp::ZERO);
+    let left = stream.unwrap().unwrap().producers(Timestamp::ZERO).count();
+    assert_eq!(left, 0, "any XADD frees expired records");
+}
+
+#[test]
+fn claim_reports_idle_times_and_earlier_deliveries() {
+    let mut keyspace = delivered();
+    let mut run = |now, call: &str| run(&mut keyspace, now, call);
+    let claim = "xreadgroup group g eve claim 2000 streams s >";
+    assert_eq!(
+        run(4_000, claim),
+        "[s:[[1-0 [n 1] 3000 1] [3-0 [n 3] 0 0]]]"
+    );
+    assert_eq!(run(4_999, claim), "NullArray");
+    let consumers = run(4_999, "xinfo consumers s g");
+    assert!(consumers.ends_with("[name:eve pending:2 idle:0 inactive:999]]"));
+    assert_eq!(run(5_000, claim), "[s:[[2-0 [n 2] 2000 1]]]");
+}
+
+#[test]
+fn a_primary_decides_what_is_a_duplicate() {
+    let mut keyspace = Keyspace::new(1);
+    let mut replay = |call: &str| run_as(&mut keyspace, 50, call, replayed);
+    assert_eq!(replay("xadd s idmp p a 1-0 n 1"), "1-0");
+    assert_eq!(replay("xadd s idmp p a 2-0 n 2"), "2-0");
+    assert_eq!(replay("xadd s idmp p a * n 3"), "2-0");
+    assert_eq!(replay("xadd s idmp p expired * n 4"), "Null");
+    assert_eq!(
+        replay("xadd s maxlen = 1 limit 1 idmpauto p 5-0 n 5"),
+        "5-0"
+    );
+    assert_eq!(replay("xgroup create s g 0 entriesread 9"), "Ok");
+    assert_eq!(run(&mut keyspace, 50, "xadd s idmpauto p * n 5"), "5-0");
+    let info = run(&mut keyspace, 50, "xinfo stream s full");
+    let expected = "iids-tracked:2 iids-added:3 iids-duplicates:3 entries:[[5-0 [n 5]]] \
+                    groups:[[name:g last-delivered-id:0-0 entries-read:9 ";
+    assert!(info.contains(expected), "{info}");
 }

@@ -51,6 +51,10 @@ impl RandomCalls {
                 break spec;
             }
         };
+        // XIDMPRECORD of an old id would race with the expiry of its record in Redis.
+        if spec.name == "xidmprecord" || spec.group == "stream" && self.random.one_in(2) {
+            return self.stream_call(wanted);
+        }
         let mut args = vec![self.any_case(spec.name)];
         if spec.group == "hash" && spec.syntax.contains("FIELDS") {
             args.extend(self.hash_field_arguments(spec.name));
@@ -126,6 +130,11 @@ impl RandomCalls {
             }
             match &argument.kind {
                 ArgumentKind::Key(_) => args.push(self.key_of(call.group)),
+                ArgumentKind::Integer if argument.name == "numids" => {
+                    let ids = self.random.below(4);
+                    call.ids = Some(ids);
+                    args.push(ids.to_string().into_bytes());
+                }
                 ArgumentKind::Integer if argument.name == "numkeys" => {
                     let keys = self.random.below(4);
                     call.keys = Some(keys);

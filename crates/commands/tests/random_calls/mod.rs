@@ -3,6 +3,7 @@
 
 mod generated;
 mod hash_fields;
+mod streams;
 
 /// Picks the parts of calls.
 #[derive(Clone, Debug)]

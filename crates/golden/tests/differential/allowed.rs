@@ -21,6 +21,7 @@ fn alike(call: &Call, ours: &Value, redis: &Value) -> bool {
         b"HTTL" | b"HEXPIRETIME" => each_near(ours, redis, 2),
         b"HPTTL" | b"HPEXPIRETIME" => each_near(ours, redis, 5000),
         b"XPENDING" | b"XINFO" => without_times(ours.clone()) == without_times(redis.clone()),
+        b"XREADGROUP" => without_idle_times(ours.clone()) == without_idle_times(redis.clone()),
         // What is picked is left to chance, how much is not.
         b"RANDOMKEY" | b"SRANDMEMBER" | b"HRANDFIELD" | b"ZRANDMEMBER" => {
             shape(ours) == shape(redis)
@@ -166,7 +167,10 @@ pub(crate) fn definite(mut call: Call) -> Option<Call> {
     let name = call[0].to_ascii_uppercase();
     match name.as_slice() {
         // The clock's id would be another one.
-        b"XADD" => {
+        b"XADD"
+            if !(has_future_ids(call.get(1))
+                && call.get(2).is_some_and(|arg| is(arg, "NOMKSTREAM"))) =>
+        {
             if let Some(id) = call.iter_mut().find(|arg| *arg == b"*") {
                 *id = b"7-*".to_vec();
             }
@@ -199,6 +203,11 @@ pub(crate) fn definite(mut call: Call) -> Option<Call> {
         b"SRANDMEMBER" | b"HRANDFIELD" | b"ZRANDMEMBER" => call
             .get(2)
             .is_some_and(|count| count.starts_with(b"-") && count.len() > 6),
+        // The claim order of other streams follows delivery times that were exchanged, and those differ.
+        b"XREADGROUP" => {
+            let key = call.iter().skip_while(|arg| !is(arg, "STREAMS")).nth(1);
+            call.iter().any(|arg| is(arg, "CLAIM")) && !has_future_ids(key)
+        }
         // Its check for overflow overflows with the least numbers.
         b"BITFIELD" => call
             .iter()
@@ -226,6 +235,32 @@ pub(crate) fn definite(mut call: Call) -> Option<Call> {
         .any(|(command, option)| is(&name, command) && call.iter().any(|arg| is(arg, option)));
     let helps = call.get(1).is_some_and(|arg| is(arg, "HELP"));
     (!helps && !left_out && !is_of_valkey).then_some(call)
+}
+
+/// Whether the key is one of `random_calls/streams.rs`.
+fn has_future_ids(key: Option<&Vec<u8>>) -> bool {
+    key.is_some_and(|key| key.starts_with(b"queue:"))
+}
+
+/// A reply to `XREADGROUP CLAIM` in which each idle time only shows whether it exceeds a day.
+fn without_idle_times(value: Value) -> Value {
+    match value {
+        Value::Array(mut values) => {
+            if let [Value::Bulk(_), Value::Array(_), Value::Integer(idle), _] = &mut values[..] {
+                *idle = i64::from(*idle > 86_400_000);
+            }
+            Value::Array(values.into_iter().map(without_idle_times).collect())
+        }
+        Value::Map(pairs) => {
+            let pairs = pairs.into_iter();
+            Value::Map(
+                pairs
+                    .map(|(key, value)| (key, without_idle_times(value)))
+                    .collect(),
+            )
+        }
+        other => other,
+    }
 }
 
 /// Whether a call of SORT answers with the elements as they stand.
@@ -320,11 +355,7 @@ fn without_times(value: Value) -> Value {
 
 /// [`alike`] for the Redis that a format is compared with.
 pub(crate) fn alike_in(format: Format, call: &Call, ours: &Value, redis: &Value) -> bool {
-    alike(call, ours, redis)
-        || match format {
-            Format::V1 => alike_in_7(call, ours, redis),
-            _ => alike_in_8(call, ours, redis),
-        }
+    alike(call, ours, redis) || format == Format::V1 && alike_in_7(call, ours, redis)
 }
 
 /// Redis 7.0 prints scores with 17 digits, and coordinates with 17 decimals.
@@ -355,43 +386,6 @@ fn reprinted(value: &Value, print: fn(f64) -> String) -> Value {
         _ => None,
     };
     changed.unwrap_or_else(|| value.clone())
-}
-
-fn alike_in_8(call: &Call, ours: &Value, redis: &Value) -> bool {
-    let name = called(call)[0].to_ascii_uppercase();
-    let refuses =
-        |reply: &Value, start: &str| matches!(reply, Value::Error(text) if text.starts_with(start));
-    match name.as_slice() {
-        // The error has another text.
-        b"XREAD" | b"XREADGROUP" => {
-            refuses(ours, "ERR Unbalanced") && refuses(redis, "ERR Unbalanced")
-        }
-        // It has fields for idempotent XADD and for XNACK.
-        b"XINFO" => alike(call, ours, &without_new_fields(redis)),
-        _ => false,
-    }
-}
-
-fn without_new_fields(value: &Value) -> Value {
-    let is_new = |name: &Value| {
-        let starts = ["idmp-", "pids-", "iids-", "nacked-"];
-        matches!(name, Value::Bulk(name) if starts.iter().any(|start| name.starts_with(start.as_bytes())))
-    };
-    match value {
-        Value::Array(values) => {
-            let pairs = values.chunks(2).filter(|pair| !is_new(&pair[0]));
-            Value::Array(pairs.flatten().map(without_new_fields).collect())
-        }
-        Value::Map(pairs) => {
-            let pairs = pairs.iter().filter(|(name, _)| !is_new(name));
-            Value::Map(
-                pairs
-                    .map(|(name, value)| (name.clone(), without_new_fields(value)))
-                    .collect(),
-            )
-        }
-        other => other.clone(),
-    }
 }
 
 /// A reply to DUMP, converted as `piccolo import` does: RESTORE refuses RDB versions after that of Redis 7.2. None for

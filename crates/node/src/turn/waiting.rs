@@ -28,11 +28,12 @@ impl Turn {
         let waiting = requests.extract_if(.., |request| request.commands.waits());
         let waiting: Vec<Request> = waiting.collect();
         let (waits, guests) = (&mut self.waits, &self.guests);
+        let now = outside.now().wall;
         outside.read_keyspace(|keyspace| {
             for request in waiting {
                 let ticket = request.ticket;
                 let (guest, has_waited) = (guests.origin(ticket), guests.has_waited(ticket));
-                match waits.enter(request, guest, has_waited, keyspace) {
+                match waits.enter(request, guest, has_waited, keyspace, now) {
                     Some(request) => requests.push(request),
                     None => idle.push((ticket, has_waited)),
                 }
@@ -288,10 +289,11 @@ impl Turn {
             self.waits.tick(clock.now(outside).monotonic);
         }
         if self.waits.has_touched() && !self.is_applying() {
-            let now = clock.now(outside).monotonic;
+            let moment = clock.now(outside);
+            let now = moment.monotonic;
             let waits = &mut self.waits;
             let term = self.shard.as_ref().map_or(0, Shard::term);
-            for origin in outside.read_keyspace(|keyspace| waits.call(keyspace, now)) {
+            for origin in outside.read_keyspace(|keyspace| waits.call(keyspace, moment)) {
                 let Origin { node, id } = origin;
                 let shard = self.config.shard;
                 out.outbox

@@ -14,11 +14,11 @@
 
 mod riding;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Db, NodeId};
+use base::{Db, Moment, NodeId, Timestamp};
 use commands::blocking::{TAKE, Wait};
 use keyspace::{Classes, Keyspace, Kind};
 use shard::{Commands, Origin, Request, Ticket};
@@ -66,6 +66,8 @@ struct Waiter {
     kind: Kind,
     /// In which it reads a stream, if it does.
     group: Option<Arc<[u8]>>,
+    /// The ms after which it claims an idle pending entry, if it does.
+    min_idle: Option<u64>,
     /// Without those that were named twice.
     keys: Vec<Key>,
     place: u64,
@@ -145,6 +147,7 @@ impl Waits {
         guest: Option<Origin>,
         has_waited: bool,
         keyspace: &Keyspace,
+        now: Timestamp,
     ) -> Option<Request> {
         let Request { ticket, commands } = request;
         let (command, db, args) = commands.call();
@@ -154,12 +157,14 @@ impl Waits {
         let mut keys: Vec<Key> = Vec::with_capacity(wait.keys.len());
         let named: BTreeSet<&[u8]> = args[wait.keys.clone()].iter().copied().collect();
         keys.extend(named.into_iter().map(|key| (db, key.to_vec())));
+        let group = wait.group(command, &args).map(Arc::from);
+        let min_idle = group.as_ref().and_then(|_| Wait::min_idle(&args));
         let is_first = !has_waited
-            && found.as_ref().is_some_and(|key| {
+            && (found.as_ref().is_some_and(|key| {
                 let kind = keyspace.entry(db, &key.1).map(|entry| entry.kind());
                 // Another kind is refused at once.
                 kind != Some(wait.kind) || !self.queues.contains_key(key)
-            });
+            }) || group.is_some() && Wait::runs_first(keyspace, db, &args, now));
         let once = is_first.then(|| Commands::at_once(command, db, &args));
         self.last_place += 1;
         let place = self.last_place;
@@ -181,7 +186,6 @@ impl Waits {
             self.undecided.insert(ticket.0);
         }
         let kind = wait.kind;
-        let group = wait.group(command, &args).map(Arc::from);
         if let Some(guest) = guest {
             self.guests.insert(guest, ticket.0);
         }
@@ -190,6 +194,7 @@ impl Waits {
             commands,
             kind,
             group,
+            min_idle,
             keys,
             place,
             state,
@@ -231,7 +236,7 @@ impl Waits {
     }
 
     /// Calls those for whom there is something. Gives those whose nodes are to be asked.
-    pub(super) fn call(&mut self, keyspace: &Keyspace, now: Duration) -> Vec<Origin> {
+    pub(super) fn call(&mut self, keyspace: &Keyspace, now: Moment) -> Vec<Origin> {
         let mut asked = Vec::new();
         let mut touched = std::mem::take(&mut self.touched);
         if touched.len() > 1 {
@@ -254,7 +259,7 @@ impl Waits {
         &mut self,
         key: &Key,
         keyspace: &Keyspace,
-        now: Duration,
+        now: Moment,
         asked: &mut Vec<Origin>,
     ) -> bool {
         let Some(queue) = self.queues.get(key) else {
@@ -269,6 +274,8 @@ impl Waits {
         let mut room = room.filter(|room| *room > 0).unwrap_or(usize::MAX);
         // Of each group that reads the key, and what it was in the beginning.
         let mut rooms_in_groups: BTreeMap<Arc<[u8]>, (usize, usize)> = BTreeMap::new();
+        // Of each group, the idle times of the pending entries that no earlier waiter will claim.
+        let mut idle_in_groups: BTreeMap<Arc<[u8]>, VecDeque<u64>> = BTreeMap::new();
         let mut is_claimed = false;
         for (place, ticket) in queue {
             if room == 0 {
@@ -282,7 +289,8 @@ impl Waits {
             if Some(waiter.kind) != kind && waiter.group.is_none() {
                 continue;
             }
-            let room = match &waiter.group {
+            let mut idle_room;
+            let mut room = match &waiter.group {
                 Some(group) => {
                     let (left, all) =
                         rooms_in_groups.entry(Arc::clone(group)).or_insert_with(|| {
@@ -296,6 +304,17 @@ impl Waits {
                 }
                 None => &mut room,
             };
+            if let (0, Some(group), Some(min_idle)) = (*room, &waiter.group, waiter.min_idle) {
+                let idle = idle_in_groups.entry(Arc::clone(group)).or_insert_with(|| {
+                    let now = now.wall.max(keyspace.stamp());
+                    Wait::idle_in_group(keyspace, key.0, &key.1, group, now, queue.len()).into()
+                });
+                let is_free = waiter.state == State::Idle || waiter.state.counts_at(key);
+                let claims = is_free && idle.front().is_some_and(|idle| *idle >= min_idle);
+                idle.drain(..usize::from(claims));
+                idle_room = usize::from(claims);
+                room = &mut idle_room;
+            }
             if *room == 0 {
                 continue;
             }
@@ -319,7 +338,10 @@ impl Waits {
                     // Who has come just now is there.
                     Some(guest) if !self.undecided.contains(ticket) => {
                         asked.push(guest);
-                        State::Called { key, since: now }
+                        State::Called {
+                            key,
+                            since: now.monotonic,
+                        }
                     }
                     _ => State::Ready { key },
                 };
@@ -454,14 +476,19 @@ impl Waits {
     /// Time has passed. Those whose nodes were called long ago and say nothing stand behind all others from now on, with
     /// all who wait there.
     pub(super) fn tick(&mut self, now: Duration) {
-        if self.kinds.contains_key(&Kind::Stream) && now >= self.next_look {
-            self.next_look = now + LOOK_EVERY;
-            let readers = self.by_ticket.values();
-            let in_group = |waiter: &&Waiter| waiter.group.is_some();
-            // That a stream has expired, or was written over or flushed, touches nothing.
-            let keys = readers.filter(in_group).flat_map(|waiter| &waiter.keys);
-            self.touched.extend(keys.cloned());
-            self.touches += 1;
+        if self.kinds.contains_key(&Kind::Stream) {
+            let looks_at_all = now >= self.next_look;
+            if looks_at_all {
+                self.next_look = now + LOOK_EVERY;
+            }
+            // Nothing is touched when a stream expires or is overwritten or flushed, or when a pending entry becomes idle
+            // or is released.
+            let readers = self.by_ticket.values().filter(|waiter| {
+                waiter.min_idle.is_some() || looks_at_all && waiter.group.is_some()
+            });
+            let keys: Vec<Key> = readers.flat_map(|waiter| &waiter.keys).cloned().collect();
+            self.touches += u64::from(looks_at_all || !keys.is_empty());
+            self.touched.extend(keys);
         }
         let is_late = |waiter: &Waiter| match waiter.state {
             State::Called { since, .. } => now.saturating_sub(since) >= CALL_PATIENCE,

@@ -266,6 +266,10 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("slowlog-max-len", "128", COUNT)
         .says("Maximum number of slow log entries on each node."),
     setting("stop-writes-on-bgsave-error", "yes", Form::YesNo).idle(LOG),
+    setting("stream-idmp-duration", "100", Form::Number(1, 86_400))
+        .says("Seconds for which a new stream remembers an idempotent ID of `XADD IDMP`; `XCFGSET` changes it for one stream."),
+    setting("stream-idmp-maxsize", "100", Form::Number(1, 10_000))
+        .says("Number of idempotent IDs that a new stream remembers for each producer."),
     setting("stream-node-max-bytes", "4096", SIZE)
         .says("Maximum size in bytes of a stream node; `XTRIM ~` removes whole nodes."),
     setting("stream-node-max-entries", "100", COUNT)

@@ -272,8 +272,19 @@ impl Group {
     /// The pending entries in claim order: released ones in the order of their release, then the others from the
     /// longest idle on.
     pub fn pending_by_age(&self) -> impl Iterator<Item = &Pending> {
+        self.pending_by_age_from(StreamId::MIN)
+    }
+
+    /// The same without the entries before an id, which are skipped quickly.
+    pub fn pending_by_age_from(&self, from: StreamId) -> impl Iterator<Item = &Pending> {
         let keys = self.claim_order.range(0..self.claim_order.len());
+        let keys = keys.filter(move |key| key.id >= from);
         keys.map(|key| self.pending(key.id).expect("both trees have it"))
+    }
+
+    /// How many pending entries come before an id.
+    pub fn pending_before(&self, id: StreamId) -> usize {
+        self.pending_rank(id).unwrap_or_else(|rank| rank)
     }
 
     /// How many pending entries are released.

@@ -87,3 +87,31 @@ fn a_node_that_hangs_costs_the_others_one_wait() {
     world.pass(3 * HEARTBEAT);
     assert!(world.answer(behind).is_some());
 }
+
+#[test]
+fn a_reader_that_claims_is_woken_when_an_entry_becomes_idle_or_is_released() {
+    let (mut world, leader) = World::led(3, 3);
+    let follower = world.follower();
+    let ask = |world: &mut World, at, call: &str| {
+        world.ask_and_settle(at, &call.split(' ').collect::<Vec<_>>())
+    };
+    ask(&mut world, leader, "xgroup create s g $ mkstream");
+    ask(&mut world, leader, "xadd s 1 f v");
+    ask(&mut world, leader, "xreadgroup group g first streams s >");
+    let readers = [(leader, 60_000), (follower, 450), (leader, 450)].map(|(at, idle)| {
+        let call = format!("xreadgroup group g c{at}-{idle} claim {idle} block 0 streams s >");
+        ask(&mut world, at, &call)
+    });
+    let call = format!("xgroup createconsumer s g c{follower}-450");
+    let known = ask(&mut world, leader, &call);
+    assert_eq!(world.replies(known), [Reply::Integer(0)], "waiting made it");
+    world.pass(3 * HEARTBEAT);
+    assert_eq!(reads_for(&world, &readers), 0);
+    world.pass(3 * HEARTBEAT);
+    assert_eq!(reads_for(&world, &readers), 1);
+    assert!(matches!(world.replies(readers[1]), [Reply::ByKey(_)]));
+    ask(&mut world, leader, "xnack s g fail ids 1 1");
+    world.pass(2 * HEARTBEAT);
+    assert!(matches!(world.replies(readers[0]), [Reply::ByKey(_)]));
+    assert!(world.answer(readers[2]).is_none());
+}
