@@ -1,8 +1,6 @@
 """SWAPDB on real nodes: several shards, transactions, blocked clients and client-side caches."""
 
-import pytest
-
-from support.resp import ReplyError, command
+from support.resp import command
 from support.waiting import wait_until
 
 
@@ -28,8 +26,7 @@ def test_a_swap_serves_blocked_clients_and_ends_group_reads(node):
         wait_until(lambda: client.info("clients")["blocked_clients"] == 2, "both clients are blocked")
         client.swapdb(0, 1)
         assert popper.reply() == [b"jobs", b"job"]
-        with pytest.raises(ReplyError, match=r"UNBLOCKED|NOGROUP"):
-            reader.reply()
+        assert str(reader.reply()).startswith(("UNBLOCKED", "NOGROUP"))
 
 
 def test_a_swap_in_a_transaction_aborts_watchers_and_flushes_caches(node):

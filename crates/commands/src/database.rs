@@ -137,3 +137,21 @@ fn refuse_swapdb<'k>(
          use MOVE or COPY",
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use base::{Db, Format};
+
+    use crate::table::by_name_in;
+    use crate::{CommandId, log};
+
+    #[test]
+    fn the_swapdb_of_format_1_keeps_its_id_and_stays_a_read() {
+        let old = by_name_in(Format::V1, b"swapdb").expect("format 1 has the name");
+        assert_eq!((old.id, old.handler.is_write()), (CommandId(48), false));
+        let mut queued = Vec::new();
+        log::encode(&mut queued, old.id, Db::default(), &[b"0", b"1"]);
+        let decoded = log::decode_listed(&mut &queued[..], &mut Vec::new());
+        assert_eq!(decoded.expect("a transaction may hold it").0.id, old.id);
+    }
+}

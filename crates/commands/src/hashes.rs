@@ -4,7 +4,7 @@ pub(crate) mod expiry;
 mod options;
 
 use base::Rng;
-use keyspace::{Absent, Class, Element, Expiry, Hash, Keyspace};
+use keyspace::{Absent, Element, Expiry, Hash, Keyspace};
 
 use crate::argument::{Outcome, integer, owned};
 use crate::chance::Picks;
@@ -264,6 +264,19 @@ fn whole_hash<'k>(
     Ok(hash)
 }
 
+/// Reports an event for the fields of all these pairs.
+fn notice_pairs(
+    keyspace: &mut Keyspace,
+    event: &'static str,
+    key: &[u8],
+    pairs: &[[&[u8]; 2]],
+    context: WriteContext,
+) {
+    let mut fields = keyspace.field_names();
+    pairs.iter().for_each(|[field, _]| fields.push(field));
+    keyspace.notice_fields(event, context.db, key, fields);
+}
+
 /// Sets all pairs that follow the key; how many fields are new.
 fn set_all(
     keyspace: &mut Keyspace,
@@ -280,7 +293,7 @@ fn set_all(
         let new = |&&[field, value]: &&[&[u8]; 2]| hash.set(field, value);
         pairs.iter().filter(new).count()
     })?;
-    keyspace.notice(Class::Hash, "hset", context.db, args[1]);
+    notice_pairs(keyspace, "hset", args[1], pairs, context);
     Ok(new.expect("an absent hash is made"))
 }
 
@@ -314,7 +327,7 @@ fn set_one(
     keyspace.change_hash(context.db, args[1], Absent::Make, |hash| {
         hash.set_with_expiry(args[2], value, Expiry::Keep);
     })?;
-    keyspace.notice(Class::Hash, event, context.db, args[1]);
+    notice_pairs(keyspace, event, args[1], &[[args[2], value]], context);
     Ok(())
 }
 
@@ -390,11 +403,15 @@ fn hdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     if !args[2..].iter().any(is_there) {
         return Ok(Reply::ZERO);
     }
-    let removed = keyspace.change_hash(context.db, args[1], Absent::Leave, |hash| {
-        args[2..].iter().filter(|field| hash.remove(field)).count()
+    let mut removed = keyspace.field_names();
+    keyspace.change_hash(context.db, args[1], Absent::Leave, |hash| {
+        let fields = args[2..].iter().filter(|field| hash.remove(field));
+        fields.for_each(|field| removed.push(field));
     })?;
-    keyspace.notice_change(Class::Hash, "hdel", context.db, args[1]);
-    Ok(removed.unwrap_or(0).into())
+    let count = removed.count();
+    keyspace.notice_fields("hdel", context.db, args[1], removed);
+    keyspace.notice_if_gone(context.db, args[1]);
+    Ok(count.into())
 }
 
 fn hincrby(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {

@@ -41,6 +41,8 @@ pub enum Class {
     Published = 1 << 11,
     /// `n`: there is a key that was not there.
     New = 1 << 12,
+    /// An event of a hash once more, with the names of its fields, for the subkey channels `S`, `T`, `I` and `V`.
+    Fields = 1 << 13,
 }
 
 /// The event of a notice that any key may have changed, as the data is another.
@@ -65,7 +67,7 @@ impl Classes {
     /// All that changes keys.
     pub const EVERY: Classes = Classes(0x3ff);
 
-    const KNOWN: u16 = 0x1fff;
+    const KNOWN: u16 = 0x3fff;
 
     /// The set in numbers: the sum of its classes'.
     pub const fn bits(self) -> u16 {
@@ -116,7 +118,7 @@ pub struct Notice {
     pub db: Db,
     /// The key, or the channel of a message.
     pub key: Vec<u8>,
-    /// The text of a message, or the arguments of a call as [`called_args`] reads them; empty otherwise.
+    /// The text of a message, or the arguments of a call or the names of fields as [`called_args`] reads them; empty otherwise.
     pub text: Vec<u8>,
 }
 
@@ -129,6 +131,48 @@ pub fn called_args(mut text: &[u8]) -> Vec<&[u8]> {
         Some(arg)
     });
     args.collect()
+}
+
+fn push_arg(text: &mut Vec<u8>, arg: &[u8]) {
+    let length = u32::try_from(arg.len()).expect("no argument is as long as 4 GiB");
+    text.extend_from_slice(&length.to_le_bytes());
+    text.extend_from_slice(arg);
+}
+
+/// The hash fields that one event is about. They are only counted unless [`Class::Fields`] is wanted.
+#[derive(Default)]
+pub struct FieldNames {
+    count: usize,
+    text: Option<Vec<u8>>,
+}
+
+impl FieldNames {
+    /// Adds a field.
+    #[inline]
+    pub fn push(&mut self, field: &[u8]) {
+        self.count += 1;
+        // An event of more than this is dropped anyway.
+        if let Some(text) = self
+            .text
+            .as_mut()
+            .filter(|text| text.len() <= EVENT_BYTES_MAX)
+        {
+            push_arg(text, field);
+        }
+    }
+
+    /// Adds `count` fields, which `visit` lists only if their names are wanted.
+    pub(crate) fn push_all(&mut self, count: usize, visit: impl FnOnce(&mut FieldNames)) {
+        match self.text {
+            Some(_) => visit(self),
+            None => self.count += count,
+        }
+    }
+
+    /// How many fields were added.
+    pub fn count(&self) -> usize {
+        self.count
+    }
 }
 
 /// See the module.
@@ -200,9 +244,29 @@ impl Keyspace {
             return;
         }
         self.notice(class, event, db, key);
+        self.notice_if_gone(db, key);
+    }
+
+    /// Reports that a key is gone if nothing is left of its value.
+    #[inline]
+    pub fn notice_if_gone(&mut self, db: Db, key: &[u8]) {
         if self.notices.noted.contains(Class::Generic) && self.entry(db, key).is_none() {
             self.notice(Class::Generic, "del", db, key);
         }
+    }
+
+    /// An empty list for [`Keyspace::notice_fields`].
+    #[inline]
+    pub fn field_names(&self) -> FieldNames {
+        self.notices.field_names()
+    }
+
+    /// Something has happened to these fields of a hash. Whoever may have removed the last one calls
+    /// [`Keyspace::notice_if_gone`] next.
+    #[inline]
+    pub fn notice_fields(&mut self, event: &'static str, db: Db, key: &[u8], fields: FieldNames) {
+        self.notice(Class::Hash, event, db, key);
+        self.notices.name_fields(event, db, key, fields);
     }
 
     /// Whether somebody wants to hear what scripts call.
@@ -215,9 +279,7 @@ impl Keyspace {
     pub fn notice_call(&mut self, db: Db, args: &[&[u8]]) {
         let mut text = Vec::new();
         for arg in args {
-            let length = u32::try_from(arg.len()).expect("no argument is as long as 4 GiB");
-            text.extend_from_slice(&length.to_le_bytes());
-            text.extend_from_slice(arg);
+            push_arg(&mut text, arg);
         }
         self.notices.gathered.push(Notice {
             class: Class::Called,
@@ -273,13 +335,30 @@ impl Notices {
         }
     }
 
-    /// That many expired fields of a hash are removed.
     #[inline]
-    pub(crate) fn fields_expired(&mut self, db: Db, key: &[u8], count: usize) {
-        self.expired_fields += count as u64;
-        if count > 0 && self.wanted.contains(Class::Hash) {
+    pub(crate) fn field_names(&self) -> FieldNames {
+        let text = self.wanted.contains(Class::Fields).then(Vec::new);
+        FieldNames { count: 0, text }
+    }
+
+    #[inline]
+    fn name_fields(&mut self, event: &'static str, db: Db, key: &[u8], fields: FieldNames) {
+        if let Some(text) = fields.text {
+            self.gather_with(Class::Fields, event, db, key, text);
+        }
+    }
+
+    /// These expired fields of a hash, if any, are removed.
+    #[inline]
+    pub(crate) fn fields_expired(&mut self, db: Db, key: &[u8], fields: FieldNames) {
+        if fields.count == 0 {
+            return;
+        }
+        self.expired_fields += fields.count as u64;
+        if self.wanted.contains(Class::Hash) {
             self.gather(Class::Hash, "hexpired", db, key);
         }
+        self.name_fields("hexpired", db, key, fields);
     }
 
     /// A hash is removed with its last expired field.
@@ -307,20 +386,32 @@ impl Notices {
 
     #[cold]
     fn gather(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
+        self.gather_with(class, event, db, key, Vec::new());
+    }
+
+    #[cold]
+    fn gather_with(
+        &mut self,
+        class: Class,
+        event: &'static str,
+        db: Db,
+        key: &[u8],
+        text: Vec<u8>,
+    ) {
         if self.event_bytes > EVENT_BYTES_MAX {
             return;
         }
-        self.event_bytes += size_of::<Notice>() + key.len();
-        let (class, event, key) = match self.event_bytes > EVENT_BYTES_MAX {
-            true => (Class::Flushed, ALL_CHANGED, &[][..]),
-            false => (class, event, key),
+        self.event_bytes += size_of::<Notice>() + key.len() + text.len();
+        let (class, event, key, text) = match self.event_bytes > EVENT_BYTES_MAX {
+            true => (Class::Flushed, ALL_CHANGED, &[][..], Vec::new()),
+            false => (class, event, key, text),
         };
         self.gathered.push(Notice {
             class,
             event,
             db,
             key: key.to_vec(),
-            text: Vec::new(),
+            text,
         });
     }
 }

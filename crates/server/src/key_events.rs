@@ -7,7 +7,7 @@ use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use keyspace::{Class, Classes};
+use keyspace::{Class, Classes, called_args};
 use runtime::{Heard, Store};
 
 use crate::pubsub::{Message, PubSub};
@@ -16,8 +16,26 @@ use crate::pubsub::{Message, PubSub};
 const BY_KEY: u32 = 1 << 16;
 /// `E`: published by event.
 const BY_EVENT: u32 = 1 << 17;
+/// `S`: published by key, with the fields of a hash.
+const FIELDS_BY_KEY: u32 = 1 << 24;
+/// `T`: likewise by event.
+const FIELDS_BY_EVENT: u32 = 1 << 25;
+/// `I`: published by key and field.
+const BY_FIELD: u32 = 1 << 26;
+/// `V`: published by event and key, with the fields.
+const FIELDS_BY_BOTH: u32 = 1 << 27;
 
-/// The letters of `notify-keyspace-events`, in the order in which Redis prints them, but for `A`, `K` and `E`. Those of
+/// The letters that choose channels, in the order in which Redis prints them.
+const CHANNELS: [(u8, u32); 6] = [
+    (b'K', BY_KEY),
+    (b'E', BY_EVENT),
+    (b'S', FIELDS_BY_KEY),
+    (b'T', FIELDS_BY_EVENT),
+    (b'I', BY_FIELD),
+    (b'V', FIELDS_BY_BOTH),
+];
+
+/// The letters of `notify-keyspace-events`, in the order in which Redis prints them, but for `A` and the channels. Those of
 /// what is never published here are kept: `d` is of modules, and `m` of reads that find nothing, which leave no entry.
 const LETTERS: [(u8, u32); 12] = [
     (b'g', Class::Generic as u32),
@@ -46,10 +64,11 @@ impl Wanted {
     pub(crate) fn parse(letters: &[u8]) -> Option<Wanted> {
         let flag = |letter: &u8| match letter {
             b'A' => Some(ALL),
-            b'K' => Some(BY_KEY),
-            b'E' => Some(BY_EVENT),
             letter => {
-                let found = LETTERS.iter().find(|(known, _)| known == letter);
+                let found = LETTERS
+                    .iter()
+                    .chain(&CHANNELS)
+                    .find(|(known, _)| known == letter);
                 found.map(|(_, flag)| *flag)
             }
         };
@@ -64,9 +83,14 @@ impl Wanted {
 
     /// What has to be noticed for it; nothing unless it is published on some channel.
     fn classes(self) -> Classes {
-        match self.0 & (BY_KEY | BY_EVENT) {
+        let of_keys = match self.0 & (BY_KEY | BY_EVENT) {
             0 => Classes::default(),
             _ => Classes::of_bits(self.0 as u16),
+        };
+        let of_fields = self.0 & (FIELDS_BY_KEY | FIELDS_BY_EVENT | BY_FIELD | FIELDS_BY_BOTH);
+        match of_fields != 0 && self.has(Class::Hash as u32) {
+            true => of_keys.with(Class::Fields),
+            false => of_keys,
         }
     }
 }
@@ -83,9 +107,9 @@ impl std::fmt::Display for Wanted {
                 write!(f, "{}", char::from(letter))?;
             }
         }
-        for (letter, flag) in [('K', BY_KEY), ('E', BY_EVENT)] {
+        for (letter, flag) in CHANNELS {
             if self.has(flag) {
-                write!(f, "{letter}")?;
+                write!(f, "{}", char::from(letter))?;
             }
         }
         Ok(())
@@ -157,7 +181,7 @@ impl KeyEvents {
 
     fn want(&self, store: &Store) {
         let of_keys = match self.tracked.load(Ordering::Relaxed) {
-            true => Classes::EVERY,
+            true => Classes::EVERY.and(self.wanted().classes()),
             false => self.wanted().classes(),
         };
         store.want_notices(match self.monitored.load(Ordering::Relaxed) {
@@ -195,6 +219,12 @@ impl KeyEvents {
             if !wanted.classes().has_all(heard.class) {
                 continue;
             }
+            if heard.class.contains(Class::Fields) {
+                publish_fields(wanted, heard, |kind, name, text| {
+                    deliver(kind, heard, name, text)
+                });
+                continue;
+            }
             if wanted.has(BY_KEY) {
                 deliver("keyspace", heard, heard.key, heard.event.as_bytes());
             }
@@ -202,6 +232,29 @@ impl KeyEvents {
                 deliver("keyevent", heard, heard.event.as_bytes(), heard.key);
             }
         }
+    }
+}
+
+/// Calls `deliver` with the channel's kind, the rest of its name and the message, for each subkey channel that is wanted.
+fn publish_fields(wanted: Wanted, heard: &Heard<'_>, mut deliver: impl FnMut(&str, &[u8], &[u8])) {
+    let (key, event, fields) = (heard.key, heard.event.as_bytes(), called_args(heard.text));
+    let sized = |name: &[u8]| [format!("{}:", name.len()).as_bytes(), name].concat();
+    let list: Vec<_> = fields.iter().map(|field| sized(field)).collect();
+    let list = list.join(&b',');
+    if wanted.has(FIELDS_BY_KEY) {
+        deliver("subkeyspace", key, &[event, &list].join(&b'|'));
+    }
+    if wanted.has(FIELDS_BY_EVENT) {
+        deliver("subkeyevent", event, &[&sized(key)[..], &list].join(&b'|'));
+    }
+    // A newline in the key would make the channel's name ambiguous.
+    if wanted.has(BY_FIELD) && !key.contains(&b'\n') {
+        for field in fields {
+            deliver("subkeyspaceitem", &[key, field].join(&b'\n'), event);
+        }
+    }
+    if wanted.has(FIELDS_BY_BOTH) {
+        deliver("subkeyspaceevent", &[event, key].join(&b'|'), &list);
     }
 }
 
@@ -219,6 +272,7 @@ mod tests {
             ("KEAmn", "AmnKE"),
             ("Ex", "xE"),
             ("g", "g"),
+            ("VhIKTS", "hKSTIV"),
         ] {
             let wanted = Wanted::parse(letters.as_bytes());
             assert_eq!(
@@ -234,6 +288,8 @@ mod tests {
         let classes = |letters: &str| Wanted::parse(letters.as_bytes()).map(Wanted::classes);
         assert_eq!(classes("g$"), Some(Classes::default()));
         assert_eq!(classes("Kx"), Some(Classes::default().with(Class::Expired)));
+        assert_eq!(classes("gS"), Some(Classes::default()));
+        assert_eq!(classes("hT"), Some(Classes::default().with(Class::Fields)));
         assert_eq!(classes("AE"), Some(Classes::ALL));
         assert_eq!(classes("EnAm"), Some(Classes::ALL.with(Class::New)));
     }

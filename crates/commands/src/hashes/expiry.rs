@@ -1,10 +1,10 @@
 //! Hash field expiry: HEXPIRE, HTTL and their variants, HPERSIST, HGETEX, HSETEX, and HGETDEL.
 
 use base::Timestamp;
-use keyspace::{Absent, Class, Element, Expiry, Hash, Keyspace};
+use keyspace::{Absent, Element, Expiry, Hash, Keyspace};
 
-use super::HASH;
 use super::options::{self, Options, Verb};
+use super::{HASH, notice_pairs};
 use crate::argument::Outcome;
 use crate::lifetime::Unit;
 use crate::reply::TOO_LONG;
@@ -216,6 +216,7 @@ fn change_fields(
         return Ok(Reply::Array(replies));
     }
     work::add(rest.len(), work::INSERT);
+    let mut changed = keyspace.field_names();
     keyspace.change_hash(context.db, key, Absent::Leave, |hash| {
         for field in rest {
             let found = hash.read().get_with_expiry(field);
@@ -223,15 +224,19 @@ fn change_fields(
             work::bytes(found.map_or(0, |(value, _)| value.len()));
             let (reply, changes) = decide(found);
             replies.push(reply);
+            if !changes {
+                continue;
+            }
+            changed.push(field);
             match change {
-                _ if !changes => false,
                 Change::Expire(at) => hash.set_expiry(field, Some(at)),
                 Change::Persist => hash.set_expiry(field, None),
                 Change::Remove => hash.remove(field),
             };
         }
     })?;
-    keyspace.notice_change(Class::Hash, change.event(), context.db, key);
+    keyspace.notice_fields(change.event(), context.db, key, changed);
+    keyspace.notice_if_gone(context.db, key);
     Ok(Reply::Array(replies))
 }
 
@@ -396,10 +401,12 @@ fn hsetex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
             hash.set_with_expiry(field, value, expiry);
         }
     })?;
-    keyspace.notice(Class::Hash, "hset", db, key);
+    notice_pairs(keyspace, "hset", key, pairs, context);
     if let Expiry::At(at) = expiry {
         work::add(pairs.len(), work::INSERT);
-        keyspace.notice_change(Class::Hash, Change::expire_at(at, context).event(), db, key);
+        let event = Change::expire_at(at, context).event();
+        notice_pairs(keyspace, event, key, pairs, context);
+        keyspace.notice_if_gone(db, key);
     }
     Ok(Reply::ONE)
 }

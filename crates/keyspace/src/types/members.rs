@@ -121,7 +121,7 @@ impl Members {
     ///
     /// # Panics
     /// If none has an expiry.
-    pub(crate) fn remove_earliest(&mut self, hasher: Hasher) {
+    pub(crate) fn remove_earliest(&mut self, hasher: Hasher) -> Member {
         let deadline = self.deadlines.get(0).expect("an element has an expiry");
         let (low, high) = deadline.positions().into_inner();
         let (spot, member) = self
@@ -129,7 +129,7 @@ impl Members {
             .range(hasher, low, high)
             .find(|(_, member)| member.expires_at() == Some(deadline.expires_at()))
             .expect("a deadline has its element");
-        self.take(hasher.hash(member.key()), spot);
+        self.take(hasher.hash(member.key()), spot)
     }
 
     /// The same elements, which may have expiries from now on.

@@ -315,6 +315,13 @@ impl Configure {
             Known::Cluster(setting) => {
                 if value != HIDDEN.as_bytes() || known.value(shared) != HIDDEN {
                     let text = setting.read(value)?;
+                    // A format 1 node would take the whole value for invalid, and publish nothing.
+                    if setting.name == "notify-keyspace-events"
+                        && text.contains(['S', 'T', 'I', 'V'])
+                        && shared.store().format() == Format::V1
+                    {
+                        return Err("subkey channels are not available while the cluster uses format 1; upgrade all nodes first".into());
+                    }
                     if setting.name == "requirepass" {
                         self.cluster.push(shared.users.with_password(&text));
                     }

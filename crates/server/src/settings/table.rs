@@ -194,7 +194,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         .idle(REPLICAS),
     setting("no-appendfsync-on-rewrite", "no", Form::YesNo).idle(LOG),
     setting("notify-keyspace-events", "", Form::Events)
-        .says("Which keyspace events are published, as Redis's class letters; `m` (key misses) is accepted but publishes nothing."),
+        .says("Which keyspace events are published, as Redis's class letters; `m` (key misses) is accepted but publishes nothing. `S`, `T`, `I` and `V` add the subkey channels, which name the fields of a hash."),
     setting("oom-score-adj", "no", Form::Word(&["no", "yes", "relative", "absolute"])).idle(PROCESS),
     setting("oom-score-adj-values", "0 200 800", Form::Text).idle(PROCESS),
     setting(

@@ -7,9 +7,10 @@ use base::{Db, Timestamp};
 
 use super::{Form, Hash, HashMut, triples};
 use crate::keyspace::Keyspace;
-use crate::notices::Notices;
+use crate::notices::{FieldNames, Notices};
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Place;
+use crate::tables::places::Placed;
 use crate::tables::table::Spot;
 use crate::types::collection::ValueMut;
 
@@ -37,6 +38,17 @@ impl Entry<'_> {
         };
         last.is_some_and(|at| at <= now)
     }
+
+    /// Adds the fields of a hash that has only expired ones.
+    pub(super) fn list_fields(&self, names: &mut FieldNames) {
+        let form = Form::of(*self);
+        names.push_all(form.len(), |names| match form {
+            Form::Pairs(_) => unreachable!("these fields do not expire"),
+            Form::Triples(packed) => triples::iter(packed)
+                .for_each(|triple| triple.pair.0.with_bytes(|field| names.push(field))),
+            Form::Table(members) => members.iter().for_each(|member| names.push(member.key())),
+        });
+    }
 }
 
 impl Notices {
@@ -45,7 +57,9 @@ impl Notices {
         if entry.expires_at().is_some_and(|at| at <= stamp) {
             self.expired(db, entry.key());
         } else {
-            self.fields_expired(db, entry.key(), Form::of(entry).len());
+            let mut fields = self.field_names();
+            entry.list_fields(&mut fields);
+            self.fields_expired(db, entry.key(), fields);
             self.emptied(db, entry.key());
         }
     }
@@ -108,12 +122,14 @@ impl Keyspace {
                 continue;
             }
             let version = Some(self.versions.draw(db));
-            let sweep = |hash: &mut HashMut<'_>| hash.sweep(limit - removed);
-            let count = self.rewrite_hash(db, place, spot, version, sweep);
+            let fields = self.rewrite_hash(db, place, spot, version, |hash| {
+                hash.sweep(limit - removed);
+                std::mem::take(&mut hash.expired)
+            });
+            removed += fields.count();
             let item = self.databases[usize::from(db.number())].item(place, spot);
             self.notices
-                .fields_expired(db, item.occupied().key(), count);
-            removed += count;
+                .fields_expired(db, item.occupied().key(), fields);
         }
         removed
     }
@@ -134,12 +150,13 @@ impl Keyspace {
         change: impl FnOnce(&mut HashMut<'_>) -> R,
     ) -> R {
         let (limits, hasher, stamp) = (self.limits, self.hasher, self.stamp);
+        let expired = self.field_names();
         self.rewrite(db, place, spot, |item| {
             if let Some(version) = version {
                 item.set_version(version);
             }
             let value = ValueMut::new(item, &limits, hasher);
-            change(&mut HashMut::new(value, stamp))
+            change(&mut HashMut::new(value, stamp, expired))
         })
     }
 }

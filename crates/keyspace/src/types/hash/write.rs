@@ -4,7 +4,9 @@ use base::{Db, Format, Timestamp};
 
 use super::{Form, Hash, triples};
 use crate::keyspace::Keyspace;
+use crate::notices::FieldNames;
 use crate::tables::deadlines::FIELD_EXPIRY_MAX;
+use crate::tables::places::Placed;
 use crate::types::collection::{Absent, ValueMut};
 use crate::types::limits::Limits;
 use crate::types::members::Members;
@@ -21,19 +23,19 @@ pub struct HashMut<'a> {
     stamp: Timestamp,
     /// Fields with equal expiries keep the order in which they are set. Commands put the newest first, as Redis does.
     is_loading: bool,
-    /// How many expired fields were removed.
-    expired: usize,
+    /// The expired fields that were removed.
+    pub(super) expired: FieldNames,
     /// How many expiries were set.
     scheduled: usize,
 }
 
 impl<'a> HashMut<'a> {
-    pub(super) fn new(value: ValueMut<'a>, stamp: Timestamp) -> HashMut<'a> {
+    pub(super) fn new(value: ValueMut<'a>, stamp: Timestamp, expired: FieldNames) -> HashMut<'a> {
         HashMut {
             value,
             stamp,
             is_loading: false,
-            expired: 0,
+            expired,
             scheduled: 0,
         }
     }
@@ -82,7 +84,7 @@ impl<'a> HashMut<'a> {
         let old = match self.value.object_mut() {
             Some(Object::Members(members)) => {
                 let old = members.set(hasher, field, value, |old| expiry.applied_to(old, stamp));
-                return !self.was_live(old);
+                return !self.was_live(field, old);
             }
             _ if has_triples => self.set_triple(field, value, expiry),
             _ => self.set_pair(field, value).then_some(None),
@@ -90,7 +92,7 @@ impl<'a> HashMut<'a> {
         if old.is_none() && self.read().form.len() > most_packed(self.value.limits) {
             self.unpack();
         }
-        !self.was_live(old)
+        !self.was_live(field, old)
     }
 
     /// Sets or clears the expiry of a field, as [`HashMut::set_with_expiry`] would; false when the field is absent.
@@ -122,7 +124,7 @@ impl<'a> HashMut<'a> {
         let hasher = self.value.hasher;
         if let Some(Object::Members(members)) = self.value.object_mut() {
             let old = members.remove(hasher, field);
-            return self.was_live(old.map(|member| member.expires_at()));
+            return self.was_live(field, old.map(|member| member.expires_at()));
         }
         let packed = self.value.packed();
         let (range, elements, expires_at) = if self.value.entry().may_have_field_expiry() {
@@ -137,28 +139,32 @@ impl<'a> HashMut<'a> {
             (at..packed.after(packed.after(at)), 2, None)
         };
         self.value.edit(range, elements, &[], 0);
-        self.was_live(Some(expires_at))
+        self.was_live(field, Some(expires_at))
     }
 
-    /// Removes at most `limit` expired fields, the earliest first; how many.
-    pub(super) fn sweep(&mut self, limit: usize) -> usize {
+    /// Removes at most `limit` expired fields, the earliest first.
+    pub(super) fn sweep(&mut self, limit: usize) {
         let count = self.read().expired_len().min(limit);
         let hasher = self.value.hasher;
         if let Some(Object::Members(members)) = self.value.object_mut() {
-            (0..count).for_each(|_| members.remove_earliest(hasher));
+            (0..count).for_each(|_| self.expired.push(members.remove_earliest(hasher).key()));
         } else if count > 0 {
             let packed = self.value.packed();
-            let last = triples::iter(packed).nth(count - 1);
-            let range = packed.start()..last.expect("they were counted").range.end;
+            let mut range = packed.start()..packed.start();
+            for triple in triples::iter(packed).take(count) {
+                triple.pair.0.with_bytes(|field| self.expired.push(field));
+                range.end = triple.range.end;
+            }
             self.value.edit(range, count * 3, &[], 0);
         }
-        count
     }
 
     /// Whether a field that was replaced or removed, given by its expiry, was there for readers.
-    fn was_live(&mut self, old: Option<Option<Timestamp>>) -> bool {
+    fn was_live(&mut self, field: &[u8], old: Option<Option<Timestamp>>) -> bool {
         let has_expired = old.flatten().is_some_and(|at| at <= self.stamp);
-        self.expired += usize::from(has_expired);
+        if has_expired {
+            self.expired.push(field);
+        }
         old.is_some() && !has_expired
     }
 
@@ -284,20 +290,21 @@ impl Keyspace {
         change: impl FnOnce(&mut HashMut<'_>) -> R,
     ) -> Result<Option<R>, WrongKind> {
         let stamp = self.stamp;
-        let (mut expired, mut scheduled, mut stranded) = (0, 0, 0);
+        let (mut expired, mut scheduled, mut is_stranded) = (self.field_names(), 0, false);
         let result = self.change_collection(db, key, Kind::Hash, absent, |value| {
-            let mut hash = HashMut::new(value, stamp);
+            let mut hash = HashMut::new(value, stamp, std::mem::take(&mut expired));
             let result = change(&mut hash);
-            (expired, scheduled) = (hash.expired, hash.scheduled);
-            if !hash.value.entry().is_live(stamp) {
-                stranded = hash.read().expired_len();
+            is_stranded = !hash.value.entry().is_live(stamp);
+            if is_stranded {
+                hash.value.entry().list_fields(&mut hash.expired);
             }
+            (expired, scheduled) = (hash.expired, hash.scheduled);
             result
         })?;
         self.scheduled_fields += scheduled;
-        self.notices.fields_expired(db, key, expired + stranded);
+        self.notices.fields_expired(db, key, expired);
         // Only expired fields are left. The caller reports the key's removal, so the sweep must not find it.
-        if stranded > 0 {
+        if is_stranded {
             let place = self.place(key);
             let spot = self.database(db).find(self.hasher, place, key);
             self.discard(db, place, spot.expect("the hash was changed just now"));
@@ -319,7 +326,7 @@ impl Keyspace {
     ) -> Result<(), E> {
         let (stamp, mut scheduled) = (self.stamp, 0);
         self.put_collection(db, key, Kind::Hash, expires_at, |value| {
-            let mut hash = HashMut::new(value, stamp);
+            let mut hash = HashMut::new(value, stamp, FieldNames::default());
             hash.is_loading = true;
             build(&mut hash)?;
             scheduled = hash.scheduled;
