@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
-use clap::Args;
+use clap::{Args, ValueEnum};
+use rdb::Flavor;
 
 use self::snapshot::Download;
 use crate::admin::{Ended, NodeToAsk, interrupt};
@@ -24,7 +25,8 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Back up a cluster into an RDB file.
 ///
 /// Each shard is captured at one point of its log, while writes continue. The file holds all databases, function
-/// libraries, users and settings. `piccolo import` restores it into any cluster, and Redis 7.0 and later load it.
+/// libraries, users and settings. `piccolo import` restores it into any cluster. Redis 7.0 and later and Valkey load
+/// it too, unless it has hash field expiry, XNACK or IDMP state: then see --flavor.
 /// If the cluster cannot take a snapshot, the keys are read one by one and the exit code is 3.
 #[derive(Args, Clone, Debug)]
 pub struct ExportArgs {
@@ -37,8 +39,37 @@ pub struct ExportArgs {
     /// Read the keys one by one: inconsistent if clients write meanwhile, and without users and settings
     #[arg(long)]
     no_snapshot: bool,
+    /// The server that must load the file. What it cannot hold is dropped and listed, and the exit code is 3
+    #[arg(long, alias = "flavour", value_enum, default_value_t = FlavorName::Piccolo)]
+    flavor: FlavorName,
     #[command(flatten)]
     node: NodeToAsk,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum FlavorName {
+    /// A lossless backup
+    Piccolo,
+    /// Redis 7.0 or later, or any Valkey; without field expiry, XNACK and IDMP state
+    #[value(name = "redis-7")]
+    Redis7,
+    /// Redis 8.8; lossless
+    #[value(name = "redis-8")]
+    Redis8,
+    /// Valkey 9.1; without XNACK and IDMP state
+    #[value(name = "valkey-9")]
+    Valkey9,
+}
+
+impl From<FlavorName> for Flavor {
+    fn from(name: FlavorName) -> Flavor {
+        match name {
+            FlavorName::Piccolo => Flavor::Backup,
+            FlavorName::Redis7 => Flavor::Redis7,
+            FlavorName::Redis8 => Flavor::Redis8,
+            FlavorName::Valkey9 => Flavor::Valkey9,
+        }
+    }
 }
 
 /// What the file holds.
@@ -46,6 +77,8 @@ pub struct ExportArgs {
 struct Exported {
     tally: Tally,
     is_snapshot: bool,
+    /// It has types that neither Redis 7.0 nor Valkey knows.
+    needs_redis_8: bool,
     /// The log index of each shard, in a snapshot.
     indexes: Vec<u64>,
     /// How many; none if they are left out.
@@ -60,7 +93,8 @@ struct Exported {
 pub fn export(args: &ExportArgs) -> Result<Ended> {
     let source = Source::of_cluster(args.node.target()?)?;
     let start = Instant::now();
-    let write = |out: &mut dyn Write| write_to(&source, args.no_snapshot, out);
+    let flavor = args.flavor.into();
+    let write = |out: &mut dyn Write| write_to(&source, args.no_snapshot, flavor, out);
     let exported = match args.file.as_str() {
         "-" => write(&mut io::stdout().lock())?,
         path => write_file(Path::new(path), args.replace, write)?,
@@ -73,7 +107,17 @@ pub fn export(args: &ExportArgs) -> Result<Ended> {
             eprintln!("warning: the file has no {what}, because this user may not run {command}");
         }
     }
+    if exported.needs_redis_8 && flavor == Flavor::Backup {
+        eprintln!(
+            "note: the file has hash field expiry, XNACK or IDMP state in the encodings of Redis 8.8; for other servers, \
+             export with --flavor redis-7 or --flavor valkey-9"
+        );
+    }
     let (elapsed, tally) = (start.elapsed(), exported.tally);
+    if !tally.is_whole() {
+        eprintln!("warning: dropped because this flavor cannot hold it:");
+        tally.write_refused(&mut io::stderr())?;
+    }
     let told = match args.node.json {
         true => {
             let mut json = tally.json(&source.to_string(), elapsed);
@@ -95,10 +139,12 @@ pub fn export(args: &ExportArgs) -> Result<Ended> {
         "-" => writeln!(io::stderr(), "{told}")?,
         _ => writeln!(io::stdout(), "{told}")?,
     }
-    Ok(match exported.is_snapshot || args.no_snapshot {
-        true => Ended::Well,
-        false => Ended::NotOk,
-    })
+    Ok(
+        match (exported.is_snapshot || args.no_snapshot) && tally.is_whole() {
+            true => Ended::Well,
+            false => Ended::NotOk,
+        },
+    )
 }
 
 /// Writes a file beside the one that is wanted, which it becomes when it is whole and on disk.
@@ -150,7 +196,12 @@ fn write_file(
     written.with_context(|| format!("cannot write {shown}"))
 }
 
-fn write_to(source: &Source, no_snapshot: bool, out: &mut dyn Write) -> Result<Exported> {
+fn write_to(
+    source: &Source,
+    no_snapshot: bool,
+    flavor: Flavor,
+    out: &mut dyn Write,
+) -> Result<Exported> {
     let warn = |reason: &String| {
         eprintln!(
             "warning: this export is not a snapshot: {reason}\nKeys are read one by one, so concurrent writes can make the \
@@ -166,11 +217,8 @@ fn write_to(source: &Source, no_snapshot: bool, out: &mut dyn Write) -> Result<E
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
     let mut progress = Progress::new(source.size());
     let exported = match download {
-        Some(download) => download.copy(&mut out, &mut progress),
-        None => scan::write(source, &mut out, &mut progress).map(|tally| Exported {
-            tally,
-            ..Exported::default()
-        }),
+        Some(download) => download.copy(&mut out, flavor, &mut progress),
+        None => scan::write(source, &mut out, flavor, &mut progress),
     };
     progress.clear();
     let exported = exported?;

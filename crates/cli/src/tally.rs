@@ -125,6 +125,11 @@ impl Tally {
         if !self.refused.is_empty() {
             writeln!(out, "not imported:")?;
         }
+        self.write_refused(out)
+    }
+
+    /// One indented line for each reason.
+    pub(crate) fn write_refused(&self, out: &mut dyn Write) -> io::Result<()> {
         for (reason, several) in &self.refused {
             writeln!(out, "  {reason}: {}", several.told())?;
         }

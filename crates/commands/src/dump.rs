@@ -22,7 +22,7 @@ const RESTORE: Spec = Spec {
     categories: Categories::KEYSPACE.with(Categories::DANGEROUS),
     group: "generic",
     since: "2.6.0",
-    summary: "Creates a key from a DUMP payload of Piccolo or Redis.",
+    summary: "Creates a key from a DUMP payload of Piccolo, Redis or Valkey.",
     complexity: "O(N), N being the size of the value; O(N*log(N)) for sorted sets",
     syntax: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
     ..Spec::EMPTY
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             categories: Categories::KEYSPACE,
             group: "generic",
             since: "2.6.0",
-            summary: "Serializes a value for RESTORE on Piccolo or on Redis 7.0 and later.",
+            summary: "Serializes a value for RESTORE on Piccolo or Redis, in the oldest RDB version that holds it.",
             complexity: "O(N), N being the size of the value",
             syntax: "key",
             tips: &["nondeterministic_output"],
@@ -85,7 +85,12 @@ fn dump<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
         return Ok(Reply::Null);
     };
     entry.touch(context.now);
-    Ok(owned(writing::payload(keyspace.view(entry))))
+    let value = keyspace.view(entry);
+    Ok(owned(writing::payload(
+        value,
+        keyspace.format(),
+        context.now,
+    )))
 }
 
 #[derive(Default)]
@@ -165,7 +170,8 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         delete(keyspace, db, key);
         return Ok(Reply::Ok);
     }
-    reading::put(keyspace, db, key, expires_at, value).map_err(|_| BAD_DATA)?;
+    let has_expired_fields =
+        reading::put(keyspace, db, key, expires_at, value).map_err(|_| BAD_DATA)?;
     if let (Some(idle), Some(entry)) = (options.idle, keyspace.entry(db, key)) {
         let idle = idle.saturating_mul(1000);
         let used_at = context.stamp.millis().saturating_sub(idle);
@@ -176,5 +182,12 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         keyspace.notice(Class::New, "new", db, key);
     }
     keyspace.notice(Class::Generic, "restore", db, key);
+    // Redis restores such fields too, and expires them right afterwards.
+    if has_expired_fields {
+        keyspace.notice(Class::Hash, "hexpired", db, key);
+        if keyspace.entry(db, key).is_none() {
+            keyspace.notice(Class::Generic, "del", db, key);
+        }
+    }
     Ok(Reply::Ok)
 }

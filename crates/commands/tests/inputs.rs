@@ -85,12 +85,29 @@ fn values() -> Vec<Vec<u8>> {
         payload
     };
     let dense = [b"HYLL\0\0\0\0", &[0; 8 + 12288][..]].concat();
-    samples.chain([string(SPARSE), string(&dense)]).collect()
+    // Redis's type 22, and a string with key metadata.
+    let others = [
+        b"\x16\x02\x09\x01f\x01v\x00\x01g\xc0\x05".to_vec(),
+        b"\xf3\x01\x01\x83\x10\0\x02\x05\0\x00\x01v".to_vec(),
+        string(SPARSE),
+        string(&dense),
+    ];
+    samples.chain(others).collect()
+}
+
+/// With `PICCOLO_FUZZ_CORPUS` set to a directory, stores a seed for a fuzz target in the subdirectory of that name.
+fn save_seed(target: &str, name: usize, bytes: &[u8]) {
+    if let Some(corpus) = std::env::var_os("PICCOLO_FUZZ_CORPUS") {
+        let directory = std::path::Path::new(&corpus).join(target);
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join(format!("seed-{name}")), bytes).unwrap();
+    }
 }
 
 #[test]
 fn damaged_values_are_taken_or_refused() {
-    for value in values() {
+    for (number, value) in values().into_iter().enumerate() {
+        save_seed("restore", number, &value);
         crate::payloads::check(&value);
         for at in 0..value.len().min(300) {
             for byte in [0, 1, 0x3f, 0x40, 0x7f, 0x80, 0xc3, 0xfe, 0xff] {
@@ -102,20 +119,45 @@ fn damaged_values_are_taken_or_refused() {
     }
 }
 
+/// The content of dump files: each value alone behind the older opcodes, and the newer opcodes and foreign types.
+fn files() -> Vec<Vec<u8>> {
+    let entry = |value: &[u8]| [&[value[0], 1, b'k'], &value[1..]].concat();
+    let opcodes = b"\xfa\x03ver\x051.2.3\xfe\x01\xfb\x02\x01\xf5\x05#!lua\xfc\0\0\0\0\0\0\0\x7f";
+    let (mut files, mut values) = (Vec::new(), values());
+    values.retain(|value| value.len() < 1000 && value[0] != 0xf3);
+    for value in values {
+        files.push([opcodes, &entry(&value)[..]].concat());
+        if value[0] == 19 {
+            let active_times = b"\xfa\x14piccolo-active-times\x08\x07\0\0\0\0\0\0\0";
+            files.push([active_times, &entry(&value)[..]].concat());
+        }
+    }
+    for before in [
+        // Slot info, key metadata, Valkey's slot import, an array, and a module's value.
+        &b"\xf4\x01\x02\x03"[..],
+        b"\xf3\x01\x01\x83\x10\0\x02\x05\0",
+        b"\xf3\x03job\x01\x00\x05",
+        b"\x1c\x01a\x03\x01\x07\x00\x03\x01z\x01\x01integer!\x09\x00\x02hi",
+        b"\x07\x01m\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x01\x05\x05\x02hi\x00",
+    ] {
+        files.push([before, b"\x00\x01k\x01v"].concat());
+    }
+    for file in &mut files {
+        file.extend_from_slice(b"\xff\0\0\0\0\0\0\0\0");
+    }
+    files
+}
+
 #[test]
 fn damaged_files_are_read_up_to_there() {
-    let mut file =
-        b"\xfa\x03ver\x051.2.3\xfe\x01\xfb\x02\x01\xf5\x05#!lua\xfc\0\0\0\0\0\0\0\x7f".to_vec();
-    for value in values().iter().filter(|value| value.len() < 1000) {
-        file.extend_from_slice(&[value[0], 1, b'k']);
-        file.extend_from_slice(&value[1..]);
-    }
-    file.extend_from_slice(b"\xff\0\0\0\0\0\0\0\0");
-    crate::payloads::check_file(&file);
     let mut random = Random::new(1);
-    for _ in 0..1000 {
-        let mut damaged = file.clone();
-        damaged[random.below(file.len())] = random.next() as u8;
-        crate::payloads::check_file(&damaged);
+    for (number, file) in files().into_iter().enumerate() {
+        save_seed("dump_file", number, &file);
+        crate::payloads::check_file(&file);
+        for _ in 0..200 {
+            let mut damaged = file.clone();
+            damaged[random.below(file.len())] = random.next() as u8;
+            crate::payloads::check_file(&damaged);
+        }
     }
 }

@@ -4,6 +4,7 @@
 
 mod budgets;
 mod determinism;
+mod dumps;
 mod feed;
 mod golden;
 mod holes;

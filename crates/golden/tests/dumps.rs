@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use base::Timestamp;
+use base::{Format, Timestamp};
 use golden::Value;
 use golden::socket::Client;
 
@@ -124,9 +124,12 @@ impl Both {
 
     /// Brings `key` from here to Redis as `copy`, and has Redis tell the same of both keys.
     fn compare(&mut self, what: &str, questions: &[&str]) {
+        // In format 1, DUMP leaves out the consumers' active times, which Redis 7.0 cannot read.
+        self.ours.keyspace.set_format(Format::V1);
         let Value::Bulk(payload) = self.ours.call(&["DUMP", "key"]) else {
             panic!("{what}: it was restored");
         };
+        self.ours.keyspace.set_format(Format::LATEST);
         let restored = self.redis.call(&restore("copy", &payload));
         assert_eq!(restored.unwrap(), ok(), "{what}");
         for question in questions {

@@ -115,6 +115,7 @@ pub struct File<R> {
     /// It was more than a string may have, and is not kept.
     is_too_long: bool,
     skips_values: bool,
+    needs_redis_8: bool,
     value_bytes_max: usize,
     /// The field [`auxiliary::ACTIVE_TIMES`] of the next entry.
     active_times: Option<Vec<u8>>,
@@ -148,6 +149,7 @@ impl<R: Read> File<R> {
             found: Vec::new(),
             is_too_long: false,
             skips_values: false,
+            needs_redis_8: false,
             value_bytes_max: STRING_BYTES_MAX,
             active_times: None,
         }
@@ -166,6 +168,11 @@ impl<R: Read> File<R> {
     /// From now on values are checksummed but not kept in memory: each is reported as [`Foreign::TooLong`].
     pub fn skip_values(&mut self) {
         self.skips_values = true;
+    }
+
+    /// Whether a value so far has a type that only Redis 7.4 or later knows.
+    pub fn needs_redis_8(&self) -> bool {
+        self.needs_redis_8
     }
 
     /// How many bytes were read.
@@ -290,17 +297,30 @@ impl<R: Read> File<R> {
                 self.found.len()
             };
             self.found.resize(start + piece, 0);
-            let read = self.input.read_exact(&mut self.found[start..]);
-            read.map_err(|source| match source.kind() {
-                ErrorKind::UnexpectedEof => self.corrupt("unexpected end of file"),
-                _ => FileError::Read {
-                    offset: self.offset,
-                    source,
-                },
-            })?;
+            self.fill(start)?;
             self.checksum = crc64::update(self.checksum, &self.found[start..]);
-            self.offset += piece as u64;
             left -= piece as u64;
+        }
+        Ok(())
+    }
+
+    /// Reads the input into `found` from `start` on. Unlike `read_exact`, it knows the offset at which the input fails.
+    fn fill(&mut self, mut start: usize) -> Result<(), FileError> {
+        while start < self.found.len() {
+            let read = match self.input.read(&mut self.found[start..]) {
+                Ok(read) => read,
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
+                Err(source) => {
+                    let offset = self.offset;
+                    return Err(FileError::Read { offset, source });
+                }
+            };
+            if read == 0 {
+                return Err(self.corrupt("unexpected end of file"));
+            }
+            start += read;
+            self.offset += read as u64;
         }
         Ok(())
     }
@@ -386,6 +406,7 @@ impl<R: Read> File<R> {
     /// Reads a value, and puts its type before it.
     fn value(&mut self, form: Form) -> Result<(), FileError> {
         let active_times = self.active_times.take();
+        self.needs_redis_8 |= form.needs_redis_8();
         if self.dialect.is_candidate_hash(form as u8) {
             self.found.extend_from_slice(&CANDIDATE_HASH_HEADER);
             return self.expiring_fields();

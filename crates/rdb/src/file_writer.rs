@@ -3,14 +3,17 @@
 use std::io::{self, Write};
 
 use crate::file::{AUXILIARY, DATABASE, END, EXPIRES_MILLIS, FUNCTIONS};
+use crate::flavor::convert;
 use crate::form::Form;
-use crate::{VERSION_WRITTEN, Writer, crc64};
+use crate::{Flavor, Loss, StreamState, Writer, auxiliary, crc64};
 
-/// A dump file that is being written, as Redis 7.0 and later load it. They refuse one that has a key twice.
+/// A dump file that is being written, for the servers of one [`Flavor`]. They refuse one that has a key twice.
 pub struct FileWriter<W> {
     out: W,
     checksum: u64,
     db: Option<u64>,
+    flavor: Flavor,
+    needs_redis_8: bool,
 }
 
 impl<W: Write> FileWriter<W> {
@@ -18,13 +21,15 @@ impl<W: Write> FileWriter<W> {
     ///
     /// # Errors
     /// Those of `out`, as of all that follow.
-    pub fn new(out: W) -> io::Result<FileWriter<W>> {
+    pub fn new(out: W, flavor: Flavor) -> io::Result<FileWriter<W>> {
         let mut file = FileWriter {
             out,
             checksum: 0,
             db: None,
+            flavor,
+            needs_redis_8: false,
         };
-        file.write(format!("REDIS{VERSION_WRITTEN:04}").as_bytes())?;
+        file.write(flavor.header())?;
         Ok(file)
     }
 
@@ -51,7 +56,46 @@ impl<W: Write> FileWriter<W> {
         self.write(&part.into_bytes())
     }
 
-    /// A key, when it expires in Unix milliseconds, and its value, which is what [`open`](crate::open) gives.
+    /// Whether a value so far has a type that only Redis 7.4 or later knows.
+    pub fn needs_redis_8(&self) -> bool {
+        self.needs_redis_8
+    }
+
+    /// As [`FileWriter::entry`] for a whole value that Piccolo wrote, which is converted to the file's flavor. Returns what
+    /// that cannot hold.
+    ///
+    /// # Errors
+    /// Also [`io::ErrorKind::InvalidData`] if the value is malformed.
+    pub fn convert_entry(
+        &mut self,
+        db: u64,
+        key: &[u8],
+        expires_at: Option<u64>,
+        value: &[u8],
+    ) -> io::Result<Vec<Loss>> {
+        let converted = convert(value, self.flavor)
+            .map_err(|corrupt| io::Error::new(io::ErrorKind::InvalidData, corrupt))?;
+        if let Some(state) = &converted.state {
+            self.announce_stream(state)?;
+        }
+        self.entry(db, key, expires_at, &converted.value)?;
+        Ok(converted.losses)
+    }
+
+    /// Precedes the entry of a stream: writes the consumers' active times if its [type](StreamState::type_in) lacks them.
+    ///
+    /// # Errors
+    /// See [`FileWriter::new`].
+    pub fn announce_stream(&mut self, state: &StreamState) -> io::Result<()> {
+        if state.type_in(self.flavor).0 > Form::Stream2 || !state.has_active_times() {
+            return Ok(());
+        }
+        let times = state.consumers().map(|consumer| consumer.active_at);
+        let times = times.flat_map(|at| at.unwrap_or(u64::MAX).to_le_bytes());
+        self.auxiliary(auxiliary::ACTIVE_TIMES, &times.collect::<Vec<u8>>())
+    }
+
+    /// A key, when it expires in Unix milliseconds, and its value or the beginning of it, in the file's flavor.
     ///
     /// # Errors
     /// See [`FileWriter::new`].
@@ -75,6 +119,7 @@ impl<W: Write> FileWriter<W> {
             part.byte(EXPIRES_MILLIS);
             part.moment(expires_at);
         }
+        self.needs_redis_8 |= Form::of_number(value[0]).is_ok_and(Form::needs_redis_8);
         part.byte(value[0]);
         part.string(key);
         self.write(&part.into_bytes())?;
@@ -128,7 +173,7 @@ mod tests {
     fn files_read_back() {
         let payload = Writer::of_string(b"value");
         let value = open(&payload).expect("it was just written");
-        let mut file = FileWriter::new(Vec::new()).expect("memory");
+        let mut file = FileWriter::new(Vec::new(), Flavor::Backup).expect("memory");
         file.library(b"#!lua name=mine\n").expect("memory");
         let entries = [(0, &b"a"[..], None), (0, b"17", Some(5)), (3, b"a", None)];
         for (db, key, expires_at) in entries {

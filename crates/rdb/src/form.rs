@@ -66,6 +66,11 @@ forms! {
 }
 
 impl Form {
+    /// Whether neither Redis 7.2 nor Valkey knows it.
+    pub(crate) fn needs_redis_8(self) -> bool {
+        self > Form::HashValkey
+    }
+
     /// The oldest version of RDB that has this type, but at least the one that is written.
     pub(crate) fn version(self) -> u16 {
         match self {

@@ -2,8 +2,8 @@
 //!
 //! It knows bytes and no keyspace. A payload is a value and a footer with version and checksum ([`open`], [`seal`]).
 //! [`Value::read`] tells what a value is, and its parts are visited one after another, in whatever way Redis 2.6 to
-//! 8.8 or Valkey 9.1 wrote them; [`Writer`] writes values as Redis 7.0 reads them. A [`File`] gives the values of a dump file one after another, as
-//! they stand there, and a [`FileWriter`] writes such a file.
+//! 8.8 or Valkey 9.1 wrote them; [`Writer`] writes each value in the oldest encoding that holds it. A [`File`] gives the values of a dump file one after another, as
+//! they stand there, and a [`FileWriter`] writes such a file in a [`Flavor`].
 //!
 //! Whatever the bytes are, they are read or refused: every length is checked against what is there, and nothing is
 //! allocated for what a length merely claims. Compressed strings alone take more than was received, at most 88 times
@@ -16,6 +16,7 @@ mod crc64;
 mod dialect;
 mod file;
 mod file_writer;
+mod flavor;
 mod foreign;
 mod form;
 mod intset;
@@ -26,6 +27,7 @@ mod pack;
 mod payload;
 mod reader;
 mod stream;
+mod stream_state;
 mod value;
 mod writer;
 mod ziplist;
@@ -33,6 +35,7 @@ mod zipmap;
 
 pub use file::{Entry, File, FileError, Part};
 pub use file_writer::FileWriter;
+pub use flavor::{Flavor, Loss};
 pub use foreign::{Foreign, adopt, open_value};
 pub use libraries::{read_libraries, write_libraries};
 pub use payload::{
@@ -40,6 +43,7 @@ pub use payload::{
 };
 pub use reader::STRING_BYTES_MAX;
 pub use stream::{EntriesRead, Id, Idempotence, Producer, Stream, StreamPart};
+pub use stream_state::{Consumer, Group, Pending, StreamState, StreamType};
 pub use value::{Hash, List, Set, SortedSet, Value};
 pub use writer::{NodeWriter, Writer};
 

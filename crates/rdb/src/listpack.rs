@@ -22,6 +22,8 @@
 //!
 //! What is not said to be big-endian is little-endian.
 
+use std::borrow::Cow;
+
 use crate::Corrupt;
 use crate::pack::Element;
 use crate::reader::Reader;
@@ -121,6 +123,24 @@ impl<'p> Iterator for Listpack<'p> {
 pub(crate) struct Builder {
     bytes: Vec<u8>,
     count: usize,
+    is_minimal: bool,
+}
+
+/// The same listpack with the lengths of Redis 8.8 and Valkey 9.1 if `is_minimal`, else with those of earlier versions. Each
+/// server reads only its own.
+pub(crate) fn with_lengths(bytes: &[u8], is_minimal: bool) -> Result<Cow<'_, [u8]>, Corrupt> {
+    const DISPUTED_MIN: usize = (1 << 14) - 1;
+    if bytes.len() < DISPUTED_MIN {
+        return Ok(Cow::Borrowed(bytes));
+    }
+    let mut builder = Builder {
+        is_minimal,
+        ..Builder::new()
+    };
+    for element in Listpack::open(bytes, false)? {
+        builder.push(element?);
+    }
+    Ok(Cow::Owned(builder.finish()))
 }
 
 impl Builder {
@@ -128,6 +148,7 @@ impl Builder {
         Builder {
             bytes: vec![0; HEAD_BYTES],
             count: 0,
+            is_minimal: false,
         }
     }
 
@@ -151,7 +172,7 @@ impl Builder {
                 self.bytes.extend_from_slice(bytes);
             }
         }
-        let (tail, bytes) = tail(self.bytes.len() - start, false);
+        let (tail, bytes) = tail(self.bytes.len() - start, self.is_minimal);
         self.bytes.extend_from_slice(&tail[..bytes]);
         self.count += 1;
     }

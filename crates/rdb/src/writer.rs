@@ -1,11 +1,12 @@
-//! Values as Redis 7.0 reads them.
+//! Values as Redis 7.0 reads them, or a later version if 7.0 cannot hold them.
 
 use crate::form::Form;
-use crate::listpack::Builder;
+use crate::listpack::{Builder, with_lengths};
 use crate::pack::{Element, number_of};
-use crate::payload::{VERSION_WRITTEN, seal};
+use crate::payload::seal_oldest;
 use crate::reader::{NUMBER_8, NUMBER_16, NUMBER_32, WIDE_32, WIDE_64};
 use crate::stream::{Id, SAME_FIELDS};
+use crate::{Corrupt, StreamType};
 
 /// A payload that is being written. What comes after the constructor is up to the caller: as many strings, pairs
 /// or members as it was told.
@@ -20,7 +21,7 @@ impl Writer {
         }
     }
 
-    fn counted(form: Form, count: usize) -> Writer {
+    pub(crate) fn counted(form: Form, count: usize) -> Writer {
         let mut writer = Writer::new(form);
         writer.length(count as u64);
         writer
@@ -57,14 +58,28 @@ impl Writer {
         Writer::counted(Form::Hash, len)
     }
 
+    /// A hash of so many fields, the first of which expires at `earliest`: for each [`Writer::field_expiry`], then field and
+    /// value.
+    pub fn expiring_hash(len: usize, earliest: u64) -> Writer {
+        let mut writer = Writer::new(Form::HashExpiring);
+        writer.moment(earliest);
+        writer.length(len as u64);
+        writer
+    }
+
+    /// When the next field of an [expiring hash](Writer::expiring_hash) expires.
+    pub fn field_expiry(&mut self, expires_at: Option<u64>, earliest: u64) {
+        self.length(expires_at.map_or(0, |at| at - earliest + 1));
+    }
+
     /// A sorted set of so many members: for each [`Writer::string`] and [`Writer::score`].
     pub fn sorted_set(len: usize) -> Writer {
         Writer::counted(Form::SortedSet2, len)
     }
 
-    /// A stream of so many nodes: for each [`Writer::node`], then what `stream` tells follows.
-    pub fn stream(nodes: usize) -> Writer {
-        Writer::counted(Form::Stream2, nodes)
+    /// A stream of so many nodes: for each [`Writer::node`], then [`StreamState::write`](crate::StreamState::write).
+    pub fn stream(kind: StreamType, nodes: usize) -> Writer {
+        Writer::counted(kind.0, nodes)
     }
 
     /// A length, a count, or a part of an id.
@@ -128,9 +143,21 @@ impl Writer {
     ///
     /// # Panics
     /// If it takes 4 GiB or more.
-    pub fn node(&mut self, node: NodeWriter) {
-        self.plain(&node.first.to_bytes());
-        self.plain(&node.finish());
+    pub fn node(&mut self, kind: StreamType, node: NodeWriter) {
+        let written = self.encoded_node(kind, &node.first.to_bytes(), &node.finish());
+        written.expect("it was just encoded");
+    }
+
+    /// A node from its id and its listpack. Only the type of Redis 7.0 gets the listpack lengths of Redis 7.0.
+    pub(crate) fn encoded_node(
+        &mut self,
+        kind: StreamType,
+        id: &[u8],
+        listpack: &[u8],
+    ) -> Result<(), Corrupt> {
+        self.plain(id);
+        self.plain(&with_lengths(listpack, kind.0 > Form::Stream2)?);
+        Ok(())
     }
 
     /// A string as it is.
@@ -151,7 +178,7 @@ impl Writer {
 
     /// The payload.
     pub fn seal(mut self) -> Vec<u8> {
-        seal(&mut self.bytes, VERSION_WRITTEN);
+        seal_oldest(&mut self.bytes);
         self.bytes
     }
 }

@@ -147,7 +147,8 @@ fn nothing_is_read_beyond_the_checksum() {
 fn a_damaged_file_is_noticed() {
     let whole = whole();
     for len in 0..whole.len() {
-        assert!(read(&whole[..len]).is_err(), "{len} bytes of it");
+        let error = read(&whole[..len]).unwrap_err().to_string();
+        assert_eq!(error, format!("after {len} bytes: unexpected end of file"));
     }
     // Before that, the version may become one without a checksum.
     for at in 9..whole.len() - 8 {

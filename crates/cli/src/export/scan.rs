@@ -8,10 +8,11 @@ use std::sync::mpsc;
 use std::thread;
 
 use anyhow::{Context, Result, anyhow, bail};
-use rdb::FileWriter;
+use rdb::{FileWriter, Flavor};
 use resp::Value;
 use resp::client::request;
 
+use super::Exported;
 use crate::control::Target;
 use crate::import::News;
 use crate::import::source::{Source, Work};
@@ -28,14 +29,15 @@ const NAMED_AHEAD: usize = 4;
 pub(super) fn write(
     source: &Source,
     out: &mut dyn Write,
+    flavor: Flavor,
     progress: &mut Progress,
-) -> Result<Tally> {
+) -> Result<Exported> {
     let target = &source.servers()[0].target;
     let stop = &AtomicBool::new(false);
     let (work, waiting) = mpsc::sync_channel(NAMED_AHEAD);
     let (news, heard) = mpsc::channel();
     let mut writer = Exporter {
-        file: FileWriter::new(out)?,
+        file: FileWriter::new(out, flavor)?,
         link: Link::new(target, stop)?,
         target,
         stop,
@@ -56,8 +58,13 @@ pub(super) fn write(
         stop.store(true, Ordering::Relaxed);
         written.and(named.join().expect("no thread panics"))
     })?;
+    let needs_redis_8 = writer.file.needs_redis_8();
     writer.file.finish()?;
-    Ok(writer.tally)
+    Ok(Exported {
+        tally: writer.tally,
+        needs_redis_8,
+        ..Exported::default()
+    })
 }
 
 /// What becomes of the names.
@@ -135,7 +142,9 @@ impl<W: Write> Exporter<'_, W> {
             _ => None,
         };
         let value = rdb::open(payload).context("received a corrupt value")?;
-        self.file.entry(db, key, expires_at, value)?;
+        for loss in self.file.convert_entry(db, key, expires_at, value)? {
+            self.tally.refuse(&loss.to_string(), key);
+        }
         self.tally.add_key(payload.len());
         Ok(())
     }

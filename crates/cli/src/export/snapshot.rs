@@ -1,11 +1,13 @@
 //! Fetches the RDB file with SYNC, as `redis-cli --rdb` does, and verifies it while it is written.
+//!
+//! A node always sends the lossless flavor. For another one, the file is converted here, one value in memory at a time.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use rdb::{File, Part, auxiliary};
+use rdb::{File, FileError, FileWriter, Flavor, Part, auxiliary};
 use resp::client::request;
 
 use super::{BUFFER_BYTES, Exported};
@@ -67,23 +69,43 @@ impl Download {
     ///
     /// # Errors
     /// Those of `out`, or the file is incomplete or damaged.
-    pub(super) fn copy(mut self, out: &mut dyn Write, progress: &mut Progress) -> Result<Exported> {
-        let mut tee = Tee {
-            input: &mut self.input,
-            out,
-            failure: None,
+    pub(super) fn copy(
+        mut self,
+        out: &mut dyn Write,
+        flavor: Flavor,
+        progress: &mut Progress,
+    ) -> Result<Exported> {
+        const INTERRUPTED: &str =
+            "the transfer was interrupted (see the node's log); run the export again";
+        let read = if flavor == Flavor::Backup {
+            let mut tee = Tee {
+                input: &mut self.input,
+                out,
+                failure: None,
+            };
+            let read = read_file(&mut tee, None, progress);
+            if let Some(error) = tee.failure {
+                return Err(error.into());
+            }
+            read
+        } else {
+            read_file(
+                &mut self.input,
+                Some(FileWriter::new(out, flavor)?),
+                progress,
+            )
         };
-        let read = verify(&mut tee, progress);
-        if let Some(error) = tee.failure {
-            return Err(error.into());
-        }
-        let whole = read.and_then(|exported| {
-            let mut marker = vec![0; self.marker.len()];
-            self.input.read_exact(&mut marker)?;
-            ensure!(marker == self.marker.as_bytes(), "the end marker is wrong");
-            Ok(exported)
-        });
-        whole.context("the transfer was interrupted (see the node's log); run the export again")
+        let exported = read.map_err(|error| match error.is::<FileError>() {
+            true => error.context(INTERRUPTED),
+            false => error,
+        })?;
+        let mut marker = vec![0; self.marker.len()];
+        self.input.read_exact(&mut marker).context(INTERRUPTED)?;
+        ensure!(
+            marker == self.marker.as_bytes(),
+            "the end marker is wrong; run the export again"
+        );
+        Ok(exported)
     }
 }
 
@@ -103,46 +125,79 @@ fn call(input: &mut BufReader<Stream>, args: &[&[u8]]) -> Result<String> {
     }
 }
 
-fn verify(input: impl Read, progress: &mut Progress) -> Result<Exported> {
+/// Reads the file to its end, and writes its content to `converted` if there is one.
+fn read_file(
+    input: impl Read,
+    mut converted: Option<FileWriter<&mut dyn Write>>,
+    progress: &mut Progress,
+) -> Result<Exported> {
     /// Counted with each value, as import does.
     const FOOTER_BYTES: usize = 10;
     let mut file = File::open(input)?;
-    file.skip_values();
+    match converted {
+        Some(_) => file.keep_long_values(),
+        None => file.skip_values(),
+    }
     let mut exported = Exported {
         is_snapshot: true,
         ..Exported::default()
     };
-    while let Some(part) = file.next_part_with(|name, value| {
-        let count = || {
-            auxiliary::decode_pairs(&value)
-                .ok()
-                .map(|pairs| pairs.len())
-        };
-        match name {
-            auxiliary::USERS => exported.users = count(),
-            auxiliary::SETTINGS => exported.settings = count(),
-            auxiliary::SHARD => {
-                let position = String::from_utf8_lossy(&value);
-                let index = position
-                    .rsplit(' ')
-                    .next()
-                    .and_then(|index| index.parse::<u64>().ok());
-                exported.indexes.extend(index);
+    loop {
+        let mut fields = Vec::new();
+        let part = file.next_part_with(|name, value| fields.push((name.to_vec(), value)))?;
+        for (name, value) in fields {
+            note_auxiliary(&name, &value, &mut exported);
+            if let Some(out) = &mut converted {
+                out.auxiliary(&name, &value)?;
             }
-            _ => {}
         }
-    })? {
+        let tally = &mut exported.tally;
         match part {
-            Part::Entry(entry) => exported
-                .tally
-                .add_key(entry.value_bytes as usize + FOOTER_BYTES),
-            Part::Functions(_) => exported.tally.libraries += 1,
-            Part::Module(name) => return Err(anyhow!("unexpected data of module {name}")),
+            None => break,
+            Some(Part::Entry(entry)) => {
+                tally.add_key(entry.value_bytes as usize + FOOTER_BYTES);
+                if let Some(out) = &mut converted {
+                    let value = entry
+                        .value
+                        .map_err(|foreign| anyhow!("unexpected {foreign}"))?;
+                    for loss in out.convert_entry(entry.db, &entry.key, entry.expires_at, &value)? {
+                        tally.refuse(&loss.to_string(), &entry.key);
+                    }
+                }
+            }
+            Some(Part::Functions(code)) => {
+                tally.libraries += 1;
+                if let Some(out) = &mut converted {
+                    out.library(&code)?;
+                }
+            }
+            Some(Part::Module(name)) => bail!("unexpected data of module {name}"),
         }
         progress.read(exported.tally.keys);
         progress.show(&exported.tally);
     }
+    if let Some(out) = converted {
+        out.finish()?;
+    }
+    exported.needs_redis_8 = file.needs_redis_8();
     Ok(exported)
+}
+
+fn note_auxiliary(name: &[u8], value: &[u8], exported: &mut Exported) {
+    let count = || auxiliary::decode_pairs(value).ok().map(|pairs| pairs.len());
+    match name {
+        auxiliary::USERS => exported.users = count(),
+        auxiliary::SETTINGS => exported.settings = count(),
+        auxiliary::SHARD => {
+            let position = String::from_utf8_lossy(value);
+            let index = position
+                .rsplit(' ')
+                .next()
+                .and_then(|index| index.parse::<u64>().ok());
+            exported.indexes.extend(index);
+        }
+        _ => {}
+    }
 }
 
 /// Writes whatever is read through it.

@@ -4,10 +4,10 @@ use std::io::{self, Read, Seek, Write};
 
 use base::{ShardId, Timestamp};
 use keyspace::{Fragment, Scanned, Settings, View, scan_snapshot};
-use rdb::FileWriter;
 use rdb::auxiliary::{self, Pairs};
+use rdb::{FileWriter, Flavor, StreamState};
 
-use super::writing::Encoder;
+use super::writing::{Encoder, stream_state};
 
 /// The part of the cluster's configuration that goes into the file. `None` leaves the field out.
 #[derive(Default)]
@@ -18,20 +18,28 @@ pub struct ExportedConfig {
     pub settings: Option<Pairs>,
 }
 
-/// An RDB file that is being written. Every method returns the errors of the output.
+/// An RDB file that is being written, in [`Flavor::Backup`]. Every method returns the errors of the output.
 pub struct RdbFile<W> {
     file: FileWriter<W>,
     /// The value whose last fragment is still to come.
     open: Option<Encoder>,
+    /// The state of the next stream, if that has several fragments.
+    next_stream: Option<StreamState>,
+    now: Timestamp,
 }
 
 impl<W: Write> RdbFile<W> {
     /// Writes the header. `out` should be buffered.
     pub fn new(out: W, now: Timestamp) -> io::Result<RdbFile<W>> {
-        let mut file = FileWriter::new(out)?;
+        let mut file = FileWriter::new(out, Flavor::Backup)?;
         let seconds = now.millis() / 1000;
         file.auxiliary(auxiliary::CREATED, seconds.to_string().as_bytes())?;
-        Ok(RdbFile { file, open: None })
+        Ok(RdbFile {
+            file,
+            open: None,
+            next_stream: None,
+            now,
+        })
     }
 
     /// Appends the keys of a shard's snapshot at log index `index`. Shard 0 also contributes the function libraries,
@@ -50,6 +58,10 @@ impl<W: Write> RdbFile<W> {
         self.file.auxiliary(auxiliary::SHARD, position.as_bytes())?;
         scan_snapshot(snapshot, &mut |scanned| match scanned {
             Scanned::Fragment(fragment) => self.fragment(&fragment),
+            Scanned::LastOfStream(stream) => {
+                self.next_stream = Some(stream_state(stream, self.now));
+                Ok(())
+            }
             _ if shard != ShardId(0) => Ok(()),
             Scanned::Library(source) => self.file.library(source),
             Scanned::Settings(settings) => self.config(config(settings)),
@@ -87,17 +99,31 @@ impl<W: Write> RdbFile<W> {
             return self.file.string(db, key, expires_at, string);
         }
         let is_first = self.open.is_none();
-        let encoder = self
-            .open
-            .get_or_insert_with(|| Encoder::new(fragment.value, fragment.total));
+        let mut encoder = match self.open.take() {
+            Some(encoder) => encoder,
+            None => self.begin(fragment)?,
+        };
         let bytes = encoder.push(fragment.value, fragment.is_last);
-        if fragment.is_last {
-            self.open = None;
-        }
+        self.open = (!fragment.is_last).then_some(encoder);
         match is_first {
             true => self.file.entry(db, key, expires_at, &bytes),
             false => self.file.write(&bytes),
         }
+    }
+
+    fn begin(&mut self, first: &Fragment<'_>) -> io::Result<Encoder> {
+        let View::Stream(stream) = first.value else {
+            return Ok(Encoder::new(
+                first.value,
+                first.total,
+                first.earliest_field_expiry,
+            ));
+        };
+        let state = self.next_stream.take();
+        let state = state.unwrap_or_else(|| stream_state(stream, self.now));
+        self.file.announce_stream(&state)?;
+        let kind = state.type_in(Flavor::Backup);
+        Ok(Encoder::of_stream(state, kind, first.total))
     }
 }
 

@@ -1,10 +1,11 @@
 //! Values out of Redis's own form.
 
 use base::{Db, Timestamp};
-use keyspace::{End, Expiry, Group, Keyspace, StreamId, StreamMut};
+use keyspace::{End, Expiry, Group, Idmp, Keyspace, StreamId, StreamMut};
 use rdb::{Corrupt, EntriesRead, StreamPart, Value};
 
-/// Puts a value in the place of what the key holds.
+/// Puts a value in the place of what the key holds. Returns whether hash fields were left out because they had expired;
+/// if all were, the key is absent.
 ///
 /// # Errors
 /// It is malformed, and nothing has changed.
@@ -14,7 +15,8 @@ pub(super) fn put(
     key: &[u8],
     expires_at: Option<Timestamp>,
     value: Value<'_>,
-) -> Result<(), Corrupt> {
+) -> Result<bool, Corrupt> {
+    let (stamp, mut has_expired) = (keyspace.stamp(), false);
     let once = |is_new: bool| match is_new {
         true => Ok(()),
         false => Err(Corrupt("duplicate element")),
@@ -38,9 +40,14 @@ pub(super) fn put(
             members.for_each(&mut |member, score| once(set.set(member, score).is_none()))
         }),
         Value::Hash(fields) => keyspace.put_hash(db, key, expires_at, |hash| {
-            fields.for_each(&mut |field, value, expires_at| match expires_at {
-                None => once(hash.set(field, value)),
-                Some(_) => Err(Corrupt("unsupported field expiry")),
+            fields.for_each(&mut |field, value, expires_at| {
+                let expires_at = expires_at.map(Timestamp::from_millis);
+                has_expired |= expires_at.is_some_and(|at| at <= stamp);
+                once(hash.set_with_expiry(
+                    field,
+                    value,
+                    expires_at.map_or(Expiry::Clear, Expiry::At),
+                ))
             })
         }),
         Value::Stream(parts) => keyspace.put_stream(db, key, expires_at, |stream| {
@@ -51,7 +58,8 @@ pub(super) fn put(
             };
             parts.for_each(&mut |part| builder.add(&part))
         }),
-    }
+    }?;
+    Ok(has_expired)
 }
 
 fn stream_id(id: rdb::Id) -> StreamId {
@@ -130,9 +138,27 @@ impl StreamBuilder<'_, '_> {
                 let delivered_at = Timestamp::from_millis(delivered_at);
                 group.assign(stream_id(id), consumer, delivered_at, deliveries);
             }),
-            StreamPart::Idempotence(state) if *state == rdb::Idempotence::default() => {}
-            StreamPart::Nacked { .. } | StreamPart::Idempotence(_) => {
-                return Err(Corrupt("unsupported stream state"));
+            StreamPart::Nacked { id, deliveries } => {
+                self.change_group(|group, _| group.release(stream_id(id), deliveries));
+            }
+            StreamPart::Idempotence(state) => self.add_idempotence(state)?,
+        }
+        Ok(())
+    }
+
+    fn add_idempotence(&mut self, state: &rdb::Idempotence) -> Result<(), Corrupt> {
+        let limit = |limit: u64| u32::try_from(limit).expect("the reader checks the range");
+        self.stream.set_idmp(Idmp {
+            duration_secs: limit(state.duration_seconds),
+            max_size: limit(state.max_size),
+            added: state.added,
+            duplicates: state.duplicates,
+        });
+        for producer in &state.producers {
+            for (iid, id) in &producer.ids {
+                if !self.stream.record_idmp(&producer.name, iid, stream_id(*id)) {
+                    return Err(Corrupt("duplicate idempotent id"));
+                }
             }
         }
         Ok(())

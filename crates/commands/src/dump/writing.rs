@@ -2,42 +2,68 @@
 
 use std::borrow::Cow;
 
-use keyspace::{Element, Group, Stream, StreamEntry, StreamId, View};
-use rdb::{NodeWriter, Writer};
+use base::{Format, Timestamp};
+use keyspace::{Element, Group, Pending, Stream, StreamEntry, StreamId, View};
+use rdb::{Flavor, NodeWriter, StreamState, StreamType, Writer};
 
-/// A value as DUMP gives it: a function of the state alone.
-pub(super) fn payload(value: View<'_>) -> Vec<u8> {
-    if let View::String(string) = value {
-        return Writer::of_string(string);
-    }
-    let mut payload = Encoder::new(value, value.count()).push(value, true);
-    rdb::seal(&mut payload, rdb::VERSION_WRITTEN);
+/// A value as DUMP gives it at `now`: in the oldest encoding that holds it, but in format 1 without consumers' active times.
+pub(super) fn payload(value: View<'_>, format: Format, now: Timestamp) -> Vec<u8> {
+    let mut encoder = match value {
+        View::String(string) => return Writer::of_string(string),
+        View::Stream(stream) => {
+            let state = stream_state(stream, now);
+            let kind = match format == Format::V1 {
+                true => state.type_in(Flavor::Backup),
+                false => state.oldest_type(),
+            };
+            Encoder::of_stream(state, kind, value.count())
+        }
+        View::Hash(hash) => Encoder::new(value, value.count(), hash.earliest_expiry()),
+        _ => Encoder::new(value, value.count(), None),
+    };
+    let mut payload = encoder.push(value, true);
+    rdb::seal_oldest(&mut payload);
     payload
 }
 
 /// Encodes a collection or a stream that may come in several [fragments](keyspace::Fragment).
 pub(super) struct Encoder {
     writer: Writer,
-    /// Of a stream: the entries so far, and the id of the first.
-    stream_len: usize,
-    first_id: StreamId,
+    /// Of a hash, the earliest expiry time of a field.
+    earliest: Option<u64>,
+    /// Of a stream. The length and the first id are filled in from the fragments.
+    stream: Option<(StreamState, StreamType)>,
 }
 
 impl Encoder {
-    /// For a value of the type of `value`, whose fragments' counts add up to `total`.
-    pub(super) fn new(value: View<'_>, total: usize) -> Encoder {
-        let writer = match value {
-            View::String(_) => unreachable!("strings have no fragments"),
-            View::List(_) => Writer::list(total),
-            View::Set(_) => Writer::set(total),
-            View::SortedSet(_) => Writer::sorted_set(total),
-            View::Hash(_) => Writer::hash(total),
-            View::Stream(_) => Writer::stream(total),
+    /// For a collection of the type of `value`, whose fragments' counts add up to `total`.
+    pub(super) fn new(
+        value: View<'_>,
+        total: usize,
+        earliest_field_expiry: Option<Timestamp>,
+    ) -> Encoder {
+        let earliest = earliest_field_expiry.map(Timestamp::millis);
+        let writer = match (value, earliest) {
+            (View::String(_) | View::Stream(_), _) => unreachable!("it is a collection"),
+            (View::List(_), _) => Writer::list(total),
+            (View::Set(_), _) => Writer::set(total),
+            (View::SortedSet(_), _) => Writer::sorted_set(total),
+            (View::Hash(_), None) => Writer::hash(total),
+            (View::Hash(_), Some(earliest)) => Writer::expiring_hash(total, earliest),
         };
         Encoder {
             writer,
-            stream_len: 0,
-            first_id: StreamId::MIN,
+            earliest,
+            stream: None,
+        }
+    }
+
+    /// For a stream with that [state](stream_state) and so many nodes.
+    pub(super) fn of_stream(state: StreamState, kind: StreamType, nodes: usize) -> Encoder {
+        Encoder {
+            writer: Writer::stream(kind, nodes),
+            earliest: None,
+            stream: Some((state, kind)),
         }
     }
 
@@ -55,7 +81,10 @@ impl Encoder {
                 string(writer, member);
                 writer.score(score);
             }),
-            View::Hash(hash) => hash.for_each(&mut |(field, value)| {
+            View::Hash(hash) => hash.for_each_with_expiry(&mut |(field, value), expires_at| {
+                if let Some(earliest) = self.earliest {
+                    writer.field_expiry(expires_at.map(Timestamp::millis), earliest);
+                }
                 string(writer, field);
                 string(writer, value);
             }),
@@ -65,25 +94,17 @@ impl Encoder {
     }
 
     fn push_stream(&mut self, stream: Stream<'_>, is_last: bool) {
-        let (writer, counters) = (&mut self.writer, stream.counters());
+        let (state, kind) = self.stream.as_mut().expect("it was made for a stream");
         for entries in stream.entries_by_node() {
-            writer.node(write_node(entries));
+            self.writer.node(*kind, write_node(entries));
         }
-        if self.stream_len == 0 {
-            self.first_id = counters.first_id;
+        let counters = stream.counters();
+        if state.len == 0 {
+            state.first_id = rdb_id(counters.first_id);
         }
-        self.stream_len += counters.len;
-        if !is_last {
-            return;
-        }
-        writer.length(self.stream_len as u64);
-        for id in [counters.last_id, self.first_id, counters.max_deleted_id] {
-            writer.id(rdb_id(id));
-        }
-        writer.length(counters.entries_added);
-        writer.length(stream.groups_len() as u64);
-        for group in stream.groups() {
-            write_group(group, writer);
+        state.len += counters.len as u64;
+        if is_last {
+            state.write(*kind, &mut self.writer);
         }
     }
 }
@@ -108,24 +129,55 @@ fn write_node<'k>(entries: impl Iterator<Item = StreamEntry<'k>>) -> NodeWriter 
     node.expect("no node is without entries")
 }
 
-fn write_group(group: &Group, writer: &mut Writer) {
-    writer.string(group.name());
-    writer.id(rdb_id(group.last_id()));
-    // All ones stand for what is not known.
-    writer.length(group.entries_read().unwrap_or(u64::MAX));
-    writer.length(group.pending_len() as u64);
-    for pending in group.pending_from(StreamId::MIN) {
-        writer.pending_id(rdb_id(pending.id));
-        writer.moment(pending.delivered_at.millis());
-        writer.length(pending.deliveries);
+/// The state of a stream, or of its last fragment, without its length and first id, and without the deduplication
+/// records that have expired by `now`.
+pub(super) fn stream_state(stream: Stream<'_>, now: Timestamp) -> StreamState {
+    let (counters, idmp) = (stream.counters(), stream.idmp());
+    let producers = stream
+        .producers(now)
+        .map(|(name, _, records)| rdb::Producer {
+            name: name.to_vec(),
+            ids: records
+                .map(|record| (record.iid().to_vec(), rdb_id(record.id)))
+                .collect(),
+        });
+    StreamState {
+        last_id: rdb_id(counters.last_id),
+        max_deleted_id: rdb_id(counters.max_deleted_id),
+        entries_added: counters.entries_added,
+        groups: stream.groups().map(rdb_group).collect(),
+        idempotence: rdb::Idempotence {
+            duration_seconds: idmp.duration_secs.into(),
+            max_size: idmp.max_size.into(),
+            producers: producers.collect(),
+            added: idmp.added,
+            duplicates: idmp.duplicates,
+        },
+        ..StreamState::default()
     }
-    writer.length(group.consumers_len() as u64);
-    for consumer in group.consumers() {
-        writer.string(consumer.name());
-        writer.moment(consumer.seen_at.millis());
-        writer.length(consumer.pending_len() as u64);
-        for id in consumer.pending_from(StreamId::MIN) {
-            writer.pending_id(rdb_id(id));
+}
+
+fn rdb_group(group: &Group) -> rdb::Group {
+    let rdb_pending = |pending: &Pending| rdb::Pending {
+        id: rdb_id(pending.id),
+        delivered_at: pending.delivered_at.millis(),
+        deliveries: pending.deliveries,
+    };
+    let consumers = group.consumers().map(|consumer| {
+        let ids = consumer.pending_from(StreamId::MIN);
+        let pending = ids.map(|id| group.pending(id).expect("the group has it too"));
+        rdb::Consumer {
+            name: consumer.name().to_vec(),
+            seen_at: consumer.seen_at.millis(),
+            active_at: consumer.active_at.map(Timestamp::millis),
+            pending: pending.map(rdb_pending).collect(),
         }
+    });
+    rdb::Group {
+        name: group.name().to_vec(),
+        last_id: rdb_id(group.last_id()),
+        entries_read: group.entries_read(),
+        consumers: consumers.collect(),
+        nacked: group.released().map(rdb_pending).collect(),
     }
 }

@@ -18,6 +18,8 @@ const CALLS: &[&str] = &[
     "lrem key 0 x",
     "lpush key y",
     "hincrby key x 1",
+    "hpexpireat key 7 fields 2 g x",
+    "hpersist key fields 1 f",
     "hdel key x",
     "sadd key 5",
     "srem key 5",
@@ -30,6 +32,9 @@ const CALLS: &[&str] = &[
     "xinfo stream key full",
     "xautoclaim key group consumer 0 0",
     "xreadgroup group group consumer streams key >",
+    "xnack key g fail ids 1 1-0",
+    "xreadgroup group g c claim 0 streams key >",
+    "xadd key idmp p i * field value",
     "xtrim key maxlen 2",
     "setbit key 7 1",
 ];
@@ -72,21 +77,19 @@ fn dump(keyspace: &mut Keyspace, key: &[u8]) -> Option<Vec<u8>> {
 /// When it is refused and something has changed, or when what DUMP gives of it, then and after some calls, makes another
 /// value.
 pub(crate) fn check(value: &[u8]) {
-    check_as(value, 11, Some(Format::V1));
-    check_as(value, 14, None);
+    check_as(value, 11, Format::V1);
+    check_as(value, 14, Format::LATEST);
     // The only type that Valkey reads differently.
     if value.first() == Some(&22) {
-        check_as(value, 80, None);
+        check_as(value, 80, Format::LATEST);
     }
 }
 
-fn check_as(value: &[u8], version: u16, format: Option<Format>) {
+fn check_as(value: &[u8], version: u16, format: Format) {
     let mut payload = value.to_vec();
     rdb::seal(&mut payload, version);
     let mut keyspace = Keyspace::new(1);
-    if let Some(format) = format {
-        keyspace.set_format(format);
-    }
+    keyspace.set_format(format);
     assert!(restore(
         &mut keyspace,
         b"key",
@@ -98,6 +101,7 @@ fn check_as(value: &[u8], version: u16, format: Option<Format>) {
         return;
     }
     check_copy(&mut keyspace);
+    keyspace.set_format(Format::LATEST);
     for words in CALLS {
         let args: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
         call(&mut keyspace, &args);
@@ -123,8 +127,10 @@ pub(crate) fn check_file(after_head: &[u8]) {
         while let Ok(Some(part)) = file.next_part() {
             if let Part::Entry(entry) = part
                 && let Ok(value) = entry.value
+                // The other types are the same in both.
+                && (head == b"REDIS0014" || value[0] == 22)
             {
-                check_as(&value, rdb::VERSION_READ, None);
+                check_as(&value, rdb::VERSION_READ, Format::LATEST);
             }
         }
         assert!(file.offset() <= bytes.len() as u64);

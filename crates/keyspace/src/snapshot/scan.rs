@@ -17,7 +17,7 @@ use crate::snapshot::loader::head_of;
 use crate::tables::entry::Item;
 use crate::tables::hasher::Hasher;
 use crate::types::object::Object;
-use crate::{Kind, Settings, SnapshotError, View};
+use crate::{Kind, Settings, SnapshotError, Stream, View};
 
 /// What [`scan_snapshot`] finds: the settings first, then libraries, then keys.
 pub enum Scanned<'s> {
@@ -27,6 +27,8 @@ pub enum Scanned<'s> {
     Library(&'s [u8]),
     /// A key with its value, or with a part of it.
     Fragment(Fragment<'s>),
+    /// Before the first fragment of a stream that has several: its last one, with the complete consumer groups.
+    LastOfStream(Stream<'s>),
 }
 
 /// Consecutive elements of a value. The fragments of one key follow each other, in order.
@@ -195,9 +197,14 @@ impl<R: Read + Seek> Scan<R> {
         }
         let (position, offset, crc) = (self.input.stream_position()?, self.offset, self.crc);
         let mut summary = Summary::default();
-        self.pieces(&head, header, body, &mut |value, _| {
+        self.pieces(&head, header, body, &mut |value, is_last| {
             summary = summary.with(value);
-            Ok(())
+            match value {
+                View::Stream(stream) if is_last && !has_expired => {
+                    visit(Scanned::LastOfStream(stream))
+                }
+                _ => Ok(()),
+            }
         })?;
         if has_expired {
             return Ok(());

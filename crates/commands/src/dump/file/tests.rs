@@ -1,17 +1,20 @@
 use std::collections::BTreeMap;
 use std::io::Cursor;
 
-use base::Db;
-use keyspace::Keyspace;
+use base::{Db, Format};
+use keyspace::{Absent, Idmp, Keyspace, StreamId, View};
 use rdb::{File, Part};
 
 use super::*;
 use crate::dump::reading::put;
-use crate::dump::writing::payload;
 use crate::{Reply, WriteContext, apply, by_name};
 
 /// Each key's expiry and DUMP payload.
 type Content = BTreeMap<Vec<u8>, (Option<u64>, Vec<u8>)>;
+
+fn payload(value: View<'_>) -> Vec<u8> {
+    crate::dump::writing::payload(value, Format::V2, Timestamp::ZERO)
+}
 
 fn run(keyspace: &mut Keyspace, call: &str) {
     let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
@@ -33,7 +36,9 @@ fn add_every_type(keyspace: &mut Keyspace, len: usize) {
             format!("sadd numbers{len} {n}"),
             format!("zadd zset{len} {n}.5 {n:040}"),
             format!("hset hash{len} {n} {n:040}"),
+            format!("hset hashttl{len} {n} {n:040}"),
             format!("xadd stream{len} {n} field {n:040}"),
+            format!("xadd nacked{len} {n} field {n:040}"),
         ] {
             run(keyspace, &call);
         }
@@ -46,9 +51,32 @@ fn add_every_type(keyspace: &mut Keyspace, len: usize) {
         format!("xgroup create stream{len} g 0"),
         format!("xreadgroup group g reader streams stream{len} >"),
         format!("xdel stream{len} 1"),
+        // It has no active time.
+        format!("xgroup createconsumer stream{len} g idle"),
+        format!("xgroup create nacked{len} g 0"),
     ] {
         run(keyspace, &call);
     }
+    let (db, id) = (Db::default(), StreamId { ms: 2, seq: 0 });
+    let key = format!("hashttl{len}");
+    let changed = keyspace.change_hash(db, key.as_bytes(), Absent::Make, |hash| {
+        // The first has expired when the snapshot begins.
+        for n in (1..=len).step_by(2) {
+            let expires_at = Timestamp::from_millis(9 + n as u64);
+            assert!(hash.set_expiry(n.to_string().as_bytes(), Some(expires_at)));
+        }
+    });
+    assert_eq!(changed, Ok(Some(())));
+    let key = format!("nacked{len}");
+    let changed = keyspace.change_stream_metadata(db, key.as_bytes(), |stream| {
+        stream.set_idmp(Idmp {
+            max_size: 7,
+            ..Idmp::default()
+        });
+        assert!(stream.record_idmp(b"producer", b"iid", id));
+        stream.change_group(b"g", |group| group.release(id, 3))
+    });
+    assert_eq!(changed, Ok(Some(Some(()))));
 }
 
 fn transcode(snapshot: &[u8]) -> io::Result<Content> {
@@ -78,7 +106,7 @@ fn transcode(snapshot: &[u8]) -> io::Result<Content> {
             );
             value = payload(copy.view(copy.entry(db, b"key").unwrap()));
         } else {
-            rdb::seal(&mut value, rdb::VERSION_WRITTEN);
+            rdb::seal_oldest(&mut value);
         }
         assert!(
             content
@@ -105,7 +133,7 @@ fn the_file_holds_what_dump_gave_when_the_snapshot_began() {
             (expires_at, payload(keyspace.view(entry))),
         );
     });
-    assert_eq!(expected.len(), 24);
+    assert_eq!(expected.len(), 30);
 
     let mut snapshot = Vec::new();
     keyspace.begin_snapshot();
@@ -126,7 +154,7 @@ fn a_truncated_or_damaged_snapshot_is_an_error() {
     add_every_type(&mut keyspace, 2);
     keyspace.begin_snapshot();
     while !keyspace.snapshot_step(1 << 20, &mut snapshot) {}
-    assert_eq!(transcode(&snapshot).unwrap().len(), 9);
+    assert_eq!(transcode(&snapshot).unwrap().len(), 11);
     for at in 0..snapshot.len() {
         assert!(transcode(&snapshot[..at]).is_err(), "truncated at {at}");
         snapshot[at] ^= 0x40;
