@@ -71,7 +71,8 @@ def test_what_adds_is_refused_when_nothing_may_go(make_cluster):
     for each in clients:
         with pytest.raises(redis.OutOfMemoryError, match="command not allowed when used memory > 'maxmemory'"):
             each.set("more", VALUE)
-        with pytest.raises(redis.exceptions.ExecAbortError, match="OOM"), each.pipeline() as transaction:
+        # The leader can refuse the command when it is queued; other nodes refuse the EXEC.
+        with pytest.raises(redis.ResponseError, match="used memory > 'maxmemory'"), each.pipeline() as transaction:
             transaction.delete("filled:1").set("more", VALUE).execute()
         assert each.get("filled:1") == VALUE
     assert client.delete(*keys(client, "filled")) > 1000

@@ -41,7 +41,7 @@ pub const YES: &[u8] = b"1";
 pub const NO: &[u8] = b"0";
 
 /// The refusal of a full shard.
-pub(crate) const OOM: Reply<'static> =
+pub const OOM: Reply<'static> =
     Reply::refusal("OOM command not allowed when used memory > 'maxmemory'.");
 
 /// The refusal of a command for which a replica has too little memory, whatever `maxmemory` says.

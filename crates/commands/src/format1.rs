@@ -41,6 +41,11 @@ pub(crate) fn is_refused_in_scripts(spec: &Spec) -> bool {
     )
 }
 
+/// Whether format 2 added this subcommand to a data command of format 1. A format 1 node cannot decode a call of it.
+pub fn lacks_subcommand(spec: &Spec) -> bool {
+    spec.name == "script|show"
+}
+
 /// A coordinate as a script sees it.
 pub(crate) fn coordinate(number: f64) -> String {
     match score::without_zeros(&format!("{number:.17}")) {

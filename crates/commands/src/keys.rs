@@ -82,8 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Marks keys as accessed and counts how many exist.",
             ..COUNTING
         },
-        // What EXISTS counts it touches as well.
-        handler: reads!(exists),
+        handler: reads!(touch),
     },
     Command {
         id: CommandId(27),
@@ -188,6 +187,11 @@ fn del(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcom
 }
 
 fn exists<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let found = |key: &&&[u8]| keyspace.get(context.db, key, context.now).is_some();
+    Ok(args[1..].iter().filter(found).count().into())
+}
+
+fn touch<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let found = |key: &&&[u8]| {
         let entry = keyspace.get(context.db, key, context.now);
         entry.inspect(|entry| entry.touch(context.now)).is_some()

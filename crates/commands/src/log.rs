@@ -217,6 +217,7 @@ fn called_by_id(id: CommandId) -> Option<&'static Command> {
         .or_else(|| guarded::by_id(id))
         .or_else(|| Some(&crate::database::SWAPDB_FORMAT1).filter(|swapdb| swapdb.id == id))
         .or_else(|| Some(&memory::USAGE).filter(|usage| usage.id == id))
+        .or_else(|| Some(&crate::keysizes::KEYSIZES).filter(|sizes| sizes.id == id))
 }
 
 fn decode_with<'a>(

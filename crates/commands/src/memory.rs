@@ -1,11 +1,11 @@
 //! MEMORY USAGE: what a key takes. The rest of MEMORY is about a node, not about data.
 
-use keyspace::Keyspace;
+use keyspace::{Entry, Keyspace};
 
 use crate::argument::{Outcome, SYNTAX, is, parse_integer};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::reads;
-use crate::{Command, CommandId, ReadContext, Reply};
+use crate::{Command, CommandId, Handler, ReadContext, Reply};
 
 /// Tells the bytes that a key and its value take. Clients call it as a subcommand of MEMORY, which the session has.
 pub static USAGE: Command = Command {
@@ -20,8 +20,27 @@ pub static USAGE: Command = Command {
     handler: reads!(usage),
 };
 
+/// MEMORY USAGE in a script. Replicas allocate differently, so it returns the size that memory budgets count, which is a
+/// function of the content.
+pub(crate) const ESTIMATE: Handler = reads!(estimate);
+
+fn estimate<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let entry = find(keyspace, args, context)?;
+    Ok(entry.map_or(Reply::Null, |entry| entry.data_bytes().into()))
+}
+
 /// The figure is exact at once, so whatever is said of samples makes no difference.
 fn usage<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+    let entry = find(keyspace, args, context)?;
+    Ok(entry.map_or(Reply::Null, |entry| entry.memory_bytes().into()))
+}
+
+/// Checks the options of a call and looks up its key.
+fn find<'k>(
+    keyspace: &'k Keyspace,
+    args: &[&[u8]],
+    context: ReadContext,
+) -> Result<Option<Entry<'k>>, Reply<'static>> {
     match args[3..] {
         [] => {}
         [option, count] if is(option, "SAMPLES") => {
@@ -31,8 +50,7 @@ fn usage<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         }
         _ => return Err(SYNTAX),
     }
-    let entry = keyspace.get(context.db, args[2], context.now);
-    Ok(entry.map_or(Reply::Null, |entry| entry.memory_bytes().into()))
+    Ok(keyspace.get(context.db, args[2], context.now))
 }
 
 #[cfg(test)]

@@ -5,11 +5,13 @@
 //! by its digest on all others.
 
 pub(crate) mod attempt;
+mod counts;
 mod flags;
 pub(crate) mod functions;
 pub(crate) mod guarded;
 mod reply;
 mod running;
+mod server_commands;
 mod steps;
 
 use std::cell::RefCell;
@@ -195,6 +197,14 @@ pub(crate) const COMMANDS: &[Command] = &[
                     tips: EVERYWHERE,
                     ..SUBCOMMAND
                 },
+                Spec {
+                    name: "script|show",
+                    arity: 3,
+                    since: "8.0.0",
+                    summary: "Returns the source of a cached script.",
+                    syntax: "sha1",
+                    ..SUBCOMMAND
+                },
             ],
             ..SUBCOMMAND
         },
@@ -356,6 +366,7 @@ fn interpret(
     INTERPRETER.with_borrow_mut(|interpreter| {
         let Some((result, limits)) = attempt::run(interpreter, running, start) else {
             interpreter.rest();
+            running.report_calls(&Reply::Null);
             // The second attempt gives the reply.
             return Reply::Null;
         };
@@ -370,6 +381,7 @@ limits.memory_bytes >> 20, name())),
             Err(failure) => ended(&failure, &name(), limits),
         };
         interpreter.rest();
+        running.report_calls(&reply);
         reply
     })
 }
@@ -500,7 +512,16 @@ fn script(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'
             )),
             _ => Err(Reply::refusal("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
         }
+    } else if is(subcommand, "SHOW") {
+        let text = digest(args[2]).and_then(|digest| keyspace.script(&digest));
+        let text = text.ok_or(Reply::refusal("NOSCRIPT No matching script."))?;
+        Ok(owned(text.to_vec()))
     } else {
-        Ok(help::of(args[0]))
+        let mut help = help::of(args[0]);
+        if let (Format::V1, Reply::Array(lines)) = (keyspace.format(), &mut help) {
+            // Without the two lines of SHOW.
+            lines.truncate(lines.len() - 2);
+        }
+        Ok(help)
     }
 }

@@ -48,6 +48,8 @@ pub enum Gather {
     /// One that is not null, by chance. It is not weighted: where shards differ much in size, that
     /// of a small one is chosen as often.
     AnyOne,
+    /// The histograms of [`crate::keysizes`] are added.
+    KeySizes,
 }
 
 /// Where a call goes.
@@ -186,6 +188,7 @@ impl Gather {
                 Reply::Array(all.flatten().collect())
             }
             Gather::AllOk => Reply::Ok,
+            Gather::KeySizes => crate::keysizes::sum(replies.iter().map(|(_, reply)| reply)),
             Gather::Common => {
                 let replies = replies.into_iter().map(|(_, reply)| reply);
                 let common = replies.reduce(|common, reply| match (common, reply) {

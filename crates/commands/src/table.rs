@@ -40,6 +40,16 @@ impl Command {
         }
         Some(&SWAPDB_FORMAT1).filter(|old| old.spec.name == self.spec.name)
     }
+
+    /// The subcommand that `args` calls, if the command is older than it. All such are of format 2.
+    #[inline]
+    pub fn newer_subcommand(&self, args: &[&[u8]]) -> Option<&'static Spec> {
+        if self.spec.subcommands.is_empty() {
+            return None;
+        }
+        let called = self.spec.subcommand(args.get(1)?);
+        called.filter(|spec| crate::format1::lacks_subcommand(spec))
+    }
 }
 
 /// What runs a command. `args[0]` is the name, and [`Spec::check`] has accepted the call.

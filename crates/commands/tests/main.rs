@@ -16,3 +16,4 @@ mod random_calls;
 #[path = "../../rdb/tests/samples/mod.rs"]
 mod samples;
 mod scan;
+mod script_formats;

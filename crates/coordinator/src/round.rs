@@ -162,6 +162,12 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             };
             command = available;
         }
+        if let Some(called) = command.newer_subcommand(args)
+            && self.replicas.format() == Format::V1
+        {
+            session.abort();
+            return self.reply(refusals::needs_upgrade(called));
+        }
         if let Some(transaction) = &mut session.transaction {
             let queued = transaction.queue(command, args, self.shards);
             return self.queued(session, queued);

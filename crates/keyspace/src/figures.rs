@@ -1,7 +1,9 @@
 //! What operators want to know of a keyspace beside its content. None of it is part of the state.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use base::{Db, Timestamp};
 
@@ -48,11 +50,32 @@ impl Lookups {
     }
 }
 
+/// How often scripts called one command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CallCounts {
+    /// Calls that were executed.
+    pub calls: u64,
+    /// Those of them that returned an error.
+    pub failed: u64,
+    /// Calls that were refused before they were executed.
+    pub rejected: u64,
+}
+
+/// Statistics of the commands that scripts called.
+#[derive(Debug, Default)]
+pub struct ScriptCalls {
+    /// By the name of the command.
+    pub commands: BTreeMap<&'static str, CallCounts>,
+    /// The errors that did not become a script's reply, by their first word.
+    pub errors: BTreeMap<String, u64>,
+}
+
 /// What a keyspace counts.
 #[derive(Default)]
 pub(crate) struct Figures {
     hits: AtomicU64,
     misses: AtomicU64,
+    script_calls: Arc<Mutex<ScriptCalls>>,
     /// Whether the reads of entries count here.
     answers: bool,
 }
@@ -78,6 +101,16 @@ impl Keyspace {
         if self.figures.answers {
             self.note_lookups(lookups);
         }
+    }
+
+    /// See [`Keyspace::answer_clients`].
+    pub fn answers_clients(&self) -> bool {
+        self.figures.answers
+    }
+
+    /// The calls of the scripts that this replica ran for its clients.
+    pub fn script_calls(&self) -> &Arc<Mutex<ScriptCalls>> {
+        &self.figures.script_calls
     }
 
     /// What [`Keyspace::note_lookups`] has added up.

@@ -141,6 +141,9 @@ impl Keyspace {
 
     /// Sets what [`Keyspace::format`] returns.
     pub fn set_format(&mut self, format: Format) {
+        if format != self.format {
+            self.scripts.forget_functions();
+        }
         self.format = format;
     }
 

@@ -34,13 +34,13 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub use figures::Lookups;
+pub use figures::{CallCounts, Lookups, ScriptCalls};
 pub use keyspace::{Discarded, Keyspace};
 pub use memory::access::NoTouch;
 pub use memory::budget::Budget;
 pub use memory::eviction::{Among, Eviction, Policy, Relief};
 pub use notices::{ALL_CHANGED, Class, Classes, FieldNames, Notice, REPLICA_GONE, called_args};
-pub use scripts::Digest;
+pub use scripts::{Digest, FunctionIndex};
 pub use settings::{Settings, SettingsFull};
 pub use snapshot::digest::StateDigest;
 pub use snapshot::loader::{SnapshotError, SnapshotLoader};

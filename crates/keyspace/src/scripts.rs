@@ -3,14 +3,17 @@
 //! What a text means is not known here. Scripts are named by a digest of 20 bytes. Those that came with a call give way to
 //! newer ones; those that were loaded stay until all are forgotten.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 
 use crate::keyspace::Keyspace;
 use crate::snapshot::encoding::{decode_length, encode_length, take};
 
 /// The name of a script.
 pub type Digest = [u8; 20];
+
+/// For each function name in lower case, the libraries that register it.
+pub type FunctionIndex = BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>;
 
 /// So many scripts are kept that came with a call.
 const CALLED: usize = 500;
@@ -29,6 +32,10 @@ pub(crate) struct Scripts {
     /// How often a script was kept or used: who was last has the greatest number.
     uses: u64,
     bytes: usize,
+    /// The part of `bytes` that the libraries take.
+    library_bytes: usize,
+    /// Derived from the libraries when it is first needed; not part of the state.
+    functions: OnceLock<FunctionIndex>,
 }
 
 #[derive(Clone)]
@@ -55,6 +62,16 @@ const TAG_GENERATION: u8 = 3;
 impl Scripts {
     pub(crate) fn memory_used(&self) -> usize {
         self.bytes
+    }
+
+    /// A library can register other functions in another format.
+    pub(crate) fn forget_functions(&mut self) {
+        self.functions.take();
+    }
+
+    fn replace_libraries(&mut self, libraries: BTreeMap<Vec<u8>, Arc<[u8]>>) {
+        (self.library_bytes, self.libraries) = (size(&libraries), libraries);
+        self.forget_functions();
     }
 
     fn add(&mut self, digest: Digest, text: Arc<[u8]>, is_loaded: bool) {
@@ -132,6 +149,7 @@ impl Scripts {
                 let length = decode_length(&mut body)?;
                 let name = take(&mut body, length)?.to_vec();
                 self.bytes += body.len() + OVERHEAD;
+                self.library_bytes += body.len() + OVERHEAD;
                 if self.libraries.insert(name, body.into()).is_some() {
                     return Err("duplicate library");
                 }
@@ -254,21 +272,68 @@ impl Keyspace {
     pub fn adopt_libraries(&mut self, generation: u64, libraries: BTreeMap<Vec<u8>, Arc<[u8]>>) {
         let scripts = &mut self.scripts;
         if generation > scripts.generation {
-            scripts.bytes = scripts.bytes - size(&scripts.libraries) + size(&libraries);
-            (scripts.generation, scripts.libraries) = (generation, libraries);
+            scripts.bytes = scripts.bytes - scripts.library_bytes + size(&libraries);
+            scripts.generation = generation;
+            scripts.replace_libraries(libraries);
             scripts.make_room(0);
         }
+    }
+
+    /// The memory that the cached scripts take, and that the libraries take.
+    pub fn script_bytes(&self) -> (usize, usize) {
+        let Scripts {
+            bytes,
+            library_bytes,
+            ..
+        } = self.scripts;
+        (bytes - library_bytes, library_bytes)
+    }
+
+    /// The index of the libraries' functions. `build` is called if the libraries have changed since the last call.
+    pub fn function_index(&self, build: impl FnOnce() -> FunctionIndex) -> &FunctionIndex {
+        self.scripts.functions.get_or_init(build)
+    }
+
+    /// Adds a library that registers `functions`, without visiting the others; false if there is no room for it.
+    ///
+    /// # Panics
+    /// If there is a library of that name.
+    pub fn add_library<'f>(
+        &mut self,
+        name: &[u8],
+        text: Arc<[u8]>,
+        functions: impl Iterator<Item = &'f [u8]>,
+    ) -> bool {
+        let (scripts, size) = (&mut self.scripts, text.len() + OVERHEAD);
+        if !scripts.make_room(size) {
+            return false;
+        }
+        assert!(scripts.libraries.insert(name.to_vec(), text).is_none());
+        scripts.bytes += size;
+        scripts.library_bytes += size;
+        if let Some(index) = scripts.functions.get_mut() {
+            for function in functions {
+                index
+                    .entry(function.to_ascii_lowercase())
+                    .or_default()
+                    .insert(name.to_vec());
+            }
+        }
+        if let generation @ 1.. = scripts.generation {
+            self.raise_libraries_generation(generation);
+        }
+        true
     }
 
     /// Puts others in the place of all libraries; false if there is no room for them.
     pub fn set_libraries(&mut self, libraries: BTreeMap<Vec<u8>, Arc<[u8]>>) -> bool {
         let scripts = &mut self.scripts;
-        let before = size(&scripts.libraries);
+        let before = scripts.library_bytes;
         scripts.bytes -= before;
         let new = size(&libraries);
         let has_room = scripts.make_room(new);
         if has_room {
-            scripts.libraries = libraries;
+            scripts.replace_libraries(libraries);
             scripts.bytes += new;
             if let generation @ 1.. = scripts.generation {
                 self.raise_libraries_generation(generation);

@@ -44,7 +44,7 @@ impl Deref for KeyspaceGuard<'_> {
 }
 
 /// The counters of one replica's keyspace.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct KeyspaceMetrics {
     /// The number of keys, by database.
     pub keys: [usize; Db::COUNT],
@@ -66,6 +66,10 @@ pub struct KeyspaceMetrics {
     pub scripts: usize,
     /// The number of function libraries.
     pub libraries: usize,
+    /// See [`Keyspace::script_bytes`].
+    pub script_bytes: (usize, usize),
+    /// See [`Keyspace::script_calls`].
+    pub script_calls: Arc<std::sync::Mutex<keyspace::ScriptCalls>>,
     /// Whether a snapshot is being written.
     pub snapshot_running: bool,
 }
@@ -89,6 +93,8 @@ impl KeyspaceMetrics {
             evicted_keys: keyspace.evicted_keys(),
             scripts: keyspace.script_count(),
             libraries: keyspace.libraries().len(),
+            script_bytes: keyspace.script_bytes(),
+            script_calls: Arc::clone(keyspace.script_calls()),
             snapshot_running: keyspace.snapshot_running(),
         }
     }
@@ -165,7 +171,7 @@ impl SharedKeyspace {
     pub(crate) fn metrics(&self) -> KeyspaceMetrics {
         match &*self.read_slot() {
             Slot::Present(keyspace) => KeyspaceMetrics::of(keyspace),
-            Slot::Withdrawn { metrics, .. } => **metrics,
+            Slot::Withdrawn { metrics, .. } => (**metrics).clone(),
         }
     }
 

@@ -25,6 +25,9 @@ pub trait Host {
     /// From now on replies are those of RESP3, or no longer.
     fn set_resp3(&mut self, on: bool);
 
-    /// Whether the script's user may call a command; none if there is no such command.
-    fn may_call(&self, args: &[&[u8]]) -> Option<bool>;
+    /// Whether the script's user may call a command.
+    ///
+    /// # Errors
+    /// Why this is not a valid call, without a prefix.
+    fn may_call(&self, args: &[&[u8]]) -> Result<bool, &'static str>;
 }

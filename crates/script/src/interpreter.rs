@@ -22,7 +22,7 @@ pub struct Limits {
     pub steps: u64,
     /// The memory of all that it has made and can still reach.
     pub memory_bytes: usize,
-    /// The format that decides how both are counted, and how numbers become command arguments.
+    /// The format that decides how both are counted, which globals there are, and how numbers become command arguments.
     pub format: Format,
 }
 
@@ -100,6 +100,8 @@ pub struct Function {
 #[derive(Debug)]
 pub struct Interpreter {
     machine: Machine,
+    /// The format whose libraries the machine has.
+    format: Format,
     /// By digest, and what their texts are called.
     programs: BTreeMap<([u8; 20], &'static str), Rc<Program>>,
     program_bytes: usize,
@@ -114,12 +116,17 @@ impl Default for Interpreter {
 impl Interpreter {
     /// An interpreter that has run nothing.
     pub fn new() -> Interpreter {
+        Interpreter::of_format(Format::LATEST)
+    }
+
+    fn of_format(format: Format) -> Interpreter {
         let mut machine = Machine::default();
         machine.heap.reset(usize::MAX);
-        library::open(&mut machine).expect("without a limit there is memory");
+        library::open(&mut machine, format).expect("without a limit there is memory");
         machine.heap.fix();
         Interpreter {
             machine,
+            format,
             programs: BTreeMap::new(),
             program_bytes: 0,
         }
@@ -140,7 +147,11 @@ impl Interpreter {
     /// # Errors
     /// What is wrong with it.
     pub fn check(&mut self, digest: [u8; 20], text: &[u8]) -> Result<(), Failure> {
-        self.program(digest, text, SCRIPT, COMPILING).map(|_| ())
+        let limits = Limits {
+            format: self.format,
+            ..COMPILING
+        };
+        self.program(digest, text, SCRIPT, limits).map(|_| ())
     }
 
     fn program(
@@ -150,13 +161,16 @@ impl Interpreter {
         source: &'static str,
         limits: Limits,
     ) -> Result<Rc<Program>, Failure> {
+        if limits.format != self.format {
+            *self = Interpreter::of_format(limits.format);
+        }
         if let Some(program) = self.programs.get(&(digest, source)) {
             let program = Rc::clone(program);
             self.begin(limits);
             return Ok(program);
         }
         if self.program_bytes > PROGRAM_BYTES {
-            *self = Interpreter::new();
+            *self = Interpreter::of_format(self.format);
         }
         self.begin(COMPILING);
         // The line of the flags is no Lua; its end stays, for the numbers of the lines after it.

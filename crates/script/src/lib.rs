@@ -42,4 +42,5 @@ pub use error::Error;
 pub use heap::Heap;
 pub use host::Host;
 pub use interpreter::{FLAGS, Failure, Function, Interpreter, Limits, Run};
+pub use library::redis_version;
 pub use value::{StringRef, TableRef, Value};

@@ -18,12 +18,15 @@ mod redis;
 mod strings;
 mod tables;
 
+use ::base::Format;
+
 use crate::error::Error;
 use crate::machine::{Machine, Native};
 use crate::value::{TableRef, Value};
 
 pub(crate) use json::JsonSettings;
 pub(crate) use redis::ERROR_FIELD;
+pub use redis::redis_version;
 
 /// A function and its name.
 type Named = (&'static str, Native);
@@ -44,13 +47,18 @@ const LIBRARIES: &[(&str, &[Named])] = &[
     ("", INTERNAL),
 ];
 
-/// Functions that no table has: what others return.
+/// Functions that others return, or that only some tables or formats have. Scripts can see a function's number, so
+/// new ones go at the end.
 const INTERNAL: &[Named] = &[
     ("next_match", strings::next_match),
     ("wrapped", coroutines::wrapped),
     ("next_index", base::next_index),
     ("missing_global", base::missing_global),
     ("register_function", functions::register_function),
+    (
+        "decode_array_with_array_mt",
+        json::decode_array_with_array_mt,
+    ),
 ];
 
 const COUNT: usize = {
@@ -85,8 +93,9 @@ pub(crate) fn internal(name: &str) -> u16 {
     (first + place.expect("the name stands in the list above")) as u16
 }
 
-/// Makes the tables that all scripts share, and protects them.
-pub(crate) fn open(machine: &mut Machine) -> Result<(), Error> {
+/// Makes the tables that all scripts of a format share, and protects them. Scripts can see the number of a table and
+/// the order of its fields, so those of format 1 never change.
+pub(crate) fn open(machine: &mut Machine, format: Format) -> Result<(), Error> {
     machine.globals = machine.heap.table()?;
     let globals = machine.globals;
     let mut number = 0;
@@ -111,7 +120,7 @@ pub(crate) fn open(machine: &mut Machine) -> Result<(), Error> {
     machine.heap.set_field(globals, "_VERSION", version)?;
     math::open(machine)?;
     json::open(machine)?;
-    redis::open(machine)?;
+    redis::open(machine, format)?;
     // Scripts set these no more than any other global, but each finds its own.
     machine.heap.set_field(globals, "KEYS", Value::Nil)?;
     machine.heap.set_field(globals, "ARGV", Value::Nil)?;
@@ -123,9 +132,49 @@ pub(crate) fn open(machine: &mut Machine) -> Result<(), Error> {
     let missing = Value::Native(internal("missing_global"));
     machine.heap.set_field(of_globals, "__index", missing)?;
     machine.heap.tables[globals.0].metatable = Some(of_globals);
-    functions::open(machine, of_globals)?;
+    functions::open(machine, of_globals, format)?;
+    if format >= Format::V2 {
+        add_format2(machine)?;
+    }
     for table in 0..machine.heap.tables.len() {
         machine.heap.tables[table as u32].is_protected = true;
+    }
+    Ok(())
+}
+
+/// Adds the names that Redis 8.8 or Valkey 9.1 has and format 1 lacks.
+fn add_format2(machine: &mut Machine) -> Result<(), Error> {
+    for globals in [machine.globals, machine.loading_globals] {
+        let api = machine.heap.get_field(globals, "redis");
+        machine.heap.set_field(globals, "server", api)?;
+    }
+    let strings = library(machine, "string");
+    let gmatch = machine.heap.get_field(strings, "gmatch");
+    machine.heap.set_field(strings, "gfind", gmatch)?;
+    let name = "decode_array_with_array_mt";
+    let (cjson, function) = (library(machine, "cjson"), Value::Native(internal(name)));
+    machine.heap.set_field(cjson, name, function)?;
+    machine.array_metatable = machine.heap.table()?;
+    let (marker, yes) = (json::ARRAY_MARKER, Value::Boolean(true));
+    machine
+        .heap
+        .set_field(machine.array_metatable, marker, yes)?;
+    let metadata = [
+        ("_NAME", "cmsgpack"),
+        ("_VERSION", "lua-cmsgpack 0.4.0"),
+        (
+            "_DESCRIPTION",
+            "MessagePack for Lua, compatible with lua-cmsgpack",
+        ),
+        ("_COPYRIGHT", "The Piccolo authors"),
+    ];
+    set_texts(machine, library(machine, "cmsgpack"), &metadata)
+}
+
+fn set_texts(machine: &mut Machine, table: TableRef, fields: &[(&str, &str)]) -> Result<(), Error> {
+    for (name, text) in fields {
+        let text = machine.heap.string(text.as_bytes())?;
+        machine.heap.set_field(table, name, text)?;
     }
     Ok(())
 }

@@ -56,6 +56,8 @@ pub(crate) struct Machine {
     pub(crate) depth: usize,
     pub(crate) globals: TableRef,
     pub(crate) string_metatable: TableRef,
+    /// Marks the arrays that `cjson` has decoded, from format 2 on.
+    pub(crate) array_metatable: TableRef,
     /// The globals of a library that is being loaded.
     pub(crate) loading_globals: TableRef,
     pub(crate) is_loading: bool,

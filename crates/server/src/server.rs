@@ -500,6 +500,8 @@ impl Shared {
             totals.expired += keyspace.expired_keys;
             totals.expired_fields += keyspace.expired_fields;
             totals.evicted += keyspace.evicted_keys;
+            let calls = keyspace.script_calls.lock();
+            totals.add_script_calls(&calls.unwrap_or_else(PoisonError::into_inner));
         }
         totals
     }
@@ -513,6 +515,18 @@ impl Shared {
             .sum();
         let peak = self.memory_peak.fetch_max(used, Ordering::Relaxed);
         (used, peak.max(used))
+    }
+
+    /// Whether writes that add data are certain to be refused now. Only the leader of all shards can know that.
+    pub(crate) fn is_over_maxmemory(&self) -> bool {
+        let limit = self.settings.number(Number::MaxMemory).unsigned_abs();
+        // The peak spares a node that never was at the limit the locks of its keyspaces.
+        let peak = self.memory_peak.load(Ordering::Relaxed);
+        limit > 0
+            && peak.max(self.memory_at_start()) > limit
+            && self.memory_used().0 > limit
+            && self.settings.text_of("maxmemory-policy") == "noeviction"
+            && self.store().statuses().iter().all(|shard| shard.led)
     }
 
     /// What the data takes while there is none.

@@ -518,6 +518,10 @@ impl Session {
             return self.take_session_command(args, taking);
         };
         match self.check(&command.spec, args, taking) {
+            Ok(spec) if self.cannot_queue(spec) => {
+                self.count_rejected(&command.spec, args);
+                self.refuse(commands::eviction::OOM, taking)
+            }
             Ok(spec) => self.take_data(command, Counted::of_data(command, spec), args, taking),
             Err(refusal) => self.refuse(refusal, taking),
         }
@@ -594,7 +598,9 @@ impl Session {
             }
             Err(refusal) => return self.refuse(refusal, taking),
         };
-        if let Some(data) = session_commands::on_data(command, args) {
+        if let Some(data) = session_commands::on_data(command, args)
+            && !self.is_on_sentinel_port()
+        {
             return self.take_data(data, Counted::of(spec), args, taking);
         }
         if queueing

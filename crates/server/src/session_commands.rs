@@ -6,9 +6,11 @@ mod authentication;
 mod client;
 mod cluster;
 mod command;
+mod commandlog;
 mod config;
 mod connection;
 mod debug;
+mod hotkeys;
 mod info;
 mod latency;
 mod memory;
@@ -31,7 +33,7 @@ use std::sync::LazyLock;
 
 use commands::{Command, Flags, Reply, Spec};
 
-use crate::server::CoreServer;
+use crate::server::{CoreServer, Shared};
 use crate::session::Session;
 
 pub(crate) use argument::parse_integer;
@@ -45,8 +47,10 @@ pub(crate) use replicas::ReplicaWait;
 pub(crate) use sentinel::SentinelLookup;
 pub(crate) use sync::SyncOptions;
 
-/// The version of Redis whose behaviour clients may count on; they decide by it what to use.
-pub(crate) const REDIS_VERSION: &str = "7.2.5";
+/// The version of Redis whose commands clients may use. It follows the cluster's format.
+fn redis_version(shared: &Shared) -> &'static str {
+    commands::redis_version(shared.store().format())
+}
 
 /// What runs a command: a call that [`Spec::check`] has accepted.
 type Run = fn(&mut Session, &[&[u8]], &CoreServer) -> Reply<'static>;
@@ -83,6 +87,8 @@ const SUBJECTS: &[&[SessionCommand]] = &[
     latency::COMMANDS,
     memory::COMMANDS,
     slowlog::COMMANDS,
+    commandlog::COMMANDS,
+    hotkeys::COMMANDS,
     transactions::COMMANDS,
     piccolo::COMMANDS,
     pubsub::COMMANDS,
@@ -106,11 +112,13 @@ pub(crate) fn all() -> impl Iterator<Item = &'static SessionCommand> {
 
 /// What a call of a session's command asks the shard of its key for, if that is all that there is to it.
 pub(crate) fn on_data(command: &SessionCommand, args: &[&[u8]]) -> Option<&'static Command> {
-    let is_usage = command.spec.name == "memory"
-        && args
-            .get(1)
-            .is_some_and(|name| name.eq_ignore_ascii_case(b"usage"));
-    is_usage.then_some(&commands::memory::USAGE)
+    match (command.spec.name, args) {
+        ("memory", [_, name, ..]) if argument::is(name, "usage") => Some(&commands::memory::USAGE),
+        ("info", [_, name]) if argument::is(name, "keysizes") => {
+            Some(&commands::keysizes::KEYSIZES)
+        }
+        _ => None,
+    }
 }
 
 /// Whether it neither sees nor changes what becomes of the commands before it: then the writes around it share an entry.

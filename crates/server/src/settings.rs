@@ -29,16 +29,19 @@ pub(crate) enum Number {
     AcllogMaxLen,
     /// `timeout`, in seconds; 0 for none.
     Timeout,
+    /// `maxmemory`, in bytes; 0 for none.
+    MaxMemory,
 }
 
 /// Each with its name, in their order.
-const NUMBERS: [(Number, &str); 6] = [
+const NUMBERS: [(Number, &str); 7] = [
     (Number::SlowlogLogSlowerThan, "slowlog-log-slower-than"),
     (Number::SlowlogMaxLen, "slowlog-max-len"),
     (Number::LatencyMonitorThreshold, "latency-monitor-threshold"),
     (Number::LatencyTracking, "latency-tracking"),
     (Number::AcllogMaxLen, "acllog-max-len"),
     (Number::Timeout, "timeout"),
+    (Number::MaxMemory, "maxmemory"),
 ];
 
 /// See the module.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use keyspace::Lookups;
+use keyspace::{Lookups, ScriptCalls};
 
 use calls::Counters;
 pub(crate) use calls::{Calls, CommandTotals, Counted, End, Seen};
@@ -153,10 +153,24 @@ impl Totals {
         totals
     }
 
+    /// Adds the calls that scripts made. They have no time of their own: it counts as that of the script.
+    pub(crate) fn add_script_calls(&mut self, calls: &ScriptCalls) {
+        for (name, counts) in &calls.commands {
+            let total = self.calls.entry(name).or_default();
+            total.calls += counts.calls;
+            total.failed += counts.failed;
+            total.rejected += counts.rejected;
+            self.commands += counts.calls;
+        }
+        for (prefix, count) in &calls.errors {
+            *self.errors.entry(prefix.clone()).or_default() += count;
+        }
+    }
+
     /// What was added since an earlier time. Counters only grow, but for what is counted in a keyspace, which a
     /// snapshot from another node replaces.
     pub(crate) fn since(mut self, earlier: &Totals) -> Totals {
-        self.commands -= earlier.commands;
+        self.commands = self.commands.saturating_sub(earlier.commands);
         self.reads -= earlier.reads;
         self.writes -= earlier.writes;
         self.hits = self.hits.saturating_sub(earlier.hits);
@@ -170,7 +184,7 @@ impl Totals {
         self.output_bytes -= earlier.output_bytes;
         for (prefix, count) in &earlier.errors {
             if let Some(total) = self.errors.get_mut(prefix) {
-                *total -= count;
+                *total = total.saturating_sub(*count);
             }
         }
         self.errors.retain(|_, count| *count > 0);

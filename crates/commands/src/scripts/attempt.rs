@@ -170,7 +170,7 @@ impl Host for Recorder<'_, '_> {
         self.running.set_resp3(on);
     }
 
-    fn may_call(&self, args: &[&[u8]]) -> Option<bool> {
+    fn may_call(&self, args: &[&[u8]]) -> Result<bool, &'static str> {
         self.running.may_call(args)
     }
 }

@@ -4,12 +4,13 @@
 //! its locals is there for the next: replicas that came to their state in different ways would differ.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use keyspace::{Discarded, Keyspace};
-use script::{FLAGS, Failure, Function, Run, sha1};
+use base::Format;
+use keyspace::{Discarded, FunctionIndex, Keyspace};
+use script::{FLAGS, Failure, Function, Limits, Run, sha1};
 
 use super::flags::ScriptFlags;
 use super::running::{Access, Caller, Running};
@@ -22,7 +23,9 @@ use crate::glob;
 use crate::spec::{Flags, Spec};
 use crate::split::{Gather, Split};
 use crate::table::writes;
-use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, help};
+use crate::{
+    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction, help,
+};
 
 const FCALL: Spec = Spec {
     name: "fcall",
@@ -162,6 +165,7 @@ type Libraries = BTreeMap<Vec<u8>, Arc<[u8]>>;
 /// A library that was loaded on this thread, with the text that it was made of.
 struct Loaded {
     text: Arc<[u8]>,
+    format: Format,
     digest: [u8; 20],
     functions: Vec<Function>,
 }
@@ -181,9 +185,11 @@ fn loaded(
     text: &Arc<[u8]>,
     keyspace: &Keyspace,
 ) -> Result<Rc<Loaded>, Reply<'static>> {
+    let format = keyspace.format();
     let known = LOADED.with_borrow(|loaded| loaded.get(name).cloned());
     if let Some(known) = known
         && Arc::ptr_eq(&known.text, text)
+        && known.format == format
     {
         return Ok(known);
     }
@@ -199,9 +205,13 @@ fn loaded(
         ScriptFlags::NO_WRITES,
         Caller::UNBOUND,
     );
-    // The result is cached, so it must depend on neither the settings nor the format of the entry.
+    // The result is cached, so it must not depend on the settings.
+    let limits = Limits {
+        format,
+        ..SCRIPT_LIMITS
+    };
     let functions = INTERPRETER
-        .with_borrow_mut(|interpreter| interpreter.load(digest, text, SCRIPT_LIMITS, &mut running))
+        .with_borrow_mut(|interpreter| interpreter.load(digest, text, limits, &mut running))
         .map_err(|failure| match failure {
             Failure::Syntax(why) => {
                 Reply::error(format_args!("ERR Error compiling function: {why}"))
@@ -215,6 +225,7 @@ fn loaded(
         })?;
     let loaded = Rc::new(Loaded {
         text: Arc::clone(text),
+        format,
         digest,
         functions,
     });
@@ -280,22 +291,56 @@ fn name_of(text: &[u8]) -> Result<Vec<u8>, Reply<'static>> {
     Ok(name.into_bytes())
 }
 
-/// Adds a library to others, none of which may have a function of the same name.
-fn add(
-    libraries: &mut Libraries,
-    name: Vec<u8>,
-    text: Arc<[u8]>,
+/// The libraries that register a function of that name, in any case.
+fn libraries_with<'k>(
+    keyspace: &'k Keyspace,
+    function: &[u8],
+) -> impl Iterator<Item = &'k Vec<u8>> + use<'k> {
+    let index = keyspace.function_index(|| {
+        let mut index = FunctionIndex::new();
+        for (name, text) in keyspace.libraries() {
+            // A library that no longer loads in this format has no functions; FUNCTION LIST reports its error.
+            let Ok(library) = loaded(name, text, keyspace) else {
+                continue;
+            };
+            for function in &library.functions {
+                index
+                    .entry(function.name.to_ascii_lowercase())
+                    .or_default()
+                    .insert(name.clone());
+            }
+        }
+        index
+    });
+    index
+        .get(&function.to_ascii_lowercase())
+        .into_iter()
+        .flatten()
+}
+
+/// The functions of a library that is to be stored.
+fn loaded_new(
+    name: &[u8],
+    text: &Arc<[u8]>,
     keyspace: &Keyspace,
-) -> Result<(), Reply<'static>> {
+) -> Result<Rc<Loaded>, Reply<'static>> {
     if text.len() > TEXT_BYTES {
         return Err(TOO_LONG);
     }
-    libraries.remove(&name);
-    let new = loaded(&name, &text, keyspace)?;
-    if new.functions.is_empty() {
-        return Err(Reply::refusal("ERR No functions registered"));
+    let new = loaded(name, text, keyspace)?;
+    match new.functions.is_empty() {
+        true => Err(Reply::refusal("ERR No functions registered")),
+        false => Ok(new),
     }
-    for (other, text) in libraries.iter() {
+}
+
+/// Checks that none of the other libraries has a function of the same name as the new one.
+fn check_names<'l>(
+    new: &Loaded,
+    others: impl Iterator<Item = (&'l Vec<u8>, &'l Arc<[u8]>)>,
+    keyspace: &Keyspace,
+) -> Result<(), Reply<'static>> {
+    for (other, text) in others {
         let other = loaded(other, text, keyspace)?;
         let is_new =
             |function: &&Function| new.functions.iter().any(|new| new.name == function.name);
@@ -306,6 +351,19 @@ fn add(
             )));
         }
     }
+    Ok(())
+}
+
+/// Adds a library to others, or replaces one of them.
+fn add(
+    libraries: &mut Libraries,
+    name: Vec<u8>,
+    text: Arc<[u8]>,
+    keyspace: &Keyspace,
+) -> Result<(), Reply<'static>> {
+    libraries.remove(&name);
+    let new = loaded_new(&name, &text, keyspace)?;
+    check_names(&new, libraries.iter(), keyspace)?;
     libraries.insert(name, text);
     Ok(())
 }
@@ -313,6 +371,9 @@ fn add(
 fn function(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let rest = &args[2..];
     match args[1].to_ascii_lowercase().as_slice() {
+        b"load" | b"restore" if keyspace.format() >= Format::V2 && keyspace.is_full() => {
+            Err(eviction::refusal(keyspace))
+        }
         b"load" => load(keyspace, rest),
         b"restore" => restore(keyspace, rest),
         b"list" => list(keyspace, rest),
@@ -361,15 +422,31 @@ fn load(keyspace: &mut Keyspace, args: &[&[u8]]) -> Outcome<'static> {
         )));
     }
     let name = name_of(text)?;
-    let mut libraries = keyspace.libraries().clone();
-    if libraries.contains_key(&name) && options.is_empty() {
+    let text: Arc<[u8]> = (*text).into();
+    let has_room = if !keyspace.libraries().contains_key(&name) {
+        let new = loaded_new(&name, &text, keyspace)?;
+        let functions = new.functions.iter().map(|function| &*function.name);
+        let rivals = functions
+            .clone()
+            .flat_map(|function| libraries_with(keyspace, function));
+        let rivals = BTreeSet::from_iter(rivals).into_iter();
+        check_names(
+            &new,
+            rivals.map(|name| (name, &keyspace.libraries()[name])),
+            keyspace,
+        )?;
+        keyspace.add_library(&name, text, functions)
+    } else if options.is_empty() {
         let name = String::from_utf8_lossy(&name);
         return Err(Reply::error(format_args!(
             "ERR Library '{name}' already exists"
         )));
-    }
-    add(&mut libraries, name.clone(), (*text).into(), keyspace)?;
-    match keyspace.set_libraries(libraries) {
+    } else {
+        let mut libraries = keyspace.libraries().clone();
+        add(&mut libraries, name.clone(), text, keyspace)?;
+        keyspace.set_libraries(libraries)
+    };
+    match has_room {
         true => Ok(owned(name)),
         false => Err(NO_ROOM),
     }
@@ -505,8 +582,8 @@ struct Call<'a> {
 }
 
 fn prepare<'a>(keyspace: &Keyspace, args: &'a [&'a [u8]]) -> Result<Call<'a>, Reply<'static>> {
-    for (name, text) in keyspace.libraries() {
-        let library = loaded(name, text, keyspace)?;
+    for name in libraries_with(keyspace, args[1]) {
+        let library = loaded(name, &keyspace.libraries()[name], keyspace)?;
         let called = |function: &&Function| function.name.eq_ignore_ascii_case(args[1]);
         let Some(function) = library.functions.iter().find(called) else {
             continue;

@@ -4,9 +4,10 @@ use base::{Db, Format};
 use keyspace::{Discarded, Keyspace};
 use script::{Error, Heap, Host, Value};
 
+use super::counts::Counts;
 use super::flags::ScriptFlags;
-use super::reply;
 use super::steps::Charge;
+use super::{reply, server_commands};
 use crate::argument::{STRING_BYTES_MAX, is};
 use crate::permission::{self, Denied, Permission};
 use crate::sort;
@@ -43,6 +44,7 @@ pub(super) struct Running<'k> {
     pub(super) allowance: Option<usize>,
     /// The last call was not executed, because it costs more.
     pub(super) is_over_allowance: bool,
+    counts: Counts,
 }
 
 /// The fields of [`Running`] that executed calls change.
@@ -152,9 +154,18 @@ fn of_connection(name: &[u8]) -> Option<&'static Spec> {
     OF_CONNECTION.iter().find(|spec| is(name, spec.name))
 }
 
+/// The command that a script calls, unless it is one of the connection.
+#[inline]
+fn command_of(format: Format, args: &[&[u8]]) -> Option<&'static Command> {
+    by_name_in(format, args[0]).or_else(|| match format {
+        Format::V1 => None,
+        Format::V2 => server_commands::find(args),
+    })
+}
+
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const WRONG_NUMBER: &str = "ERR Wrong number of args calling Redis command from script";
-const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+pub(super) const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 /// What a script would make of it, each replica would make of another answer.
 const OF_EACH_NODE: &str = "ERR key access statistics differ between replicas, so only a read-only script can use OBJECT IDLETIME or OBJECT FREQ";
@@ -188,6 +199,7 @@ impl<'k> Running<'k> {
             reply: Reply::Null,
             allowance: None,
             is_over_allowance: false,
+            counts: Counts::default(),
         }
     }
 
@@ -222,24 +234,34 @@ impl<'k> Running<'k> {
         }
     }
 
+    /// Adds the calls so far to the statistics, unless another replica answers the client. `reply` is the script's.
+    pub(super) fn report_calls(&mut self, reply: &Reply<'_>) {
+        let counts = std::mem::take(&mut self.counts);
+        if matches!(self.access, Access::Read(_)) || self.keyspace().answers_clients() {
+            counts.report(reply, self.keyspace());
+        }
+    }
+
     fn run(
         &mut self,
         command: &'static Command,
         args: &[&[u8]],
         steps: &mut u64,
     ) -> Result<(), String> {
-        let spec = &command.spec;
+        let (spec, format) = (&command.spec, self.keyspace().format());
         if !spec.subcommands.is_empty()
             && let Some(name) = args.get(1)
-            && spec.subcommand(name).is_none()
+            && (spec.subcommand(name).is_none()
+                || format == Format::V1 && command.newer_subcommand(args).is_some())
         {
             return Err(UNKNOWN.into());
         }
         let Ok(spec) = spec.check(args) else {
             return Err(WRONG_NUMBER.into());
         };
+        self.counts.begin(spec.name);
         if spec.flags.contains(Flags::NOSCRIPT)
-            || self.keyspace().format() == Format::V1 && format1::is_refused_in_scripts(spec)
+            || format == Format::V1 && format1::is_refused_in_scripts(spec)
         {
             return Err(NOT_ALLOWED.into());
         }
@@ -351,6 +373,7 @@ impl<'k> Running<'k> {
         if !spec.arity_matches(args.len()) {
             return Err(WRONG_NUMBER.into());
         }
+        self.counts.begin(spec.name);
         if spec.flags.contains(Flags::NOSCRIPT) {
             return Err(NOT_ALLOWED.into());
         }
@@ -389,6 +412,7 @@ impl<'k> Running<'k> {
     /// Has the call shown to those who see all.
     #[inline]
     fn note_call(&mut self, args: &[&[u8]]) {
+        self.counts.note_executed();
         if let Access::Write(keyspace) = &mut self.access
             && keyspace.wants_calls()
         {
@@ -424,10 +448,13 @@ impl Host for Running<'_> {
         if args.iter().any(|arg| arg.len() > STRING_BYTES_MAX) {
             return Err("ERR string exceeds maximum allowed size (proto-max-bulk-len)".into());
         }
-        let outcome = match by_name_in(self.keyspace().format(), args[0]) {
+        let outcome = match command_of(self.keyspace().format(), args) {
             Some(command) => self.run(command, args, steps),
             None => self.run_own(args, steps),
         };
+        if !self.is_over_allowance {
+            self.counts.end(outcome.as_ref().err().map(String::as_str));
+        }
         match outcome {
             Err(text) if self.keyspace().format() == Format::V1 => {
                 Err(format1::text(&text).to_owned())
@@ -446,16 +473,22 @@ impl Host for Running<'_> {
         self.resp3 = on;
     }
 
-    fn may_call(&self, args: &[&[u8]]) -> Option<bool> {
-        let spec = match by_name_in(self.keyspace().format(), args[0]) {
+    fn may_call(&self, args: &[&[u8]]) -> Result<bool, &'static str> {
+        let format = self.keyspace().format();
+        let spec = match command_of(format, args) {
+            Some(command) if format == Format::V1 && command.newer_subcommand(args).is_some() => {
+                None
+            }
             Some(command) => match args.get(1) {
-                Some(name) if !command.spec.subcommands.is_empty() => {
-                    command.spec.subcommand(name)?
-                }
-                _ => &command.spec,
+                Some(name) if !command.spec.subcommands.is_empty() => command.spec.subcommand(name),
+                _ => Some(&command.spec),
             },
-            None => of_connection(args[0])?,
+            None => of_connection(args[0]),
         };
-        Some(self.caller.check(spec, args).is_ok())
+        let spec = spec.ok_or("Invalid command passed to redis.acl_check_cmd()")?;
+        if format >= Format::V2 && !spec.arity_matches(args.len()) {
+            return Err("Wrong number of args for redis.acl_check_cmd()");
+        }
+        Ok(self.caller.check(spec, args).is_ok())
     }
 }

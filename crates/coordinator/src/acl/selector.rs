@@ -48,6 +48,10 @@ impl Selector {
             _ if is("resetchannels") => self.permission.channels = Some(Vec::new()),
             _ if is("allcommands") => self.allow(Allowed::all(true, self.catalog())),
             _ if is("nocommands") => self.allow(Allowed::all(false, self.catalog())),
+            // Valkey lists it for every user without restrictions on databases.
+            _ if is("alldbs") => {}
+            [b'd' | b'D', b'b' | b'B', b'=', ..] => return Err(UserError::Databases),
+            _ if is("resetdbs") => return Err(UserError::Databases),
             [b'~', pattern @ ..] => self.add_keys(pattern, true, true)?,
             [b'%', rest @ ..] => {
                 let end = rest.iter().position(|byte| *byte == b'~');

@@ -47,6 +47,10 @@ pub(super) enum UserError {
         "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
     )]
     NoHash,
+    #[error(
+        "Rules for databases are not supported: a user can access all databases; use key patterns instead"
+    )]
+    Databases,
 }
 
 impl User {

@@ -1,5 +1,7 @@
 //! What a library of functions finds while it is loaded: it can register them, and little else.
 
+use base::Format;
+
 use super::{redis, set_numbers};
 use crate::error::Error;
 use crate::host::Host;
@@ -8,7 +10,7 @@ use crate::machine::{Args, Machine};
 use crate::value::{TableRef, Value};
 
 /// Makes the globals of a library that is being loaded.
-pub(super) fn open(machine: &mut Machine, missing: TableRef) -> Result<(), Error> {
+pub(super) fn open(machine: &mut Machine, missing: TableRef, format: Format) -> Result<(), Error> {
     let globals = machine.heap.table()?;
     let api = machine.heap.table()?;
     let register = Value::Native(super::internal("register_function"));
@@ -17,7 +19,7 @@ pub(super) fn open(machine: &mut Machine, missing: TableRef) -> Result<(), Error
     let log = machine.heap.get_field(full, "log");
     machine.heap.set_field(api, "log", log)?;
     set_numbers(machine, api, redis::LEVELS)?;
-    redis::set_version(machine, api)?;
+    redis::set_version(machine, api, format)?;
     machine
         .heap
         .set_field(globals, "redis", Value::Table(api))?;

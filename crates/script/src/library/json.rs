@@ -11,6 +11,10 @@ use crate::number;
 use crate::value::{TableRef, Value};
 
 pub(crate) use settings::JsonSettings;
+pub(super) use settings::decode_array_with_array_mt;
+
+/// A table whose metatable has this field is encoded as an array, even if it is empty. Not in format 1.
+pub(super) const ARRAY_MARKER: &str = "__is_cjson_array";
 
 pub(super) const FUNCTIONS: &[Named] = &[
     ("encode", encode),
@@ -85,9 +89,15 @@ fn write(machine: &mut Machine, value: Value, depth: i64, text: &mut Vec<u8>) ->
                     "Cannot serialise, excessive nesting ({depth})"
                 )));
             }
-            match array_length(machine, table)? {
-                Some(length) if length > 0 => write_array(machine, table, length, depth, text)?,
-                _ => write_object(machine, table, depth, text)?,
+            let is_marked =
+                !machine.heap.is_format1 && machine.metamethod(value, ARRAY_MARKER).is_true();
+            let length = match is_marked {
+                true => Some(machine.heap.tables[table.0].length(&machine.heap.strings) as u64),
+                false => array_length(machine, table)?.filter(|length| *length > 0),
+            };
+            match length {
+                Some(length) => write_array(machine, table, length, depth, text)?,
+                None => write_object(machine, table, depth, text)?,
             }
         }
         _ => return refuse(value, "type not supported"),

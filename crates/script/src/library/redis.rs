@@ -1,6 +1,6 @@
 //! `redis`: commands, replies, the log.
 
-use base::DoubleText;
+use base::{DoubleText, Format};
 
 use super::Named;
 use crate::error::Error;
@@ -39,8 +39,16 @@ const REFUSAL_STEPS: u64 = 100;
 /// The field that makes a table an error.
 pub(crate) const ERROR_FIELD: &str = "err";
 
-/// What is told as the version of Redis, as the server tells it.
-const VERSION: (&str, f64) = ("7.2.5", 0x0007_0205 as f64);
+/// The version of Redis whose commands a cluster of that format has. Clients and scripts choose commands by it.
+pub const fn redis_version(format: Format) -> &'static str {
+    match format {
+        Format::V1 => "7.2.5",
+        Format::V2 => "8.8.0",
+    }
+}
+
+/// The same for scripts that were written for Valkey; format 1 has none.
+const VALKEY_VERSION: &str = "9.1.0";
 
 pub(super) const LEVELS: &[(&str, f64)] = &[
     ("LOG_DEBUG", 0.0),
@@ -57,18 +65,43 @@ const REPLICATION: &[(&str, f64)] = &[
     ("REPL_ALL", 3.0),
 ];
 
-pub(super) fn open(machine: &mut Machine) -> Result<(), Error> {
+pub(super) fn open(machine: &mut Machine, format: Format) -> Result<(), Error> {
     let redis = super::library(machine, "redis");
     super::set_numbers(machine, redis, LEVELS)?;
     super::set_numbers(machine, redis, REPLICATION)?;
-    set_version(machine, redis)
+    set_version(machine, redis, format)
 }
 
-/// Sets the version of Redis that scripts are told.
-pub(super) fn set_version(machine: &mut Machine, table: TableRef) -> Result<(), Error> {
-    super::set_numbers(machine, table, &[("REDIS_VERSION_NUM", VERSION.1)])?;
-    let version = machine.heap.string(VERSION.0.as_bytes())?;
-    machine.heap.set_field(table, "REDIS_VERSION", version)
+/// Sets the constants that name the server and its version.
+pub(super) fn set_version(
+    machine: &mut Machine,
+    table: TableRef,
+    format: Format,
+) -> Result<(), Error> {
+    let version = redis_version(format);
+    super::set_numbers(machine, table, &[("REDIS_VERSION_NUM", number_of(version))])?;
+    super::set_texts(machine, table, &[("REDIS_VERSION", version)])?;
+    if format >= Format::V2 {
+        super::set_numbers(
+            machine,
+            table,
+            &[("VALKEY_VERSION_NUM", number_of(VALKEY_VERSION))],
+        )?;
+        let texts = [
+            ("VALKEY_VERSION", VALKEY_VERSION),
+            ("SERVER_NAME", "piccolo"),
+        ];
+        super::set_texts(machine, table, &texts)?;
+    }
+    Ok(())
+}
+
+/// A version as a number with one byte for each part.
+fn number_of(version: &str) -> f64 {
+    let parts = version
+        .split('.')
+        .filter_map(|part| part.parse::<u8>().ok());
+    parts.fold(0.0, |number, part| number * 256.0 + f64::from(part))
 }
 
 /// A table that stands for an error; the text has its prefix.
@@ -274,10 +307,10 @@ fn acl_check_cmd(machine: &mut Machine, host: &mut dyn Host, args: Args) -> Resu
         return Err(Error::value(error_table(machine, wrong)?));
     }
     match with_args(machine, args, |args| host.may_call(args)) {
-        Some(may) => {
+        Ok(may) => {
             machine.out.push(Value::Boolean(may));
             Ok(())
         }
-        None => raise(machine, "Invalid command passed to redis.acl_check_cmd()"),
+        Err(why) => raise(machine, why),
     }
 }

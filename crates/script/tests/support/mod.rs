@@ -32,8 +32,8 @@ impl Host for Echo {
 
     fn set_resp3(&mut self, _: bool) {}
 
-    fn may_call(&self, _: &[&[u8]]) -> Option<bool> {
-        None
+    fn may_call(&self, _: &[&[u8]]) -> Result<bool, &'static str> {
+        Err("Invalid command passed to redis.acl_check_cmd()")
     }
 }
 

@@ -17,6 +17,14 @@ impl Session {
         self.state.queued().is_some()
     }
 
+    /// Whether a transaction is open, and EXEC would refuse this command for lack of memory.
+    #[inline]
+    pub(super) fn cannot_queue(&self, spec: &Spec) -> bool {
+        self.in_transaction()
+            && spec.flags.contains(Flags::DENYOOM)
+            && self.shared.is_over_maxmemory()
+    }
+
     /// Ends the transaction without running it.
     pub(crate) fn discard(&mut self) {
         self.state.discard();

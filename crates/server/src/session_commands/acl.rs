@@ -2,6 +2,8 @@
 //!
 //! Users hold for the whole cluster and are kept with its settings; what was denied, each node tells of itself.
 
+mod format1;
+
 use std::borrow::Cow;
 
 use base::Format;
@@ -225,7 +227,10 @@ fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     };
     // A format 1 node disables a user whose rules name a command that it does not know.
     if session.shared.store().format() == Format::V1
-        && change.rules.iter().any(|rule| names_new_command(rule))
+        && change
+            .rules
+            .iter()
+            .any(|rule| format1::names_new_command(rule))
     {
         return refusal(
             "ERR ACL rules cannot name a newer command while the cluster uses format 1; upgrade all nodes first",
@@ -236,19 +241,6 @@ fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     }
     session.asked = Some(Asked::Configure(Configure::of_user(change)));
     Reply::Ok
-}
-
-fn names_new_command(rule: &[u8]) -> bool {
-    const ADDED_IN_FORMAT_2: [&str; 3] = ["piccolo|health", "piccolo|verify", "sentinel"];
-    let rule = String::from_utf8_lossy(rule).to_ascii_lowercase();
-    let mut names = rule
-        .split(' ')
-        .filter_map(|word| word.trim_start_matches('(').strip_prefix(['+', '-']));
-    names.any(|name| {
-        ADDED_IN_FORMAT_2
-            .iter()
-            .any(|added| name.starts_with(added))
-    })
 }
 
 fn delete(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {

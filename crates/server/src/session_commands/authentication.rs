@@ -6,7 +6,7 @@ use resp::Protocol;
 
 use super::argument::{SYNTAX, is, parse_integer, refusal, shown, word};
 use super::client::name_refusal;
-use super::{REDIS_VERSION, SessionCommand};
+use super::{SessionCommand, redis_version};
 use crate::server::CoreServer;
 use crate::session::Session;
 
@@ -115,7 +115,7 @@ fn hello(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
     };
     Reply::Map(vec![
         (word("server"), word("redis")),
-        (word("version"), word(REDIS_VERSION)),
+        (word("version"), word(redis_version(&session.shared))),
         (word("proto"), Reply::Integer(version)),
         (word("id"), Reply::Integer(id)),
         (word("mode"), word(mode)),

@@ -28,6 +28,16 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         },
         run: |_, _, _| DISABLED,
     },
+    disabled(
+        "clusterscan",
+        -2,
+        "cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]",
+    ),
+    disabled(
+        "trimslots",
+        -5,
+        "RANGES numranges startslot endslot [startslot endslot ...]",
+    ),
     SessionCommand {
         spec: Spec {
             name: "cluster",

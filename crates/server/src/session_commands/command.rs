@@ -1,9 +1,8 @@
 //! COMMAND: what there is to know about commands, from their records.
 
 mod describe;
-mod keys;
 
-use commands::{Categories, Flags, Reply, Spec, glob};
+use commands::{Categories, Flags, Reply, Spec, getkeys, glob};
 
 use super::argument::{SYNTAX, bulk, is};
 use super::{HELP, SessionCommand, all, help, run_subcommand, specs};
@@ -63,25 +62,25 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "command|getkeys",
-            arity: -4,
+            arity: -3,
             since: "2.8.13",
             summary: "Returns the keys in a command line.",
             complexity: "O(N), N being the number of arguments",
             syntax: "command [arg [arg ...]]",
             ..SUBCOMMAND
         },
-        run: |_, args, _| keys::keys(&args[2..], false),
+        run: |_, args, _| keys(&args[2..], false),
     },
     SessionCommand {
         spec: Spec {
             name: "command|getkeysandflags",
-            arity: -4,
+            arity: -3,
             summary: "Returns the keys in a command line with their access flags.",
             complexity: "O(N), N being the number of arguments",
             syntax: "command [arg [arg ...]]",
             ..SUBCOMMAND
         },
-        run: |_, args, _| keys::keys(&args[2..], true),
+        run: |_, args, _| keys(&args[2..], true),
     },
     SessionCommand {
         spec: Spec {
@@ -132,6 +131,11 @@ fn every() -> impl Iterator<Item = &'static Spec> {
 /// The command of that name, or the subcommand: `object|encoding`.
 fn by_name(name: &[u8]) -> Option<&'static Spec> {
     every().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+fn keys(call: &[&[u8]], with_flags: bool) -> Reply<'static> {
+    let command = top_level().find(|spec| is(call[0], spec.name));
+    getkeys::keys(command, call, with_flags)
 }
 
 fn info(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {

@@ -138,7 +138,7 @@ fn histogram(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'st
         }),
     };
     let calls = calls.into_iter();
-    let told = calls.filter(|(name, command)| command.calls > 0 && told(name));
+    let told = calls.filter(|(name, command)| command.nanos > 0 && told(name));
     Reply::Map(
         told.map(|(name, command)| (word(name), figures(&command)))
             .collect(),

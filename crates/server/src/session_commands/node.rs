@@ -40,7 +40,9 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             syntax: "[VERSION version] [width]",
             ..Spec::EMPTY
         },
-        run: |_, args, _| super::operation::lolwut(args),
+        run: |session, args, _| {
+            super::operation::lolwut(args, super::redis_version(&session.shared))
+        },
     },
     SessionCommand {
         spec: Spec {

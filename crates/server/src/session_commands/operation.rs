@@ -40,7 +40,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: 3,
             since: "5.0.0",
             summary: "Accepts only NO ONE: nodes replicate through Raft.",
-            syntax: "host port",
+            syntax: "<host port | NO ONE>",
             ..ADMINISTRATION
         },
         run: replica_of,
@@ -50,7 +50,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "slaveof",
             arity: 3,
             summary: "The old name of REPLICAOF.",
-            syntax: "host port",
+            syntax: "<host port | NO ONE>",
             deprecated: Some(("5.0.0", "`REPLICAOF`")),
             ..ADMINISTRATION
         },
@@ -119,9 +119,35 @@ const MODULE: &[SessionCommand] = &[
             syntax: "path [arg [arg ...]]",
             ..ADMINISTRATION
         },
-        run: |_, _, _| refusal("ERR Piccolo does not support Redis modules"),
+        run: |_, _, _| NO_MODULES,
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "module|loadex",
+            arity: -3,
+            flags: Flags::ADMIN.with(Flags::NOSCRIPT),
+            since: "7.0.0",
+            summary: "Not supported: nodes do not load modules.",
+            syntax: "path [CONFIG name value [CONFIG name value ...]] [ARGS args [args ...]]",
+            ..ADMINISTRATION
+        },
+        run: |_, _, _| NO_MODULES,
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "module|unload",
+            arity: 3,
+            flags: Flags::ADMIN.with(Flags::NOSCRIPT),
+            since: "4.0.0",
+            summary: "Not supported: nodes do not load modules.",
+            syntax: "name",
+            ..ADMINISTRATION
+        },
+        run: |_, _, _| NO_MODULES,
     },
 ];
+
+const NO_MODULES: Reply<'static> = refusal("ERR Piccolo does not support Redis modules");
 
 fn replica_of(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     if is(args[1], "no") && is(args[2], "one") {
@@ -134,7 +160,7 @@ fn replica_of(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
 }
 
 /// Lines of a picture, which ends with the version that clients look for.
-pub(super) fn lolwut(args: &[&[u8]]) -> Reply<'static> {
+pub(super) fn lolwut(args: &[&[u8]], version: &str) -> Reply<'static> {
     let width = args
         .last()
         .filter(|_| args.len() > 1)
@@ -142,10 +168,8 @@ pub(super) fn lolwut(args: &[&[u8]]) -> Reply<'static> {
         .map_or(60, |width| width.clamp(20, 200) as usize);
     let holes = "o ".repeat((width - 16) / 2);
     let body = "=".repeat(width - 4);
-    let text = format!(
-        "  .{body}.\n (  O   {holes}        )\n  '{body}'\n\nRedis ver. {}\n",
-        super::REDIS_VERSION
-    );
+    let text =
+        format!("  .{body}.\n (  O   {holes}        )\n  '{body}'\n\nRedis ver. {version}\n");
     Reply::Verbatim {
         format: *b"txt",
         text,

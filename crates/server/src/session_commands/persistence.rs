@@ -40,8 +40,11 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             ..SAVING
         },
         run: |_, args, server| {
-            if args.len() > 2 || args.get(1).is_some_and(|option| !is(option, "schedule")) {
-                return SYNTAX;
+            match args[1..] {
+                [] => {}
+                [option] if is(option, "schedule") => {}
+                [option] if is(option, "cancel") => return cancel(server.core.store()),
+                _ => return SYNTAX,
             }
             in_background(
                 server,
@@ -89,7 +92,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: -1,
             flags: SAVING.flags.with(Flags::NO_MULTI).with(Flags::ALLOW_BUSY),
             summary: "Stops this node after it has handed over its leaderships; with SAVE, after a snapshot.",
-            syntax: "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
+            syntax: "[NOSAVE | SAVE] [NOW] [FORCE] [FAILOVER] [ABORT]",
             ..SAVING
         },
         run: shutdown,
@@ -105,6 +108,15 @@ pub(crate) async fn save(store: &Arc<Store>) -> Reply<'static> {
         Ok(()) => Reply::Ok,
         Err(error) => Reply::error(format_args!("ERR {error}")),
     }
+}
+
+fn cancel(store: &Store) -> Reply<'static> {
+    let status = store.save_status();
+    refusal(if status.running_since.is_some() || status.is_scheduled {
+        "ERR BGSAVE CANCEL is not supported: the nodes have begun their snapshots, which do not block clients"
+    } else {
+        "ERR Background saving is currently not in progress or scheduled"
+    })
 }
 
 fn in_background(server: &CoreServer, [started, scheduled]: [&'static str; 2]) -> Reply<'static> {
@@ -127,8 +139,10 @@ pub(crate) struct Shutdown {
 
 fn shutdown(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let count = |word| args[1..].iter().filter(|option| is(option, word)).count();
-    let counts @ [nosave, save, _, force, abort] =
-        ["nosave", "save", "now", "force", "abort"].map(count);
+    let counts @ [nosave, save, _, force, abort, _, safe] = [
+        "nosave", "save", "now", "force", "abort", "failover", "safe",
+    ]
+    .map(count);
     if counts.iter().sum::<usize>() < args.len() - 1
         || nosave + save > 1
         || abort > 0 && args.len() > 2
@@ -137,6 +151,12 @@ fn shutdown(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
     }
     if abort > 0 {
         return refusal("ERR No shutdown in progress.");
+    }
+    if safe > 0 {
+        return refusal(
+            "ERR SHUTDOWN SAFE is not supported, and the node keeps running; check that PICCOLO STATUS reports the \
+             state ok, then use SHUTDOWN, which transfers the node's leaderships first",
+        );
     }
     tracing::info!(
         client = session.client().id(),

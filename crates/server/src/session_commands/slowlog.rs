@@ -8,7 +8,7 @@ use crate::server::CoreServer;
 use crate::session::Session;
 use crate::slowlog::SlowCall;
 
-const SUBCOMMAND: Spec = Spec {
+pub(super) const SUBCOMMAND: Spec = Spec {
     arity: 2,
     flags: Flags::ADMIN.with(Flags::LOADING).with(Flags::STALE),
     group: "server",
@@ -81,24 +81,27 @@ const SUBCOMMANDS: &[SessionCommand] = &[
 ];
 
 /// So many are told unless told otherwise.
-const TOLD: usize = 10;
+const TOLD: i64 = 10;
 
 fn get(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let count = match args[2..] {
-        [] => TOLD,
-        [count] => match parse_integer(count) {
-            Some(-1) => usize::MAX,
-            count => match count.map(usize::try_from) {
-                Some(Ok(count)) => count,
-                _ => return refusal("ERR count should be greater than or equal to -1"),
-            },
-        },
+        [] => Some(TOLD),
+        [count] => parse_integer(count),
         _ => {
             return refusal(
                 "ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG HELP.",
             );
         }
     };
+    newest(session, count)
+}
+
+/// The most recent entries; all for a count of -1. The count is `None` if the argument was not an integer.
+pub(super) fn newest(session: &Session, count: Option<i64>) -> Reply<'static> {
+    let Some(count @ -1..) = count else {
+        return refusal("ERR count should be greater than or equal to -1");
+    };
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
     let calls = session.shared.slowlog.newest(count).into_iter();
     Reply::Array(calls.map(told).collect())
 }

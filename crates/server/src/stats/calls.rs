@@ -287,10 +287,10 @@ impl CommandTotals {
     }
 
     pub(super) fn subtract(&mut self, earlier: &CommandTotals) {
-        self.calls -= earlier.calls;
+        self.calls = self.calls.saturating_sub(earlier.calls);
         self.nanos -= earlier.nanos;
-        self.rejected -= earlier.rejected;
-        self.failed -= earlier.failed;
+        self.rejected = self.rejected.saturating_sub(earlier.rejected);
+        self.failed = self.failed.saturating_sub(earlier.failed);
         self.latencies.subtract(&earlier.latencies);
     }
 }

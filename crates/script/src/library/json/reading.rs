@@ -147,6 +147,9 @@ impl Reader<'_> {
     fn array(&mut self, machine: &mut Machine) -> Result<Value, Error> {
         self.descend()?;
         let table = machine.heap.table()?;
+        if machine.json.marks_arrays {
+            machine.heap.tables[table.0].metatable = Some(machine.array_metatable);
+        }
         let mut token = self.next();
         if !matches!(token, Token::ArrayEnd) {
             for index in 1_u32.. {

@@ -19,6 +19,8 @@ pub(crate) struct JsonSettings {
     /// 0 refuses them, 1 writes them as they are, 2 as null.
     pub(super) encode_invalid_numbers: usize,
     pub(super) decode_invalid_numbers: bool,
+    /// Decoded arrays get a metatable that marks them as arrays.
+    pub(super) marks_arrays: bool,
     keep_buffer: bool,
 }
 
@@ -33,6 +35,7 @@ impl Default for JsonSettings {
             encode_number_precision: 14,
             encode_invalid_numbers: 0,
             decode_invalid_numbers: true,
+            marks_arrays: false,
             keep_buffer: true,
         }
     }
@@ -192,4 +195,13 @@ pub(super) fn decode_invalid_numbers(
     switch(machine, args, |settings| {
         &mut settings.decode_invalid_numbers
     })
+}
+
+pub(crate) fn decode_array_with_array_mt(
+    machine: &mut Machine,
+    _: &mut dyn Host,
+    args: Args,
+) -> Result<(), Error> {
+    check_count(args, 1)?;
+    switch(machine, args, |settings| &mut settings.marks_arrays)
 }

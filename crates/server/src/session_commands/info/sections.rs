@@ -3,7 +3,7 @@
 use base::Db;
 use platform::Process;
 
-use super::super::REDIS_VERSION;
+use super::super::redis_version;
 use super::Fields;
 use crate::placement::LOOK_EVERY;
 use crate::pubsub::Kind;
@@ -19,7 +19,7 @@ pub(super) fn server(shared: &Shared, fields: &mut Fields) {
     let system = rustix::system::uname();
     let now = shared.now();
     let uptime = now.since(facts.started).as_secs();
-    fields.put("redis_version", REDIS_VERSION);
+    fields.put("redis_version", redis_version(shared));
     // No commit of Redis is in it.
     fields.put("redis_git_sha1", "00000000");
     fields.put("redis_git_dirty", 0);
@@ -108,6 +108,20 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
         .keyspace_metrics()
         .map(|keyspace| keyspace.libraries);
     fields.put("number_of_libraries", libraries.max().unwrap_or(0));
+    // The interpreter frees a script's values when it ends, so only the sources remain.
+    let sources = shared.store().keyspace_metrics();
+    let (scripts, libraries) = sources.fold((0, 0), |sum, keyspace| {
+        (
+            sum.0 + keyspace.script_bytes.0,
+            sum.1 + keyspace.script_bytes.1,
+        )
+    });
+    fields.put("used_memory_lua", scripts);
+    fields.put("used_memory_lua_human", human(scripts as u64));
+    fields.put("used_memory_vm_eval", scripts);
+    fields.put("used_memory_vm_functions", libraries);
+    fields.put("used_memory_vm_total", scripts + libraries);
+    fields.put("allocator_allocated", used);
     fields.put("maxmemory", limit);
     fields.put("maxmemory_human", human(limit));
     fields.put(
@@ -186,6 +200,8 @@ pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
     fields.put("sync_partial_err", 0);
     fields.put("expired_subkeys", totals.expired_fields);
     fields.put("expired_keys", totals.expired);
+    // Reads never remove an expired key; the log does.
+    fields.put("expired_keys_active", totals.expired);
     fields.put("evicted_keys", totals.evicted);
     fields.put("evicted_clients", 0);
     fields.put("keyspace_hits", totals.hits);
@@ -243,7 +259,8 @@ pub(super) fn latency_stats(shared: &Shared, fields: &mut Fields) {
     let percentiles = percentiles.split_whitespace();
     let percentiles: Vec<f64> = percentiles.filter_map(|word| word.parse().ok()).collect();
     for (name, command) in shared.totals().calls {
-        if command.calls == 0 {
+        // Calls from scripts have no latencies.
+        if command.nanos == 0 {
             continue;
         }
         let figures = percentiles.iter().map(|percent| {

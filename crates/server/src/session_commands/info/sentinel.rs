@@ -2,7 +2,7 @@
 
 use coordinator::sentinel::Transport;
 
-use super::super::REDIS_VERSION;
+use super::super::redis_version;
 use super::{Fields, Section};
 use crate::sentinel::observe;
 use crate::server::Shared;
@@ -21,7 +21,7 @@ pub(super) const SECTIONS: &[Section] = &[
 ];
 
 fn server(shared: &Shared, fields: &mut Fields) {
-    fields.put("redis_version", REDIS_VERSION);
+    fields.put("redis_version", redis_version(shared));
     fields.put("redis_mode", "sentinel");
     fields.put("run_id", &shared.facts.run_id);
 }

@@ -121,7 +121,7 @@ fn the_keys_of_calls_are_told() {
         ),
         (
             "COMMAND GETKEYS ping",
-            "-ERR wrong number of arguments for 'command|getkeys' command\r\n",
+            "-ERR The command has no key arguments\r\n",
         ),
         (
             "COMMAND GETKEYSANDFLAGS set a b",

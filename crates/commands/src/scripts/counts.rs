@@ -1,0 +1,89 @@
+//! Counts the calls of one script, for `INFO commandstats` and `errorstats`. Nothing here affects a result.
+
+use std::sync::PoisonError;
+
+use keyspace::{CallCounts, Keyspace};
+
+use crate::Reply;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Counts {
+    commands: Vec<(&'static str, CallCounts)>,
+    /// By the first word of the error.
+    errors: Vec<(String, u64)>,
+    /// The command of the current call, once it is known, and whether it was executed.
+    current: Option<(&'static str, bool)>,
+    /// The index into `errors` of the last call's error.
+    last_error: Option<usize>,
+}
+
+impl Counts {
+    /// The current call names this command.
+    #[inline]
+    pub(super) fn begin(&mut self, name: &'static str) {
+        self.current = Some((name, false));
+    }
+
+    /// The current call has passed all checks.
+    #[inline]
+    pub(super) fn note_executed(&mut self) {
+        if let Some((_, was_executed)) = &mut self.current {
+            *was_executed = true;
+        }
+    }
+
+    /// The current call has ended.
+    #[inline]
+    pub(super) fn end(&mut self, error: Option<&str>) {
+        if let Some((name, was_executed)) = self.current.take() {
+            let at = index_of(&mut self.commands, name);
+            let counts = &mut self.commands[at].1;
+            counts.calls += u64::from(was_executed);
+            counts.failed += u64::from(was_executed && error.is_some());
+            counts.rejected += u64::from(!was_executed);
+        }
+        self.last_error = error.map(|error| {
+            let at = index_of(&mut self.errors, prefix(error).to_owned());
+            self.errors[at].1 += 1;
+            at
+        });
+    }
+
+    /// Adds the counts to those of the keyspace. An error that became the script's `reply` is counted by the session.
+    pub(super) fn report(mut self, reply: &Reply<'_>, keyspace: &Keyspace) {
+        if self.commands.is_empty() && self.errors.is_empty() {
+            return;
+        }
+        if let (Some(at), Reply::Error(text)) = (self.last_error, reply)
+            && self.errors[at].0 == prefix(text)
+        {
+            self.errors[at].1 -= 1;
+        }
+        let all = keyspace.script_calls().lock();
+        let mut all = all.unwrap_or_else(PoisonError::into_inner);
+        for (name, counts) in self.commands {
+            let total = all.commands.entry(name).or_default();
+            total.calls += counts.calls;
+            total.failed += counts.failed;
+            total.rejected += counts.rejected;
+        }
+        for (prefix, count) in self.errors {
+            *all.errors.entry(prefix).or_default() += count;
+        }
+    }
+}
+
+fn prefix(error: &str) -> &str {
+    error.split(' ').next().unwrap_or_default()
+}
+
+/// The index of a key, which is added if it is new. A script uses few commands, so a search is fastest.
+#[inline]
+fn index_of<K: PartialEq, V: Default>(rows: &mut Vec<(K, V)>, key: K) -> usize {
+    let found = rows.iter().position(|(known, _)| *known == key);
+    found.unwrap_or_else(|| {
+        rows.push((key, V::default()));
+        rows.len() - 1
+    })
+}
