@@ -114,7 +114,7 @@ def test_random_bytes(node, listener):
         (b"*2\r\n$3\r\nGET\r\n$18446744073709551616\r\n", "invalid bulk length"),
         (b"*2\r\n$3\r\nGET\r\n$x\r\n", "invalid bulk length"),
         (b"*9223372036854775808\r\n", "invalid multibulk length"),
-        (b"*1048577\r\n", "invalid multibulk length"),
+        (b"*33554433\r\n", "invalid multibulk length"),
         (b"*x\r\n", "invalid multibulk length"),
         (b"*1\r\n+PING\r\n", "expected '$', got '+'"),
         (b"*1\r\n*1\r\n", "expected '$', got '*'"),

@@ -33,7 +33,7 @@ impl Limits {
 
     const DEFAULT: Limits = Limits {
         bulk_bytes: 512 * 1024 * 1024,
-        args: 1024 * 1024,
+        args: 32 * 1024 * 1024,
         inline_bytes: 64 * 1024,
         query_bytes: 1024 * 1024 * 1024,
         authenticated: true,
@@ -41,7 +41,7 @@ impl Limits {
 }
 
 impl Default for Limits {
-    /// Those of Redis, with a command of at most a million arguments.
+    /// Those of Redis, but for the number of arguments: each takes 16 bytes on every replica, however short it is.
     fn default() -> Limits {
         Limits::DEFAULT
     }

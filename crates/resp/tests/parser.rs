@@ -81,7 +81,7 @@ fn every_protocol_error_has_the_text_of_redis() {
 fn a_client_without_its_password_gets_less() {
     let table: &[(&[u8], Result<usize, &str>)] = &[
         (b"*11\r\n", Err("unauthenticated multibulk length")),
-        (b"*1048577\r\n", Err("invalid multibulk length")),
+        (b"*33554433\r\n", Err("invalid multibulk length")),
         (b"*1\r\n$16385\r\n", Err("unauthenticated bulk length")),
         (b"*1\r\n$629145600\r\n", Err("invalid bulk length")),
         (b"*10\r\n", Ok(0)),

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 
 const COMMANDS_MAX: usize = 100_000;
 /// Of one command. Each takes far more memory than the two bytes that it may have in JSON.
-const ARGUMENTS_MAX: usize = 1_000_000;
+const ARGUMENTS_MAX: usize = 4_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
