@@ -3,6 +3,7 @@
 import pytest
 import redis
 
+from support.resp import ReplyError
 from support.waiting import wait_until
 
 SPARE = 3 << 20
@@ -91,3 +92,31 @@ def test_evictions_are_heard_of(make_cluster):
     message = wait_until(lambda: listening.get_message(timeout=1), "an eviction is heard of")
     assert message["data"].startswith("filled:")
     assert not client.exists(message["data"])
+
+
+def test_the_leader_refuses_to_queue_a_write_when_it_is_full(node):
+    with node.connect() as connection:
+        connection.call("CONFIG", "SET", "maxmemory", 1)
+        connection.call("MULTI")
+        assert connection.call("DEL", "a") == "QUEUED"
+        with pytest.raises(ReplyError, match="^OOM"):
+            connection.call("SET", "a", 1)
+        with pytest.raises(ReplyError, match="^EXECABORT"):
+            connection.call("EXEC")
+
+
+def test_keys_are_evicted_with_the_write_that_needs_their_memory(node):
+    client = node.client()
+    client.set("volatile", 1, ex=1000)
+    client.config_set("maxmemory", client.info("memory")["used_memory"] + 100_000)
+    client.config_set("maxmemory-policy", "volatile-random")
+    client.setbit("large", 1_600_000, 1)
+    assert client.keys() == ["large"]
+
+
+def test_an_emptied_database_takes_no_memory(node):
+    client = node.client()
+    empty = client.info("memory")["used_memory"]
+    client.set("a", 1)
+    client.delete("a")
+    wait_until(lambda: client.info("memory")["used_memory"] == empty, "its tables are freed")

@@ -150,3 +150,21 @@ def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_clust
     print(f"{len(acknowledged)} of {next(numbers)} Celery and RQ jobs were acknowledged and ran")
     assert len(acknowledged) > 8
     assert verify(home) == (0, ["consistent"])
+
+
+def test_client_commands_skip_nodes_of_format_1(make_cluster, old):
+    cluster = start(make_cluster, old)
+    first, second, last = cluster.nodes
+    switch(cluster, first, NEW)
+    switch(cluster, second, NEW)
+    with first.connect() as admin, second.connect() as upgraded, last.connect() as outdated:
+        for connection in (upgraded, outdated):
+            connection.call("CLIENT", "SETNAME", "worker")
+        assert admin.call("CLIENT", "LIST", "NAME", "worker").endswith(b" node=n2\n")
+        assert admin.call("CLIENT", "PAUSE", 60_000, "WRITE") == "OK"
+        assert outdated.call("SET", "k", 1) == "OK"
+        assert admin.call("CLIENT", "UNPAUSE") == "OK"
+        assert admin.call("RPUSH", "list", *[b"x"] * 1_100_000) == 1_100_000
+        wait_until(lambda: last.read_local("LLEN", "list") == 1_100_000, "the old node applies the command")
+        assert admin.call("CLIENT", "KILL", "NAME", "worker") == 1
+        assert admin.call("CLIENT", "KILL", "ID", outdated.call("CLIENT", "ID")) == 1

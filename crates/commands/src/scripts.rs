@@ -9,6 +9,8 @@ mod counts;
 mod flags;
 pub(crate) mod functions;
 pub(crate) mod guarded;
+pub(crate) mod no_writes;
+pub(crate) mod observer;
 mod reply;
 mod running;
 mod server_commands;

@@ -12,7 +12,7 @@ use commands::blocking::{ENDS, Wait};
 use commands::libraries::ADVANCE;
 use commands::split::{self, Gather};
 use commands::{Command, Reply};
-use shard::{Commands, HangUp, Refusal};
+use shard::{Caller, Commands, HangUp, Refusal};
 
 use crate::host::join_all;
 use crate::{Host, libraries, refusals};
@@ -155,9 +155,10 @@ impl Batch {
     }
 
     /// Attaches the state of the connection to each part.
-    pub(crate) fn seal(&mut self, hang_up: &HangUp, no_touch: bool, stale: bool) {
+    pub(crate) fn seal(&mut self, hang_up: &HangUp, caller: &Caller, no_touch: bool, stale: bool) {
         for part in &mut self.parts {
             part.commands.set_hang_up(hang_up);
+            part.commands.set_caller(caller);
             if stale {
                 part.commands.allow_stale();
             }

@@ -18,6 +18,7 @@ mod fence;
 mod host;
 pub mod libraries;
 pub mod message;
+pub mod pause;
 pub mod refusals;
 mod round;
 pub mod sentinel;

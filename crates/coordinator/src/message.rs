@@ -12,12 +12,17 @@
 //! | 57 referral | an IPv6 or IPv4-mapped address, 16 bytes | 1 |
 //! | 64 settings | [`keyspace::Settings::encode`] | empty |
 //! | 65 client | action u8, client id u64 | 1 if it was done, or 0 |
+//! | 66 clients | the arguments of `CLIENT LIST` or `CLIENT KILL` | [`ClientsAnswer`] |
+//! | 67 pause | [`PauseAnnouncement`] | empty |
+//! | 68 monitor | | empty |
+//! | 69 call | a line for `MONITOR` | empty |
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use base::field::{Fields, put_record, put_u32, put_u64};
 
+use crate::pause::PauseAnnouncement;
 use crate::sentinel::Announcement;
 
 const PUBLISH: u8 = 1;
@@ -27,6 +32,10 @@ const ANNOUNCE: u8 = 56;
 const REFERRAL: u8 = 57;
 const SETTINGS: u8 = 64;
 const CLIENT: u8 = 65;
+const CLIENTS: u8 = 66;
+const PAUSE: u8 = 67;
+const MONITOR: u8 = 68;
+const CALL: u8 = 69;
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +54,51 @@ pub enum Message<'m> {
     Announce(Announcement),
     /// Expect a Sentinel client from this host.
     Referral(IpAddr),
+    /// Run this call of `CLIENT LIST` or `CLIENT KILL`, from its subcommand on, on your clients.
+    Clients(Vec<&'m [u8]>),
+    /// Merge the sender's state of `CLIENT PAUSE`.
+    Pause(PauseAnnouncement),
+    /// The sender has monitors: broadcast your clients' calls for a while.
+    Monitor,
+    /// Show this line to your monitors.
+    Call(&'m [u8]),
+}
+
+/// The answer to [`Message::Clients`]: a kind, then the fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientsAnswer<'a> {
+    /// 1: lines of `CLIENT LIST`.
+    Lines(&'a str),
+    /// 2: the number of clients that were killed, u64.
+    Killed(u64),
+    /// 3: the text of an error reply.
+    Error(&'a str),
+}
+
+impl<'a> ClientsAnswer<'a> {
+    /// The bytes to send.
+    pub fn encode(self) -> Vec<u8> {
+        match self {
+            ClientsAnswer::Lines(lines) => [&[1], lines.as_bytes()].concat(),
+            ClientsAnswer::Killed(count) => [&[2][..], &count.to_le_bytes()].concat(),
+            ClientsAnswer::Error(text) => [&[3], text.as_bytes()].concat(),
+        }
+    }
+
+    /// `None` for the empty answer of a node of format 1, and for malformed bytes.
+    pub fn decode(bytes: &'a [u8]) -> Option<ClientsAnswer<'a>> {
+        Some(match bytes {
+            [1, lines @ ..] => ClientsAnswer::Lines(std::str::from_utf8(lines).ok()?),
+            [2, count @ ..] => ClientsAnswer::Killed(u64::from_le_bytes(count.try_into().ok()?)),
+            [3, text @ ..] => ClientsAnswer::Error(std::str::from_utf8(text).ok()?),
+            _ => return None,
+        })
+    }
+}
+
+/// Whether answering this encoded message takes time in proportion to the node's clients.
+pub fn is_slow(message: &[u8]) -> bool {
+    message.first() == Some(&CLIENTS)
 }
 
 /// A Pub/Sub message.
@@ -121,6 +175,16 @@ impl<'m> Message<'m> {
                 out.extend([CLIENT, *action as u8]);
                 put_u64(&mut out, *id);
             }
+            Message::Clients(args) => {
+                out.push(CLIENTS);
+                put_strings(args, &mut out);
+            }
+            Message::Pause(announcement) => {
+                out.push(PAUSE);
+                announcement.encode(&mut out);
+            }
+            Message::Monitor => out.push(MONITOR),
+            Message::Call(line) => out = [&[CALL], *line].concat(),
         }
         out
     }
@@ -162,6 +226,10 @@ impl<'m> Message<'m> {
                     u64::from_le_bytes(id.try_into().ok()?),
                 )
             }
+            [CLIENTS, args @ ..] => Message::Clients(strings(args).collect()),
+            [PAUSE, rest @ ..] => Message::Pause(PauseAnnouncement::decode(rest)?),
+            [MONITOR, ..] => Message::Monitor,
+            [CALL, line @ ..] => Message::Call(line),
             _ => return None,
         })
     }

@@ -123,7 +123,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             return None;
         }
         let no_touch = session.no_touch && self.replicas.format() > Format::V1;
-        self.batch.seal(&session.hang_up, no_touch, session.stale);
+        self.batch
+            .seal(&session.hang_up, &session.caller, no_touch, session.stale);
         if self.shards > 1 {
             session.written.extend(self.batch.written());
         }
@@ -554,7 +555,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
 
     /// Closes the view. Returns false while a rewind is due.
     #[inline]
-    fn end_reading(&mut self) -> bool {
+    pub fn end_reading(&mut self) -> bool {
         if let Some(reading) = self.reading.take()
             && !reading.stale
             && !(self.validate)(&reading.view)

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use base::{Db, ShardId};
-use commands::Reply;
-use shard::HangUp;
+use commands::{Reply, Spec};
+use shard::{Caller, HangUp};
 
 use crate::acl::{Access, Users};
 use crate::transaction::{Transaction, Watch};
@@ -26,6 +26,8 @@ pub struct Session {
     pub fence: Fence,
     /// The front end sets it when the client closes the connection, also while a batch is in flight.
     pub hang_up: HangUp,
+    /// What the front end wants to learn about the commands while they run.
+    pub caller: Caller,
     pub(crate) transaction: Option<Box<Transaction>>,
     pub(crate) watch: Watch,
 }
@@ -41,6 +43,7 @@ impl Session {
             access: Access::new(users),
             fence: Fence::default(),
             hang_up: HangUp::default(),
+            caller: Caller::default(),
             transaction: None,
             watch: Watch::default(),
         }
@@ -59,11 +62,24 @@ impl Session {
         self.transaction.as_ref().map(|transaction| transaction.len)
     }
 
-    /// Whether `EXEC` would write.
-    pub fn will_write(&self) -> bool {
+    /// The size of the queued commands.
+    pub fn queued_bytes(&self) -> usize {
+        self.transaction
+            .as_deref()
+            .map_or(0, Transaction::size_bytes)
+    }
+
+    /// Whether `test` holds for any queued command, given its record and arguments.
+    pub fn any_queued(&self, test: impl Fn(&Spec, &[&[u8]]) -> bool) -> bool {
         self.transaction
             .as_ref()
-            .is_some_and(|transaction| transaction.writes)
+            .is_some_and(|transaction| transaction.any(test))
+    }
+
+    /// The number of watched keys.
+    #[inline]
+    pub fn watched(&self) -> usize {
+        self.watch.keys.len()
     }
 
     /// A command was refused. If a transaction is open, its `EXEC` will fail.

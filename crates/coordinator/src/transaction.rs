@@ -55,7 +55,6 @@ pub(crate) struct Transaction {
     /// `None` until a command names a key.
     pub(crate) shard: Option<ShardId>,
     pub(crate) aborted: bool,
-    pub(crate) writes: bool,
 }
 
 impl Transaction {
@@ -68,7 +67,6 @@ impl Transaction {
             db,
             shard: watch.shard,
             aborted: false,
-            writes: false,
         })
     }
 
@@ -91,7 +89,6 @@ impl Transaction {
         self.shard = self.shard.or(shard);
         if !self.aborted {
             commands::log::encode(&mut self.commands, command.id, self.db, &args[1..]);
-            self.writes |= command.handler.is_write();
         }
         Ok(())
     }
@@ -113,10 +110,29 @@ impl Transaction {
         Ok(())
     }
 
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.commands.len() + self.call_bytes
+    }
+
+    pub(crate) fn any(&self, test: impl Fn(&Spec, &[&[u8]]) -> bool) -> bool {
+        let (mut queued, mut args) = (&self.commands[..], Vec::new());
+        while let Ok((command, _)) = commands::log::decode(&mut queued, &mut args) {
+            if command
+                .spec
+                .check(&args)
+                .is_ok_and(|spec| test(spec, &args))
+            {
+                return true;
+            }
+        }
+        self.calls.iter().any(|call| {
+            let args: Vec<&[u8]> = call.args.iter().map(Vec::as_slice).collect();
+            test(call.spec, &args)
+        })
+    }
+
     fn reserve(&mut self, args: &[&[u8]]) -> Result<(), Reply<'static>> {
-        if self.len >= QUEUED_MAX
-            || self.commands.len() + self.call_bytes + size_bytes(args) > COMMAND_BYTES
-        {
+        if self.len >= QUEUED_MAX || self.size_bytes() + size_bytes(args) > COMMAND_BYTES {
             return Err(QUEUE_FULL);
         }
         self.len += 1;

@@ -70,6 +70,11 @@ pub struct Discarded {
 }
 
 impl Discarded {
+    /// The number of values that it holds.
+    pub fn objects(&self) -> usize {
+        self._databases.iter().map(Database::len).sum::<usize>() + self._values.len()
+    }
+
     /// Takes over what another one holds, or frees that now if it already holds much: a script that fills and flushes in
     /// a loop must not keep every generation.
     pub fn join(&mut self, mut other: Discarded) {
@@ -179,15 +184,31 @@ impl Keyspace {
         })
     }
 
-    /// Whether a snapshot has left memory behind for [`Keyspace::take_leftovers`].
+    /// Whether a snapshot or an emptied database has left memory behind for [`Keyspace::take_leftovers`].
     pub fn has_leftovers(&self) -> bool {
-        !self.leftovers.is_empty() || !self.discarded.is_empty()
+        !self.leftovers.is_empty()
+            || !self.discarded.is_empty()
+            || Db::all().any(|db| self.is_emptied(db))
     }
 
-    /// The deleted data that snapshots no longer need. Otherwise only later entries would free it.
+    /// Whether a database has lost its last key, but still has its tables.
+    fn is_emptied(&self, db: Db) -> bool {
+        let database = self.database(db);
+        database.len() == 0 && database.memory_used() > 0 && self.snapshot.is_none()
+    }
+
+    /// The deleted data that snapshots no longer need, which otherwise only later entries would free, and the tables of empty
+    /// databases.
     pub fn take_leftovers(&mut self) -> Discarded {
         let mut discarded = self.take_discarded().unwrap_or_default();
         discarded._databases.append(&mut self.leftovers);
+        for db in Db::all() {
+            if self.is_emptied(db) {
+                discarded
+                    ._databases
+                    .push(std::mem::take(self.database_mut(db)));
+            }
+        }
         discarded
     }
 

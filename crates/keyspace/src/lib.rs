@@ -39,7 +39,9 @@ pub use keyspace::{Discarded, Keyspace};
 pub use memory::access::NoTouch;
 pub use memory::budget::Budget;
 pub use memory::eviction::{Among, Eviction, Policy, Relief};
-pub use notices::{ALL_CHANGED, Class, Classes, FieldNames, Notice, REPLICA_GONE, called_args};
+pub use notices::{
+    ALL_CHANGED, CLIENT_EVENT, Class, Classes, FieldNames, Notice, REPLICA_GONE, called_args,
+};
 pub use scripts::{Digest, FunctionIndex};
 pub use settings::{Settings, SettingsFull};
 pub use snapshot::digest::StateDigest;

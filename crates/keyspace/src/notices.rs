@@ -6,10 +6,13 @@
 //!
 //! Who waits for keys to have something does so by the same notes, but wants the keys alone ([`Keyspace::heed`]).
 
+mod overwrites;
+
 use std::collections::BTreeSet;
 
 use base::Db;
 
+use crate::Kind;
 use crate::keyspace::Keyspace;
 
 /// What kind of thing happened, each with its letter in `notify-keyspace-events`.
@@ -43,12 +46,19 @@ pub enum Class {
     New = 1 << 12,
     /// An event of a hash once more, with the names of its fields, for the subkey channels `S`, `T`, `I` and `V`.
     Fields = 1 << 13,
+    /// `o`: a key's value was replaced as a whole.
+    Overwritten = 1 << 14,
+    /// `c`: it was replaced by a value of another type.
+    TypeChanged = 1 << 15,
 }
 
 /// The event of a notice that any key may have changed, as the data is another.
 pub const ALL_CHANGED: &str = "flushdb";
 /// The event of a notice that there will be no more of the shard: the node has no replica of it any longer.
 pub const REPLICA_GONE: &str = "gone";
+
+/// The event of [`Keyspace::notice_client`].
+pub const CLIENT_EVENT: &str = "client";
 
 /// Key events wait in memory until their entry is applied, and a script can cause tens of millions. Those beyond this
 /// size are dropped, and replaced by one [`ALL_CHANGED`] for client-side caches.
@@ -67,8 +77,6 @@ impl Classes {
     /// All that changes keys.
     pub const EVERY: Classes = Classes(0x3ff);
 
-    const KNOWN: u16 = 0x3fff;
-
     /// The set in numbers: the sum of its classes'.
     pub const fn bits(self) -> u16 {
         self.0
@@ -76,7 +84,7 @@ impl Classes {
 
     /// What [`Classes::bits`] gave.
     pub const fn of_bits(bits: u16) -> Classes {
-        Classes(bits & Classes::KNOWN)
+        Classes(bits)
     }
 
     /// This set and one more.
@@ -192,6 +200,8 @@ pub(crate) struct Notices {
     pub(crate) expired_fields: u64,
     /// Databases were swapped while keys were heeded.
     has_swapped: bool,
+    /// The key that has just lost its value, and the type of that, until the key's next event.
+    replaced: Option<(Db, Vec<u8>, Kind)>,
 }
 
 impl Keyspace {
@@ -209,6 +219,7 @@ impl Keyspace {
     /// What was gathered since the last call, in the order in which it happened.
     pub fn take_notices(&mut self) -> Vec<Notice> {
         self.notices.event_bytes = 0;
+        self.notices.replaced = None;
         std::mem::take(&mut self.notices.gathered)
     }
 
@@ -232,7 +243,9 @@ impl Keyspace {
     /// Something has happened to a key.
     #[inline]
     pub fn notice(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
-        if self.notices.noted.contains(class) {
+        if self.notices.replaced.is_some() {
+            self.notice_after_replacing(class, event, db, key);
+        } else if self.notices.noted.contains(class) {
             self.gather(class, event, db, key);
         }
     }
@@ -287,6 +300,18 @@ impl Keyspace {
             db,
             key: Vec::new(),
             text,
+        });
+    }
+
+    /// Marks the following notices as caused by this client, or with 0 by none in particular. The id is the notice's text,
+    /// little-endian.
+    pub fn notice_client(&mut self, id: u64) {
+        self.notices.gathered.push(Notice {
+            class: Class::Called,
+            event: CLIENT_EVENT,
+            db: Db::default(),
+            key: Vec::new(),
+            text: id.to_le_bytes().to_vec(),
         });
     }
 

@@ -88,6 +88,9 @@ impl Keyspace {
                 if !old.is_live(stamp) {
                     self.notices.entry_expired(db, old, stamp);
                     self.notices.new_key(db, key);
+                } else if self.notices.wants_overwrites() {
+                    let kind = database.item(place, spot).occupied().kind();
+                    self.notices.replacing(db, key, kind);
                 }
                 let old = database.update(self.hasher, place, spot, |item| {
                     let entry = item.occupied();
@@ -293,8 +296,9 @@ impl Keyspace {
         let database = std::mem::take(self.database_mut(db));
         if database.len() > 0 {
             self.versions.note_flush(db);
-            self.notice(Class::Flushed, "flushdb", db, b"");
         }
+        // Clients also cache that a key is absent, and Redis has them drop that too.
+        self.notice(Class::Flushed, "flushdb", db, b"");
         let database = match &mut self.snapshot {
             Some(snapshot) => snapshot.set_aside(db, database),
             None => Some(database),
@@ -446,6 +450,10 @@ impl Keyspace {
     pub(crate) fn discard(&mut self, db: Db, place: Place, spot: Spot) {
         let database = &mut self.databases[usize::from(db.number())];
         let item = database.remove(self.hasher, place, spot);
+        if self.notices.wants_overwrites() && item.occupied().is_live(self.stamp) {
+            let kind = item.occupied().kind();
+            self.notices.replacing(db, item.key(), kind);
+        }
         let version = item.occupied().version();
         self.versions.note_removal(db, place.hash, version);
         self.keep_or_drop(db, item);

@@ -336,7 +336,7 @@ impl Turn {
             {
                 shard.propose_check();
             }
-            self.make_room(&mut clock, outside);
+            self.make_room(&[], &mut clock, outside);
         }
         if self.routes.has_waiting() && self.leads() {
             self.routes

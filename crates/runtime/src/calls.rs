@@ -96,6 +96,23 @@ impl Store {
         }
     }
 
+    /// As [`Store::ask_others`], but a node that does not answer in time costs only its own answer.
+    pub fn ask_each(&self, question: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> + use<> {
+        let nodes = self.calls.connected().into_iter();
+        let calls = nodes.filter_map(|node| self.begin_call(Some(node), question));
+        let calls: Vec<_> = calls.collect();
+        let deadline = tokio::time::Instant::now() + PATIENCE;
+        async move {
+            let mut answers = Vec::new();
+            for call in calls {
+                if let Ok(Ok(answer)) = tokio::time::timeout_at(deadline, call).await {
+                    answers.extend(answer);
+                }
+            }
+            answers
+        }
+    }
+
     /// This node and all that it is connected to.
     pub fn reachable(&self) -> impl Iterator<Item = NodeId> + use<> {
         self.calls
@@ -165,6 +182,16 @@ impl Store {
         if let [POSITIONS | SAVE, ..] = question {
             return Arc::clone(self).answer_later(from, number, question.to_vec());
         }
+        if coordinator::message::is_slow(question) {
+            // This thread also carries the heartbeats.
+            let (store, question) = (Arc::clone(self), question.to_vec());
+            tokio::task::spawn_blocking(move || store.answer_now(from, number, &question));
+        } else {
+            self.answer_now(from, number, question);
+        }
+    }
+
+    fn answer_now(&self, from: NodeId, number: u64, question: &[u8]) {
         if let Some(answer) = self.calls.answerer.get() {
             self.say(from, Kind::Answer, number, &answer(question));
         }

@@ -1,7 +1,7 @@
 //! The threads around [`NodeLog`]: one writes and syncs, one does upkeep and slow drops.
 
 use std::ops::Deref;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle, Thread};
@@ -11,7 +11,7 @@ use base::{Clock, ReplicaId, ShardId};
 use keyspace::{Discarded, Keyspace};
 pub(crate) use node::Woken;
 use node::{LogCursor, LogStep, NodeLog};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tracing::{error, info, warn};
 use wal::{RealDisk, WalError};
 
@@ -30,6 +30,9 @@ pub(crate) struct LogWriter {
     /// A sync has ended, or the log has failed.
     progressed: Notify,
     chores: Sender<Chore>,
+    /// The number of values that wait to be dropped, and of those that were.
+    pub(crate) pending_drops: AtomicUsize,
+    pub(crate) drops: AtomicUsize,
     threads: Mutex<Vec<JoinHandle<()>>>,
     wake: Box<dyn Fn(Woken) + Send + Sync>,
     on_failure: Box<dyn Fn(&str) + Send + Sync>,
@@ -37,7 +40,10 @@ pub(crate) struct LogWriter {
 
 /// Work that must not keep a core waiting.
 enum Chore {
-    Drop(Vec<Discarded>),
+    /// With the number of values.
+    Drop(Vec<Discarded>, usize),
+    /// Wakes a task that waits for the earlier chores.
+    Wake(oneshot::Sender<()>),
     DropState(Box<Keyspace>),
     PurgeMemory(crate::purge::Purge),
     Upkeep,
@@ -70,6 +76,8 @@ impl LogWriter {
             upkeep_requested: AtomicBool::new(false),
             progressed: Notify::new(),
             chores,
+            pending_drops: AtomicUsize::new(0),
+            drops: AtomicUsize::new(0),
             threads: Mutex::default(),
             wake: Box::new(wake),
             on_failure: Box::new(on_failure),
@@ -142,8 +150,17 @@ impl LogWriter {
     /// Drops what takes long to drop on another thread.
     pub(crate) fn drop_elsewhere(&self, discarded: &mut Vec<Discarded>) {
         if !discarded.is_empty() {
-            self.ask(Chore::Drop(std::mem::take(discarded)));
+            let objects = discarded.iter().map(Discarded::objects).sum();
+            self.pending_drops.fetch_add(objects, Ordering::Relaxed);
+            self.ask(Chore::Drop(std::mem::take(discarded), objects));
         }
+    }
+
+    /// Waits until everything handed over so far is dropped, or the log has stopped.
+    pub(crate) async fn dropped(&self) {
+        let (wake, woken) = oneshot::channel();
+        self.ask(Chore::Wake(wake));
+        woken.await.unwrap_or_default();
     }
 
     /// Does the same with whole states.
@@ -209,7 +226,12 @@ impl LogWriter {
         let mut was_full = false;
         loop {
             match incoming.recv_timeout(FULL_RETRY) {
-                Ok(Chore::Drop(discarded)) => drop(discarded),
+                Ok(Chore::Drop(discarded, objects)) => {
+                    drop(discarded);
+                    self.drops.fetch_add(objects, Ordering::Relaxed);
+                    self.pending_drops.fetch_sub(objects, Ordering::Release);
+                }
+                Ok(Chore::Wake(wake)) => drop(wake),
                 Ok(Chore::DropState(keyspace)) => drop(keyspace),
                 Ok(Chore::PurgeMemory(purge)) => purge.run(),
                 Ok(Chore::Purge(shard, replica, index)) => {

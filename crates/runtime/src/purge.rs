@@ -4,6 +4,7 @@
 //! databases are freed on another thread, so an idle node would keep their memory. A purge visits the threads that
 //! allocate data: the cores, the workers, and the thread that loads received snapshots.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 // Links the library that defines `mi_collect`.
@@ -92,6 +93,28 @@ impl Purger {
 }
 
 impl Store {
+    /// The number of deleted values that wait to be freed in the background, and the number that were.
+    pub fn lazy_frees(&self) -> (usize, usize) {
+        self.running().map_or((0, 0), |running| {
+            let pending = running.log.pending_drops.load(Ordering::Acquire);
+            (pending, running.log.drops.load(Ordering::Relaxed))
+        })
+    }
+
+    /// Counts the freed values of [`Store::lazy_frees`] from zero.
+    pub fn reset_lazy_frees(&self) {
+        if let Some(running) = self.running() {
+            running.log.drops.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Waits until the values that were deleted so far are freed.
+    pub async fn lazy_frees_done(&self) {
+        if let Some(running) = self.running() {
+            running.log.dropped().await;
+        }
+    }
+
     /// Waits until deleted values are freed, then returns the free memory of this node to the operating system.
     pub async fn purge_memory(&self) {
         if let Some(running) = self.running() {

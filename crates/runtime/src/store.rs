@@ -366,8 +366,9 @@ impl Store {
                 worker::start(running, shard, job);
             }
             self.hand_out_notices(cell.shard(), out);
-            node::dispatch::outputs(&mut self.driver(), cell.shard(), out, told);
+            // Before the responses: a client that has flushed waits for this.
             running.log.drop_elsewhere(&mut out.discarded);
+            node::dispatch::outputs(&mut self.driver(), cell.shard(), out, told);
             running.log.drop_states_elsewhere(&mut out.replaced);
         })
     }

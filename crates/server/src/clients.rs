@@ -38,6 +38,7 @@ pub(crate) struct Client {
     /// Whether it sees all calls.
     monitors: AtomicBool,
     described: Mutex<Described>,
+    pub(crate) counters: Counters,
     kill: Notify,
     /// Messages that wait for it, as bytes.
     pushes: Mutex<Pushes>,
@@ -47,6 +48,43 @@ pub(crate) struct Client {
     /// Whether it waits for a key, and whether somebody wants that to end: a [`Waiting`].
     waiting: AtomicU8,
     unblocked: Notify,
+}
+
+/// The numbers in a client's line of `CLIENT LIST`.
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) input_bytes: Counter,
+    pub(crate) output_bytes: Counter,
+    /// Reads from its socket.
+    pub(crate) reads: Counter,
+    /// Completed commands, with those of its transactions and scripts.
+    pub(crate) commands: Counter,
+    /// The commands that it sent, and the number of rounds that took them.
+    pub(crate) pipelined: Counter,
+    pub(crate) pipelines: Counter,
+    pub(crate) watched_keys: Counter,
+    pub(crate) queued_bytes: Counter,
+    /// The index of the core that serves it.
+    pub(crate) thread: Counter,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Counter(AtomicU64);
+
+impl Counter {
+    #[inline]
+    pub(crate) fn add(&self, count: usize) {
+        self.0.fetch_add(count as u64, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn set(&self, count: usize) {
+        self.0.store(count as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
 }
 
 /// How a client stands that may wait for a key.
@@ -59,6 +97,8 @@ enum Waiting {
     EndsInTime,
     /// It is to be told that it was unblocked.
     EndsWithError,
+    /// It waits for the end of `CLIENT PAUSE`, and cannot be unblocked.
+    Paused,
 }
 
 /// The client waits for a key as long as this lives.
@@ -89,6 +129,12 @@ pub(crate) struct Described {
     pub(crate) resp3: bool,
     pub(crate) no_evict: bool,
     pub(crate) no_touch: bool,
+    /// It has sent `READONLY`.
+    pub(crate) read_only: bool,
+    /// It tracks keys by prefix.
+    pub(crate) broadcast: bool,
+    /// It has sent `CLIENT CAPA redirect`.
+    pub(crate) follows_redirects: bool,
 }
 
 impl Client {
@@ -151,6 +197,13 @@ impl Client {
         self.described().last_command = name;
     }
 
+    /// So many bytes were read from it at once.
+    #[inline]
+    pub(crate) fn note_read(&self, bytes: usize) {
+        self.counters.input_bytes.add(bytes);
+        self.counters.reads.add(1);
+    }
+
     pub(crate) fn note_input(&self, bytes: usize) {
         self.input_bytes.store(bytes, Ordering::Relaxed);
     }
@@ -200,14 +253,11 @@ impl Client {
         self.monitors.load(Ordering::Relaxed)
     }
 
+    /// `RESET`, which keeps what describes the client's library.
     pub(crate) fn reset(&self) {
         let mut described = self.described();
-        let (last_command, user) = (described.last_command, std::mem::take(&mut described.user));
-        *described = Described {
-            last_command,
-            user,
-            ..Described::default()
-        };
+        described.name.clear();
+        (described.no_evict, described.no_touch) = (false, false);
     }
 
     /// Has a message sent to it, in the form of its protocol; at most so many bytes wait.
@@ -272,6 +322,12 @@ impl Client {
     /// It begins to wait for a key.
     pub(crate) fn block(&self) -> Blocked<'_> {
         self.waiting.store(Waiting::Yes as u8, Ordering::Relaxed);
+        Blocked(self)
+    }
+
+    /// It begins to wait for the end of a pause.
+    pub(crate) fn pause(&self) -> Blocked<'_> {
+        self.waiting.store(Waiting::Paused as u8, Ordering::Relaxed);
         Blocked(self)
     }
 
@@ -392,6 +448,7 @@ impl Clients {
                 user: DEFAULT.to_owned(),
                 ..Described::default()
             }),
+            counters: Counters::default(),
             kill: Notify::new(),
             pushes: Mutex::default(),
             pushed: Notify::new(),
@@ -444,7 +501,7 @@ impl Clients {
         self.lock().get(&id).cloned()
     }
 
-    /// How many wait for a key.
+    /// How many wait for a key, for replicas or for the end of a pause.
     pub(crate) fn blocked(&self) -> usize {
         let connected = self.lock();
         connected

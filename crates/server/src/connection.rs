@@ -169,6 +169,7 @@ impl Serving<'_, '_, '_> {
     async fn run(&mut self, session: &mut Session) -> io::Result<End> {
         let server = self.server;
         let buffers = &server.buffers;
+        self.client.counters.thread.set(server.core.index());
         let mut output = Vec::new();
         let mut more = false;
         let mut taken_on = 0;
@@ -226,6 +227,7 @@ impl Serving<'_, '_, '_> {
                 Step::Submit(mut batch) => {
                     self.submit(&mut batch, session).await;
                     session.answer(batch, &taken[from..], &mut output, server);
+                    session.finish(&mut output, server).await;
                     if let Some(why) = session.closing {
                         self.send(&output).await?;
                         return Ok(End::Closed(why));
@@ -276,6 +278,10 @@ impl Serving<'_, '_, '_> {
                         return Ok(End::Closed("the connection ended before the reply"));
                     };
                     session.answer_asked(&reply, &taken[from..], &mut output);
+                    if let Some(why) = session.closing {
+                        self.send(&output).await?;
+                        return Ok(End::Closed(why));
+                    }
                     !self.input.is_empty()
                 }
                 Step::Publish(publications) => {
@@ -440,6 +446,7 @@ impl Serving<'_, '_, '_> {
                 }
                 debug!(bytes, "read from a client");
                 server.stats.note_input(bytes);
+                self.client.note_read(bytes);
                 return Ok(if bytes > 0 {
                     Filled::Input
                 } else {
@@ -496,6 +503,7 @@ impl Serving<'_, '_, '_> {
     /// pipeline before they read, and both sides would wait for ever.
     async fn send_reading(&mut self, mut bytes: &[u8], mut read_ahead: usize) -> io::Result<bool> {
         self.server.stats.note_output(bytes.len());
+        self.client.counters.output_bytes.add(bytes.len());
         loop {
             match self.stream.try_write(bytes) {
                 Ok(written) if written == bytes.len() => {
@@ -513,6 +521,7 @@ impl Serving<'_, '_, '_> {
                         input,
                         taken,
                         server,
+                        client,
                         ..
                     } = self;
                     let writable = poll_fn(|context| {
@@ -525,7 +534,10 @@ impl Serving<'_, '_, '_> {
                             match stream.read_now(context, input)? {
                                 None => break,
                                 Some(0) => read_ahead = 0,
-                                Some(read) => server.stats.note_input(read),
+                                Some(read) => {
+                                    server.stats.note_input(read);
+                                    client.note_read(read);
+                                }
                             }
                         }
                         stream.poll_write_ready(context).map_ok(|()| true)

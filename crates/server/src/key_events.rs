@@ -7,7 +7,7 @@ use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use keyspace::{Class, Classes, called_args};
+use keyspace::{CLIENT_EVENT, Class, Classes, called_args};
 use runtime::{Heard, Store};
 
 use crate::pubsub::{Message, PubSub};
@@ -16,6 +16,8 @@ use crate::pubsub::{Message, PubSub};
 const BY_KEY: u32 = 1 << 16;
 /// `E`: published by event.
 const BY_EVENT: u32 = 1 << 17;
+/// `m`: reads that find nothing. They leave no entry, so this is never published.
+const MISSES: u32 = 1 << 20;
 /// `S`: published by key, with the fields of a hash.
 const FIELDS_BY_KEY: u32 = 1 << 24;
 /// `T`: likewise by event.
@@ -35,9 +37,9 @@ const CHANNELS: [(u8, u32); 6] = [
     (b'V', FIELDS_BY_BOTH),
 ];
 
-/// The letters of `notify-keyspace-events`, in the order in which Redis prints them, but for `A` and the channels. Those of
-/// what is never published here are kept: `d` is of modules, and `m` of reads that find nothing, which leave no entry.
-const LETTERS: [(u8, u32); 12] = [
+/// The letters of `notify-keyspace-events`, in the order in which Redis prints them, but for `A`, the channels and `m`.
+/// `d` is of modules, and never published.
+const LETTERS: [(u8, u32); 13] = [
     (b'g', Class::Generic as u32),
     (b'$', Class::String as u32),
     (b'l', Class::List as u32),
@@ -48,11 +50,12 @@ const LETTERS: [(u8, u32); 12] = [
     (b'e', Class::Evicted as u32),
     (b't', Class::Stream as u32),
     (b'd', 1 << 19),
-    (b'm', 1 << 20),
     (b'n', Class::New as u32),
+    (b'o', Class::Overwritten as u32),
+    (b'c', Class::TypeChanged as u32),
 ];
 
-/// What `A` stands for: all but `m` and `n`.
+/// What `A` stands for: all but `m`, `n`, `o` and `c`.
 const ALL: u32 = Classes::ALL.bits() as u32 | 1 << 19;
 
 /// The setting `notify-keyspace-events`.
@@ -64,6 +67,7 @@ impl Wanted {
     pub(crate) fn parse(letters: &[u8]) -> Option<Wanted> {
         let flag = |letter: &u8| match letter {
             b'A' => Some(ALL),
+            b'm' => Some(MISSES),
             letter => {
                 let found = LETTERS
                     .iter()
@@ -107,7 +111,7 @@ impl std::fmt::Display for Wanted {
                 write!(f, "{}", char::from(letter))?;
             }
         }
-        for (letter, flag) in CHANNELS {
+        for (letter, flag) in CHANNELS.into_iter().chain([(b'm', MISSES)]) {
             if self.has(flag) {
                 write!(f, "{}", char::from(letter))?;
             }
@@ -213,7 +217,9 @@ impl KeyEvents {
                 continue;
             }
             if heard.class.contains(Class::Called) {
-                called(heard);
+                if heard.event != CLIENT_EVENT {
+                    called(heard);
+                }
                 continue;
             }
             if !wanted.classes().has_all(heard.class) {
@@ -269,7 +275,8 @@ mod tests {
             ("KEA", "AKE"),
             ("Kg$lshzxetd", "AK"),
             ("Elg", "glE"),
-            ("KEAmn", "AmnKE"),
+            ("KEAmn", "AnKEm"),
+            ("cEo", "ocE"),
             ("Ex", "xE"),
             ("g", "g"),
             ("VhIKTS", "hKSTIV"),

@@ -20,6 +20,7 @@ mod latency;
 mod listener;
 mod loading;
 mod local;
+mod messages;
 mod monitors;
 mod open_files;
 mod pause;

@@ -201,7 +201,9 @@ async fn serve(mut session: Session, login: Login, core: &CoreServer) {
                 Ok(messages)
             }
         };
-        core.stats.note_output(output.as_ref().map_or(0, Vec::len));
+        let output_bytes = output.as_ref().map_or(0, Vec::len);
+        core.stats.note_output(output_bytes);
+        client.counters.output_bytes.add(output_bytes);
         let has_ended = output.is_err();
         if link.unless_closed(link.outbox.send(output)).await.is_err() || has_ended {
             return;
@@ -265,6 +267,7 @@ async fn run(
     let (mut replies, mut output) = (Vec::new(), Vec::new());
     session.note_activity();
     core.stats.note_input(input.len());
+    link.client.note_read(input.len());
     loop {
         let mut consumed = 0;
         let step = session.take_commands(input, &mut consumed, &mut output, core);
@@ -281,6 +284,7 @@ async fn run(
                     }
                 }
                 session.answer(batch, taken, &mut output, core);
+                session.finish(&mut output, core).await;
             }
             Step::Wait { mut batch, timeout } => {
                 let left = deadline.saturating_duration_since(Instant::now());
@@ -308,6 +312,7 @@ async fn run(
             Step::Pause => {
                 let shared = core.shared();
                 link.unless_closed(shared.loading.over()).await?;
+                let _paused = link.client.pause();
                 link.unless_closed(shared.pause.over(shared.now())).await?;
             }
             Step::Close(_) => return Err(CallError::Closed),

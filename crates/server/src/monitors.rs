@@ -1,16 +1,24 @@
-//! Clients that see every call on this node: MONITOR.
+//! Clients that see every call: MONITOR.
+//!
+//! A node with monitors says so to the others every second. As long as they receive that, they broadcast their clients' calls.
 
 use std::fmt::{Display, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::{Clock, Db, Timestamp};
+use coordinator::message::Message;
 use keyspace::called_args;
-use runtime::{Heard, SystemClock};
+use runtime::{Heard, Store, SystemClock};
 
 use crate::clients::Client;
 use crate::redacted::redacted;
 use crate::server::Shared;
+
+/// Calls are broadcast for so many seconds after the last request.
+const REMOTE_SECONDS: u8 = 3;
+/// A longer line reaches other nodes without its last arguments: it shares their connections with the log.
+const REMOTE_LINE_BYTES: usize = 64 << 10;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -18,6 +26,8 @@ pub(crate) struct Monitors {
     clients: Mutex<Vec<Arc<Client>>>,
     /// Whether there are any: sessions look at this alone.
     any: AtomicBool,
+    /// For how many more seconds other nodes get the calls.
+    remote: AtomicU8,
 }
 
 /// A client sees the calls as long as this is there.
@@ -29,7 +39,28 @@ pub(crate) struct Monitoring {
 impl Monitors {
     #[inline]
     pub(crate) fn any(&self) -> bool {
-        self.any.load(Ordering::Relaxed)
+        self.any.load(Ordering::Relaxed) || self.any_remote()
+    }
+
+    #[inline]
+    fn any_remote(&self) -> bool {
+        self.remote.load(Ordering::Relaxed) > 0
+    }
+
+    /// Another node has monitors.
+    pub(crate) fn renew_remote(&self) {
+        self.remote.store(REMOTE_SECONDS, Ordering::Relaxed);
+    }
+
+    /// A second has passed. Returns whether this node has monitors.
+    pub(crate) fn tick(&self) -> bool {
+        let order = Ordering::Relaxed;
+        let left = self.remote.load(order);
+        // If it was renewed meanwhile, that holds.
+        self.remote
+            .compare_exchange(left, left.saturating_sub(1), order, order)
+            .unwrap_or_default();
+        self.any.load(order)
     }
 
     /// What is to hear of the calls of scripts.
@@ -40,16 +71,22 @@ impl Monitors {
         let monitors = Arc::clone(monitors);
         move |heard| {
             let args = called_args(heard.text);
-            monitors.show(&args, (&"lua", heard.db, SystemClock.now()), limit_bytes);
+            monitors.show(
+                &args,
+                (&"lua", heard.db, SystemClock.now()),
+                limit_bytes,
+                None,
+            );
         }
     }
 
-    /// Shows a call to all of them; at most so many bytes wait for each.
+    /// Shows a call to all of them; at most so many bytes wait for each. With `others`, also to the monitors of other nodes.
     pub(crate) fn show(
         &self,
         args: &[&[u8]],
         (caller, db, at): (&dyn Display, Db, Timestamp),
         limit_bytes: usize,
+        others: Option<&Store>,
     ) {
         let mut line = format!(
             "+{}.{:03}000 [{} {caller}]",
@@ -57,14 +94,30 @@ impl Monitors {
             at.millis() % 1000,
             db.number()
         );
+        let mut fits = line.len();
         for arg in redacted(args) {
             line.push_str(" \"");
             quote(arg, &mut line);
             line.push('"');
+            if line.len() <= REMOTE_LINE_BYTES {
+                fits = line.len();
+            }
         }
+        let is_long = fits < line.len();
         line.push_str("\r\n");
+        self.push(line.as_bytes(), limit_bytes);
+        if let Some(store) = others.filter(|_| self.any_remote()) {
+            if is_long {
+                line.replace_range(fits.., " \"(truncated)\"\r\n");
+            }
+            drop(store.ask_others(&Message::Call(line.as_bytes()).encode()));
+        }
+    }
+
+    /// Sends a line to the monitors of this node.
+    pub(crate) fn push(&self, line: &[u8], limit_bytes: usize) {
         for client in self.lock().iter() {
-            client.push(|_| line.as_bytes(), limit_bytes);
+            client.push(|_| line, limit_bytes);
         }
     }
 

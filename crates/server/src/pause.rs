@@ -1,19 +1,21 @@
-//! CLIENT PAUSE: for a while commands, or those that write, are not taken.
+//! CLIENT PAUSE: for a while commands, or those that write, are not taken. [`coordinator::pause`] keeps the nodes in step.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use base::Timestamp;
+use coordinator::pause::{Mode, Pauses};
 use tokio::sync::Notify;
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
-    /// Until when commands that write wait, in milliseconds.
+    pauses: Mutex<Pauses>,
+    /// Copies for sessions: until when commands that write wait, and until when all do, in milliseconds.
     writes: AtomicU64,
-    /// Until when all wait.
     all: AtomicU64,
-    ended: Notify,
+    changed: Notify,
 }
 
 /// What waits.
@@ -25,19 +27,18 @@ pub(crate) enum Paused {
 }
 
 impl Pause {
-    /// A pause that lasts longer already is not made shorter.
-    pub(crate) fn begin(&self, until: Timestamp, what: Paused) {
-        let kept = match what {
-            Paused::All => &self.all,
-            Paused::Writes | Paused::Nothing => &self.writes,
-        };
-        kept.fetch_max(until.millis(), Ordering::Relaxed);
-    }
-
-    pub(crate) fn end(&self) {
-        self.writes.store(0, Ordering::Relaxed);
-        self.all.store(0, Ordering::Relaxed);
-        self.ended.notify_waiters();
+    /// Changes the state, and has the paused clients check it again.
+    pub(crate) fn change<R>(&self, now: Timestamp, change: impl FnOnce(&mut Pauses) -> R) -> R {
+        let mut pauses = self.pauses.lock().unwrap_or_else(PoisonError::into_inner);
+        let (before, result) = (self.until(), change(&mut pauses));
+        self.writes
+            .store(pauses.until(Mode::Writes, now), Ordering::Relaxed);
+        self.all
+            .store(pauses.until(Mode::All, now), Ordering::Relaxed);
+        if self.until() != before {
+            self.changed.notify_waiters();
+        }
+        result
     }
 
     /// Whether anything may wait; if so, `now` is asked for.
@@ -64,7 +65,7 @@ impl Pause {
 
     /// Waits until it may be over.
     pub(crate) async fn over(&self, now: Timestamp) {
-        let ended = self.ended.notified();
+        let ended = self.changed.notified();
         let (writes, all) = self.until();
         // Those that wait for the one look again once the other is over.
         let ends = [writes, all].into_iter().filter(|end| *end > now.millis());
@@ -85,15 +86,16 @@ mod tests {
             pause.state(|| unreachable!("nobody paused")),
             Paused::Nothing
         );
-        pause.begin(at(100), Paused::Writes);
-        pause.begin(at(50), Paused::Writes);
+        let begin = |millis, mode| pause.change(at(0), |pauses| pauses.begin(mode, millis, at(0)));
+        begin(100, Mode::Writes);
+        begin(50, Mode::Writes);
         assert_eq!(pause.state(|| at(99)), Paused::Writes);
-        pause.begin(at(60), Paused::All);
+        begin(60, Mode::All);
         assert_eq!(pause.state(|| at(59)), Paused::All);
         assert_eq!(pause.state(|| at(60)), Paused::Writes);
         assert_eq!(pause.state(|| at(100)), Paused::Nothing);
-        pause.begin(at(200), Paused::All);
-        pause.end();
+        begin(200, Mode::All);
+        pause.change(at(0), |pauses| pauses.end(at(0)));
         assert_eq!(pause.state(|| at(0)), Paused::Nothing);
     }
 }

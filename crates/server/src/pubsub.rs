@@ -12,6 +12,7 @@ mod delivery;
 mod topics;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError};
 
 use commands::{Reply, glob};
@@ -59,6 +60,13 @@ pub(crate) enum Query {
 /// Everybody who listens on this node.
 pub(crate) struct PubSub {
     delivery: Arc<Delivery>,
+    /// The sum of [`subscription_bytes`].
+    memory_bytes: AtomicUsize,
+}
+
+/// The estimated memory of one subscription: its name is kept for the client and for the topic, each in a tree.
+pub(crate) fn subscription_bytes(name: &[u8]) -> usize {
+    2 * name.len() + 256
 }
 
 impl PubSub {
@@ -66,7 +74,13 @@ impl PubSub {
     pub(crate) fn new(limit_bytes: usize) -> PubSub {
         PubSub {
             delivery: Arc::new(Delivery::new(limit_bytes)),
+            memory_bytes: AtomicUsize::new(0),
         }
+    }
+
+    /// The estimated memory of all subscriptions on this node.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes.load(Ordering::Relaxed)
     }
 
     /// What one client listens to, at first nothing.
@@ -158,7 +172,7 @@ impl PubSub {
             Query::CountListeners { kind, names } => {
                 let question =
                     ToPeers::Counts(kind, names.iter().map(Vec::as_slice).collect()).encode();
-                let answers = store.ask_others(&question);
+                let answers = store.ask_each(&question);
                 let counts = names.iter().map(|name| self.count(kind, name) as i64);
                 let mut counts: Vec<i64> = counts.collect();
                 for answer in answers.await {
@@ -178,7 +192,7 @@ impl PubSub {
         pattern: Option<&[u8]>,
         store: &Store,
     ) -> BTreeSet<Vec<u8>> {
-        let answers = store.ask_others(&ToPeers::Names(kind, pattern).encode());
+        let answers = store.ask_each(&ToPeers::Names(kind, pattern).encode());
         let mut names = self.names(kind, pattern);
         for answer in answers.await {
             message::add_names(&answer, &mut names);
@@ -218,14 +232,24 @@ impl Subscriptions {
 
     pub(crate) fn add(&mut self, kind: Kind, name: &[u8]) {
         if self.mine[kind as usize].insert(name.to_vec()) {
+            self.all
+                .memory_bytes
+                .fetch_add(subscription_bytes(name), Ordering::Relaxed);
             self.change(|topics, client| topics.add(kind, name, client));
         }
     }
 
     pub(crate) fn remove(&mut self, kind: Kind, name: &[u8]) {
         if self.mine[kind as usize].remove(name) {
-            self.change(|topics, client| topics.remove(kind, name, client));
+            self.leave(kind, name);
         }
+    }
+
+    fn leave(&self, kind: Kind, name: &[u8]) {
+        self.all
+            .memory_bytes
+            .fetch_sub(subscription_bytes(name), Ordering::Relaxed);
+        self.change(|topics, client| topics.remove(kind, name, client));
     }
 
     /// The names of that kind.
@@ -237,7 +261,7 @@ impl Subscriptions {
     pub(crate) fn clear(&mut self) {
         for kind in Kind::ALL {
             for name in std::mem::take(&mut self.mine[kind as usize]) {
-                self.change(|topics, client| topics.remove(kind, &name, client));
+                self.leave(kind, &name);
             }
         }
     }

@@ -28,6 +28,7 @@ use crate::latency::Latency;
 use crate::listener::{Arrival, Cores};
 use crate::loading::Loading;
 use crate::local::Logins;
+use crate::messages;
 use crate::monitors::Monitors;
 use crate::pause::Pause;
 use crate::placement::Placement;
@@ -213,17 +214,7 @@ impl Server {
         let rate = Rate::new(facts.started);
         let pubsub = Arc::new(PubSub::new(config.pubsub_limit_bytes));
         let clients = Arc::new(Clients::of(facts.node_id));
-        let (channels, known, told) = (pubsub.clone(), clients.clone(), Arc::downgrade(&store));
         let sentinel = Arc::new(Sentinel::new(&facts, &store));
-        let discovery = Arc::clone(&sentinel);
-        store.set_answerer(
-            move |bytes| match (Message::decode(bytes), told.upgrade()) {
-                (Some(message), Some(store)) => {
-                    answer(message, &channels, &known, &discovery, &store)
-                }
-                _ => Vec::new(),
-            },
-        );
         let tracking = Arc::<Tracking>::default();
         let changes = Tracking::listener(&tracking, &clients, config.pubsub_limit_bytes);
         let monitors = Arc::<Monitors>::default();
@@ -259,9 +250,15 @@ impl Server {
             clock: SystemClock,
         };
         shared.follow_settings();
-        Server {
-            shared: Arc::new(shared),
-        }
+        let shared = Arc::new(shared);
+        let answerer = Arc::downgrade(&shared);
+        shared.store.set_answerer(move |bytes| {
+            match (Message::decode(bytes), answerer.upgrade()) {
+                (Some(message), Some(shared)) => messages::answer(message, &shared),
+                _ => Vec::new(),
+            }
+        });
+        Server { shared }
     }
 
     pub(crate) fn placement(&self) -> &Placement {
@@ -315,40 +312,6 @@ impl Server {
     /// The number of connected clients.
     pub fn connected(&self) -> usize {
         self.shared.clients.len()
-    }
-}
-
-/// Handles a message of another node.
-fn answer(
-    message: Message<'_>,
-    pubsub: &PubSub,
-    clients: &Clients,
-    sentinel: &Sentinel,
-    store: &Store,
-) -> Vec<u8> {
-    match message {
-        Message::Publish(all) => {
-            message::encode_counts(all.into_iter().map(|one| pubsub.deliver(one)))
-        }
-        Message::Names(kind, pattern) => message::encode_names(&pubsub.names(kind, pattern)),
-        Message::Counts(kind, names) => {
-            message::encode_counts(names.iter().map(|name| pubsub.count(kind, name)))
-        }
-        Message::Client(action, id) => message::encode_done(clients.act_on(id, action)),
-        Message::Announce(announcement) => {
-            sentinel.discovery().receive(announcement);
-            Vec::new()
-        }
-        Message::Referral(host) => {
-            sentinel.expect_client(host);
-            message::encode_done(true)
-        }
-        Message::Settings(encoded) => {
-            if let Ok(settings) = keyspace::Settings::decode(encoded) {
-                store.hear_settings(settings);
-            }
-            Vec::new()
-        }
     }
 }
 
@@ -481,6 +444,7 @@ impl Shared {
     /// Starts to count anew.
     pub(crate) fn reset_stats(&self) {
         *self.stats_reset() = self.all_totals();
+        self.store.reset_lazy_frees();
     }
 
     /// Commands a second, and bytes a second that come in and go out, lately.
@@ -544,6 +508,17 @@ impl Shared {
         self.memory_used();
         self.rates();
         self.end_idle(self.about_now());
+        self.limit_tracked_keys();
+        messages::repeat(self);
+    }
+
+    /// Enforces `tracking-table-max-keys`.
+    pub(crate) fn limit_tracked_keys(&self) {
+        if let Ok(most @ 1..) = usize::try_from(self.settings.number(Number::TrackingTableMaxKeys))
+        {
+            self.tracking
+                .forget_beyond(most, &self.clients, self.config.pubsub_limit_bytes);
+        }
     }
 
     fn stats_reset(&self) -> MutexGuard<'_, Totals> {
@@ -609,9 +584,15 @@ impl CoreServer {
                 let answers = self
                     .core
                     .store()
-                    .ask_others(&Message::Client(action, id).encode());
+                    .ask_each(&Message::Client(action, id).encode());
                 Reply::Integer(answers.await.contains(&message::encode_done(true)).into())
             }
+            Asked::Clients(query) => query.carry_out(self.core.store()).await,
+            Asked::Broadcast(message) => {
+                self.core.store().ask_each(&message).await;
+                Reply::Ok
+            }
+            Asked::Exec(exec) => Box::pin(exec.carry_out(self)).await,
         }
     }
 

@@ -3,6 +3,7 @@
 
 mod counting;
 mod listening;
+mod scripts;
 mod sentinel;
 mod showing;
 mod transaction;
@@ -11,8 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{Clock, Db, ShardId};
-use commands::{Command, Flags, Reply, Spec};
-use coordinator::message::ClientAction;
+use commands::{Categories, Command, Flags, Handler, Reply, ScriptObserver, Spec};
+use coordinator::message::{ClientAction, Message};
 use coordinator::{Batch, Hold, LocalCall, Round, Taken, refusals};
 use keyspace::{Keyspace, Lookups, Sought};
 use resp::{Limits, Parser, Protocol, ProtocolError};
@@ -29,12 +30,15 @@ use crate::pubsub::{Publication, Query, Subscriptions};
 use crate::render::render;
 use crate::server::{CoreServer, Shared};
 use crate::session_commands::{
-    self, Configure, ReplicaWait, SentinelLookup, SessionCommand, Shutdown, SyncOptions, Tracked,
+    self, ClientsQuery, Configure, ReplicaWait, SentinelLookup, SessionCommand, Shutdown,
+    SyncOptions, Tracked,
 };
 use crate::stats::{Calls, Counted, End, Seen, Stats};
 use crate::tracking::Told;
 
+use scripts::TrackedScripts;
 use sentinel::Origin;
+use transaction::PendingExec;
 
 /// With this much to send, replies go out before further commands are taken.
 const FLUSH_BYTES: usize = 256 << 10;
@@ -78,6 +82,12 @@ pub(crate) enum Asked {
     PubSub(Query),
     /// The node that has the client.
     Client(ClientAction, u64),
+    /// The other nodes, to list or kill their clients.
+    Clients(ClientsQuery),
+    /// The other nodes, to take this encoded message. The reply is `OK`.
+    Broadcast(Vec<u8>),
+    /// Whoever the commands of a transaction ask.
+    Exec(Box<PendingExec>),
     /// All nodes.
     Configure(Configure),
     /// A replica of each shard. The connection streams the reply itself.
@@ -128,6 +138,13 @@ pub(crate) struct Session {
     publishing_bytes: usize,
     /// Messages that come before the replies of the command at hand.
     pub(crate) heard_before: Vec<u8>,
+    /// Messages and surplus confirmations that come after the reply to EXEC.
+    heard_after: Vec<u8>,
+    /// What [`Session::finish`] has to wait for: replies of other nodes within an EXEC, and the memory of a flush.
+    pending_exec: Option<Box<PendingExec>>,
+    awaits_freeing: bool,
+    /// Present once it has sent a script.
+    scripts: Option<Arc<TrackedScripts>>,
     /// Whether the node was loading when the session last began to take commands.
     is_loading: bool,
     pub(crate) sync_options: SyncOptions,
@@ -135,6 +152,8 @@ pub(crate) struct Session {
     client: Arc<Client>,
     /// The last command that the client was noted with, and its database.
     noted: (&'static str, Db),
+    /// Whether it was noted as `READONLY`.
+    noted_stale: bool,
     stats: Arc<Stats>,
     parser: Parser,
     silence: Silence,
@@ -184,6 +203,8 @@ struct Taking<'s> {
     /// The input, and how many bytes of it are done with.
     input: &'s [u8],
     consumed: usize,
+    /// How many commands those held.
+    commands: usize,
     /// What the command at hand is counted as, once it was found fit to run.
     current: Option<Counted>,
     /// If it is an EXEC: what that runs.
@@ -229,11 +250,16 @@ impl Session {
             publications: Vec::new(),
             publishing_bytes: 0,
             heard_before: Vec::new(),
+            heard_after: Vec::new(),
+            pending_exec: None,
+            awaits_freeing: false,
+            scripts: None,
             is_loading: false,
             sync_options: SyncOptions::default(),
             shared,
             client,
             noted: ("", Db::default()),
+            noted_stale: false,
             stats,
             parser: Parser::new(),
             silence: Silence::None,
@@ -288,6 +314,32 @@ impl Session {
             .user()
             .name()
             .clone_into(&mut self.client.described().user);
+    }
+
+    /// Whether this node is connected to others.
+    pub(crate) fn has_peers(&self) -> bool {
+        self.shared.store().reachable().count() > 1
+    }
+
+    /// The reply of a command that is done once the other nodes have taken the message.
+    pub(crate) fn broadcast(&mut self, message: &Message<'_>) -> Reply<'static> {
+        if self.has_peers() {
+            self.asked = Some(Asked::Broadcast(message.encode()));
+        }
+        Reply::Ok
+    }
+
+    /// Shows the state of the connection in `CLIENT LIST`.
+    #[inline]
+    fn note_state(&mut self) {
+        let counters = &self.client.counters;
+        counters.watched_keys.set(self.state.watched());
+        counters.queued_bytes.set(self.state.queued_bytes());
+        self.client.note_queued(self.state.queued());
+        if self.noted_stale != self.state.stale {
+            self.noted_stale = self.state.stale;
+            self.client.described().read_only = self.state.stale;
+        }
     }
 
     /// The client has sent something.
@@ -358,6 +410,7 @@ impl Session {
             output,
             input,
             consumed: 0,
+            commands: 0,
             current: None,
             inner: None,
             replied: server.buffers.take_calls(),
@@ -378,7 +431,11 @@ impl Session {
                 Some(mark) => self.rewind(&mark, &mut taking),
             }
         };
-        self.client.note_queued(self.state.queued());
+        self.note_state();
+        if taking.commands > 0 {
+            self.client.counters.pipelined.add(taking.commands);
+            self.client.counters.pipelines.add(1);
+        }
         *consumed = taking.consumed;
         self.stats.note_lookups(Lookups::of_thread().since(lookups));
         self.count_replied(&mut taking);
@@ -456,6 +513,7 @@ impl Session {
                 break Step::Flush;
             }
             taking.consumed += length;
+            taking.commands += 1;
             if self.silent {
                 self.leave_out(&outcome, replied_bytes, taking.output);
             }
@@ -476,6 +534,10 @@ impl Session {
     /// Takes one command, unless it has to wait, and counts it.
     #[inline]
     fn take_one(&mut self, args: &[&[u8]], taking: &mut Taking<'_>) -> Outcome {
+        // No view may be open while the flags of a script are looked up.
+        if taking.paused != Paused::Nothing && !taking.round.end_reading() {
+            return Outcome::Later;
+        }
         if taking.paused != Paused::Nothing && self.waits_for(taking.paused, args)
             || self.is_loading && self.state.access.is_authenticated() && loading::delays(args)
         {
@@ -572,6 +634,21 @@ impl Session {
             replied: taking.replied.end(),
         };
         let queued = self.state.queued();
+        let mut _observing = None;
+        if command.spec.categories.contains(Categories::SCRIPTING) {
+            self.observe_scripts();
+            _observing = self
+                .state
+                .caller
+                .scripts
+                .as_ref()
+                .map(ScriptObserver::begin);
+        } else if matches!(command.handler, Handler::Flush(_)) && queued.is_none() {
+            self.awaits_freeing |= matches!(command.spec.name, "flushall" | "flushdb")
+                && args
+                    .get(1)
+                    .is_none_or(|mode| mode.eq_ignore_ascii_case(b"sync"));
+        }
         let taken = taking.round.execute(&mut self.state, command, args, mark);
         if queued.is_none() {
             taking.current = Some(counted);
@@ -645,7 +722,7 @@ impl Session {
         // At once, as it may be about to list clients.
         self.noted = (spec.name, self.state.db);
         self.client.note_command(spec.name, self.state.db);
-        self.client.note_queued(self.state.queued());
+        self.note_state();
         let reply = (command.run)(self, args, taking.server);
         self.client.note_input(0);
         if let Some(asked) = self.asked.take() {
@@ -721,7 +798,13 @@ impl Session {
             if !calls.is_empty()
                 && let Reply::Array(replies) = reply.clone().into_owned()
             {
-                merged = self.run_calls(std::mem::take(&mut calls), replies, server);
+                let mut exec = self.run_calls(std::mem::take(&mut calls), replies, server);
+                if exec.asks_others() {
+                    exec.is_silent = left_out > 0 || is_closing;
+                    self.pending_exec = Some(Box::new(exec));
+                    return;
+                }
+                merged = exec.into_reply();
                 reply = &merged;
             }
             if left_out > 0 {
@@ -731,6 +814,27 @@ impl Session {
             }
         });
         self.count_answered(taken);
+        self.client.counters.watched_keys.set(self.state.watched());
+        if self.pending_exec.is_none() {
+            output.append(&mut self.heard_after);
+        }
+    }
+
+    /// To be awaited after [`Session::answer`] for [`Step::Submit`], before the output is sent.
+    #[inline]
+    pub(crate) async fn finish(&mut self, output: &mut Vec<u8>, server: &CoreServer) {
+        // The futures are boxed, so that they do not enlarge that of every connection.
+        if std::mem::take(&mut self.awaits_freeing) {
+            Box::pin(server.core.store().lazy_frees_done()).await;
+        }
+        if let Some(exec) = self.pending_exec.take() {
+            let is_silent = exec.is_silent;
+            let reply = Box::pin(exec.carry_out(server)).await;
+            if !is_silent {
+                self.reply(&reply, output);
+            }
+            output.append(&mut self.heard_after);
+        }
     }
 
     /// Appends the answer to [`Step::Ask`].
@@ -741,6 +845,7 @@ impl Session {
         if !self.silent {
             self.reply(reply, output);
         }
+        output.append(&mut self.heard_after);
     }
 
     /// Drops the reply of a command that the client wants none of.

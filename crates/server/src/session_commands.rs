@@ -38,7 +38,7 @@ use crate::session::Session;
 
 pub(crate) use argument::parse_integer;
 pub(crate) use authentication::authenticate;
-pub(crate) use client::{Tracked, line as client_line};
+pub(crate) use client::{ClientsQuery, Tracked, answer_clients, line as client_line};
 pub(crate) use config::{Configure, is_parameter};
 pub(crate) use connection::selected;
 pub(crate) use info::full_info;

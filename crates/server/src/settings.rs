@@ -29,18 +29,21 @@ pub(crate) enum Number {
     AcllogMaxLen,
     /// `timeout`, in seconds; 0 for none.
     Timeout,
+    /// `tracking-table-max-keys`; 0 for no limit.
+    TrackingTableMaxKeys,
     /// `maxmemory`, in bytes; 0 for none.
     MaxMemory,
 }
 
 /// Each with its name, in their order.
-const NUMBERS: [(Number, &str); 7] = [
+const NUMBERS: [(Number, &str); 8] = [
     (Number::SlowlogLogSlowerThan, "slowlog-log-slower-than"),
     (Number::SlowlogMaxLen, "slowlog-max-len"),
     (Number::LatencyMonitorThreshold, "latency-monitor-threshold"),
     (Number::LatencyTracking, "latency-tracking"),
     (Number::AcllogMaxLen, "acllog-max-len"),
     (Number::Timeout, "timeout"),
+    (Number::TrackingTableMaxKeys, "tracking-table-max-keys"),
     (Number::MaxMemory, "maxmemory"),
 ];
 

@@ -3,20 +3,21 @@
 //! What changes is heard from the replicas of this node, as keyspace events are. A key is noted before it is read, and for as
 //! long as the client that reads it waits for the reply it stays noted whatever is heard: so no change after the read is missed,
 //! while one that came before it may be told needlessly.
+//!
+//! The keys that a script reads are noted as it calls the commands. If it is forwarded, its declared keys stand in for them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use keyspace::{Class, REPLICA_GONE};
+use keyspace::{CLIENT_EVENT, Class, REPLICA_GONE};
 use resp::{Protocol, encode};
 use runtime::Heard;
 
 use crate::clients::{Client, Clients};
 use crate::server::Shared;
+use crate::session_commands::Tracked;
 
-/// So many keys are noted; beyond, clients are told that some have changed.
-pub(crate) const KEYS: usize = 1_000_000;
 /// Of so many keys at least it is looked which can go.
 const LOOKED_AT: usize = 1000;
 
@@ -43,6 +44,32 @@ struct Tracker {
     redirect: Option<Arc<Client>>,
     /// It is told of all keys that begin with one of these, whether it has read them or not.
     prefixes: Option<Vec<Vec<u8>>>,
+    /// It is not told of its own writes.
+    no_loop: bool,
+}
+
+/// The keys that one entry changed, each with the `NOLOOP` client that made all its changes, or 0.
+type Changes<'k> = BTreeMap<&'k [u8], u64>;
+
+fn changes<'k>(heard: &[Heard<'k>]) -> Changes<'k> {
+    let (mut changes, mut client) = (Changes::new(), 0);
+    for heard in heard {
+        let is = |class| heard.class.contains(class);
+        if is(Class::Called) && heard.event == CLIENT_EVENT {
+            client = heard.text.try_into().map_or(0, u64::from_le_bytes);
+        }
+        if is(Class::Called) || is(Class::Published) || is(Class::Flushed) {
+            continue;
+        }
+        // These happen during a client's command without being its doing.
+        let is_own = !is(Class::Expired) && !is(Class::Evicted) && heard.event != "hexpired";
+        let author = if is_own { client } else { 0 };
+        let known = changes.entry(heard.key).or_insert(author);
+        if *known != author {
+            *known = 0;
+        }
+    }
+    changes
 }
 
 /// Figures for INFO: clients, keys, and how often a client has read one, and prefixes.
@@ -63,16 +90,16 @@ impl Tracking {
     ) -> impl Fn(&[Heard<'_>]) + Send + Sync + use<> {
         let (tracking, clients) = (Arc::clone(tracking), Arc::clone(clients));
         move |heard| {
-            let is_flush = |heard: &&Heard<'_>| heard.class.contains(Class::Flushed);
-            if heard.iter().any(|heard| is_flush(&heard)) {
+            if heard
+                .iter()
+                .any(|heard| heard.class.contains(Class::Flushed))
+            {
                 tracking.all_changed(&clients, limit_bytes);
             }
             if heard.iter().any(|heard| heard.event == REPLICA_GONE) {
                 tracking.hang_up(&clients);
             }
-            let keys = heard.iter().filter(|heard| !is_flush(heard));
-            let keys: BTreeSet<&[u8]> = keys.map(|heard| heard.key).collect();
-            tracking.changed(&keys, &clients, limit_bytes);
+            tracking.changed(&changes(heard), &clients, limit_bytes);
         }
     }
 
@@ -83,18 +110,8 @@ impl Tracking {
     }
 
     /// A client is to be told, or another one in its place.
-    fn begin(
-        &self,
-        client: Arc<Client>,
-        redirect: Option<Arc<Client>>,
-        prefixes: Option<Vec<Vec<u8>>>,
-    ) {
+    fn begin(&self, tracker: Tracker) {
         let mut state = self.lock();
-        let tracker = Tracker {
-            client,
-            redirect,
-            prefixes,
-        };
         state.trackers.insert(tracker.client.id(), tracker);
         self.any.store(true, Ordering::Relaxed);
     }
@@ -124,20 +141,17 @@ impl Tracking {
     }
 
     /// Keys have changed. Who has read some is told of each; who is told by prefix, of all with that at once.
-    pub(crate) fn changed(&self, keys: &BTreeSet<&[u8]>, clients: &Clients, limit_bytes: usize) {
+    fn changed(&self, changes: &Changes<'_>, clients: &Clients, limit_bytes: usize) {
         let mut state = self.lock();
-        for key in keys {
-            for id in state.readers_to_tell(key) {
-                let reader = state.trackers.get(&id);
-                if let Some(reader) = reader.filter(|reader| reader.prefixes.is_none()) {
-                    reader.tell(Some(&[key]), clients, limit_bytes);
-                }
-            }
+        for (key, author) in changes {
+            state.invalidate(key, *author, clients, limit_bytes);
         }
         for tracker in state.trackers.values() {
             for prefix in tracker.prefixes.iter().flatten() {
-                let keys = keys.iter().copied();
-                let keys: Vec<&[u8]> = keys.filter(|key| key.starts_with(prefix)).collect();
+                let keys = changes
+                    .iter()
+                    .filter(|(key, author)| key.starts_with(prefix) && !tracker.ignores(**author));
+                let keys: Vec<&[u8]> = keys.map(|(key, _)| *key).collect();
                 if !keys.is_empty() {
                     tracker.tell(Some(&keys), clients, limit_bytes);
                 }
@@ -169,18 +183,14 @@ impl Tracking {
     /// Lets go of keys beyond that number, but of none that somebody is waiting for. To be called whenever a client has all that it
     /// has asked for: then each tells of about as many as it has read since.
     pub(crate) fn forget_beyond(&self, most: usize, clients: &Clients, limit_bytes: usize) {
-        let keys = {
-            let state = self.lock();
-            let over = state.keys.len().saturating_sub(most);
-            let can_go = |readers: &[u64]| !readers.iter().any(|id| state.waits(*id));
-            let looked_at = state.keys.iter().take((2 * over).max(LOOKED_AT));
-            let keys = looked_at.filter(|(_, readers)| can_go(readers));
-            let keys = keys.map(|(key, _)| key.clone());
-            keys.take(over).collect::<Vec<_>>()
-        };
-        if !keys.is_empty() {
-            let keys = keys.iter().map(Vec::as_slice).collect();
-            self.changed(&keys, clients, limit_bytes);
+        let mut state = self.lock();
+        let over = state.keys.len().saturating_sub(most);
+        let can_go = |readers: &[u64]| !readers.iter().any(|id| state.waits(*id));
+        let looked_at = state.keys.iter().take((2 * over).max(LOOKED_AT));
+        let keys = looked_at.filter(|(_, readers)| can_go(readers));
+        let keys: Vec<Vec<u8>> = keys.map(|(key, _)| key.clone()).take(over).collect();
+        for key in keys {
+            state.invalidate(&key, 0, clients, limit_bytes);
         }
     }
 
@@ -215,13 +225,13 @@ impl Told {
         shared: &Arc<Shared>,
         client: &Arc<Client>,
         redirect: Option<Arc<Client>>,
-        prefixes: Option<Vec<Vec<u8>>>,
+        how: &Tracked,
     ) -> Told {
         let told = Told {
             shared: Arc::clone(shared),
             client: Arc::clone(client),
         };
-        told.change(redirect, prefixes);
+        told.change(redirect, how);
         shared
             .key_events
             .set_tracked(|| shared.tracking.any(), shared.store());
@@ -229,17 +239,24 @@ impl Told {
     }
 
     /// The same in another way; what was read before counts.
-    pub(crate) fn change(&self, redirect: Option<Arc<Client>>, prefixes: Option<Vec<Vec<u8>>>) {
+    pub(crate) fn change(&self, redirect: Option<Arc<Client>>, how: &Tracked) {
         let to = redirect.as_ref().map_or(0, |client| client.id() as i64);
         self.client.note_redirect(to);
-        let client = Arc::clone(&self.client);
-        self.shared.tracking.begin(client, redirect, prefixes);
+        let prefixes = how.prefixes();
+        self.client.described().broadcast = prefixes.is_some();
+        self.shared.tracking.begin(Tracker {
+            client: Arc::clone(&self.client),
+            redirect,
+            prefixes,
+            no_loop: how.no_loop,
+        });
     }
 }
 
 impl Drop for Told {
     fn drop(&mut self) {
         self.client.note_redirect(-1);
+        self.client.described().broadcast = false;
         let shared = &self.shared;
         shared.tracking.end(&self.client);
         shared
@@ -249,6 +266,18 @@ impl Drop for Told {
 }
 
 impl State {
+    /// Tells those who have read the key.
+    fn invalidate(&mut self, key: &[u8], author: u64, clients: &Clients, limit_bytes: usize) {
+        for id in self.readers_to_tell(key, author) {
+            if let Some(reader) = self.trackers.get(&id)
+                && reader.prefixes.is_none()
+                && !reader.ignores(author)
+            {
+                reader.tell(Some(&[key]), clients, limit_bytes);
+            }
+        }
+    }
+
     /// Whether the client waits for a reply.
     fn waits(&self, id: u64) -> bool {
         let tracker = self.trackers.get(&id);
@@ -256,12 +285,16 @@ impl State {
     }
 
     /// Those who have read the key. It is forgotten, but for those who wait for a reply: it may be of the value that the key
-    /// has had since.
-    fn readers_to_tell(&mut self, key: &[u8]) -> Vec<u64> {
+    /// has had since. It also stays for the `NOLOOP` client that wrote it, who is not told, and who may have read it again
+    /// before a follower applied that write.
+    fn readers_to_tell(&mut self, key: &[u8], author: u64) -> Vec<u64> {
         let Some(readers) = self.keys.remove(key) else {
             return Vec::new();
         };
-        let waiting = readers.iter().copied().filter(|id| self.waits(*id));
+        let waiting = readers
+            .iter()
+            .copied()
+            .filter(|id| *id == author || self.waits(*id));
         let waiting: Vec<u64> = waiting.collect();
         if !waiting.is_empty() {
             self.keys.insert(key.to_vec(), waiting);
@@ -271,6 +304,10 @@ impl State {
 }
 
 impl Tracker {
+    fn ignores(&self, author: u64) -> bool {
+        self.no_loop && author == self.client.id()
+    }
+
     /// Tells of these keys, or of all.
     fn tell(&self, keys: Option<&[&[u8]]>, clients: &Clients, limit_bytes: usize) {
         let Some(to) = &self.redirect else {

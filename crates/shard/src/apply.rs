@@ -11,8 +11,8 @@ use base::{Db, Format, Timestamp};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, apply_unheard};
 use commands::{
-    Applied, Command, Handler, ReadContext, Reply, SuspendedScript, WriteContext, apply,
-    attempt_script, cost, eviction,
+    Applied, Command, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, WriteContext,
+    apply, attempt_script, cost, eviction,
 };
 use keyspace::{
     ALL_CHANGED, Budget, Class, Classes, Keyspace, Lookups, NoTouch, Notice, Place, Sought,
@@ -271,6 +271,10 @@ impl Batch {
             replies: Vec::with_capacity(commands.len()),
             ..Answer::default()
         });
+        let _observing = commands.caller.scripts.as_ref().map(ScriptObserver::begin);
+        if let Some(client) = commands.caller.marks_writes {
+            keyspace.notice_client(client);
+        }
         let mut args = Vec::new();
         for (done, access) in commands.order.iter().enumerate().skip(answer.done) {
             let full = answer.reply_bytes > Response::LIMIT_BYTES;
@@ -296,6 +300,9 @@ impl Batch {
                 answer.reply_bytes += reply.size_bytes();
                 answer.replies.push(reply);
             }
+        }
+        if commands.caller.marks_writes.is_some() {
+            keyspace.notice_client(0);
         }
         Some(answer.replies)
     }
@@ -464,6 +471,7 @@ pub(crate) fn read_all(
     let mut args = Vec::new();
     let mut replies = Vec::with_capacity(commands.len());
     let mut reply_bytes = 0;
+    let _observing = commands.caller.scripts.as_ref().map(ScriptObserver::begin);
     for _ in &commands.order {
         if reply_bytes > Response::LIMIT_BYTES {
             break;

@@ -48,6 +48,6 @@ pub use job::{Job, JobDone, LongApply, LongReads};
 pub use message::{MessageError, is_urgent};
 pub use origins::Origin;
 pub use recovery::{Recovery, RecoveryError, Replayed};
-pub use request::{Commands, CommandsError, HangUp, Refusal, Request, Response, Ticket};
+pub use request::{Caller, Commands, CommandsError, HangUp, Refusal, Request, Response, Ticket};
 pub use shard::{ChangeRefused, Incoming, Progress, Shard, WantedEntries};
 pub use snapshot::{SnapshotMeta, SnapshotMetaError};

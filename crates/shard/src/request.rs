@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use base::{Db, NodeId};
 use commands::blocking::{Wait, may_serve};
 use commands::log::{LogError, decode};
-use commands::{Command, Flags, Reply, growth};
+use commands::{Command, Flags, Reply, ScriptObserver, growth};
 use keyspace::Keyspace;
 use thiserror::Error;
 
@@ -72,6 +72,15 @@ impl HangUp {
     }
 }
 
+/// What a client wants to learn about its own commands while they run. It does not leave the client's node.
+#[derive(Clone, Debug, Default)]
+pub struct Caller {
+    /// Receives the calls of its scripts.
+    pub scripts: Option<ScriptObserver>,
+    /// Its id, if the notifications of its writes are to be marked as its own (`CLIENT TRACKING NOLOOP`).
+    pub marks_writes: Option<u64>,
+}
+
 /// A run of commands.
 ///
 /// Where some of them write, reads that follow a write of the same session ride along: they run when the entry that holds the
@@ -97,6 +106,7 @@ pub struct Commands {
     /// See [`Commands::allow_stale`].
     pub(crate) stale: bool,
     hang_up: Option<HangUp>,
+    pub(crate) caller: Caller,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,6 +193,11 @@ impl Commands {
         self.hang_up = Some(hang_up.clone());
     }
 
+    /// Says what their client wants to learn about them.
+    pub fn set_caller(&mut self, caller: &Caller) {
+        self.caller.clone_from(caller);
+    }
+
     /// Whether their client has closed its connection.
     pub fn is_abandoned(&self) -> bool {
         self.hang_up
@@ -224,7 +239,12 @@ impl Commands {
     /// Appends the form in which they travel to the node of the leader: the length of the writes and
     /// they, the length of the reads and they (lengths of 8 bytes, little-endian), and a byte for each
     /// command, 0 for a read, 1 for a write, 2 for a read after [`Commands::set_no_touch`].
+    ///
+    /// The caller's script observer is notified, because it will miss the calls on that node.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        if let Some(observer) = &self.caller.scripts {
+            observer.forwarded();
+        }
         out.reserve(16 + self.size_bytes() + self.len());
         for part in [&self.writes, &self.reads] {
             out.extend_from_slice(&(part.len() as u64).to_le_bytes());
@@ -286,6 +306,7 @@ impl Commands {
             no_touch: bytes.contains(&2),
             stale: false,
             hang_up: None,
+            caller: Caller::default(),
         })
     }
 
@@ -308,11 +329,25 @@ impl Commands {
     pub(crate) fn without_writes(&self) -> Commands {
         Commands {
             hang_up: self.hang_up.clone(),
+            caller: self.caller.clone(),
             writes: Vec::new(),
             reads: self.reads.clone(),
             order: self.order.clone(),
             ..*self
         }
+    }
+
+    /// A copy that suffices to mark the writes as their client's while they are applied; `None` if it does not want that.
+    pub fn only_marks(&self) -> Option<Commands> {
+        let marks_writes = Some(self.caller.marks_writes?);
+        Some(Commands {
+            order: vec![Access::Write; self.count_writes() as usize],
+            caller: Caller {
+                scripts: None,
+                marks_writes,
+            },
+            ..Commands::default()
+        })
     }
 
     /// How many of them write.
@@ -337,6 +372,7 @@ impl Commands {
         self.no_touch = false;
         self.stale = false;
         self.hang_up = None;
+        self.caller = Caller::default();
     }
 }
 

@@ -581,6 +581,11 @@ struct Call<'a> {
     args: &'a [&'a [u8]],
 }
 
+/// The flags of the function that a call names.
+pub(super) fn flags_of(keyspace: &Keyspace, args: &[&[u8]]) -> Option<ScriptFlags> {
+    prepare(keyspace, args).ok().map(|call| call.flags)
+}
+
 fn prepare<'a>(keyspace: &Keyspace, args: &'a [&'a [u8]]) -> Result<Call<'a>, Reply<'static>> {
     for name in libraries_with(keyspace, args[1]) {
         let library = loaded(name, &keyspace.libraries()[name], keyspace)?;

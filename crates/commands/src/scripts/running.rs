@@ -413,6 +413,7 @@ impl<'k> Running<'k> {
     #[inline]
     fn note_call(&mut self, args: &[&[u8]]) {
         self.counts.note_executed();
+        super::observer::called(args);
         if let Access::Write(keyspace) = &mut self.access
             && keyspace.wants_calls()
         {

@@ -199,7 +199,7 @@ impl Turn {
             };
             self.memory.writes += writes.iter().map(count).sum::<usize>();
         }
-        self.make_room(clock, outside);
+        self.make_room(writes, clock, outside);
         let (memory, shard) = (&mut self.memory, self.shard.as_ref()?);
         let (mut budget, is_burst) =
             outside.read_keyspace(|keyspace| memory.budget(shard, keyspace, writes));
@@ -218,7 +218,15 @@ impl Turn {
     }
 
     /// Proposes evictions if the node is over `maxmemory`. In format 1, also whether the shard is full.
-    pub(super) fn make_room(&mut self, clock: &mut TurnClock, outside: &mut impl Outside) {
+    ///
+    /// The predicted growth of `writes` counts too, so that clients see the evictions with the write that causes them and not a
+    /// tick later. A prediction can be too high, so at most [`SMALL_BYTES`] of it count.
+    pub(super) fn make_room(
+        &mut self,
+        writes: &[Request],
+        clock: &mut TurnClock,
+        outside: &mut impl Outside,
+    ) {
         let memory = &mut self.memory;
         let Some(shard) = self.shard.as_mut().filter(|shard| shard.is_leader()) else {
             return;
@@ -227,9 +235,18 @@ impl Turn {
             return;
         }
         let most = EVICTED + 2 * std::mem::take(&mut memory.writes);
+        let has_budgets = self.config.format >= Format::V2;
         let (excess, is_full) = outside.read_keyspace(|keyspace| {
             let excess = |limits: Limits| {
-                (keyspace.memory_used() + memory.elsewhere()).saturating_sub(limits.soft_bytes)
+                let growth = writes
+                    .iter()
+                    .map(|request| request.commands.growth_bytes(keyspace));
+                let ahead = match has_budgets && keyspace.eviction().policy != Policy::NoEviction {
+                    true => growth.sum::<usize>().min(SMALL_BYTES),
+                    false => 0,
+                };
+                (keyspace.memory_used() + memory.elsewhere() + ahead)
+                    .saturating_sub(limits.soft_bytes)
             };
             (
                 Limits::new(keyspace.eviction().limit_bytes, None).map_or(0, excess),
@@ -240,7 +257,6 @@ impl Turn {
             return;
         }
         let (now, random) = (clock.now(outside), outside.draw());
-        let has_budgets = self.config.format >= Format::V2;
         let relief = match has_budgets && is_full {
             true => Some(Relief::Full(false)),
             false => {

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use base::{NodeId, ShardId};
 use commands::Reply;
-use shard::{Refusal, Request, Response, Ticket};
+use shard::{Commands, Refusal, Request, Response, Ticket};
 
 pub(super) use self::parked::Leaving;
 use crate::turn::TurnConfig;
@@ -37,6 +37,8 @@ use crate::wire::{Kind, Outbox, Outcome};
 
 /// So often a request is passed on between two ticks.
 const HOPS: u8 = 3;
+/// The limit of [`Routes::unapplied`]. Beyond it, a client gets invalidations for its own writes.
+const UNAPPLIED_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct Routes {
@@ -51,6 +53,8 @@ pub(super) struct Routes {
     read_silence: Duration,
     waiting: VecDeque<Waiting>,
     outstanding: BTreeMap<u64, Outstanding>,
+    /// Answered writes that the replica here has yet to apply and to mark as their client's: see [`Commands::only_marks`].
+    unapplied: BTreeMap<u64, Commands>,
     parked: BTreeMap<u64, Outstanding>,
     /// The ids of those, by ticket.
     parked_ids: BTreeMap<u64, u64>,
@@ -116,6 +120,7 @@ impl Routes {
             read_silence: 2 * config.election,
             waiting: VecDeque::new(),
             outstanding: BTreeMap::new(),
+            unapplied: BTreeMap::new(),
             parked: BTreeMap::new(),
             parked_ids: BTreeMap::new(),
             hopeful: BTreeSet::new(),
@@ -351,6 +356,7 @@ impl Routes {
             mut waiting,
             may_write,
             last_term,
+            learnt,
             ..
         }) = taken
         else {
@@ -368,6 +374,16 @@ impl Routes {
                     self.believe(Some(from));
                 }
                 let request = waiting.request;
+                if may_write
+                    && outcome.is_ok()
+                    && learnt.is_none()
+                    && let Some(marks) = request.commands.only_marks()
+                {
+                    self.unapplied.insert(id, marks);
+                    if self.unapplied.len() > UNAPPLIED_MAX {
+                        self.unapplied.pop_first();
+                    }
+                }
                 self.bytes -= request.commands.size_bytes();
                 responses.push(answered(request, outcome));
             }

@@ -140,8 +140,10 @@ impl Serving<'_, '_, '_> {
     /// Waits until the load and a pause may be over; false if the connection ended before, and what the client has sent is not to run.
     pub(super) async fn pause(&mut self) -> io::Result<bool> {
         let shared = self.server.shared();
+        let client = self.client;
         let mut over = pin!(async {
             shared.loading.over().await;
+            let _paused = client.pause();
             shared.pause.over(shared.now()).await;
         });
         loop {
@@ -200,6 +202,7 @@ impl Serving<'_, '_, '_> {
         let read = poll_fn(|context| Poll::Ready(stream.read_now(context, input)));
         let read = read.await?;
         server.stats.note_input(read.unwrap_or(0));
+        self.client.note_read(read.unwrap_or(0));
         self.client.note_activity(server.shared().about_now());
         Ok(read != Some(0))
     }

@@ -31,6 +31,7 @@ impl Session {
         let replied = std::mem::take(&mut taking.replied);
         let calls = replied.len();
         if calls > 0 {
+            self.client.counters.commands.add(calls as usize);
             let each = taking.since.elapsed() / calls;
             self.stats.note_calls(&replied, each);
             if self.is_slow(each) {
@@ -51,6 +52,7 @@ impl Session {
     pub(super) fn count_answered(&mut self, taken: &[u8]) {
         let took = self.began.elapsed();
         self.stats.note_calls(&self.unanswered, took);
+        self.client.counters.commands.add(self.unanswered.counted());
         self.unanswered.clear();
         if self.is_slow(took) {
             let from = self.unanswered_from.min(taken.len());
@@ -77,6 +79,7 @@ impl Session {
             }
             _ => false,
         };
+        self.client.counters.commands.add(1);
         self.stats
             .note_call(Counted::of(spec), failed, since.elapsed());
     }
@@ -101,6 +104,7 @@ impl Session {
         // It may have been CLIENT PAUSE.
         taking.paused = self.shared.pause.state(|| self.shared.now());
         if let Some(command) = taking.current.take() {
+            self.client.counters.commands.add(1);
             self.stats.note_call(command, self.failed, took);
         }
     }

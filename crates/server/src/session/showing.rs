@@ -13,7 +13,7 @@ use crate::pause::Paused;
 use crate::session_commands::{self, Tracked};
 use crate::settings::Number;
 use crate::slowlog::{SlowCall, shortened};
-use crate::tracking::{self, Told};
+use crate::tracking::Told;
 
 impl Session {
     /// Whether a call that took so long is to be looked at.
@@ -95,9 +95,12 @@ impl Session {
             let address = self.client.address();
             let limit = shared.config.output_limit_bytes;
             let at = shared.now();
-            shared
-                .monitors
-                .show(args, (&address, self.state.db, at), limit);
+            shared.monitors.show(
+                args,
+                (&address, self.state.db, at),
+                limit,
+                Some(shared.store()),
+            );
         }
     }
 
@@ -130,7 +133,7 @@ impl Session {
             object: object.to_vec(),
             user: user.to_owned(),
             at: shared.now(),
-            client: session_commands::client_line(&self.client, shared.now()),
+            client: session_commands::client_line(&self.client, shared),
         };
         let most = shared.settings.number(Number::AcllogMaxLen);
         shared
@@ -151,14 +154,16 @@ impl Session {
         self.told = match (&how, self.told.take()) {
             (None, _) => None,
             (Some(how), Some(told)) => {
-                told.change(redirect, how.prefixes());
+                told.change(redirect, how);
                 Some(told)
             }
-            (Some(how), None) => {
-                let prefixes = how.prefixes();
-                Some(Told::begin(&self.shared, &self.client, redirect, prefixes))
-            }
+            (Some(how), None) => Some(Told::begin(&self.shared, &self.client, redirect, how)),
         };
+        let no_loop = how.as_ref().is_some_and(|how| how.no_loop);
+        self.state.caller.marks_writes = no_loop.then(|| self.client.id());
+        if how.is_none() {
+            self.client.note_reading(false);
+        }
         self.tracked = how;
     }
 
@@ -169,13 +174,7 @@ impl Session {
         let (Some(tracked), Some(spec)) = (&mut self.tracked, called(args)) else {
             return;
         };
-        // What a script reads, it reads for its caller.
-        let reads = spec.flags.contains(Flags::READONLY)
-            || matches!(spec.name, "eval" | "evalsha" | "fcall");
-        if reads && tracked.notes() {
-            let keys = spec.keys_of(args).map(|(place, _)| args[place]);
-            self.shared.tracking.note(&self.client, keys);
-        }
+        let notes = tracked.notes();
         // It holds for one command, or for one transaction.
         let spares_it = spec.name.starts_with("client|") || spec.name == "multi";
         let is_over = !in_transaction || matches!(spec.name, "exec" | "discard");
@@ -186,15 +185,23 @@ impl Session {
         if in_transaction && spec.name == "client|caching" {
             tracked.caching |= tracked.takes_caching(args[2]);
         }
+        let keys = || spec.keys_of(args).map(|(place, _)| args[place]);
+        if notes && spec.categories.contains(Categories::SCRIPTING) {
+            self.client.note_reading(true);
+            self.observe_scripts().add(keys());
+        } else if notes && spec.flags.contains(Flags::READONLY) {
+            self.shared.tracking.note(&self.client, keys());
+        }
     }
 
     /// All that was asked for is answered. What a transaction is to read is read when it runs.
     pub(crate) fn note_answered(&self) {
         if self.tracked.is_some() && !self.in_transaction() {
             self.client.note_reading(false);
-            let (shared, limit_bytes) = (&self.shared, self.shared.config.pubsub_limit_bytes);
-            let tracking = &shared.tracking;
-            tracking.forget_beyond(tracking::KEYS, &shared.clients, limit_bytes);
+            if let Some(scripts) = &self.scripts {
+                scripts.clear();
+            }
+            self.shared.limit_tracked_keys();
         }
     }
 
@@ -212,23 +219,31 @@ impl Session {
     /// Whether the command has to wait.
     #[cold]
     pub(super) fn waits_for(&self, pause: Paused, args: &[&[u8]]) -> bool {
-        let writes = |spec: &Spec| {
-            spec.flags.contains(Flags::WRITE)
-                || ["eval", "evalsha", "fcall", "pfcount"].contains(&spec.name)
-                || session_commands::publishes(spec.name.as_bytes())
+        let writes = |spec: &Spec, args: &[&[u8]]| match spec.name {
+            "eval" | "evalsha" | "fcall" => !self.declares_no_writes(spec, args),
+            "pfcount" | "publish" | "spublish" => true,
+            _ => spec.flags.contains(Flags::WRITE),
         };
         match called(args) {
             _ if pause == Paused::All => true,
-            Some(spec) if spec.name == "exec" => self.state.will_write(),
+            Some(spec) if spec.name == "exec" => self.state.any_queued(writes),
             // Queueing changes nothing yet.
-            Some(spec) => !self.in_transaction() && writes(spec),
+            Some(spec) => !self.in_transaction() && writes(spec, args),
             None => false,
         }
+    }
+
+    /// Any replica on this node that has the code knows its flags.
+    fn declares_no_writes(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+        let store = self.shared.store();
+        (0..store.shards())
+            .filter_map(|shard| store.read_for_status(shard))
+            .any(|keyspace| commands::declares_no_writes(&keyspace, spec.name, args))
     }
 }
 
 /// The record that a call falls under, if it is one.
-fn called(args: &[&[u8]]) -> Option<&'static Spec> {
+pub(super) fn called(args: &[&[u8]]) -> Option<&'static Spec> {
     let data = commands::by_name(args[0]).map(|command| &command.spec);
     let spec = data.or_else(|| session_commands::by_name(args[0]).map(|command| &command.spec))?;
     spec.check(args).ok()

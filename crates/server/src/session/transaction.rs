@@ -7,8 +7,35 @@ use commands::{Flags, Reply, Spec};
 use coordinator::{LocalCall, Taken};
 
 use super::{Asked, Outcome, Session, Taking};
+use crate::render::render;
 use crate::server::CoreServer;
 use crate::session_commands::{self, Configure, selected};
+
+/// The replies of a transaction, of which some may still need the answers of other nodes.
+pub(crate) struct PendingExec {
+    replies: Vec<Reply<'static>>,
+    /// Each with the position of its reply.
+    asks: Vec<(usize, Asked)>,
+    /// The client wants no reply.
+    pub(super) is_silent: bool,
+}
+
+impl PendingExec {
+    pub(super) fn asks_others(&self) -> bool {
+        !self.asks.is_empty()
+    }
+
+    pub(super) fn into_reply(self) -> Reply<'static> {
+        Reply::Array(self.replies)
+    }
+
+    pub(crate) async fn carry_out(mut self, server: &CoreServer) -> Reply<'static> {
+        for (position, asked) in std::mem::take(&mut self.asks) {
+            self.replies[position] = server.ask(asked).await;
+        }
+        self.into_reply()
+    }
+}
 
 impl Session {
     /// Whether commands are queued.
@@ -39,11 +66,7 @@ impl Session {
         args: &[&[u8]],
         taking: &mut Taking<'_>,
     ) -> Outcome {
-        // Their replies come from other nodes, or there are several.
-        if matches!(name, "piccolo" | "pubsub")
-            || name.ends_with("subscribe")
-            || spec.flags.contains(Flags::NO_MULTI)
-        {
+        if name == "piccolo" || spec.flags.contains(Flags::NO_MULTI) {
             return self.refuse(
                 Reply::error("ERR Command not allowed inside a transaction"),
                 taking,
@@ -63,14 +86,22 @@ impl Session {
             (Taken::Later, _) => {}
             (_, None) => self.queued.clear(),
             (Taken::Reply(reply), Some(calls)) => {
-                *reply = self.run_calls(calls, Vec::new(), taking.server);
+                let exec = self.run_calls(calls, Vec::new(), taking.server);
+                // It may have had CLIENT PAUSE.
+                taking.paused = self.shared.pause.state(|| self.shared.now());
+                if exec.asks_others() {
+                    return Outcome::Asked(Asked::Exec(Box::new(exec)));
+                }
+                *reply = exec.into_reply();
             }
             (Taken::Batched, Some(calls)) => {
                 taking.inner = Some(std::mem::take(&mut self.queued));
                 self.calls = calls;
             }
         }
-        self.taken(&taken, taking.output)
+        let outcome = self.taken(&taken, taking.output);
+        taking.output.append(&mut self.heard_after);
+        outcome
     }
 
     /// Puts the replies of the session's own commands among those of the shard.
@@ -79,10 +110,10 @@ impl Session {
         calls: Vec<LocalCall>,
         replies: Vec<Reply<'static>>,
         server: &CoreServer,
-    ) -> Reply<'static> {
+    ) -> PendingExec {
         let mut all = Vec::with_capacity(replies.len() + calls.len());
         let mut replies = replies.into_iter();
-        let mut changes = Vec::new();
+        let (mut changes, mut asks) = (Vec::new(), Vec::new());
         for LocalCall {
             position,
             spec,
@@ -97,11 +128,27 @@ impl Session {
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             let since = Instant::now();
             let command = session_commands::by_name(args[0]);
-            let reply = command.map_or(Reply::Null, |command| (command.run)(self, &args, server));
+            let mut reply =
+                command.map_or(Reply::Null, |command| (command.run)(self, &args, server));
             match self.asked.take() {
                 Some(Asked::Configure(change)) => changes.push(change),
                 Some(Asked::Purge) => server.core.store().begin_memory_purge(),
+                Some(
+                    asked @ (Asked::Client(..)
+                    | Asked::Clients(_)
+                    | Asked::Broadcast(_)
+                    | Asked::PubSub(_)),
+                ) => asks.push((all.len(), asked)),
                 _ => {}
+            }
+            // The array has room for one reply to a command. Further confirmations of subscriptions follow it.
+            self.heard_after.append(&mut self.heard_before);
+            if spec.name.ends_with("subscribe") {
+                self.several.push(reply);
+                reply = self.several.remove(0);
+            }
+            for surplus in std::mem::take(&mut self.several) {
+                render(&surplus, self.protocol, &mut self.heard_after);
             }
             let reply = self.publish_at_once(server).unwrap_or(reply);
             self.count_queued(spec, &reply, since);
@@ -112,6 +159,10 @@ impl Session {
         if let Some(tracked) = &mut self.tracked {
             tracked.caching = false;
         }
-        Reply::Array(all)
+        PendingExec {
+            replies: all,
+            asks,
+            is_silent: false,
+        }
     }
 }

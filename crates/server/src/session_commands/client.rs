@@ -1,19 +1,21 @@
 //! CLIENT: what a client says about itself, and what others may see of it and do to it.
 
-mod kill;
+mod filters;
 mod list;
+mod query;
 mod tracking;
 
 pub(crate) use list::line;
+pub(crate) use query::{ClientsQuery, answer_clients};
 pub(crate) use tracking::Tracked;
 
 use base::Timestamp;
 use commands::{Categories, Flags, Reply, Spec};
-use coordinator::message::ClientAction;
+use coordinator::message::{ClientAction, Message};
+use coordinator::pause::{Mode, Pauses};
 
 use super::argument::{SYNTAX, bulk, is, on_off, parse_integer, refusal, shown};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
-use crate::pause::Paused;
 use crate::server::CoreServer;
 use crate::session::{Asked, Session, Silence};
 
@@ -31,6 +33,17 @@ const SUBCOMMAND: Spec = Spec {
 };
 
 const ADMINISTRATION: Flags = SUBCOMMAND.flags.with(Flags::ADMIN);
+
+/// The syntax of the filters of LIST and KILL.
+macro_rules! filters {
+    () => {
+        "[ID client-id [client-id ...]] [TYPE type] [USER user] [ADDR address] [LADDR address] [IP ip] [NAME name] \
+         [LIB-NAME name] [LIB-VER version] [DB index] [FLAGS flags] [CAPA capabilities] [NODE name] \
+         [NOT-ID client-id [client-id ...]] [NOT-TYPE type] [NOT-USER user] [NOT-ADDR address] [NOT-LADDR address] \
+         [NOT-IP ip] [NOT-NAME name] [NOT-LIB-NAME name] [NOT-LIB-VER version] [NOT-DB index] [NOT-FLAGS flags] \
+         [NOT-CAPA capabilities] [NOT-NODE name] [MAXAGE seconds] [IDLE seconds] [SKIPME yes/no]"
+    };
+}
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
@@ -57,6 +70,21 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             ..SUBCOMMAND
         },
         run: tracking::caching,
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "client|capa",
+            arity: -3,
+            since: "8.0.0",
+            summary: "Records capabilities of the client library. Unknown ones are ignored.",
+            syntax: "capability [capability ...]",
+            ..SUBCOMMAND
+        },
+        run: |session, args, _| {
+            session.client().described().follows_redirects |=
+                args[2..].iter().any(|word| is(word, "redirect"));
+            Reply::Ok
+        },
     },
     SessionCommand {
         spec: Spec {
@@ -96,6 +124,24 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     },
     SessionCommand {
         spec: Spec {
+            name: "client|import-source",
+            arity: 3,
+            since: "8.1.0",
+            summary: "Not supported: keys expire by the log's time for every client.",
+            syntax: "ON | OFF",
+            ..SUBCOMMAND
+        },
+        run: |_, args, _| match on_off(args[2]) {
+            Ok(false) => Reply::Ok,
+            Ok(true) => refusal(
+                "ERR CLIENT IMPORT-SOURCE is not supported: there is no import mode that suspends expiry; \
+                 use `piccolo import`",
+            ),
+            Err(refusal) => refusal,
+        },
+    },
+    SessionCommand {
+        spec: Spec {
             name: "client|info",
             since: "6.2.0",
             summary: "Describes this connection.",
@@ -110,13 +156,12 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -3,
             flags: ADMINISTRATION,
             since: "2.4.0",
-            summary: "Closes the connection from an address, or all that match the filters.",
+            summary: "Closes the connection from an address, or all that match the filters, on any node.",
             complexity: "O(N), N being the number of connections",
-            syntax: "address | [ID client-id] [ADDR address] [LADDR address] [TYPE type] [USER user] \
-                     [MAXAGE seconds] [SKIPME yes/no]",
+            syntax: concat!("address | ", filters!()),
             ..SUBCOMMAND
         },
-        run: kill::kill,
+        run: query::kill,
     },
     SessionCommand {
         spec: Spec {
@@ -124,13 +169,13 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -2,
             flags: ADMINISTRATION,
             since: "2.4.0",
-            summary: "Lists connections, optionally by type or ID.",
+            summary: "Lists the connections of all nodes that match the filters.",
             complexity: "O(N), N being the number of connections",
-            syntax: "[TYPE type | ID client-id [client-id ...]]",
+            syntax: filters!(),
             tips: &["nondeterministic_output"],
             ..SUBCOMMAND
         },
-        run: list::list,
+        run: query::list,
     },
     SessionCommand {
         spec: Spec {
@@ -161,7 +206,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -3,
             flags: ADMINISTRATION,
             since: "3.0.0",
-            summary: "Pauses all commands, or only writes, on this node until a timeout.",
+            summary: "Pauses all commands, or only writes, on all nodes until a timeout.",
             syntax: "timeout [WRITE | ALL]",
             ..SUBCOMMAND
         },
@@ -245,10 +290,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             complexity: "O(N), N being the number of paused clients",
             ..SUBCOMMAND
         },
-        run: |session, _, _| {
-            session.shared.pause.end();
-            Reply::Ok
-        },
+        run: |session, _, _| change_pause(session, Pauses::end),
     },
 ];
 
@@ -368,9 +410,9 @@ fn unblock(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'stat
 
 fn pause(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let what = match args[3..] {
-        [] => Paused::All,
-        [mode] if is(mode, "all") => Paused::All,
-        [mode] if is(mode, "write") => Paused::Writes,
+        [] => Mode::All,
+        [mode] if is(mode, "all") => Mode::All,
+        [mode] if is(mode, "write") => Mode::Writes,
         _ => return refusal("ERR CLIENT PAUSE mode must be WRITE or ALL"),
     };
     let Some(millis) = parse_integer(args[2]) else {
@@ -379,12 +421,19 @@ fn pause(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
     let Ok(millis) = u64::try_from(millis) else {
         return refusal("ERR timeout is negative");
     };
-    let until = session.shared.now().millis().saturating_add(millis);
-    session
-        .shared
-        .pause
-        .begin(Timestamp::from_millis(until), what);
-    Reply::Ok
+    change_pause(session, |pauses, now| pauses.begin(what, millis, now))
+}
+
+fn change_pause(
+    session: &mut Session,
+    change: impl FnOnce(&mut Pauses, Timestamp),
+) -> Reply<'static> {
+    let now = session.shared.now();
+    let announcement = session.shared.pause.change(now, |pauses| {
+        change(pauses, now);
+        pauses.announce(now)
+    });
+    session.broadcast(&Message::Pause(announcement))
 }
 
 /// What this decides holds for its own reply as well.

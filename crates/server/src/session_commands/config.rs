@@ -317,10 +317,10 @@ impl Configure {
                     let text = setting.read(value)?;
                     // A format 1 node would take the whole value for invalid, and publish nothing.
                     if setting.name == "notify-keyspace-events"
-                        && text.contains(['S', 'T', 'I', 'V'])
+                        && text.contains(['o', 'c', 'S', 'T', 'I', 'V'])
                         && shared.store().format() == Format::V1
                     {
-                        return Err("subkey channels are not available while the cluster uses format 1; upgrade all nodes first".into());
+                        return Err("the classes 'o' and 'c' and subkey channels are not available while the cluster uses format 1; upgrade all nodes first".into());
                     }
                     if setting.name == "requirepass" {
                         self.cluster.push(shared.users.with_password(&text));

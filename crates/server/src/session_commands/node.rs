@@ -22,7 +22,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
                 .with(Flags::NO_MULTI),
             group: "server",
             since: "1.0.0",
-            summary: "Streams every command that this node's clients send.",
+            summary: "Streams every command that clients send to any node.",
             complexity: "O(1) for each call",
             ..Spec::EMPTY
         },
@@ -65,7 +65,7 @@ fn monitor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static>
     if session.monitoring.is_none() {
         session.monitoring = Some(Monitoring::begin(&session.shared, session.client()));
     }
-    Reply::Ok
+    session.broadcast(&coordinator::message::Message::Monitor)
 }
 
 fn time(_: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {

@@ -4,8 +4,9 @@ use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Spec};
 
 use super::argument::{bulk, word};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
-use crate::pubsub::{Kind, Query};
+use crate::pubsub::{Kind, Query, subscription_bytes};
 use crate::session::{Asked, Session};
+use crate::settings::Number;
 
 const LISTENING: Flags = Flags::PUBSUB
     .with(Flags::NOSCRIPT)
@@ -38,6 +39,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "subscribe",
             arity: -2,
+            flags: LISTENING.with(Flags::DENYOOM),
             summary: "Subscribes to channels.",
             complexity: PER_NAME,
             syntax: "channel [channel ...]",
@@ -60,6 +62,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "psubscribe",
             arity: -2,
+            flags: LISTENING.with(Flags::DENYOOM),
             summary: "Subscribes to channel patterns.",
             complexity: PER_NAME,
             syntax: "pattern [pattern ...]",
@@ -82,6 +85,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "ssubscribe",
             arity: -2,
+            flags: LISTENING.with(Flags::DENYOOM),
             keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)],
             since: "7.0.0",
             summary: "Subscribes to shard channels.",
@@ -222,8 +226,28 @@ fn words(kind: Kind) -> [Reply<'static>; 2] {
     }
 }
 
+/// Whether the new ones among these subscriptions would exceed `maxmemory`. Data counts too, unless it can be evicted.
+fn exceeds_maxmemory(session: &Session, kind: Kind, names: &[&[u8]]) -> bool {
+    let shared = &session.shared;
+    let limit = shared.settings.number(Number::MaxMemory) as u64;
+    if limit == 0 || session.is_on_sentinel_port() {
+        return false;
+    }
+    let known = session.subscriptions.of(kind);
+    let new = names.iter().filter(|name| !known.contains(**name));
+    let added: usize = new.map(|name| subscription_bytes(name)).sum();
+    let data = match shared.settings.text_of("maxmemory-policy").as_str() {
+        "noeviction" => shared.memory_used().0,
+        _ => 0,
+    };
+    added > 0 && data + (shared.pubsub.memory_bytes() + added) as u64 > limit
+}
+
 /// One confirmation for each name; the last is the reply.
 fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'static> {
+    if exceeds_maxmemory(session, kind, names) {
+        return commands::eviction::OOM;
+    }
     let [confirmation, _] = words(kind);
     // What comes from now on may be of the new ones, and then has to wait for their confirmation.
     session.hear_before();

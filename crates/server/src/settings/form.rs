@@ -80,7 +80,9 @@ impl Form {
             Form::Text => Ok(text.to_owned()),
             Form::Events => Wanted::parse(value)
                 .map(|wanted| wanted.to_string())
-                .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdnSTIV'.".into()),
+                .ok_or_else(|| {
+                    "Invalid event class character. Use 'Ag$lshzxeKEtmdnocSTIV'.".into()
+                }),
             Form::Pairs => {
                 let numbers = text.split_ascii_whitespace().map(str::parse::<u32>);
                 let numbers: Result<Vec<u32>, _> = numbers.collect();

@@ -278,7 +278,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("timeout", "0", SMALL)
         .says("Closes a connection that is idle for this many seconds; 0 disables it. Subscribers and blocked clients are exempt."),
     setting("tracking-table-max-keys", "1000000", COUNT)
-        .idle("the tracking table has a fixed limit"),
+        .says("The most keys that each node tracks for client-side caching; beyond it, some are invalidated. 0 means no limit."),
     setting("zset-max-listpack-entries", "128", COUNT).formerly("zset-max-ziplist-entries")
         .says("Maximum number of members in a packed sorted set."),
     setting("zset-max-listpack-value", "64", SIZE).formerly("zset-max-ziplist-value")

@@ -33,6 +33,7 @@ export function clients() {
     patch(count, `${integer(rows.length)} of ${integer(lines.length)}`);
     patch(list, table(rows, 'No client matches.', [
       ['Address', (client) => client.addr, 'mono'],
+      ['Node', (client) => client.node, 'wrap'],
       ['Name', (client) => client.name, 'wrap'],
       ['User', (client) => client.user],
       ['Library', (client) => `${client['lib-name']} ${client['lib-ver']}`],

@@ -18,6 +18,7 @@ impl Routes {
         let outstanding = self.outstanding.get(&id);
         let told = outstanding.filter(|outstanding| outstanding.is_told_by_log());
         told.map(|outstanding| &outstanding.waiting.request.commands)
+            .or_else(|| self.unapplied.get(&id))
     }
 
     /// The replica here is in a long apply. Writes whose outcome its log will show do not time out meanwhile.
@@ -32,6 +33,7 @@ impl Routes {
     /// The replica here has applied entries, the last one of that term.
     pub(in crate::turn) fn learn(&mut self, applied_term: u64, effects: &mut Effects) {
         for (id, replies) in effects.learnt.drain(..) {
+            self.unapplied.remove(&id);
             if let Some(outstanding) = self.outstanding.get_mut(&id) {
                 let waits = outstanding.waiting.request.commands.waits();
                 // One that found nothing waits on, for the next leader if this one is lost.

@@ -1,140 +1,95 @@
-//! CLIENT LIST and CLIENT INFO: clients in Redis's own lines.
+//! The lines of CLIENT LIST and CLIENT INFO.
 
 use std::fmt::Write;
-use std::sync::Arc;
 
-use base::Timestamp;
 use commands::Reply;
 
 use crate::clients::Client;
-use crate::server::CoreServer;
+use crate::server::{CoreServer, Shared};
 use crate::session::Session;
-use crate::session_commands::argument::{SYNTAX, is, parse_integer, refusal, shown};
 
-/// The kinds of clients that Redis knows.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ClientType {
-    Normal,
-    PubSub,
-    /// No client here is of one of those.
-    Other,
-}
-
-impl ClientType {
-    /// That of a client.
-    pub(super) fn of(client: &Client) -> ClientType {
-        match client.subscriptions() {
-            [0, 0, 0] => ClientType::Normal,
-            _ => ClientType::PubSub,
-        }
-    }
-
-    /// The type of that name.
-    ///
-    /// # Errors
-    /// The refusal of an unknown one.
-    pub(super) fn by_name(name: &[u8]) -> Result<ClientType, Reply<'static>> {
-        if is(name, "normal") {
-            return Ok(ClientType::Normal);
-        }
-        if is(name, "pubsub") {
-            return Ok(ClientType::PubSub);
-        }
-        if ["replica", "slave", "master"]
-            .iter()
-            .any(|other| is(name, other))
-        {
-            return Ok(ClientType::Other);
-        }
-        Err(Reply::error(format_args!(
-            "ERR Unknown client type '{}'",
-            shown(name)
-        )))
-    }
-}
-
+/// Some client libraries reject unknown fields here, so `node` is only in CLIENT LIST.
 pub(super) fn info(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    listing(&[session.client()], session.shared.now())
+    let client = session.client();
+    let mut text = line(&client, &session.shared);
+    if !capabilities(&client).is_empty() {
+        text = format!("{text} capa={}", capabilities(&client));
+    }
+    verbatim(text + "\n")
 }
 
-pub(super) fn list(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    let shared = Arc::clone(&session.shared);
-    let mut clients = shared.clients.list();
-    match args[2..] {
-        [] => {}
-        [option, name] if is(option, "type") => match ClientType::by_name(name) {
-            Ok(wanted) => clients.retain(|client| wanted == ClientType::of(client)),
-            Err(refusal) => return refusal,
-        },
-        [option, ref ids @ ..] if is(option, "id") && !ids.is_empty() => {
-            let ids: Option<Vec<i64>> = ids.iter().map(|id| parse_integer(id)).collect();
-            let Some(ids) = ids else {
-                return refusal("ERR Invalid client ID");
-            };
-            clients.retain(|client| i64::try_from(client.id()).is_ok_and(|id| ids.contains(&id)));
-        }
-        _ => return SYNTAX,
-    }
-    listing(&clients, shared.now())
-}
-
-fn listing(clients: &[Arc<Client>], now: Timestamp) -> Reply<'static> {
-    let mut text = String::new();
-    for client in clients {
-        append_line(client, now, &mut text);
-    }
+pub(super) fn verbatim(text: String) -> Reply<'static> {
     Reply::Verbatim {
         format: *b"txt",
         text,
     }
 }
 
-/// The line of one client, without its end.
-pub(crate) fn line(client: &Client, now: Timestamp) -> String {
-    let mut text = String::new();
-    append_line(client, now, &mut text);
-    text.trim_end().to_owned()
+/// The name of this node as one word.
+pub(super) fn node_name(shared: &Shared) -> String {
+    let name = &shared.facts.node_name;
+    name.replace(
+        |letter: char| letter.is_whitespace() || letter.is_control(),
+        "_",
+    )
 }
 
-/// What is zero here, a node neither has nor counts per client. What waits for a client are messages.
-fn append_line(client: &Client, now: Timestamp, text: &mut String) {
-    let described = client.described().clone();
+/// Appends a line of CLIENT LIST.
+pub(super) fn append_line(client: &Client, node: &str, shared: &Shared, text: &mut String) {
+    let (line, capabilities) = (line(client, shared), capabilities(client));
+    writeln!(text, "{line} capa={capabilities} node={node}")
+        .expect("writing to a String does not fail");
+}
+
+pub(super) fn capabilities(client: &Client) -> &'static str {
+    if client.described().follows_redirects {
+        "r"
+    } else {
+        ""
+    }
+}
+
+/// Redis's letters for the state of a client, in its order.
+pub(super) fn flags(client: &Client, shared: &Shared) -> String {
+    let redirect = client.redirect();
+    let is_broken = redirect > 0 && !shared.clients.has(redirect as u64);
+    let described = client.described();
+    let flags = [
+        (client.monitors(), 'O'),
+        (client.subscriptions() != [0; 3], 'P'),
+        (client.queued() >= 0, 'x'),
+        (client.is_blocked(), 'b'),
+        (redirect >= 0, 't'),
+        (is_broken, 'R'),
+        (described.broadcast, 'B'),
+        // Only the clients of the Unix socket have no port.
+        (client.local_address().port() == 0, 'U'),
+        (described.read_only, 'r'),
+        (described.no_evict, 'e'),
+        (described.no_touch, 'T'),
+    ];
+    let set = flags.into_iter().filter(|(is_set, _)| *is_set);
+    let set: String = set.map(|(_, flag)| flag).collect();
+    if set.is_empty() { "N".into() } else { set }
+}
+
+/// Redis's fields of one client, without a line end. What is zero here, a node does not keep per client.
+pub(crate) fn line(client: &Client, shared: &Shared) -> String {
+    let (now, described) = (shared.now(), client.described().clone());
     let [sub, psub, ssub] = client.subscriptions();
-    let mut flags = String::new();
-    if client.monitors() {
-        flags.push('O');
-    }
-    if client.redirect() >= 0 {
-        flags.push('t');
-    }
-    if client.queued() >= 0 {
-        flags.push('x');
-    }
-    if ClientType::of(client) == ClientType::PubSub {
-        flags.push('P');
-    }
-    if client.is_blocked() {
-        flags.push('b');
-    }
-    for (set, flag) in [(described.no_evict, 'e'), (described.no_touch, 'T')] {
-        if set {
-            flags.push(flag);
-        }
-    }
-    if flags.is_empty() {
-        flags.push('N');
-    }
     let command = match described.last_command {
         "" => "NULL",
         name => name,
     };
-    let waiting = client.waiting_bytes();
-    writeln!(
-        text,
+    let (counters, waiting) = (&client.counters, client.waiting_bytes());
+    let queued_bytes = counters.queued_bytes.get();
+    format!(
         "id={id} addr={address} laddr={local_address} fd={fd} name={name} age={age} idle={idle} \
-         flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} qbuf={input} qbuf-free=0 argv-mem=0 multi-mem=0 \
-         rbs=0 rbp=0 obl=0 oll={lists} omem={waiting} tot-mem={memory} events=r cmd={command} user={user} redir={redirect} \
-         resp={resp} lib-name={library} lib-ver={library_version}",
+         flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} watch={watch} qbuf={input} qbuf-free=0 \
+         argv-mem=0 multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll={lists} omem={waiting} tot-mem={memory} events=r \
+         cmd={command} user={user} redir={redirect} resp={resp} lib-name={library} lib-ver={library_version} \
+         io-thread={thread} tot-net-in={net_in} tot-net-out={net_out} tot-cmds={commands} read-events={reads} \
+         avg-pipeline-len-sum={pipelined} avg-pipeline-len-cnt={pipelines} omem-shared=0 omem-unshared={waiting}",
         id = client.id(),
         address = client.address(),
         local_address = client.local_address(),
@@ -142,16 +97,24 @@ fn append_line(client: &Client, now: Timestamp, text: &mut String) {
         name = described.name,
         age = now.since(client.since()).as_secs(),
         idle = now.since(client.active()).as_secs(),
+        flags = flags(client, shared),
         db = client.db(),
         multi = client.queued(),
+        watch = counters.watched_keys.get(),
         redirect = client.redirect(),
         input = client.input_bytes(),
         lists = u8::from(waiting > 0),
-        memory = waiting + client.input_bytes(),
+        memory = (waiting + client.input_bytes()) as u64 + queued_bytes,
         user = described.user,
         resp = if described.resp3 { 3 } else { 2 },
         library = described.library_name,
         library_version = described.library_version,
+        thread = counters.thread.get(),
+        net_in = counters.input_bytes.get(),
+        net_out = counters.output_bytes.get(),
+        commands = counters.commands.get(),
+        reads = counters.reads.get(),
+        pipelined = counters.pipelined.get(),
+        pipelines = counters.pipelines.get(),
     )
-    .expect("writing to a String does not fail");
 }

@@ -18,7 +18,7 @@ pub(crate) struct Tracked {
     /// Only reads after `CLIENT CACHING YES` count, or all but those after `CLIENT CACHING NO`.
     opt_in: bool,
     opt_out: bool,
-    no_loop: bool,
+    pub(crate) no_loop: bool,
     /// CLIENT CACHING was called: it holds for the next command.
     pub(crate) caching: bool,
 }
@@ -57,6 +57,12 @@ pub(super) fn tracking(
         0 => None,
         id => match server.shared().clients.get(id) {
             Some(client) => Some(client),
+            None if session.has_peers() && server.shared().clients.is_elsewhere(id) => {
+                return refusal(
+                    "ERR The client ID you want redirect to does not exist on this node; open both connections to the \
+                     same node, or use RESP3 without REDIRECT",
+                );
+            }
             None => return refusal("ERR The client ID you want redirect to does not exist"),
         },
     };

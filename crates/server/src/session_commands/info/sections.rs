@@ -145,6 +145,9 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     fields.put("mem_cluster_links", 0);
     fields.put("mem_allocator", "mimalloc");
     fields.put("active_defrag_running", 0);
+    let (pending, freed) = shared.store().lazy_frees();
+    fields.put("lazyfree_pending_objects", pending);
+    fields.put("lazyfreed_objects", freed);
 }
 
 /// The log stands for Redis's AOF, and a snapshot for both its dump file and its rewrite. A log that fails ends the process;

@@ -1,3 +1,4 @@
+use super::data::DataNode;
 use super::{Node, check, say};
 
 #[test]
@@ -55,12 +56,20 @@ fn the_line_of_a_client_is_that_of_redis() {
          CLIENT NO-TOUCH on",
     );
     let line = "id=1 addr=127.0.0.1:50000 laddr=127.0.0.1:6379 fd=9 name=me age=0 idle=0 flags=T \
-                db=2 sub=0 psub=0 ssub=0 multi=-1 qbuf=13 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 \
+                db=2 sub=0 psub=0 ssub=0 multi=-1 watch=0 qbuf=13 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 \
                 rbp=0 obl=0 oll=0 omem=0 tot-mem=13 events=r cmd=client|info user=default redir=-1 \
-                resp=3 lib-name=jedis lib-ver=5.1\n";
+                resp=3 lib-name=jedis lib-ver=5.1 io-thread=0 tot-net-in=0 tot-net-out=0 tot-cmds=5 read-events=0 \
+                avg-pipeline-len-sum=5 avg-pipeline-len-cnt=1 omem-shared=0 omem-unshared=0\n";
     let verbatim = |line: &str| format!("={}\r\ntxt:{line}\r\n", line.len() + 4);
     assert_eq!(talk.say("CLIENT INFO"), verbatim(line));
-    let line = line.replace("client|info", "client|list");
+    let line = line
+        .replace("client|info", "client|list")
+        .replace("cmds=5", "cmds=6")
+        .replace(
+            "sum=5 avg-pipeline-len-cnt=1",
+            "sum=6 avg-pipeline-len-cnt=2",
+        )
+        .replace('\n', " capa= node=a\n");
     assert_eq!(talk.say("CLIENT LIST"), verbatim(&line));
 }
 
@@ -68,7 +77,11 @@ fn the_line_of_a_client_is_that_of_redis() {
 fn lists_are_filtered() {
     let node = Node::new(None);
     let mut talk = node.connect();
-    let _others = [node.connect(), node.connect()];
+    let mut others = [node.connect(), node.connect()];
+    others[0].say("CLIENT SETNAME two\nSELECT 2\nCLIENT SETINFO LIB-NAME lib\nCLIENT CAPA other redirect\nMULTI");
+    others[1].say(
+        "CLIENT SETINFO LIB-VER 1.0\nCLIENT SETNAME three\nRESET\nREADONLY\nCLIENT NO-TOUCH on",
+    );
     let ids = |reply: String| -> Vec<String> {
         let words = reply.split([' ', '\n']);
         words
@@ -78,11 +91,40 @@ fn lists_are_filtered() {
     assert_eq!(ids(talk.say("CLIENT LIST")), ["1", "2", "3"]);
     assert_eq!(ids(talk.say("CLIENT LIST ID 3 1 9 -4")), ["1", "3"]);
     assert_eq!(ids(talk.say("CLIENT LIST TYPE normal")), ["1", "2", "3"]);
+    for (filters, expected) in [
+        ("TYPE normal ID 1 ID 3", "13"),
+        ("NOT-ID 1 2", "3"),
+        ("NAME two", "2"),
+        ("NAME three", ""),
+        ("not-name two", "13"),
+        ("DB 0 DB 2", "2"),
+        ("LIB-NAME lib CAPA r FLAGS x", "2"),
+        ("LIB-VER 1.0 FLAGS Tr", "3"),
+        ("FLAGS N", "1"),
+        ("NOT-FLAGS xT", "123"),
+        ("IP 127.0.0.1 NODE a USER default SKIPME yes", "23"),
+        ("IP 127.0.0.", ""),
+        ("NOT-NODE a", ""),
+        ("NOT-TYPE primary NOT-CAPA r", "13"),
+        ("IDLE 1000", ""),
+    ] {
+        let listed = ids(talk.say(&format!("CLIENT LIST {filters}")));
+        assert_eq!(listed.concat(), expected, "{filters}");
+    }
     for (line, reply) in [
+        (
+            "CLIENT LIST DB 16",
+            "-ERR DB number should be between 0 and 15\r\n",
+        ),
+        (
+            "CLIENT LIST FLAGS Q",
+            "-ERR Unknown flags found in the provided filter: Q\r\n",
+        ),
+        ("CLIENT LIST NOT-USER foo", "-ERR No such user 'foo'\r\n"),
+        ("CLIENT LIST NOT-IDLE 1", "-ERR syntax error\r\n"),
         ("CLIENT LIST TYPE pubsub", "$0\r\n\r\n"),
         ("CLIENT LIST TYPE foo", "-ERR Unknown client type 'foo'\r\n"),
         ("CLIENT LIST TYPE", "-ERR syntax error\r\n"),
-        ("CLIENT LIST TYPE normal ID 1", "-ERR syntax error\r\n"),
         ("CLIENT LIST ID", "-ERR syntax error\r\n"),
         ("CLIENT LIST ID 1 x", "-ERR Invalid client ID\r\n"),
     ] {
@@ -136,6 +178,63 @@ fn clients_are_killed() {
 }
 
 #[test]
+fn commands_of_transactions_and_scripts_are_counted() {
+    let node = DataNode::new();
+    let mut talk = node.node.connect();
+    let script = "EVAL \"redis.call('ping') redis.call('get', 'a')\" 0";
+    node.say(
+        &mut talk,
+        &format!("MULTI\nSET a 1\nPING\nEXEC\n{script}\nWATCH a b"),
+    );
+    let line = node.say(&mut talk, "CLIENT INFO");
+    assert!(
+        line.contains(" watch=2 ") && line.contains(" tot-cmds=8 "),
+        "{line}"
+    );
+}
+
+#[test]
+fn a_write_pause_lets_scripts_without_writes_run() {
+    let node = DataNode::new();
+    let mut admin = node.node.connect();
+    let library = "#!lua name=l\\nredis.register_function{function_name='r', callback=function() end, flags={'no-writes'}} \
+                   redis.register_function('w', function() end)";
+    node.say(
+        &mut admin,
+        &format!("FUNCTION LOAD \"{library}\"\nCLIENT PAUSE 600000 WRITE"),
+    );
+    let reads = "\"#!lua flags=no-writes\\nreturn 1\"";
+    let loaded = node.say(&mut admin, &format!("SCRIPT LOAD {reads}"));
+    let sha = loaded.lines().nth(1).unwrap();
+    for (lines, is_held) in [
+        (format!("EVAL {reads} 0\nEVALSHA {sha} 0\nFCALL r 0"), false),
+        (format!("MULTI\nEVAL {reads} 0\nGET a\nEXEC"), false),
+        ("EVAL \"return 1\" 0".into(), true),
+        ("FCALL w 0".into(), true),
+        ("MULTI\nPUBLISH a b\nEXEC".into(), true),
+    ] {
+        let input = lines.replace('\n', "\r\n") + "\r\n";
+        let (mut talk, mut consumed) = (node.node.connect(), 0);
+        talk.session
+            .take_commands(input.as_bytes(), &mut consumed, &mut Vec::new(), &talk.core);
+        assert_eq!(consumed < input.len(), is_held, "{lines}");
+    }
+}
+
+#[test]
+fn a_synchronous_flush_returns_once_its_values_are_freed() {
+    let node = DataNode::new();
+    let mut talk = node.node.connect();
+    let info = node.say(&mut talk, "MSET a 1 b 2 c 3\nFLUSHALL\nINFO memory");
+    assert!(
+        info.contains("lazyfree_pending_objects:0\r\nlazyfreed_objects:3\r\n"),
+        "{info}"
+    );
+    let info = node.say(&mut talk, "CONFIG RESETSTAT\nINFO memory");
+    assert!(info.contains("lazyfreed_objects:0\r\n"), "{info}");
+}
+
+#[test]
 fn replies_can_be_turned_off() {
     check(&[
         ("CLIENT REPLY ON", "+OK\r\n"),
@@ -172,7 +271,7 @@ fn replies_can_be_turned_off() {
 fn help_tells_every_subcommand() {
     let reply = say("CLIENT HELP");
     assert!(reply.starts_with(
-        "*37\r\n+CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n+CACHING YES | NO\r\n"
+        "*41\r\n+CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n+CACHING YES | NO\r\n"
     ));
     assert!(reply.contains("\r\n+SETNAME name\r\n+    Names this connection.\r\n"));
     assert!(say("config help").starts_with("*11\r\n+CONFIG <subcommand>"));

@@ -68,7 +68,7 @@ fn documentation_is_a_map_of_maps() {
         "$4\r\ntype\r\n$3\r\nkey\r\n$14\r\nkey_spec_index\r\n:0\r\n",
         "$5\r\nblock\r\n$5\r\nflags\r\n~1\r\n+multiple\r\n$9\r\narguments\r\n*2\r\n",
         "$5\r\noneof\r\n$5\r\nflags\r\n~1\r\n+optional\r\n$9\r\narguments\r\n*2\r\n",
-        "$7\r\ninteger\r\n$5\r\ntoken\r\n$2\r\nID\r\n$5\r\nflags\r\n~1\r\n+multiple\r\n",
+        "$7\r\ninteger\r\n$5\r\ntoken\r\n$2\r\nID\r\n$5\r\nflags\r\n~2\r\n+optional\r\n+multiple\r\n",
     ] {
         assert!(docs.contains(argument), "{argument:?}");
     }

@@ -122,6 +122,7 @@ impl DataNode {
                     Step::Submit(mut batch) => {
                         batch.submit(&*talk.core.core).await;
                         talk.session.answer(batch, taken, &mut output, &talk.core);
+                        talk.session.finish(&mut output, &talk.core).await;
                     }
                     Step::Wait { mut batch, timeout } => {
                         let over = async {

@@ -75,6 +75,8 @@ fn a_pause_holds_up_all_or_those_who_write() {
     ] {
         assert_eq!(talk.say(line), reply, "{line}");
     }
-    node.server.shared().pause.end();
+    let shared = node.server.shared();
+    let now = shared.now();
+    shared.pause.change(now, |pauses| pauses.end(now));
     assert_eq!(talk.say("PING"), "+PONG\r\n");
 }

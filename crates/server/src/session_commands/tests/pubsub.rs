@@ -191,8 +191,59 @@ fn a_transaction_may_publish_and_does_not_listen() {
     );
     assert_eq!(waiting(&one).matches("message").count(), 2);
     assert_eq!(
-        other.say("PUBLISH a x\nMULTI\nSUBSCRIBE a\nEXEC"),
-        ":1\r\n+OK\r\n-ERR Command not allowed inside a transaction\r\n\
-         -EXECABORT Transaction discarded because of previous errors.\r\n"
+        other
+            .say("MULTI\nSUBSCRIBE a b\nPUBSUB NUMPAT\nEXEC")
+            .replace("\r\n", " "),
+        "+OK +QUEUED +QUEUED *2 *3 $9 subscribe $1 a :1 :0 *3 $9 subscribe $1 b :2 "
     );
+}
+
+#[test]
+fn subscriptions_count_towards_maxmemory() {
+    let node = super::data::DataNode::new();
+    let (mut first, mut second) = (node.node.connect(), node.node.connect());
+    node.say(&mut first, "CONFIG SET maxmemory 1mb");
+    let subscribe = |talk: &mut _| {
+        format!(
+            "{:?}",
+            node.call(talk, &["SUBSCRIBE", &"a".repeat(300_000)])
+        )
+    };
+    assert!(!subscribe(&mut first).contains("OOM"));
+    assert!(subscribe(&mut second).contains("OOM command not allowed"));
+    drop(first);
+    assert!(!subscribe(&mut second).contains("OOM"));
+}
+
+#[test]
+fn replacing_a_value_is_published() {
+    let node = super::data::DataNode::new();
+    let (mut listener, mut writer) = (node.node.connect(), node.node.connect());
+    let refusal = node.say(&mut writer, "CONFIG SET notify-keyspace-events Kg$oc");
+    assert!(refusal.contains("uses format 1"), "{refusal}");
+    let (shared, wanted) = (
+        node.node.server.shared(),
+        crate::key_events::Wanted::parse(b"Kg$oc"),
+    );
+    shared
+        .key_events
+        .set_wanted(wanted.unwrap(), shared.store());
+    node.say(&mut listener, "SUBSCRIBE __keyspace@0__:k");
+    for (lines, expected) in [
+        ("SET k 1\nINCR k\nAPPEND k 1", "set incrby append"),
+        ("SET k 2", "overwritten set"),
+        ("DEL k\nSET k 1", "del set"),
+        ("SADD s a\nSUNIONSTORE k s", "overwritten type_changed"),
+        ("COPY s k REPLACE", "copy_to overwritten"),
+        (
+            "ZADD z 1 a\nRENAME z k",
+            "rename_to overwritten type_changed",
+        ),
+        ("SUNIONSTORE k none", "del"),
+    ] {
+        node.say(&mut writer, lines);
+        let messages = waiting(&listener);
+        let events: Vec<&str> = messages.lines().skip(6).step_by(7).collect();
+        assert_eq!(events.join(" "), expected, "{lines}");
+    }
 }

@@ -184,6 +184,53 @@ fn what_a_script_reads_its_caller_is_told_of() {
 }
 
 #[test]
+fn only_the_keys_that_a_script_reads_are_tracked() {
+    for eval in ["EVAL", "EVAL_RO"] {
+        let (node, mut reader, mut writer) = tracking("");
+        node.say(
+            &mut reader,
+            &format!("{eval} \"return redis.call('get', 'a')\" 1 b"),
+        );
+        wait_for_input(&reader);
+        node.say(&mut writer, "MSET a 1 b 1");
+        assert_eq!(told(&reader), OF_A, "{eval}");
+    }
+}
+
+#[test]
+fn noloop_leaves_out_own_writes() {
+    for how in ["NOLOOP", "BCAST NOLOOP"] {
+        let (node, mut reader, mut writer) = tracking(how);
+        node.say(&mut reader, "MGET a b c");
+        wait_for_input(&reader);
+        node.say(&mut reader, "SET b 1\nMULTI\nINCR c\nEXEC");
+        node.say(&mut reader, "SET a 0");
+        node.say(&mut writer, "SET a 1");
+        assert_eq!(told(&reader), OF_A, "{how}");
+    }
+}
+
+#[test]
+fn a_flush_of_nothing_invalidates_and_a_published_message_does_not() {
+    let (node, reader, mut writer) = tracking("BCAST");
+    node.say(&mut writer, "EVAL \"redis.call('publish', 'a', 'b')\" 0");
+    assert_eq!(told(&reader), "");
+    node.say(&mut writer, "FLUSHALL");
+    assert_eq!(told(&reader), ">2 $10 invalidate _ ");
+}
+
+#[test]
+fn the_limit_of_tracked_keys_is_a_setting() {
+    let (node, mut reader, _) = tracking("");
+    node.say(
+        &mut reader,
+        "MGET a b c\nCONFIG SET tracking-table-max-keys 1",
+    );
+    wait_for_input(&reader);
+    assert_eq!(told(&reader).matches("invalidate").count(), 2);
+}
+
+#[test]
 fn beyond_a_number_keys_go_that_nobody_waits_for() {
     let (node, mut reader, _) = tracking("");
     let shared = node.node.server.shared();

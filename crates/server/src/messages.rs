@@ -1,0 +1,54 @@
+//! Answers the [messages](coordinator::message) of other nodes.
+
+use coordinator::message::{self, Message};
+
+use crate::server::Shared;
+use crate::session_commands::answer_clients;
+
+pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
+    let pubsub = &shared.pubsub;
+    match message {
+        Message::Publish(all) => {
+            return message::encode_counts(all.into_iter().map(|one| pubsub.deliver(one)));
+        }
+        Message::Names(kind, pattern) => {
+            return message::encode_names(&pubsub.names(kind, pattern));
+        }
+        Message::Counts(kind, names) => {
+            return message::encode_counts(names.iter().map(|name| pubsub.count(kind, name)));
+        }
+        Message::Client(action, id) => {
+            return message::encode_done(shared.clients.act_on(id, action));
+        }
+        Message::Clients(args) => return answer_clients(&args, shared),
+        Message::Referral(host) => {
+            shared.sentinel.expect_client(host);
+            return message::encode_done(true);
+        }
+        Message::Announce(announcement) => shared.sentinel.discovery().receive(announcement),
+        Message::Settings(encoded) => {
+            if let Ok(settings) = keyspace::Settings::decode(encoded) {
+                shared.store().hear_settings(settings);
+            }
+        }
+        Message::Pause(announcement) => {
+            let now = shared.now();
+            shared
+                .pause
+                .change(now, |pauses| pauses.receive(announcement, now));
+        }
+        Message::Monitor => shared.monitors.renew_remote(),
+        Message::Call(line) => shared.monitors.push(line, shared.config.output_limit_bytes),
+    }
+    Vec::new()
+}
+
+/// Repeats, once a second, the messages that nodes need if they were down or have joined since.
+pub(crate) fn repeat(shared: &Shared) {
+    let now = shared.now();
+    let pause = shared.pause.change(now, |pauses| pauses.repeat(now));
+    let monitor = shared.monitors.tick().then_some(Message::Monitor);
+    for message in pause.map(Message::Pause).into_iter().chain(monitor) {
+        drop(shared.store().ask_others(&message.encode()));
+    }
+}
