@@ -73,6 +73,7 @@ fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> us
     };
     match spec.name {
         "exec" => of_transaction(args[2], keyspace),
+        "piccolo|import" => crate::import::cost(args, keyspace),
         "take" => by_name(args[1])
             .filter(|taken| taken.spec.arity_matches(args.len() - 1))
             .map_or(0, |taken| of_data(taken, &args[1..], keyspace, db)),

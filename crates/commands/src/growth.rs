@@ -11,6 +11,7 @@ use keyspace::Keyspace;
 
 use crate::argument::{STRING_BYTES_MAX, is, parse_integer};
 use crate::bitmaps::fields;
+use crate::import::{self, IMPORT};
 use crate::transaction::EXEC;
 use crate::{Command, Flags, log};
 
@@ -47,7 +48,7 @@ fn rule(command: &Command) -> Option<Rule> {
 /// Whether [`predict`] can be other than 0 for this command.
 #[inline]
 pub fn is_predicted(command: &Command) -> bool {
-    command.id == EXEC.id || rule(command).is_some()
+    command.id == EXEC.id || command.id == IMPORT.id || rule(command).is_some()
 }
 
 /// The bytes that a call is expected to add; `usize::MAX` if it would make a longer string than the budget allows.
@@ -55,6 +56,9 @@ pub fn is_predicted(command: &Command) -> bool {
 pub fn predict(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -> usize {
     if command.id == EXEC.id {
         return of_transaction(keyspace, args[2]);
+    }
+    if command.id == IMPORT.id {
+        return import::growth(args);
     }
     let growth = rule(command).and_then(|rule| of_call(keyspace, rule, command, db, args));
     growth.map_or(0, |(_, bytes)| bytes)

@@ -43,6 +43,7 @@ pub mod growth;
 mod hashes;
 pub mod help;
 mod hyperloglog;
+pub mod import;
 mod keys;
 pub mod keysizes;
 mod lcs;

@@ -30,6 +30,8 @@ pub enum Split {
     Everywhere(Gather),
     /// It goes to the shard that the cursor, its first argument, tells.
     ByCursor,
+    /// It goes to all shards, each with the commands in it that are its own; see [`crate::import`].
+    ByCommand,
 }
 
 /// How one reply is made of those of several shards. A refusal of any of them is the reply.
@@ -100,6 +102,7 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], shards: u32) -> Rout
             };
             Route::Several((0..shards).map(part).collect(), gather)
         }
+        Split::ByCommand => Route::Several(crate::import::parts(args, shards), Gather::Append),
         Split::ByCursor => Route::Walk(match parse_cursor(args[1]) {
             Some(cursor) => Keyspace::slot_of_cursor(cursor)
                 // Where a walk ends, a cursor that none gives ends.

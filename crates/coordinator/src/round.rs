@@ -7,6 +7,7 @@
 
 use base::{Db, Format, ShardId};
 use commands::blocking::Wait;
+use commands::import::{IMPORT, IMPORTED};
 use commands::split::{self, Gather, Part, Route};
 use commands::transaction::{EXEC, WATCH};
 use commands::{
@@ -168,6 +169,15 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         {
             session.abort();
             return self.reply(refusals::needs_upgrade(called));
+        }
+        // The commands in a batch are not checked one by one.
+        if (command.id == IMPORT.id || command.id == IMPORTED.id)
+            && (session.transaction.is_some() || !session.access.is_unrestricted())
+        {
+            session.abort();
+            return self.reply(text(
+                "NOPERM imports need a user with all commands, keys and channels, outside MULTI",
+            ));
         }
         if let Some(transaction) = &mut session.transaction {
             let queued = transaction.queue(command, args, self.shards);

@@ -3,6 +3,7 @@
 use base::{Db, Format, Rng, Slot, Timestamp};
 
 use crate::figures::{Figures, Lookups};
+use crate::imports::Imports;
 use crate::memory::budget::Budget;
 use crate::memory::eviction::Eviction;
 use crate::notices::Notices;
@@ -53,6 +54,7 @@ pub struct Keyspace {
     pub(crate) versions: Versions,
     pub(crate) scripts: Scripts,
     pub(crate) share: Option<Share>,
+    pub(crate) imports: Imports,
     /// Not part of the state.
     pub(crate) notices: Notices,
     /// Nor are these.
@@ -133,6 +135,7 @@ impl Keyspace {
             versions: Versions::default(),
             scripts: Scripts::default(),
             share: None,
+            imports: Imports::default(),
             notices: Notices::default(),
             figures: Figures::default(),
             expected: None,

@@ -19,6 +19,7 @@
 //! Left out: what commands mean (`commands`), where snapshots go and when (`shard`).
 
 mod figures;
+mod imports;
 mod keyspace;
 mod memory;
 mod notices;
@@ -35,6 +36,7 @@ mod write;
 mod tests;
 
 pub use figures::{CallCounts, Lookups, ScriptCalls};
+pub use imports::Import;
 pub use keyspace::{Discarded, Keyspace};
 pub use memory::access::NoTouch;
 pub use memory::budget::Budget;

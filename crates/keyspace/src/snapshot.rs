@@ -25,8 +25,8 @@ use crate::memory::size_class;
 use crate::scripts::Text;
 use crate::share::Share;
 use crate::snapshot::encoding::{
-    END, KEPT, PIECE, SETTINGS, SHARE, SLICE_BYTES, SliceHeader, StreamHeader, TEXT, VERSION,
-    VERSIONS, WALK, encode_entry, encode_head,
+    END, IMPORTS, KEPT, PIECE, SETTINGS, SHARE, SLICE_BYTES, SliceHeader, StreamHeader, TEXT,
+    VERSION, VERSIONS, WALK, encode_entry, encode_head,
 };
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
@@ -49,6 +49,8 @@ pub(crate) struct Snapshot {
     /// Whether the shard was full.
     full: bool,
     share: Option<Share>,
+    /// Encoded, until they are written.
+    imports: Vec<u8>,
     /// Those that are not written yet.
     texts: std::vec::IntoIter<Text>,
     crc: u32,
@@ -233,6 +235,11 @@ impl Snapshot {
         if let Some(share) = self.share.take() {
             let slice = Slice::open(SHARE, Db::default(), 0, out);
             share.encode(out);
+            slice.finish(&mut self.crc, out);
+        }
+        if !self.imports.is_empty() {
+            let slice = Slice::open(IMPORTS, Db::default(), 0, out);
+            out.append(&mut self.imports);
             slice.finish(&mut self.crc, out);
         }
         for text in self.texts.by_ref() {
@@ -423,7 +430,10 @@ impl Keyspace {
         self.versions.encode(&mut versions);
         let mut settings = Vec::new();
         self.settings.encode(&mut settings);
+        let mut imports = Vec::new();
+        self.imports.encode(&mut imports);
         self.snapshot = Some(Box::new(Snapshot {
+            imports,
             epoch: self.epoch,
             versions,
             settings,

@@ -50,6 +50,17 @@ impl Versions {
         self.changes as u32
     }
 
+    /// The last number that was drawn.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// The last number drawn for a database, and the last one before its last flush.
+    pub(crate) fn marks(&self, db: Db) -> (u64, u64) {
+        let db = usize::from(db.number());
+        (self.written[db], self.flushed[db])
+    }
+
     /// An entry is removed that carries this version.
     pub(crate) fn note_removal(&mut self, db: Db, hash: u64, version: u32) {
         if self.removed.is_empty() {
@@ -82,7 +93,7 @@ impl Versions {
 
     /// The number of which an entry carries the low bits. One that is 2^32 changes old is taken for newer, which makes
     /// a key look changed.
-    fn whole(&self, version: u32) -> u64 {
+    pub(crate) fn whole(&self, version: u32) -> u64 {
         let age = (self.changes as u32).wrapping_sub(version);
         self.changes.saturating_sub(u64::from(age))
     }

@@ -340,6 +340,9 @@ impl Keyspace {
     /// (`expires_at`, slot, database, hash, key), and at most as many hash fields; how many of both it removed. A key
     /// that expires in the year 2527 or later is never swept.
     pub fn sweep(&mut self, limit: usize) -> usize {
+        if self.expiry_held_until() > self.stamp {
+            return 0;
+        }
         let mut removed = 0;
         while removed < limit
             && let Some((db, slot)) = self.first_due()

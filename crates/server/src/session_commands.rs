@@ -117,6 +117,7 @@ pub(crate) fn on_data(command: &SessionCommand, args: &[&[u8]]) -> Option<&'stat
         ("info", [_, name]) if argument::is(name, "keysizes") => {
             Some(&commands::keysizes::KEYSIZES)
         }
+        ("piccolo", _) => piccolo::on_data(args),
         _ => None,
     }
 }

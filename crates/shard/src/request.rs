@@ -117,7 +117,9 @@ pub(crate) enum Access {
 
 /// Whether it is a write that may make the data grow. What a transaction does is not looked at.
 fn may_grow(command: &Command) -> bool {
-    command.spec.flags.contains(Flags::DENYOOM) || command.id == commands::transaction::EXEC.id
+    command.spec.flags.contains(Flags::DENYOOM)
+        || command.id == commands::transaction::EXEC.id
+        || command.id == commands::import::IMPORT.id
 }
 
 impl Commands {

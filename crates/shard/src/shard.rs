@@ -762,7 +762,7 @@ impl Shard {
             && self.in_flight.is_empty()
             && keyspace
                 .next_expiry()
-                .is_some_and(|next| next <= self.time.at(now))
+                .is_some_and(|next| next.max(keyspace.expiry_held_until()) <= self.time.at(now))
     }
 
     /// The state of the keyspace right now is that after this entry. None from when Raft has gone on from a

@@ -69,6 +69,11 @@ impl StateDigest {
         sum.add(&[u8::from(keyspace.full)]);
         sum.add_encoded(|out| keyspace.versions.encode(out));
         sum.add_encoded(|out| keyspace.settings.encode(out));
+        let mut imports = Vec::new();
+        keyspace.imports.encode(&mut imports);
+        if !imports.is_empty() {
+            sum.add(&imports);
+        }
         for text in keyspace.scripts.texts() {
             sum.add_encoded(|out| text.encode(out));
         }

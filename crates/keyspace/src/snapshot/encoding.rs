@@ -52,6 +52,8 @@ pub(crate) const VERSIONS: u8 = 5;
 pub(crate) const TEXT: u8 = 6;
 pub(crate) const SETTINGS: u8 = 7;
 pub(crate) const SHARE: u8 = 8;
+/// What [`crate::imports`] keeps, if anything; format 2.
+pub(crate) const IMPORTS: u8 = 16;
 /// The least kind of a slice that may be passed over by whoever does not know it.
 pub(crate) const OPTIONAL: u8 = 64;
 

@@ -2,13 +2,15 @@
 
 use base::{Db, Slot};
 
+use crate::imports::Imports;
 use crate::keyspace::Keyspace;
 use crate::memory::access::Access;
 use crate::settings::Settings;
 use crate::share::Share;
 use crate::snapshot::encoding::{
-    CRC_BYTES, END, KEPT, MAGIC, MIN_ENTRY_BYTES, OPTIONAL, PIECE, SETTINGS, SHARE, SliceHeader,
-    StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry, decode_head,
+    CRC_BYTES, END, IMPORTS, KEPT, MAGIC, MIN_ENTRY_BYTES, OPTIONAL, PIECE, SETTINGS, SHARE,
+    SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry,
+    decode_head,
 };
 use crate::tables::entry::{Head, Item};
 use crate::tables::places::Placed;
@@ -240,6 +242,10 @@ impl SnapshotLoader {
             let share = Share::decode(body).map_err(|what| self.malformed(what))?;
             let keyspace = self.keyspace.as_mut().expect("slices follow the header");
             keyspace.share = Some(share);
+        } else if header.kind == IMPORTS {
+            let imports = Imports::decode(body).map_err(|_| self.malformed("malformed imports"))?;
+            let keyspace = self.keyspace.as_mut().expect("slices follow the header");
+            keyspace.imports = imports;
         } else if header.kind == TEXT {
             let keyspace = self.keyspace.as_mut().expect("slices follow the header");
             let loaded = keyspace.scripts.load(body);

@@ -35,6 +35,15 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
 }];
 
+/// The subcommand, if it is one that the shards run.
+pub(super) fn on_data(args: &[&[u8]]) -> Option<&'static commands::Command> {
+    match args.get(1)? {
+        name if is(name, "import") => Some(&commands::import::IMPORT),
+        name if is(name, "imported") => Some(&commands::import::IMPORTED),
+        _ => None,
+    }
+}
+
 const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
@@ -60,6 +69,29 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             ..HELP
         },
         run: help,
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|import",
+            arity: -5,
+            flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::WRITE),
+            summary: "Applies a batch of another server's writes; used by `piccolo import`.",
+            complexity: "Depends on the commands in the batch",
+            syntax: "name operation token [argument [argument ...]]",
+            ..SUBCOMMAND
+        },
+        run: |_, _, _| unreachable!("the shards run it"),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|imported",
+            arity: 3,
+            flags: Flags::ADMIN.with(Flags::NOSCRIPT),
+            summary: "Returns each shard's position in an import; used by `piccolo import`.",
+            syntax: "name",
+            ..SUBCOMMAND
+        },
+        run: |_, _, _| unreachable!("the shards run it"),
     },
     SessionCommand {
         spec: Spec {

@@ -1,0 +1,407 @@
+//! `PICCOLO IMPORT`: applies another server's writes together with the position that they reach (format 2).
+//!
+//! | call | effect |
+//! | --- | --- |
+//! | `PICCOLO IMPORT name CLAIM token` | from now on only batches with this token are accepted |
+//! | `PICCOLO IMPORT name APPLY token after sequence options position [command ...]` | applies a batch |
+//! | `PICCOLO IMPORTED name` | only reads |
+//!
+//! Each replies with the state of every shard. A shard applies a batch if its last one is in `after..sequence`, and
+//! ignores it if that is `sequence`, so a batch with an unknown outcome can be sent again. Every shard gets every batch, with
+//! the commands for its keys. `options` is a string of the letters below.
+//!
+//! A command is one argument: the database as a byte, then each word with its length as a varint. It runs as on a Redis
+//! replica, where keys expire only when the source deletes them. If it fails, it is counted in the state and the batch goes on.
+//! Two commands exist only here: `FLUSHSLOTS bitmap`, and `REFUSE reason key`, which counts what the importer left out.
+
+use base::{Db, ShardId, Slot, Timestamp, varint};
+use keyspace::{Discarded, Import, Keyspace};
+
+use crate::argument::{SYNTAX, is, parse_integer};
+use crate::spec::{Categories, Flags, Spec};
+use crate::split::{Gather, Part, Split};
+use crate::table::{apply_if_full, by_name_in};
+use crate::{Applied, Command, CommandId, Handler, Reply, WriteContext, cost, eviction};
+
+/// Claims an import, or applies a batch.
+pub static IMPORT: Command = Command {
+    id: CommandId(370),
+    spec: Spec {
+        name: "piccolo|import",
+        arity: -5,
+        flags: Flags::WRITE,
+        split: Split::ByCommand,
+        ..Spec::EMPTY
+    },
+    handler: Handler::Flush(import),
+};
+
+/// Reads the state of an import.
+pub static IMPORTED: Command = Command {
+    id: CommandId(371),
+    spec: Spec {
+        name: "piccolo|imported",
+        arity: 3,
+        flags: Flags::READONLY.with(Flags::FAST),
+        split: Split::Everywhere(Gather::Append),
+        ..Spec::EMPTY
+    },
+    handler: Handler::Read(|keyspace, args, _| state(&keyspace.import(args[2]))),
+};
+
+/// Option: the import starts over; see [`Import::restart`].
+const RESTART: u8 = b'r';
+/// Option: a key that predates the import is deleted before the first command that names it.
+const MERGE: u8 = b'm';
+/// Option: flushes may delete keys that others wrote.
+const FORCE: u8 = b'f';
+/// Option: this is the last batch, and expired keys are swept again.
+const END: u8 = b'e';
+
+const FIRST_COMMAND: usize = 9;
+/// Expired keys are kept this long after a batch, for an importer that restarts.
+const HOLD_MILLIS: u64 = 10 * 60 * 1000;
+const NAME_BYTES_MAX: usize = 64;
+const POSITION_BYTES_MAX: usize = 1 << 20;
+
+const FENCED: Reply<'static> =
+    Reply::refusal("FENCED another importer took over, or a client flushed the imported keys");
+const GAP: Reply<'static> = Reply::refusal("ERR the batch does not follow the last applied one");
+const FOREIGN: Reply<'static> =
+    Reply::refusal("FOREIGN the batch would delete or move keys that the import did not write");
+const CROSS_SHARD: &str = "its keys are in different shards";
+
+pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
+    [&IMPORT, &IMPORTED]
+        .into_iter()
+        .find(|command| command.id == id)
+}
+
+/// Decodes a command into `words`, which then has at least the name.
+fn decode<'a>(command: &'a [u8], words: &mut Vec<&'a [u8]>) -> Option<Db> {
+    let (&db, mut rest) = command.split_first()?;
+    words.clear();
+    while !rest.is_empty() {
+        words.push(varint::take_bytes(&mut rest).ok()?);
+    }
+    Db::new(db).ok().filter(|_| !words.is_empty())
+}
+
+fn commands<'a, 'b>(args: &'a [&'b [u8]]) -> &'a [&'b [u8]] {
+    args.get(FIRST_COMMAND..).unwrap_or_default()
+}
+
+fn known(words: &[&[u8]]) -> Option<&'static Command> {
+    crate::by_name(words[0]).filter(|command| command.spec.check(words).is_ok())
+}
+
+/// The call for each shard.
+pub(crate) fn parts<'a>(args: &[&'a [u8]], shards: u32) -> Vec<Part<'a>> {
+    let part = |shard| Part {
+        shard: ShardId(shard),
+        args: args[..args.len().min(FIRST_COMMAND)].to_vec(),
+        places: Vec::new(),
+    };
+    let mut parts: Vec<Part<'a>> = (0..shards).map(part).collect();
+    let (mut words, mut owners) = (Vec::new(), Vec::new());
+    for &encoded in commands(args) {
+        owners.clear();
+        match decode(encoded, &mut words).map(|_| known(&words)) {
+            None => owners.extend(0..shards),
+            Some(None) if is(words[0], "flushslots") => owners.extend(0..shards),
+            Some(None) => {}
+            Some(Some(command)) if matches!(command.spec.split, Split::Everywhere(_)) => {
+                owners.extend(0..shards);
+            }
+            Some(Some(command)) => {
+                let keys = command.spec.key_positions(&words);
+                let divisible = key_groups(command).is_some();
+                let keys = keys.take(if divisible { usize::MAX } else { 1 });
+                owners.extend(keys.map(|key| Slot::of_key(words[key]).shard(shards).0));
+                owners.sort_unstable();
+                owners.dedup();
+            }
+        }
+        if owners.is_empty() {
+            owners.push(0);
+        }
+        for &shard in &owners {
+            parts[shard as usize].args.push(encoded);
+        }
+    }
+    parts
+}
+
+/// For a command that treats its keys independently: how many words belong to each key.
+fn key_groups(command: &Command) -> Option<usize> {
+    match command.spec.name {
+        "del" | "unlink" => Some(1),
+        // Their conditions held on the source, so they hold for each part.
+        "mset" | "msetnx" | "msetex" => Some(2),
+        _ => None,
+    }
+}
+
+/// The bytes that a batch is expected to add.
+pub(crate) fn growth(args: &[&[u8]]) -> usize {
+    commands(args).iter().map(|command| command.len()).sum()
+}
+
+/// See [`cost::of`].
+pub(crate) fn cost(args: &[&[u8]], keyspace: &Keyspace) -> usize {
+    let mut words = Vec::new();
+    let cost = |encoded| match decode(encoded, &mut words).map(|db| (db, known(&words))) {
+        Some((_, Some(command))) if cost::is_script(command) => usize::MAX,
+        Some((db, Some(command))) => cost::of(command, &words, keyspace, db),
+        Some(_) if is(words[0], "flushslots") => usize::MAX,
+        _ => 0,
+    };
+    let costs = commands(args).iter().copied().map(cost);
+    costs.fold(0, usize::saturating_add)
+}
+
+/// `[[sequence, position, foreign databases, is stale, held until, [[reason, count, key] ...]]]`
+fn state(import: &Import) -> Reply<'static> {
+    let bulk = |bytes: &[u8]| Reply::Bulk(bytes.to_vec().into());
+    let refusals = import.refusals.iter().map(|(reason, (count, key))| {
+        Reply::Array(vec![bulk(reason), Reply::Integer(*count as i64), bulk(key)])
+    });
+    Reply::Array(vec![Reply::Array(vec![
+        Reply::Integer(import.sequence as i64),
+        bulk(&import.position),
+        Reply::Integer(import.foreign.into()),
+        Reply::Integer(import.is_stale.into()),
+        Reply::Integer(import.held_until.millis() as i64),
+        Reply::Array(refusals.collect()),
+    ])])
+}
+
+fn import(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Applied {
+    let (name, token, mut discarded) = (args[2], args[4], None);
+    let held_until = Timestamp::from_millis(context.stamp.millis().saturating_add(HOLD_MILLIS));
+    let outcome = if token.is_empty() || name.len().max(token.len()) > NAME_BYTES_MAX {
+        Err(SYNTAX)
+    } else if is(args[3], "claim") && args.len() == 5 {
+        keyspace.change_import(name, |_, import| import.token = token.to_vec());
+        Ok(())
+    } else if is(args[3], "apply") && args.len() >= FIRST_COMMAND {
+        let (options, position) = (args[7], args[8]);
+        admit(keyspace, args).map(|sequence| {
+            let Some(sequence) = sequence else { return };
+            keyspace.change_import(name, |keyspace, import| {
+                if options.contains(&RESTART) {
+                    import.restart(keyspace);
+                }
+                discarded = run_all(keyspace, import, args, context);
+                (import.sequence, import.position) = (sequence, position.to_vec());
+                import.held_until = match options.contains(&END) {
+                    true => context.stamp,
+                    false => held_until,
+                };
+            });
+        })
+    } else {
+        Err(SYNTAX)
+    };
+    Applied {
+        reply: outcome.map_or_else(|refusal| refusal, |()| state(&keyspace.import(name))),
+        discarded,
+    }
+}
+
+/// Checks a whole batch before any of it runs. Returns its sequence number, unless it was applied already.
+fn admit(keyspace: &Keyspace, args: &[&[u8]]) -> Result<Option<u64>, Reply<'static>> {
+    let number = |arg| parse_integer(arg).and_then(|number| u64::try_from(number).ok());
+    let (after, sequence) = number(args[5]).zip(number(args[6])).ok_or(SYNTAX)?;
+    let import = keyspace.import(args[2]);
+    if args[8].len() > POSITION_BYTES_MAX {
+        return Err(SYNTAX);
+    } else if import.token != args[4] {
+        return Err(FENCED);
+    } else if import.sequence == sequence {
+        return Ok(None);
+    } else if !(after..sequence).contains(&import.sequence) {
+        return Err(GAP);
+    }
+    let (mut words, mut wiped) = (Vec::new(), 0_u16);
+    for encoded in commands(args) {
+        let db = decode(encoded, &mut words).ok_or(SYNTAX)?;
+        if is(words[0], "flushdb") || is(words[0], "flushslots") {
+            wiped |= 1 << db.number();
+        } else if is(words[0], "flushall") {
+            wiped = u16::MAX;
+        } else if is(words[0], "swapdb") {
+            let dbs = words[1..].iter().filter_map(|word| number(word));
+            wiped = dbs
+                .filter(|&db| db < 16)
+                .fold(wiped, |all, db| all | 1 << db);
+        } else if known(&words).is_some_and(|command| eviction::is_refused(keyspace, command)) {
+            return Err(eviction::refusal(keyspace));
+        }
+    }
+    match wiped & import.foreign != 0 && !args[7].contains(&FORCE) {
+        true => Err(FOREIGN),
+        false => Ok(Some(sequence)),
+    }
+}
+
+fn run_all(
+    keyspace: &mut Keyspace,
+    import: &mut Import,
+    args: &[&[u8]],
+    mut context: WriteContext,
+) -> Option<Box<Discarded>> {
+    let (mut words, mut discarded) = (Vec::new(), None::<Box<Discarded>>);
+    for encoded in commands(args) {
+        context.db = decode(encoded, &mut words).expect("the batch was checked");
+        context.seed = context.seed.wrapping_add(0xd134_2543_de82_ef95);
+        match words[..] {
+            [name, reason, key] if is(name, "refuse") => import.refuse(reason, key),
+            [name, slots] if is(name, "flushslots") => flush_slots(keyspace, context.db, slots),
+            _ => match run(keyspace, import, &words, args[7].contains(&MERGE), context) {
+                Ok(more) => match (&mut discarded, more) {
+                    (Some(all), Some(more)) => all.join(*more),
+                    (all, more) => *all = all.take().or(more),
+                },
+                Err(why) => {
+                    let name = String::from_utf8_lossy(&words[0][..words[0].len().min(32)]);
+                    let reason = format!("{} commands ({why})", name.to_uppercase());
+                    let key =
+                        known(&words).and_then(|known| known.spec.key_positions(&words).next());
+                    let key = words.get(key.unwrap_or(1)).copied();
+                    import.refuse(reason.as_bytes(), key.unwrap_or_default());
+                }
+            },
+        }
+        // A database that was emptied holds only the import's keys from here on.
+        if import.foreign != 0 && keyspace.len(context.db) == 0 {
+            import.foreign &= !(1 << context.db.number());
+        }
+    }
+    discarded
+}
+
+fn run(
+    keyspace: &mut Keyspace,
+    import: &Import,
+    words: &[&[u8]],
+    merges: bool,
+    context: WriteContext,
+) -> Result<Option<Box<Discarded>>, String> {
+    let command = by_name_in(keyspace.format(), words[0]).ok_or("not supported")?;
+    command.spec.check(words).or(Err("unsupported arguments"))?;
+    let count;
+    let mut words = without_limit(command, words);
+    let keys: Vec<usize> = command.spec.key_positions(&words).collect();
+    let (own, others): (Vec<usize>, Vec<usize>) =
+        keys.iter().partition(|&&key| keyspace.is_for(words[key]));
+    let keys: Vec<&[u8]> = own.iter().map(|&key| words[key]).collect();
+    if !others.is_empty() {
+        let group = key_groups(command).ok_or(CROSS_SHARD)?;
+        let mut position = 0;
+        words.retain(|_| {
+            position += 1;
+            let is_in_group = |back| others.binary_search(&(position - back)).is_ok();
+            !(1..=group.min(position)).any(is_in_group)
+        });
+        if command.spec.name == "msetex" {
+            count = keys.len().to_string();
+            words[1] = count.as_bytes();
+        }
+        command.spec.check(&words).or(Err(CROSS_SHARD))?;
+    }
+    let db = context.db;
+    let stamp = keyspace.backdated(Timestamp::ZERO, |keyspace| {
+        for key in &keys {
+            if merges && import.predates(keyspace, db, key) {
+                keyspace.remove(db, key);
+            }
+        }
+        if !reads_clock(command, &words) {
+            return Timestamp::ZERO;
+        }
+        // The source ran it before any of its keys expired.
+        let expiries = keys
+            .iter()
+            .filter_map(|key| keyspace.entry(db, key)?.expires_at());
+        let last_live = expiries.map(|at| Timestamp::from_millis(at.millis().saturating_sub(1)));
+        last_live.fold(context.stamp, Timestamp::min)
+    });
+    let applied = keyspace.backdated(stamp, |keyspace| {
+        apply_if_full(keyspace, command, &words, WriteContext { stamp, ..context })
+    });
+    for entry in keys.iter().filter_map(|key| keyspace.entry(db, key)) {
+        entry.touch(context.stamp);
+    }
+    match applied.reply {
+        Reply::Error(text) => Err(text.into_owned()),
+        _ => Ok(applied.discarded),
+    }
+}
+
+/// Whether the command stores the current time or a TTL from now. Sources before Redis 7 send relative TTLs.
+fn reads_clock(command: &Command, words: &[&[u8]]) -> bool {
+    let has = |from: usize, option| words.iter().skip(from).any(|word| is(word, option));
+    match command.spec.name {
+        "expire" | "pexpire" | "setex" | "psetex" => true,
+        "set" => has(3, "ex") || has(3, "px"),
+        "restore" | "restore-asking" => words[2] != b"0" && !has(4, "absttl"),
+        _ => {
+            command.spec.group == "stream"
+                || command.spec.categories.contains(Categories::SCRIPTING)
+        }
+    }
+}
+
+/// A source rewrites `MAXLEN ~ 10 LIMIT 5` as the exact `MAXLEN = 12 LIMIT 5`, which only replicas accept.
+fn without_limit<'a>(command: &Command, words: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    let mut words = words.to_vec();
+    if !matches!(command.spec.name, "xadd" | "xtrim") {
+        return words;
+    }
+    let mut at = 2;
+    // The options end at the entry's id.
+    let is_option = |word: &&&[u8]| word.first().is_some_and(u8::is_ascii_alphabetic);
+    while let Some(word) = words.get(at).filter(is_option) {
+        let is_exact = words.get(at + 1).is_some_and(|next| *next == b"=");
+        if is(word, "limit") && at + 1 < words.len() {
+            words.drain(at..at + 2);
+        } else if is(word, "maxlen") || is(word, "minid") {
+            at += 2 + usize::from(is_exact);
+        } else {
+            at += if is(word, "idmp") {
+                3
+            } else {
+                1 + usize::from(is(word, "idmpauto"))
+            };
+        }
+    }
+    words
+}
+
+/// Removes the keys of the slots whose bits are set, the lowest bit of the first byte being slot 0.
+fn flush_slots(keyspace: &mut Keyspace, db: Db, slots: &[u8]) {
+    keyspace.backdated(Timestamp::ZERO, |keyspace| {
+        let (mut cursor, mut keys) = (0, Vec::new());
+        loop {
+            cursor = keyspace.scan(db, cursor, 1000, Timestamp::ZERO, &mut |entry| {
+                let slot = Slot::of_key(entry.key()).index();
+                if slots
+                    .get(slot / 8)
+                    .is_some_and(|byte| byte >> (slot % 8) & 1 == 1)
+                {
+                    keys.push(entry.key().to_vec());
+                }
+            });
+            for key in keys.drain(..) {
+                crate::keys::delete(keyspace, db, &key);
+            }
+            if cursor == 0 {
+                return;
+            }
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests;

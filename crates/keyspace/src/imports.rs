@@ -1,0 +1,200 @@
+//! The progress of imports that replay another server's writes (format 2).
+//!
+//! It is replicated state beside the keys, so it changes in the same log entry as they do, and no `FLUSHALL` or `DBSIZE`
+//! of the source sees it. While an import runs, expired keys are invisible to clients but are not swept: the source may
+//! have extended them in writes that have not arrived yet.
+
+use std::collections::BTreeMap;
+
+use base::varint::{self, VarintError};
+use base::{Db, Timestamp};
+
+use crate::keyspace::Keyspace;
+
+/// A shard remembers this many imports, and forgets the least recently active one.
+const IMPORTS_MAX: usize = 16;
+/// Further reasons are counted under the last one.
+const REASONS_MAX: usize = 32;
+/// Reasons and example keys are truncated to this.
+const TEXT_BYTES_MAX: usize = 200;
+
+/// One import on one shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Import {
+    /// Identifies the only process whose batches are accepted; empty if there is none.
+    pub token: Vec<u8>,
+    /// The number of the last applied batch.
+    pub sequence: u64,
+    /// Where the source continues after that batch, in the importer's own encoding; empty if it cannot.
+    pub position: Vec<u8>,
+    /// Expired keys are not swept before this time.
+    pub held_until: Timestamp,
+    /// Something may have expired while it was not held, so the source's later writes may not apply.
+    pub is_stale: bool,
+    /// A bit for each database that may hold keys which others wrote.
+    pub foreign: u16,
+    /// By reason: how many commands were not applied, and the first one's key.
+    pub refusals: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
+    /// A bit for each database that it wrote to.
+    written: u16,
+    /// The shard's change counter at its start, and after its last batch.
+    began: u64,
+    seen: u64,
+    /// The flush marks of the databases, and the earliest expiry, after its last batch.
+    flushed: [u64; Db::COUNT],
+    next_expiry: Option<Timestamp>,
+}
+
+impl Import {
+    /// Counts a command that was not applied.
+    pub fn refuse(&mut self, reason: &[u8], key: &[u8]) {
+        let short = |text: &[u8]| text[..text.len().min(TEXT_BYTES_MAX)].to_vec();
+        let mut reason = short(reason);
+        if self.refusals.len() >= REASONS_MAX && !self.refusals.contains_key(&reason) {
+            reason = b"other writes".to_vec();
+        }
+        let (count, _) = self.refusals.entry(reason).or_insert((0, short(key)));
+        *count += 1;
+    }
+
+    /// Forgets what went wrong so far; all present keys count as older than the import.
+    pub fn restart(&mut self, keyspace: &Keyspace) {
+        self.refusals.clear();
+        self.is_stale = false;
+        self.began = keyspace.versions.changes();
+    }
+
+    /// Whether the key exists and was last changed before [`Import::restart`].
+    pub fn predates(&self, keyspace: &Keyspace, db: Db, key: &[u8]) -> bool {
+        let entry = keyspace.entry(db, key);
+        entry.is_some_and(|entry| keyspace.versions.whole(entry.version()) <= self.began)
+    }
+}
+
+/// The imports of a shard, by name.
+#[derive(Default)]
+pub(crate) struct Imports(BTreeMap<Vec<u8>, Import>);
+
+impl Imports {
+    /// Appends nothing if there are none. Numbers and lengths are varints.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        for (name, import) in &self.0 {
+            for bytes in [name, &import.token, &import.position] {
+                varint::put_bytes(out, bytes);
+            }
+            let numbers = [
+                import.sequence,
+                import.held_until.millis(),
+                import.is_stale.into(),
+                import.foreign.into(),
+                import.written.into(),
+                import.began,
+                import.seen,
+                import.next_expiry.map_or(0, Timestamp::millis),
+                import.refusals.len() as u64,
+            ];
+            for number in numbers.into_iter().chain(import.flushed) {
+                varint::put(out, number);
+            }
+            for (reason, (count, key)) in &import.refusals {
+                varint::put_bytes(out, reason);
+                varint::put(out, *count);
+                varint::put_bytes(out, key);
+            }
+        }
+    }
+
+    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Imports, VarintError> {
+        let (bytes, mut imports) = (&mut bytes, Imports::default());
+        let text = |bytes: &mut &[u8]| varint::take_bytes(bytes).map(<[u8]>::to_vec);
+        while !bytes.is_empty() {
+            let name = text(bytes)?;
+            let mut import = Import {
+                token: text(bytes)?,
+                position: text(bytes)?,
+                sequence: varint::take(bytes)?,
+                held_until: Timestamp::from_millis(varint::take(bytes)?),
+                is_stale: varint::take(bytes)? != 0,
+                foreign: varint::take(bytes)? as u16,
+                written: varint::take(bytes)? as u16,
+                began: varint::take(bytes)?,
+                seen: varint::take(bytes)?,
+                next_expiry: Some(Timestamp::from_millis(varint::take(bytes)?))
+                    .filter(|&at| at > Timestamp::ZERO),
+                ..Import::default()
+            };
+            let reasons = varint::take(bytes)?;
+            for mark in &mut import.flushed {
+                *mark = varint::take(bytes)?;
+            }
+            for _ in 0..reasons {
+                let (reason, count) = (text(bytes)?, varint::take(bytes)?);
+                import.refusals.insert(reason, (count, text(bytes)?));
+            }
+            imports.0.insert(name, import);
+        }
+        Ok(imports)
+    }
+}
+
+impl Keyspace {
+    /// The import of that name, updated with what others did since it was stored; a new one if there is none.
+    pub fn import(&self, name: &[u8]) -> Import {
+        let mut import = self.imports.0.get(name).cloned().unwrap_or_default();
+        for db in Db::all() {
+            let (written, flushed) = self.versions.marks(db);
+            let bit = 1 << db.number();
+            if import.written & bit != 0 && flushed != import.flushed[usize::from(db.number())] {
+                import.token.clear();
+                import.position.clear();
+            }
+            if self.len(db) == 0 {
+                import.foreign &= !bit;
+            } else if written > import.seen {
+                import.foreign |= bit;
+            }
+        }
+        import.is_stale |= import.held_until <= self.stamp
+            && import.next_expiry.is_some_and(|at| at <= self.stamp);
+        import
+    }
+
+    /// Runs `act` on the import of that name and stores it; the writes in between count as the import's own.
+    pub fn change_import<R>(
+        &mut self,
+        name: &[u8],
+        act: impl FnOnce(&mut Keyspace, &mut Import) -> R,
+    ) -> R {
+        let (mut import, before) = (self.import(name), self.versions.changes());
+        let result = act(self, &mut import);
+        for db in Db::all() {
+            let (written, flushed) = self.versions.marks(db);
+            import.written |= u16::from(written > before) << db.number();
+            import.flushed[usize::from(db.number())] = flushed;
+        }
+        (import.seen, import.next_expiry) = (self.versions.changes(), self.next_expiry());
+        let imports = &mut self.imports.0;
+        if imports.len() >= IMPORTS_MAX && !imports.contains_key(name) {
+            let oldest = imports.iter().min_by_key(|(_, import)| import.held_until);
+            let oldest = oldest.map(|(name, _)| name.clone()).unwrap_or_default();
+            imports.remove(&oldest);
+        }
+        imports.insert(name.to_vec(), import);
+        result
+    }
+
+    /// No sweep removes anything before this time.
+    pub fn expiry_held_until(&self) -> Timestamp {
+        let holds = self.imports.0.values().map(|import| import.held_until);
+        holds.max().unwrap_or(Timestamp::ZERO)
+    }
+
+    /// Runs `act` with an earlier stamp, at which keys that have expired since are live again.
+    pub fn backdated<R>(&mut self, stamp: Timestamp, act: impl FnOnce(&mut Keyspace) -> R) -> R {
+        let now = self.stamp;
+        self.stamp = stamp.min(now);
+        let result = act(self);
+        self.stamp = now;
+        result
+    }
+}
