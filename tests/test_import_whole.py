@@ -32,7 +32,7 @@ def imports(node, tmp_path):
     return check
 
 
-def test_an_aof_with_later_commands_is_refused(make_redis, node, imports, tmp_path):
+def test_one_part_of_an_aof_is_refused(make_redis, node, imports, tmp_path):
     server = make_redis("--appendfsync", "always")
     client = server.client()
     client.set("key", "old")
@@ -46,13 +46,12 @@ def test_an_aof_with_later_commands_is_refused(make_redis, node, imports, tmp_pa
 
     client.set("key", "new")
     imports(base, 1, incremental.name)
-    imports(incremental, 1, "not an RDB file")
-    single = tmp_path / "appendonly.aof"
-    single.write_bytes(base.read_bytes() + incremental.read_bytes())
-    imports(single, 1, "commands after its RDB preamble")
-    incremental.unlink()
+    imports(incremental, 1, "import their directory")
+    alone = incremental.rename(tmp_path / incremental.name)
     imports(base, 1, "No such file")
+    imports(base.parent, 1, "No such file")
     assert node.client().dbsize() == 0
+    imports(alone, 3, "the other files")
     imports(shutil.copy(base, tmp_path / "renamed.rdb"), 3, "only the base file")
 
 

@@ -8,7 +8,9 @@ use libfuzzer_sys::fuzz_target;
 mod url;
 
 fuzz_target!(|text: &str| {
-    if let Ok(url) = url::Url::parse(text) {
+    if let Ok(url) = url::Url::parse(text)
+        && url.scheme != Some(url::Scheme::Unix)
+    {
         let again = url::Url::parse(&url.address).expect("an address is valid by itself");
         assert_eq!(again.host(), url.host());
         assert!(again.scheme.is_none());

@@ -1,13 +1,15 @@
 //! The options with which every subcommand reaches a server. The names are redis-cli's.
 
-use std::path::PathBuf;
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use tls::ClientOptions;
 
 use crate::control::{Endpoint, Target};
-use crate::url::{Scheme, Url};
+use crate::url::{Scheme, TlsParameters, Url};
 
 const CONNECTION: &str = "Connection";
 const SOURCE: &str = "TLS for a rediss:// source";
@@ -69,21 +71,26 @@ impl ConnectionArgs {
             url.db.unwrap_or(0) == 0,
             "this command does not select a database: remove it from the URL"
         );
+        if url.is_user_ambiguous && self.user.is_some() {
+            url.password = url.user.take();
+        }
+        url.is_user_ambiguous &= self.user.is_none() && self.password.is_none();
         url.user = self.user.clone().or(url.user);
         url.password = self.password.clone().or(url.password);
         let options = self.tls_options();
         // A fallback address must not get the password in plaintext.
-        let has_rediss = self
-            .address
-            .iter()
-            .any(|text| text.trim().starts_with("rediss://"));
+        let has_rediss = self.address.iter().any(|text| {
+            Url::parse(text.trim()).is_ok_and(|url| url.scheme == Some(Scheme::Rediss))
+        });
         let is_implied = url.scheme.map_or(has_rediss || is_set(options), |scheme| {
             scheme == Scheme::Rediss
         });
-        let tls = (self.tls || is_implied).then(|| tls::Client::new(options));
+        let tls = (self.tls || is_implied).then(|| tls_client(options, &url.tls));
         Ok(Endpoint {
-            url,
             tls: tls.transpose()?,
+            url,
+            is_source: false,
+            is_login_optional: false,
         })
     }
 
@@ -93,6 +100,7 @@ impl ConnectionArgs {
             identity: self.cert.as_deref().zip(self.key.as_deref()),
             name: self.sni.as_deref(),
             is_insecure: self.insecure,
+            ignores_name: false,
         }
     }
 }
@@ -118,22 +126,74 @@ pub(crate) struct SourceTlsArgs {
 
 impl SourceTlsArgs {
     pub(crate) fn endpoint(&self, mut url: Url) -> Result<Endpoint> {
-        // As released: a source without a password gets no AUTH.
-        url.user.take_if(|_| url.password.is_none());
+        let is_login_optional = url.password.is_none();
+        let variable = |name| std::env::var(name).ok().filter(|word| !word.is_empty());
+        url.password = url
+            .password
+            .or_else(|| variable("REDISCLI_AUTH"))
+            .or_else(|| variable("VALKEYCLI_AUTH"));
         let options = ClientOptions {
             ca_file: self.source_cacert.as_deref(),
             identity: self.source_cert.as_deref().zip(self.source_key.as_deref()),
             name: self.source_sni.as_deref(),
             is_insecure: self.source_insecure,
+            ignores_name: false,
         };
-        let is_tls = url.scheme == Some(Scheme::Rediss);
+        let is_tls = url
+            .scheme
+            .map_or(is_set(options), |scheme| scheme == Scheme::Rediss);
         ensure!(
             is_tls || !is_set(options),
             "the --source-* options need a rediss:// source"
         );
-        let tls = is_tls.then(|| tls::Client::new(options)).transpose()?;
-        Ok(Endpoint { url, tls })
+        let tls = is_tls.then(|| tls_client(options, &url.tls)).transpose()?;
+        Ok(Endpoint {
+            url,
+            tls,
+            is_source: true,
+            is_login_optional,
+        })
     }
+}
+
+/// The flags override the URL's parameters.
+fn tls_client(flags: ClientOptions<'_>, url: &TlsParameters) -> Result<tls::Client> {
+    let mut bundle = None;
+    if url.ca_directory.is_some() || url.ca_data.is_some() {
+        let file = bundle.insert(tempfile::NamedTempFile::new()?);
+        let mut paths: Vec<PathBuf> = url.ca_file.iter().map(PathBuf::from).collect();
+        if let Some(directory) = &url.ca_directory {
+            let entries =
+                fs::read_dir(directory).with_context(|| format!("cannot read {directory}"))?;
+            paths.extend(
+                entries
+                    .flatten()
+                    .map(|entry| entry.path())
+                    .filter(|path| path.is_file()),
+            );
+        }
+        for path in paths {
+            let pem = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            writeln!(file, "{}", String::from_utf8_lossy(&pem))?;
+        }
+        writeln!(file, "{}", url.ca_data.as_deref().unwrap_or_default())?;
+    }
+    let ca_file = bundle
+        .as_ref()
+        .map(|file| file.path())
+        .or(url.ca_file.as_ref().map(Path::new));
+    // Without `ssl_keyfile`, the key is in the certificate's file.
+    let identity = url
+        .cert
+        .as_ref()
+        .map(|cert| (Path::new(cert), Path::new(url.key.as_ref().unwrap_or(cert))));
+    Ok(tls::Client::new(ClientOptions {
+        ca_file: flags.ca_file.or(ca_file),
+        identity: flags.identity.or(identity),
+        name: flags.name,
+        is_insecure: flags.is_insecure || url.is_insecure,
+        ignores_name: url.ignores_name,
+    })?)
 }
 
 fn is_set(options: ClientOptions<'_>) -> bool {

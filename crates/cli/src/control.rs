@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,9 +12,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use resp::Value;
 use resp::client::request;
+use socket2::Socket;
 
 use crate::stream::Stream;
-use crate::url::Url;
+use crate::url::{Scheme, Url};
 
 /// How long connecting and each answer to a question may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,6 +27,10 @@ const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
 pub(crate) struct Endpoint {
     pub(crate) url: Url,
     pub(crate) tls: Option<tls::Client>,
+    /// It is the source of an import, which the connection flags do not describe.
+    pub(crate) is_source: bool,
+    /// Its credentials may be meant for something else: it is used without them if it needs none.
+    pub(crate) is_login_optional: bool,
 }
 
 /// A server, or several nodes of a cluster of which any will do.
@@ -68,6 +74,10 @@ impl Target {
         let url = Url::parse(address).map_err(|_| anyhow!("invalid server address `{address}`"))?;
         let mut endpoint = self.current().clone();
         endpoint.url.address = url.address;
+        endpoint
+            .url
+            .scheme
+            .take_if(|scheme| *scheme == Scheme::Unix);
         Ok(Target {
             is_alone: self.is_alone,
             ..Target::new(vec![endpoint])
@@ -104,8 +114,16 @@ impl Target {
 impl Endpoint {
     fn open(&self) -> Result<Control> {
         let address = self.url.address.clone();
-        let socket = self.dial()?;
-        socket.set_nodelay(true)?;
+        let socket: Socket = match self.url.scheme {
+            Some(Scheme::Unix) => UnixStream::connect(&address)
+                .with_context(|| format!("cannot connect to the socket {address}"))?
+                .into(),
+            _ => {
+                let socket = self.dial()?;
+                socket.set_nodelay(true)?;
+                socket.into()
+            }
+        };
         socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_write_timeout(Some(TIMEOUT))?;
         let stream = match &self.tls {
@@ -114,7 +132,11 @@ impl Endpoint {
                 .map_err(|error| handshake_failure(&error))
                 .with_context(|| format!("TLS handshake with {address} failed"))?,
         };
-        Ok(Control { stream, address })
+        Ok(Control {
+            stream,
+            address,
+            is_source: self.is_source,
+        })
     }
 
     fn dial(&self) -> Result<TcpStream> {
@@ -131,6 +153,7 @@ impl Endpoint {
         }
         let error = outcome.with_context(|| format!("`{name}` resolves to no address"))?;
         let advice = match error.kind() {
+            ErrorKind::ConnectionRefused if self.is_source => "nothing is listening there",
             ErrorKind::ConnectionRefused => {
                 "nothing is listening there. Start a server (`piccolo`), or choose another one with --address"
             }
@@ -156,7 +179,9 @@ fn handshake_failure(error: &io::Error) -> anyhow::Error {
 
 fn with_tls_advice(error: &io::Error) -> anyhow::Error {
     match tls::explain(error) {
-        Some(reason) => anyhow!("{reason} (see --cacert, --sni, --cert and --key)"),
+        Some(reason) => anyhow!(
+            "{reason} (see --cacert, --sni, --cert and --key; for the source of an import, --source-cacert and so on)"
+        ),
         None => anyhow!("{error}"),
     }
 }
@@ -165,6 +190,7 @@ fn with_tls_advice(error: &io::Error) -> anyhow::Error {
 pub(crate) struct Control {
     stream: Stream,
     address: String,
+    is_source: bool,
 }
 
 impl Control {
@@ -206,16 +232,34 @@ impl Control {
 
     fn log_in(target: &Target, endpoint: &Endpoint) -> Result<Control> {
         let mut control = endpoint.open()?;
-        let Url { user, password, .. } = &endpoint.url;
-        if user.is_some() || password.is_some() {
+        let (user, password) = (
+            endpoint.url.user.as_deref(),
+            endpoint.url.password.as_deref(),
+        );
+        let attempts = [
+            password.map(|password| (user, password)),
+            user.filter(|_| endpoint.url.is_user_ambiguous)
+                .map(|word| (None, word)),
             // A `nopass` user accepts any password.
-            let words = [
-                Some("AUTH"),
-                user.as_deref(),
-                Some(password.as_deref().unwrap_or("")),
-            ];
-            let words: Vec<_> = words.into_iter().flatten().map(str::as_bytes).collect();
-            control.call(&words)?;
+            user.filter(|_| password.is_none())
+                .map(|user| (Some(user), "")),
+        ];
+        let mut refusal = None;
+        for (user, password) in attempts.into_iter().flatten() {
+            let words = ["AUTH"].into_iter().chain(user).chain([password]);
+            let Value::Error(text) =
+                control.exchange(&words.map(str::as_bytes).collect::<Vec<_>>())?
+            else {
+                refusal = None;
+                break;
+            };
+            refusal = Some(text);
+        }
+        if let Some(text) = refusal
+            && !(endpoint.is_login_optional
+                && matches!(control.exchange(&[b"PING"])?, Value::Simple(_)))
+        {
+            return Err(control.refused("AUTH", &text));
         }
         if target.is_alone {
             control.call(&[b"READONLY"])?;
@@ -223,9 +267,26 @@ impl Control {
         Ok(control)
     }
 
+    fn refused(&self, command: &str, text: &str) -> anyhow::Error {
+        match self.is_source && (text.starts_with("NOAUTH") || text.starts_with("WRONGPASS")) {
+            true => anyhow!(
+                "{} refuses {command}: {text} (put the credentials in the URL, redis://USER:PASSWORD@HOST:PORT, with %40 \
+                 for @ and %2F for /, or the password in REDISCLI_AUTH)",
+                self.address
+            ),
+            false => refused(&self.address, command, text),
+        }
+    }
+
+    /// For a protocol other than requests and replies.
+    pub(crate) fn into_stream(self) -> Stream {
+        self.stream
+    }
+
     /// True if the server is on this machine.
     pub(crate) fn is_local(&self) -> Result<bool> {
-        Ok(self.stream.socket().peer_addr()?.ip().is_loopback())
+        let address = self.stream.socket().peer_addr()?.as_socket();
+        Ok(address.is_none_or(|address| address.ip().is_loopback()))
     }
 
     /// Sends a command and waits for its reply.
@@ -236,7 +297,7 @@ impl Control {
         match self.exchange(args)? {
             Value::Error(text) => {
                 let command = String::from_utf8_lossy(args[0]);
-                Err(refused(&self.address, &command, &text))
+                Err(self.refused(&command, &text))
             }
             reply => Ok(reply),
         }

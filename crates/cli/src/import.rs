@@ -1,18 +1,38 @@
-//! `piccolo import`: what a Redis has, or its dump file, into a running cluster.
+//! `piccolo import`: moves the data of a Redis or Valkey, or of its files, into a running cluster.
 //!
-//! One thread reads the source and hands out bounded pieces of work. A few others, each with connections of its own, see
-//! which of the keys the target lacks, and restore these. Nothing is remembered from one run to the next: what has
-//! arrived is there, so the same command goes on where an earlier one was interrupted, however it ended.
+//! A server or an RDB file is copied key by key (`source`, `worker`): one thread reads and hands out bounded pieces of
+//! work, and a few others restore the keys that the target lacks. Nothing needs to be remembered between runs.
 //!
-//! - `source`: a file or a server, piece by piece. `worker`: what becomes of a piece.
-//! - `aof`, `redis_cluster`: sources that have more parts than the one named. `config`: users and settings.
+//! Commands cannot be repeated like that. An AOF (`aof`) and `--follow` (`follow`) therefore go through `replay` and
+//! `batches`, which store a `position` in the target together with the writes.
+//!
+//! - `files`, `manifest`, `redis_cluster`: the parts of a source. `config`: users and settings.
+//! - `replica`, `psync`, `spool`: a replication connection. `writes`: the commands in it or in an AOF.
+//! - `verify`, `content`: `--verify`.
 
 mod aof;
+mod batches;
 mod config;
+mod content;
+mod files;
+mod follow;
+mod manifest;
+#[cfg(test)]
+mod parser_checks;
+#[cfg(test)]
+mod parser_tests;
+mod position;
+mod psync;
 mod redis_cluster;
+mod replay;
+mod replica;
 pub(crate) mod source;
+mod spool;
+mod verify;
 mod worker;
+mod writes;
 
+use std::fmt;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
@@ -20,14 +40,17 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use clap::Args;
 
 use crate::admin::{Ended, NodeToAsk, interrupt};
 use crate::connection_args::SourceTlsArgs;
+use crate::control::Target;
 use crate::progress::Progress;
 use crate::tally::Tally;
+use files::Files;
 use source::Source;
+use verify::Comparison;
 use worker::Worker;
 
 /// So many connections restore keys at the same time.
@@ -39,19 +62,31 @@ const GLANCE: Duration = Duration::from_millis(100);
 const AFTERWARDS: &str =
     "the import stopped: imported keys remain; run the same command again to resume";
 
-/// Import keys from a Redis server or an RDB file.
+/// Import data from Redis or Valkey: a running server or cluster, an RDB file or an AOF.
 ///
 /// Keys keep their value, TTL and database. Existing keys are skipped, so running the same command again resumes an
-/// interrupted import.
+/// interrupted import. With --follow, the source stays in use until you cut over.
 #[derive(Args, Clone, Debug)]
 pub struct ImportArgs {
-    /// An RDB file, a running Redis server or any node of a Redis Cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or
-    /// rediss:// for TLS
+    /// An RDB file or AOF, plain or gzipped; an appendonlydir; - for standard input; or a server or any node of a Redis
+    /// Cluster: HOST:PORT, redis[s]://[USER:PASSWORD@]HOST[:PORT][/DATABASE], unix:///PATH
     #[arg(value_name = "FILE|URL")]
     source: String,
     /// Overwrite existing keys
     #[arg(long)]
     replace: bool,
+    /// Attach as a replica and keep applying the source's writes, until SIGINT or SIGTERM. Resumes where it stopped
+    #[arg(long, conflicts_with_all = ["rescue", "users", "settings"])]
+    follow: bool,
+    /// Only compare source and target key by key, and exit 3 if they differ. With --follow, compare once caught up
+    #[arg(long, conflicts_with_all = ["rescue", "users", "settings"])]
+    verify: bool,
+    /// With --follow or an AOF: allow deleting keys that the import did not write, in the databases that it fills
+    #[arg(long)]
+    flush: bool,
+    /// Import an AOF that ends inside a command, as one can after a crash, up to that command
+    #[arg(long)]
+    allow_truncated: bool,
     /// Read the local data of a Piccolo node whose cluster has permanently lost its quorum; the latest writes may be
     /// missing
     #[arg(long)]
@@ -66,6 +101,46 @@ pub struct ImportArgs {
     node: NodeToAsk,
     #[command(flatten)]
     source_tls: SourceTlsArgs,
+}
+
+/// The side that an error comes from.
+#[derive(Clone, Copy, Debug)]
+enum Side {
+    Source,
+    Target,
+}
+
+impl Side {
+    /// Attributes an error to this side, unless it has one already.
+    fn of<T>(self, result: Result<T>) -> Result<T> {
+        result.map_err(|error| {
+            if error.is::<Side>() {
+                error
+            } else {
+                error.context(self)
+            }
+        })
+    }
+}
+
+impl fmt::Display for Side {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Side::Source => "the source failed",
+            Side::Target => "the target failed",
+        })
+    }
+}
+
+/// What is printed at the end.
+#[derive(Default)]
+struct Report {
+    source: String,
+    /// `None` if nothing was to be imported.
+    tally: Option<Tally>,
+    comparison: Option<Comparison>,
+    users: u64,
+    settings: u64,
 }
 
 /// What the threads tell the one that counts.
@@ -83,7 +158,16 @@ pub(crate) enum News {
 /// # Errors
 /// The source cannot be read, or the target takes nothing for too long; what has arrived stays.
 pub fn import(args: &ImportArgs) -> Result<Ended> {
-    interrupt::say(AFTERWARDS.to_owned())?;
+    if !args.follow {
+        interrupt::say(
+            if args.verify {
+                "the comparison stopped"
+            } else {
+                AFTERWARDS
+            }
+            .to_owned(),
+        )?;
+    }
     import_to(args, &mut io::stdout().lock())
 }
 
@@ -92,67 +176,137 @@ pub fn import(args: &ImportArgs) -> Result<Ended> {
 /// # Errors
 /// Those of [`import`], and those of `out`.
 pub fn import_to(args: &ImportArgs, out: &mut dyn Write) -> Result<Ended> {
-    let target = args.node.target()?;
-    let source = Source::open(&args.source, &args.source_tls, args.rescue)?;
+    let start = Instant::now();
+    let Report {
+        source,
+        tally,
+        comparison,
+        users,
+        settings,
+    } = run_mode(args)?;
+    let mut text = Vec::new();
+    if args.node.json {
+        let mut json = serde_json::json!({ "source": source });
+        if let Some(tally) = &tally {
+            json = tally.json(&source, start.elapsed());
+            (json["users"], json["settings"]) = (users.into(), settings.into());
+            json["commands"] = tally.commands.into();
+        }
+        if let Some(comparison) = &comparison {
+            json["verify"] = comparison.json();
+        }
+        writeln!(text, "{json}")?;
+    } else {
+        if let Some(tally) = &tally {
+            tally.write(&source, start.elapsed(), &mut text)?;
+        }
+        if args.users || args.settings {
+            writeln!(text, "restored users: {users}, settings: {settings}")?;
+        }
+        if let Some(comparison) = &comparison {
+            write!(text, "{comparison}")?;
+        }
+    }
+    // The exit code describes the import, whether the report is read or not.
+    if let Err(error) = out.write_all(&text)
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
+        return Err(error.into());
+    }
+    let is_whole = tally.is_none_or(|tally| tally.is_whole());
+    Ok(
+        match is_whole && comparison.is_none_or(|comparison| comparison.is_equal()) {
+            true => Ended::Well,
+            false => Ended::NotOk,
+        },
+    )
+}
+
+fn run_mode(args: &ImportArgs) -> Result<Report> {
+    let target = Side::Target.of(args.node.target())?;
+    if args.verify && !args.follow && (args.replace || args.flush) {
+        bail!(
+            "--verify without --follow only compares: run the import first, then --verify by itself"
+        );
+    }
+    let mut report = Report::default();
+    let source = match Side::Source.of(source::server(args))? {
+        Some((seed, db)) if args.follow => {
+            let (tally, comparison) = follow::follow(&seed, db, &target, args)?;
+            (report.source, report.tally, report.comparison) =
+                (seed.to_string(), Some(tally), comparison);
+            return Ok(report);
+        }
+        Some((seed, db)) if args.verify => {
+            let primaries = Side::Source.of(redis_cluster::primaries(&seed))?;
+            report.comparison = Some(verify::servers(&primaries, db, &target, None)?);
+            report.source = seed.to_string();
+            return Ok(report);
+        }
+        Some((seed, db)) => Side::Source.of(Source::of_server(seed, db))?,
+        None if args.follow || args.rescue => {
+            let flag = if args.follow { "--follow" } else { "--rescue" };
+            bail!("{flag} needs a running server as its source: give redis://HOST:PORT");
+        }
+        None => Source::File(Side::Source.of(Files::open(&args.source, args.allow_truncated))?),
+    };
+    report.source = source.to_string();
     let fields = match &source {
-        Source::File { fields, .. } => fields,
+        Source::File(files) if args.verify => {
+            report.comparison = Some(verify::file(files, &target)?);
+            return Ok(report);
+        }
+        Source::File(files) => &files.fields,
         Source::Server { .. } => &config::Fields::default(),
     };
     let users = config::select(fields.users.as_deref(), args.users, "users")?;
     let settings = config::select(fields.settings.as_deref(), args.settings, "settings")?;
-    let start = Instant::now();
-    let stop = AtomicBool::new(false);
-    let (work, waiting) = mpsc::sync_channel(WORKERS);
-    let waiting = Arc::new(Mutex::new(waiting));
-    let (news, heard) = mpsc::channel();
-    let (mut tally, failure) = thread::scope(|scope| {
-        let (source, stop, target) = (&source, &stop, &target);
-        run(scope, &news, move |news| source.read(&work, news, stop));
-        for _ in 0..WORKERS {
-            let waiting = Arc::clone(&waiting);
-            run(scope, &news, move |news| {
-                Worker::connect(target, source.servers(), args.replace, stop)?.run(&waiting, news)
-            });
-        }
-        // When the last worker has gone, nobody waits for work and the reader ends as well.
-        drop((news, waiting));
-        count(&heard, source, stop)
-    });
-    if let Some(error) = failure.or_else(|| source.report_gaps(&mut tally).err()) {
-        if tally.arrived() > 0 {
-            eprintln!("imported {}, then {AFTERWARDS}", tally.told());
-        }
-        return Err(error);
-    }
+    let mut tally = match &source {
+        Source::File(files) if files.has_commands => aof::replay(files, &target, args)?,
+        _ if args.flush => bail!(
+            "--flush needs --follow or an AOF with commands; to overwrite keys, use --replace"
+        ),
+        _ => copy(&source, &target, args)?,
+    };
+    Side::Source.of(source.report_gaps(&mut tally))?;
     if args.rescue {
         eprintln!(
             "--rescue copies only keys: recreate functions, users and settings on the new cluster"
         );
     }
     // After the keys, which a restored password or memory limit could lock out.
-    let (users, settings) = config::restore(&target, users, &settings, &mut tally)?;
-    let (elapsed, source) = (start.elapsed(), source.to_string());
-    let mut report = Vec::new();
-    if args.node.json {
-        let mut json = tally.json(&source, elapsed);
-        (json["users"], json["settings"]) = (users.into(), settings.into());
-        writeln!(report, "{json}")?;
-    } else {
-        tally.write(&source, elapsed, &mut report)?;
-        if args.users || args.settings {
-            writeln!(report, "restored users: {users}, settings: {settings}")?;
+    (report.users, report.settings) =
+        Side::Target.of(config::restore(&target, users, &settings, &mut tally))?;
+    report.tally = Some(tally);
+    Ok(report)
+}
+
+/// Copies the keys one by one.
+fn copy(source: &Source, target: &Target, args: &ImportArgs) -> Result<Tally> {
+    let stop = AtomicBool::new(false);
+    let (work, waiting) = mpsc::sync_channel(WORKERS);
+    let waiting = Arc::new(Mutex::new(waiting));
+    let (news, heard) = mpsc::channel();
+    let (tally, failure) = thread::scope(|scope| {
+        let stop = &stop;
+        run(scope, &news, move |news| {
+            Side::Source.of(source.read(&work, news, stop))
+        });
+        for _ in 0..WORKERS {
+            let waiting = Arc::clone(&waiting);
+            run(scope, &news, move |news| {
+                let worker = Worker::connect(target, source.servers(), args.replace, stop);
+                Side::Target.of(worker.and_then(|worker| worker.run(&waiting, news)))
+            });
         }
+        // When the last worker has gone, nobody waits for work and the reader ends as well.
+        drop((news, waiting));
+        count(&heard, source, stop)
+    });
+    if failure.is_some() && tally.arrived() > 0 {
+        eprintln!("imported {}, then {AFTERWARDS}", tally.told());
     }
-    // The exit code describes the import, whether the report is read or not.
-    if let Err(error) = out.write_all(&report)
-        && error.kind() != io::ErrorKind::BrokenPipe
-    {
-        return Err(error.into());
-    }
-    Ok(match tally.is_whole() {
-        true => Ended::Well,
-        false => Ended::NotOk,
-    })
+    failure.map_or(Ok(tally), Err)
 }
 
 /// Starts a thread, which tells if it fails.

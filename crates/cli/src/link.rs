@@ -145,6 +145,17 @@ impl<'s> Link<'s> {
         }
     }
 
+    /// Sends requests that must not be repeated. False unless all succeeded.
+    pub(crate) fn send_once(&mut self, requests: &[u8], count: usize) -> bool {
+        let replies = self
+            .connected()
+            .and_then(|connection| connection.exchange(requests, count));
+        if replies.is_err() {
+            self.connection = None;
+        }
+        replies.is_ok_and(|replies| !replies.iter().any(|reply| matches!(reply, Value::Error(_))))
+    }
+
     /// Asks for one thing.
     ///
     /// # Errors

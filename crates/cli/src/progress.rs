@@ -1,90 +1,144 @@
-//! How far an import is, on standard error: on a terminal a line that is written anew, else a line now and then.
+//! Progress on standard error. `indicatif` draws it on a terminal; elsewhere a plain line is printed now and then.
 
-use std::io::{self, IsTerminal, Write};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
+
+use indicatif::{MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::bench::thousands;
 use crate::tally::{Tally, per_second, size};
 
-const ON_TERMINAL: Duration = Duration::from_millis(200);
-const ELSEWHERE: Duration = Duration::from_secs(5);
-const BAR_LETTERS: u64 = 20;
+/// The time between plain lines of a long operation.
+pub(crate) const PLAIN_INTERVAL: Duration = Duration::from_secs(5);
+const REDRAW: Duration = Duration::from_millis(200);
 
-/// See the module.
+static DISPLAY: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
+
+/// Prints a line that stays, above whatever is being drawn.
+pub(crate) fn note(text: &str) {
+    use std::io::Write;
+    // A closed standard error must not end a long import.
+    DISPLAY.suspend(|| writeln!(std::io::stderr(), "{text}").ok());
+}
+
+fn bar(length: Option<u64>, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
+    let bar = length.map_or_else(ProgressBar::no_length, ProgressBar::new);
+    DISPLAY.add(
+        bar.with_style(style.progress_chars("#."))
+            .with_finish(ProgressFinish::AndClear),
+    )
+}
+
+/// A line of text that replaces itself. Dropping it removes the line.
+pub(crate) struct Status {
+    bar: Option<ProgressBar>,
+    /// Without a terminal: the least time between lines, and when the next one is due.
+    interval: Duration,
+    due: Option<Instant>,
+    last: String,
+}
+
+impl Status {
+    /// Without a terminal, prints a line at most once per `interval`; with zero, each new text; with the maximum, none.
+    pub(crate) fn every(interval: Duration) -> Status {
+        Status {
+            bar: None,
+            interval,
+            due: Instant::now().checked_add(interval),
+            last: String::new(),
+        }
+    }
+
+    pub(crate) fn show(&mut self, text: &str) {
+        let is_repeated = self.interval.is_zero() && self.last == text;
+        if !DISPLAY.is_hidden() {
+            let bar = self.bar.get_or_insert_with(|| bar(None, "{wide_msg}"));
+            bar.set_message(text.to_owned());
+        } else if self.due.is_some_and(|due| due <= Instant::now()) && !is_repeated {
+            self.due = Instant::now().checked_add(self.interval);
+            note(text);
+        }
+        text.clone_into(&mut self.last);
+    }
+
+    /// Whether anything was shown.
+    pub(crate) fn has_started(&self) -> bool {
+        !self.last.is_empty()
+    }
+
+    /// Removes the line until the next [`Status::show`].
+    pub(crate) fn clear(&mut self) {
+        self.bar = None;
+    }
+}
+
+/// The share of a source that was transferred, with rates.
 pub(crate) struct Progress {
-    is_terminal: bool,
-    start: Instant,
-    next: Instant,
-    /// How much there is to read, and how much was.
-    size: u64,
-    read: u64,
+    bar: ProgressBar,
+    due: Instant,
 }
 
 impl Progress {
     pub(crate) fn new(size: u64) -> Progress {
-        let (start, is_terminal) = (Instant::now(), io::stderr().is_terminal());
-        let first = if is_terminal {
-            Duration::ZERO
+        let bar = bar(
+            Some(size.max(1)),
+            "{percent:>3} % [{bar:20}] {msg}, {eta} left",
+        );
+        let first = if DISPLAY.is_hidden() {
+            PLAIN_INTERVAL
         } else {
-            ELSEWHERE
+            Duration::ZERO
         };
         Progress {
-            is_terminal,
-            start,
-            next: start + first,
-            size,
-            read: 0,
+            bar,
+            due: Instant::now() + first,
         }
     }
 
-    /// The source was read so far.
+    /// So much of the source was read.
     pub(crate) fn read(&mut self, read: u64) {
-        self.read = read;
+        self.bar.set_position(read);
     }
 
-    /// Shows it if it is time to.
+    /// Updates the counts if that is due.
     pub(crate) fn show(&mut self, tally: &Tally) {
         let now = Instant::now();
-        if now < self.next {
+        if now < self.due {
             return;
         }
-        let line = line(self.read, self.size, tally, now - self.start);
-        // Without anybody to read it, there is nothing to tell.
-        if self.is_terminal {
-            self.next = now + ON_TERMINAL;
-            write!(io::stderr(), "\r{line}\x1b[K").ok();
+        let counts = counts(tally, self.bar.elapsed());
+        if DISPLAY.is_hidden() {
+            self.due = now + PLAIN_INTERVAL;
+            // A server may have gained keys meanwhile.
+            let percent = (self.bar.position() * 100 / self.bar.length().unwrap_or(1)).min(100);
+            note(&format!(
+                "{percent:3} % {counts}, {} s left",
+                self.bar.eta().as_secs()
+            ));
         } else {
-            self.next = now + ELSEWHERE;
-            writeln!(io::stderr(), "{line}").ok();
+            self.due = now + REDRAW;
+            self.bar.set_message(counts);
         }
     }
 
-    /// Takes the line away.
+    /// Removes the line.
     pub(crate) fn clear(&self) {
-        if self.is_terminal {
-            write!(io::stderr(), "\r\x1b[K").ok();
-        }
+        self.bar.finish_and_clear();
     }
 }
 
-fn line(read: u64, size_of_source: u64, tally: &Tally, elapsed: Duration) -> String {
-    // A server may have got more keys meanwhile.
-    let share = (read as f64 / size_of_source.max(1) as f64).min(1.0);
-    let filled = (share * BAR_LETTERS as f64) as usize;
-    let mut line = format!(
-        "{:3.0} % [{}{}] {} keys, {}/s, {}/s",
-        (share * 100.0).floor(),
-        "#".repeat(filled),
-        ".".repeat(BAR_LETTERS as usize - filled),
+fn counts(tally: &Tally, elapsed: Duration) -> String {
+    let keys = format!(
+        "{} keys, {}/s, {}/s",
         thousands(tally.arrived()),
         thousands(per_second(tally.arrived(), elapsed)),
         size(per_second(tally.bytes, elapsed)),
     );
-    if share > 0.01 && share < 1.0 {
-        let left = (elapsed.as_secs_f64() * (1.0 - share) / share) as u64;
-        line.push_str(&format!(", {}:{:02} left", left / 60, left % 60));
+    match tally.commands {
+        0 => keys,
+        commands => format!("{keys}, {} commands", thousands(commands)),
     }
-    line
 }
 
 #[cfg(test)]
@@ -92,16 +146,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_tells_share_rates_and_what_is_left() {
+    fn counts_come_with_rates() {
         let mut tally = Tally::default();
         (0..5000).for_each(|_| tally.add_key(2048));
         assert_eq!(
-            line(25, 100, &tally, Duration::from_secs(50)),
-            " 25 % [#####...............] 5,000 keys, 100/s, 200.0 KiB/s, 2:30 left"
-        );
-        assert_eq!(
-            line(200, 100, &tally, Duration::from_secs(50)),
-            "100 % [####################] 5,000 keys, 100/s, 200.0 KiB/s"
+            counts(&tally, Duration::from_secs(50)),
+            "5,000 keys, 100/s, 200.0 KiB/s"
         );
     }
 }

@@ -1,11 +1,12 @@
 //! A client's connection, with or without TLS. It blocks if its socket does.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::TcpStream;
+
+use socket2::Socket;
 
 /// See the module. After a write fails with `WouldBlock`, the next one must offer the same bytes.
 pub(crate) struct Stream {
-    socket: TcpStream,
+    socket: Socket,
     tls: Option<Box<Encrypted>>,
 }
 
@@ -17,12 +18,12 @@ struct Encrypted {
 }
 
 impl Stream {
-    pub(crate) fn plaintext(socket: TcpStream) -> Stream {
+    pub(crate) fn plaintext(socket: Socket) -> Stream {
         Stream { socket, tls: None }
     }
 
     /// Completes the handshake on a blocking socket.
-    pub(crate) fn encrypted(mut socket: TcpStream, session: tls::Session) -> io::Result<Stream> {
+    pub(crate) fn encrypted(mut socket: Socket, session: tls::Session) -> io::Result<Stream> {
         let mut tls = Box::new(Encrypted {
             session,
             plaintext: Vec::new(),
@@ -45,7 +46,7 @@ impl Stream {
     }
 
     /// For options and polling.
-    pub(crate) fn socket(&self) -> &TcpStream {
+    pub(crate) fn socket(&self) -> &Socket {
         &self.socket
     }
 
@@ -57,7 +58,7 @@ impl Stream {
 
 impl Encrypted {
     /// Reads once; false at the end of the stream.
-    fn receive(&mut self, socket: &mut TcpStream, scratch: &mut [u8]) -> io::Result<bool> {
+    fn receive(&mut self, socket: &mut Socket, scratch: &mut [u8]) -> io::Result<bool> {
         if self.session.is_closed() {
             return Ok(false);
         }

@@ -28,14 +28,29 @@ impl Several {
         }
     }
 
-    fn join(&mut self, other: Several) {
+    /// So many, of unknown names.
+    pub(crate) fn counted(count: u64) -> Several {
+        Several {
+            count,
+            examples: Vec::new(),
+        }
+    }
+
+    pub(crate) fn json(&self, reason: &str) -> serde_json::Value {
+        json!({ "reason": reason, "count": self.count, "examples": self.examples })
+    }
+
+    pub(crate) fn join(&mut self, other: Several) {
         self.count += other.count;
         self.examples.extend(other.examples);
         self.examples.truncate(EXAMPLES);
     }
 
     /// Such as `1,200 (a, b, c and others)`.
-    fn told(&self) -> String {
+    pub(crate) fn told(&self) -> String {
+        if self.examples.is_empty() {
+            return thousands(self.count);
+        }
         let others = match self.count > self.examples.len() as u64 {
             true => " and others",
             false => "",
@@ -46,7 +61,7 @@ impl Several {
 }
 
 /// A name for people: on one line and not too long.
-fn shown(name: &[u8]) -> String {
+pub(crate) fn shown(name: &[u8]) -> String {
     let text = String::from_utf8_lossy(name);
     let mut letters = text.chars().flat_map(char::escape_debug);
     let mut shown: String = letters.by_ref().take(EXAMPLE_LETTERS).collect();
@@ -64,6 +79,8 @@ pub(crate) struct Tally {
     pub(crate) bytes: u64,
     /// Libraries of functions that were loaded.
     pub(crate) libraries: u64,
+    /// Commands of an AOF or a replication stream that were sent to the target.
+    pub(crate) commands: u64,
     /// What was there already.
     pub(crate) present: Several,
     /// What was not taken, by the reason.
@@ -78,6 +95,22 @@ impl Tally {
 
     pub(crate) fn refuse(&mut self, reason: &str, name: &[u8]) {
         self.refused.entry(reason.to_owned()).or_default().add(name);
+    }
+
+    /// As [`Tally::refuse`], for `count` items of which `name` is one.
+    pub(crate) fn refuse_many(&mut self, reason: &str, count: u64, name: &[u8]) {
+        let several = Several {
+            count,
+            examples: vec![shown(name)],
+        };
+        self.refused
+            .entry(reason.to_owned())
+            .or_default()
+            .join(several);
+    }
+
+    pub(crate) fn into_refused(self) -> impl Iterator<Item = Several> {
+        self.refused.into_values()
     }
 
     pub(crate) fn join(&mut self, other: Tally) {
@@ -115,6 +148,9 @@ impl Tally {
             thousands(per_second(self.keys, elapsed)),
             size(per_second(self.bytes, elapsed)),
         )?;
+        if self.commands > 0 {
+            writeln!(out, "commands replayed: {}", thousands(self.commands))?;
+        }
         if self.present.count > 0 {
             writeln!(
                 out,
@@ -160,11 +196,7 @@ impl Tally {
             "libraries": self.libraries,
             "seconds": elapsed.as_secs_f64(),
             "present": { "count": self.present.count, "examples": self.present.examples },
-            "not_taken": refused.map(|(reason, several)| json!({
-                "reason": reason,
-                "count": several.count,
-                "examples": several.examples,
-            })).collect::<Vec<_>>(),
+            "not_taken": refused.map(|(reason, several)| several.json(reason)).collect::<Vec<_>>(),
         })
     }
 }

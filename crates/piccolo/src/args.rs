@@ -43,7 +43,7 @@ pub(crate) enum Command {
     Node(NodeArgs),
     /// Move a shard's replica, or transfer its leadership
     Shard(ShardArgs),
-    /// Import keys from a Redis server or an RDB file
+    /// Import or follow a Redis or Valkey server, or import its RDB or AOF files
     Import(ImportArgs),
     /// Export the cluster to an RDB file, for backup or migration to Redis
     Export(ExportArgs),
@@ -121,6 +121,7 @@ Environment:
   PICCOLO_<SECTION>_<KEY>
                     a configuration key, such as PICCOLO_REDIS_BIND_PORT=7000; overrides the file
   PICCOLO_PASSWORD  password for `status`, `verify`, `node`, `shard`, `import` and `export`
+  REDISCLI_AUTH     password for the source of `import`, if its URL has none
   RUST_LOG          log filter that overrides log.level, such as RUST_LOG=info,peer=debug
   NO_COLOR          if set, disables colours in the log
 
@@ -129,7 +130,7 @@ Exit codes:
   1          failure; see the log
   2          invalid command line or configuration; see standard error
   3          `status`: the cluster state is not `ok`; `verify`: not all replicas were found equal;
-             `import`: some data was not imported; `export`: the file is not a snapshot;
+             `import`: some data was not imported, or differs; `export`: the file is not a snapshot;
              `health`: the node is not ready
   130, 143   immediate exit on a second SIGINT or SIGTERM";
 

@@ -23,6 +23,8 @@ pub struct ClientOptions<'a> {
     pub name: Option<&'a str>,
     /// Accepts any certificate.
     pub is_insecure: bool,
+    /// Accepts a certificate of a trusted CA for any name.
+    pub ignores_name: bool,
 }
 
 /// Makes the sessions of a client.
@@ -46,10 +48,10 @@ impl Client {
             .with_safe_default_protocol_versions()
             .expect(crate::VERSIONS)
             .dangerous()
-            .with_custom_certificate_verifier(Verifier::of_servers(
-                authorities,
-                options.is_insecure,
-            ));
+            .with_custom_certificate_verifier(match options.ignores_name && !options.is_insecure {
+                true => Verifier::of_peers(authorities),
+                false => Verifier::of_servers(authorities, options.is_insecure),
+            });
         let config = match options.identity {
             Some((cert, key)) => {
                 let (pair, _) =

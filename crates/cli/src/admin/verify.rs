@@ -7,15 +7,16 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::status::list;
-use super::wish::{FAILURES, INTERVAL, Progress, may_pass};
+use super::wish::{FAILURES, INTERVAL, may_pass};
 use super::{Asker, Ended, NodeToAsk};
+use crate::progress::Status;
 
 /// Prints the result for each shard. [`Ended::NotOk`] unless every replica was checked and all are equal.
 ///
 /// # Errors
 /// The node cannot be reached or refuses, or a shard has no leader.
 pub fn verify(node: &NodeToAsk) -> Result<Ended> {
-    let mut progress = Progress::new();
+    let mut progress = Status::every(std::time::Duration::ZERO);
     let answer = poll(&Asker::new(node)?, &mut progress);
     progress.clear();
     let answer = answer?;
@@ -28,7 +29,7 @@ pub fn verify(node: &NodeToAsk) -> Result<Ended> {
     Ok(Ended::Well)
 }
 
-fn poll(asker: &Asker, progress: &mut Progress) -> Result<Value> {
+fn poll(asker: &Asker, progress: &mut Status) -> Result<Value> {
     let mut after: Vec<String> = Vec::new();
     let mut failures = 0;
     loop {

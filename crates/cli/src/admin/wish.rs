@@ -1,6 +1,6 @@
 //! Repeating a wish until the cluster says that it is done.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::Write;
 use std::thread;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::{Asker, Ended, NodeToAsk, interrupt, is_silence};
+use crate::progress::Status;
 
 /// Between two times that a wish is told.
 pub(super) const INTERVAL: Duration = Duration::from_millis(500);
@@ -116,7 +117,7 @@ pub(super) fn repeat(node: &NodeToAsk, words: &[&str], out: &mut dyn Write) -> R
     let mut asker = Asker::new(node)?;
     // Another node may come to the name of one that is to leave, and is not meant.
     let mut id: Option<String> = None;
-    let mut progress = Progress::new();
+    let mut progress = Status::every(Duration::ZERO);
     let mut failures = 0;
     let mut answered = false;
     loop {
@@ -161,7 +162,7 @@ pub(super) fn repeat(node: &NodeToAsk, words: &[&str], out: &mut dyn Write) -> R
                 return Err(error);
             }
         };
-        if !progress.started {
+        if !progress.has_started() {
             interrupt::say(afterwards(words).to_owned())?;
         }
         progress.show(&answer);
@@ -175,40 +176,4 @@ pub(super) fn may_pass(error: &anyhow::Error, answered: bool) -> bool {
     let text = error.to_string();
     let word = |word: &str| text.contains(&format!(": {word} "));
     word("TRYAGAIN") || answered && (is_silence(error) || word("CLUSTERDOWN") || word("UNCERTAIN"))
-}
-
-/// How far it is: on a terminal a line that is written anew, else a line for each news.
-pub(super) struct Progress {
-    started: bool,
-    terminal: bool,
-    last: String,
-}
-
-impl Progress {
-    pub(super) fn new() -> Progress {
-        Progress {
-            started: false,
-            terminal: io::stderr().is_terminal(),
-            last: String::new(),
-        }
-    }
-
-    pub(super) fn show(&mut self, text: &str) {
-        self.started = true;
-        if self.last == text {
-            return;
-        }
-        self.last = text.to_owned();
-        if self.terminal {
-            eprint!("\r\x1b[K{text}");
-        } else {
-            eprintln!("{text}");
-        }
-    }
-
-    pub(super) fn clear(&mut self) {
-        if self.started && self.terminal {
-            eprint!("\r\x1b[K");
-        }
-    }
 }

@@ -1,82 +1,67 @@
-//! Detects RDB files that are only the beginning of an append-only file (AOF).
+//! Replays an append-only file.
 //!
-//! Such a source is refused before anything is imported: its outdated values would make a second, correct import skip
-//! their keys.
+//! The import is named after the content. An interrupted replay starts over, after removing what it wrote, and a
+//! complete one is not repeated, so no command ever takes effect twice.
 
-use std::fs;
 use std::io::Read;
-use std::path::Path;
+use std::sync::atomic::AtomicBool;
 
-use anyhow::{Context, Result, bail};
+use anyhow::Result;
 
-/// `redis-cli --rdb -` cannot remove the end marker of the transfer: so many hexadecimal digits.
-const MARKER_BYTES: usize = 40;
-const MANIFEST_BYTES_MAX: u64 = 1 << 20;
-const REMEDY: &str =
-    "import does not replay AOF commands. Start a Redis on the AOF and import from its URL";
+use super::batches::Batches;
+use super::files::{self, Files};
+use super::position::Position;
+use super::replay::Replay;
+use super::writes::Decoder;
+use super::{ImportArgs, Side};
+use crate::control::Target;
+use crate::progress::Progress;
+use crate::tally::Tally;
 
-/// Checks what follows the RDB data, which ends at `offset`.
-///
-/// # Errors
-/// Anything follows but a transfer's end marker.
-pub(super) fn check_end(rest: impl Read, offset: u64) -> Result<()> {
-    let mut bytes = Vec::new();
-    rest.take(MARKER_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-    match bytes.first() {
-        None => Ok(()),
-        Some(_) if bytes.len() == MARKER_BYTES && bytes.iter().all(u8::is_ascii_hexdigit) => Ok(()),
-        Some(b'*' | b'#') => {
-            bail!("it is an AOF with commands after its RDB preamble, from byte {offset}: {REMEDY}")
-        }
-        Some(_) => bail!(
-            "unexpected bytes follow the end of the RDB data at byte {offset}: import files one by one, or truncate this \
-             one there if the rest is padding"
-        ),
+pub(super) fn replay(files: &Files, target: &Target, args: &ImportArgs) -> Result<Tally> {
+    let stop = AtomicBool::new(false);
+    let name = format!("aof:{:08x}:{}", files.checksum.sum(), files.bytes());
+    let batches = Batches::open(target, name, &stop)?;
+    let shards = batches.shards.iter();
+    let shards: Vec<_> = shards
+        .map(|shard| (shard.sequence, shard.position.clone()))
+        .collect();
+    let mut replay = Replay::new(batches, None, files.databases, args);
+    (replay.position, _) = Position::resume(&shards);
+    if replay.position.is_complete && !args.replace && !args.flush {
+        eprintln!("this AOF was already imported: --replace imports it again");
+    } else {
+        let merges = replay.must_merge(replay.batches.foreign(), true)?;
+        replay.batches.claim()?;
+        replay.restart(merges);
+        let mut progress = Progress::new(files.bytes());
+        replay_parts(files, &mut replay, &mut progress)?;
+        progress.clear();
+        replay.position.is_complete = true;
+        replay.commit(true)?;
     }
+    replay.batches.report(&mut replay.tally);
+    Ok(replay.tally)
 }
 
-/// Whether a manifest in the same directory lists the file, and no other file with content.
-///
-/// # Errors
-/// A manifest lists it together with a file that is missing or has content.
-pub(super) fn is_whole_aof(path: &Path) -> Result<bool> {
-    let Ok(path) = fs::canonicalize(path) else {
-        return Ok(false);
-    };
-    let siblings = path.parent().and_then(|parent| fs::read_dir(parent).ok());
-    let siblings = siblings
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path());
-    let mut is_listed = false;
-    for manifest in siblings
-        .filter(|path| path.extension().is_some_and(|end| end == "manifest") && path.is_file())
-    {
-        let mut text = String::new();
-        let read = fs::File::open(&manifest)
-            .and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
-        // Lines are `file NAME seq NUMBER type b|i|h`: base, incremental, or history.
-        let files = text.lines().filter_map(|line| {
-            let (name, rest) = line.strip_prefix("file ")?.split_once(" seq ")?;
-            Some((
-                path.with_file_name(name.trim_matches('"')),
-                rest.contains("type h"),
-            ))
-        });
-        if read.is_err() || !files.clone().any(|(file, _)| file == path) {
-            continue;
+fn replay_parts(files: &Files, replay: &mut Replay<'_>, progress: &mut Progress) -> Result<()> {
+    let mut before = 0;
+    for part in &files.parts {
+        let mut input = Side::Source.of(part.read())?;
+        if part.rdb_bytes > 0 {
+            replay.load(input.by_ref(), progress, before)?;
         }
-        is_listed = true;
-        for (file, _) in files.filter(|(file, is_history)| *file != path && !is_history) {
-            let later = format!(
-                "it is the base of a multi-part AOF whose later writes are in {}",
-                file.display()
-            );
-            if fs::metadata(&file).with_context(|| later.clone())?.len() > 0 {
-                bail!("{later}: {REMEDY}");
+        let mut decoder = Decoder::new(part.rdb_bytes, 0);
+        while let Some(unit) = Side::Source.of(files::next_unit(&mut input, &mut decoder))? {
+            unit.iter()
+                .try_for_each(|write| replay.write(write, None))?;
+            if replay.batches.is_full() {
+                replay.commit(false)?;
+                progress.read(before + decoder.position().0);
+                progress.show(&replay.tally);
             }
         }
+        before += part.bytes;
     }
-    Ok(is_listed)
+    replay.commit(false)
 }

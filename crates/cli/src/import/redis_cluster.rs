@@ -1,6 +1,7 @@
 //! The masters of a Redis Cluster and their slots, from `CLUSTER NODES`.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use base::Slot;
 use resp::Value;
 
 use crate::control::{Control, Target};
@@ -14,6 +15,132 @@ struct Master {
     address: Option<String>,
     /// As listed: `7`, `0-5460`, or `[7->-ID]` during a migration.
     slots: Vec<String>,
+}
+
+/// A server that has keys of the source: the source itself, or a master of its Redis Cluster.
+#[derive(Clone)]
+pub(super) struct Primary {
+    pub(super) target: Target,
+    /// Identifies its slots, and so outlasts a failover; empty without a cluster.
+    pub(super) name: String,
+    /// In a cluster, a bit for each slot.
+    pub(super) slots: Option<Vec<u8>>,
+    /// In a cluster, itself and its replicas.
+    pub(super) nodes: Vec<Target>,
+}
+
+impl Primary {
+    pub(super) fn owns(&self, key: &[u8]) -> bool {
+        let slot = Slot::of_key(key).index();
+        self.slots
+            .as_ref()
+            .is_none_or(|slots| slots[slot / 8] >> (slot % 8) & 1 == 1)
+    }
+}
+
+/// Leaves out the entries for migrations.
+fn bitmap(ranges: &[String]) -> Vec<u8> {
+    let mut bitmap = vec![0; SLOTS as usize / 8];
+    for range in ranges {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        if let (Ok(first), Ok(last @ ..Slot::COUNT)) = (first.parse::<usize>(), last.parse()) {
+            (first..=last).for_each(|slot| bitmap[slot / 8] |= 1 << (slot % 8));
+        }
+    }
+    bitmap
+}
+
+pub(super) fn is_cluster(control: &mut Control) -> Result<bool> {
+    Ok(control
+        .info("cluster")?
+        .get("cluster_enabled")
+        .is_some_and(|is| is == "1"))
+}
+
+/// The primaries that together have all keys of the source at `seed`.
+///
+/// # Errors
+/// One of them cannot be reached, or those of [`check_slots`].
+pub(super) fn primaries(seed: &Target) -> Result<Vec<Primary>> {
+    let mut control = Control::connect(seed)?;
+    if !is_cluster(&mut control)? {
+        return Ok(vec![Primary {
+            target: seed.clone(),
+            name: String::new(),
+            slots: None,
+            nodes: Vec::new(),
+        }]);
+    }
+    let (mut primaries, mut ranges) = (Vec::new(), Vec::new());
+    for target in masters(seed, &mut control)? {
+        let nodes = Control::connect(&target)
+            .and_then(|mut control| nodes(&mut control))
+            .with_context(|| {
+                format!(
+                    "cannot read {target}, a master of the source cluster, so nothing was imported"
+                )
+            })?;
+        let own = parse(&nodes)
+            .into_iter()
+            .find(|master| master.address.is_none());
+        let own = own.map(|master| master.slots).unwrap_or_default();
+        let slots = bitmap(&own);
+        let mut checksum = flate2::Crc::new();
+        checksum.update(&slots);
+        let lines = || {
+            nodes
+                .lines()
+                .map(|line| line.split(' ').collect::<Vec<_>>())
+                .filter(|words| words.len() > 3)
+        };
+        let id = lines()
+            .find(|words| words[2].contains("myself"))
+            .map(|words| words[0]);
+        let replicas = lines().filter(|words| Some(words[3]) == id);
+        let replicas =
+            replicas.filter_map(|words| seed.at(words[1].split(['@', ',']).next()?).ok());
+        primaries.push(Primary {
+            name: format!(
+                "{}:{:08x}",
+                own.first().map_or("", String::as_str),
+                checksum.sum()
+            ),
+            slots: Some(slots),
+            nodes: replicas.chain([target.clone()]).collect(),
+            target,
+        });
+        ranges.extend(own);
+    }
+    check_slots(ranges.iter())?;
+    eprintln!(
+        "{seed} is a node of a Redis Cluster: reading all {} masters",
+        primaries.len()
+    );
+    Ok(primaries)
+}
+
+/// The master that has the slots of `primary` now, if `seed` knows another one.
+pub(super) fn owner(seed: &Target, primary: &Primary) -> Result<Option<Target>> {
+    let mut masters = ask(&mut Control::connect(seed)?)?.into_iter();
+    let owner = masters.find(|master| Some(bitmap(&master.slots)) == primary.slots);
+    let owner = owner.map(|master| {
+        master
+            .address
+            .map_or_else(|| Ok(seed.clone()), |address| seed.at(&address))
+    });
+    Ok(owner
+        .transpose()?
+        .filter(|owner| owner.to_string() != primary.target.to_string()))
+}
+
+/// Whether no master has exactly the slots of `primary` any more.
+pub(super) fn has_moved(control: &mut Control, primary: &Primary) -> Result<bool> {
+    let Some(slots) = &primary.slots else {
+        return Ok(false);
+    };
+    Ok(ask(control)?
+        .iter()
+        .all(|master| bitmap(&master.slots) != *slots))
 }
 
 fn parse(nodes: &str) -> Vec<Master> {
@@ -31,14 +158,18 @@ fn parse(nodes: &str) -> Vec<Master> {
 }
 
 fn ask(control: &mut Control) -> Result<Vec<Master>> {
+    Ok(parse(&nodes(control)?))
+}
+
+fn nodes(control: &mut Control) -> Result<String> {
     match control.call(&[b"CLUSTER", b"NODES"])? {
-        Value::Bulk(text) => Ok(parse(&String::from_utf8_lossy(&text))),
+        Value::Bulk(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
         _ => bail!("the reply to CLUSTER NODES is not a string"),
     }
 }
 
 /// All masters that `seed` knows, with its credentials.
-pub(super) fn masters(seed: &Target, control: &mut Control) -> Result<Vec<Target>> {
+fn masters(seed: &Target, control: &mut Control) -> Result<Vec<Target>> {
     let masters = ask(control)?.into_iter();
     masters
         .map(|master| {
@@ -61,7 +192,7 @@ pub(super) fn own_slots(control: &mut Control) -> Result<Vec<String>> {
 ///
 /// # Errors
 /// A slot is migrating or has no master, so its keys could be missed.
-pub(super) fn check_slots<'s>(ranges: impl Iterator<Item = &'s String>) -> Result<()> {
+fn check_slots<'s>(ranges: impl Iterator<Item = &'s String>) -> Result<()> {
     let mut covered = 0;
     for range in ranges {
         let (first, last) = range.split_once('-').unwrap_or((range, range));

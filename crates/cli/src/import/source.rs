@@ -2,31 +2,28 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs;
-use std::io::{BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, SyncSender};
 
 use anyhow::{Context, Result, bail};
-use rdb::{File, Part, auxiliary};
+use rdb::{File, Part};
 use resp::Value;
 
-use super::config::Fields;
-use super::{News, aof, redis_cluster};
-use crate::connection_args::SourceTlsArgs;
-use crate::control::{Control, Endpoint, Target, fields};
+use super::files::Files;
+use super::redis_cluster::{self, is_cluster};
+use super::{ImportArgs, News};
+use crate::control::{Control, Target, fields};
 use crate::link::Link;
 use crate::tally::Tally;
-use crate::url::Url;
+use crate::url::{Scheme, Url};
 
 /// A piece of work has at most so many keys, and values of about so many bytes.
 const PIECE_KEYS: usize = 500;
 const PIECE_BYTES: usize = 1 << 20;
-const FILE_BUFFER_BYTES: usize = 1 << 20;
-/// To read more takes so long that one wonders.
-const LARGE_BYTES: u64 = 1 << 30;
-const PICCOLO_DATABASES: u64 = 16;
+pub(super) const DATABASES: u64 = 16;
+pub(super) const NO_DATABASE: &str = "keys of databases that the target does not have";
 
 /// A piece of what is to be done.
 pub(crate) enum Work {
@@ -52,13 +49,7 @@ pub(crate) struct Entry {
 
 /// See the module.
 pub(crate) enum Source {
-    File {
-        path: PathBuf,
-        bytes: u64,
-        fields: Fields,
-        /// It is the base of a multi-part AOF whose other parts are unknown.
-        lacks_manifest: bool,
-    },
+    File(Files),
     Server {
         target: Target,
         /// The server itself, or all masters of its Redis Cluster.
@@ -113,122 +104,65 @@ impl Server {
     }
 }
 
-fn is_cluster(control: &mut Control) -> Result<bool> {
-    Ok(control
-        .info("cluster")?
-        .get("cluster_enabled")
-        .is_some_and(|is| is == "1"))
-}
-
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Source::File { path, .. } => path.display().fmt(f),
+            Source::File(files) => files.name.fmt(f),
             Source::Server { target, .. } => target.fmt(f),
         }
     }
 }
 
+/// The server that the source argument names and its only database to read; `None` for a file.
+///
+/// # Errors
+/// It is an invalid URL.
+pub(super) fn server(args: &ImportArgs) -> Result<Option<(Target, Option<u64>)>> {
+    let text = &args.source;
+    let url = match (text.split_once("://"), Path::new(text).metadata()) {
+        (Some((scheme, _)), _) if Scheme::named(scheme).is_none() => {
+            bail!(
+                "unsupported source scheme {scheme}://: give a file, HOST:PORT, redis://, rediss:// or unix://"
+            )
+        }
+        (Some(_), _) => Url::parse(text)
+            .map_err(anyhow::Error::msg)
+            .context("invalid source URL")?,
+        (None, Ok(metadata)) if metadata.file_type().is_socket() => Url {
+            scheme: Some(Scheme::Unix),
+            address: text.clone(),
+            ..Url::default()
+        },
+        (None, Ok(_)) => return Ok(None),
+        (None, Err(_)) if text.contains('@') && text.contains(':') && !text.contains('/') => {
+            bail!(
+                "the source is not a file, and credentials need a URL: redis://USER:PASSWORD@HOST:PORT"
+            )
+        }
+        (None, Err(_)) => match Url::parse(text) {
+            Ok(url) if url.scheme.is_none() => url,
+            _ => return Ok(None),
+        },
+    };
+    let db = url.db;
+    let target = Target::new(vec![args.source_tls.endpoint(url)?]);
+    Ok(Some((
+        if args.rescue { target.alone() } else { target },
+        db,
+    )))
+}
+
 impl Source {
-    /// Looks what a path or a URL leads to. `rescues` says that a server is to be read though its cluster is lost.
+    /// A running server, or the whole Redis Cluster that it belongs to.
     ///
     /// # Errors
-    /// There is nothing that can be imported.
-    pub(crate) fn open(text: &str, tls: &SourceTlsArgs, rescues: bool) -> Result<Source> {
-        if text.starts_with("redis://") || text.starts_with("rediss://") {
-            let url = Url::parse(text).map_err(anyhow::Error::msg);
-            return Source::of_server(tls.endpoint(url.context("invalid source URL")?)?, rescues);
-        }
-        if rescues {
-            bail!("--rescue needs a running node as its source: give redis://HOST:PORT");
-        }
-        if let Some((scheme, _)) = text.split_once("://") {
-            bail!(
-                "unsupported source scheme {scheme}://: give an RDB file, redis://HOST:PORT or rediss://HOST:PORT"
-            );
-        }
-        let path = Path::new(text);
-        let cannot = || format!("cannot read {}", path.display());
-        let file = fs::File::open(path).with_context(cannot)?;
-        let metadata = file.metadata().with_context(cannot)?;
-        if !metadata.is_file() {
-            bail!(
-                "{} is not a regular file, and import reads its source twice: save it to a file first",
-                path.display()
-            );
-        }
-        let bytes = metadata.len();
-        if bytes > LARGE_BYTES {
-            eprintln!("validating {}", path.display());
-        }
-        // Its checksum stands at the end, and what was imported by then would stay.
-        let mut input = BufReader::with_capacity(FILE_BUFFER_BYTES, file);
-        let mut file = File::open(&mut input).with_context(cannot)?;
-        file.skip_values();
-        let damaged = || {
-            format!(
-                "{} cannot be read to the end, so nothing was imported",
-                path.display()
-            )
-        };
-        let (mut fields, mut is_base) = (Fields::default(), false);
-        let mut note = |name: &[u8], value: Vec<u8>| match name {
-            auxiliary::AOF_BASE => is_base = value == b"1",
-            auxiliary::USERS => fields.users = Some(value),
-            auxiliary::SETTINGS => fields.settings = Some(value),
-            _ => {}
-        };
-        while file
-            .next_part_with(&mut note)
-            .with_context(damaged)?
-            .is_some()
-        {}
-        let end = file.offset();
-        aof::check_end(input, end).with_context(damaged)?;
-        let is_whole_aof = aof::is_whole_aof(path).with_context(damaged)?;
-        Ok(Source::File {
-            path: path.to_owned(),
-            bytes,
-            fields,
-            lacks_manifest: is_base && !is_whole_aof,
-        })
-    }
-
-    fn of_server(endpoint: Endpoint, rescues: bool) -> Result<Source> {
-        let db = endpoint.url.db;
-        let mut target = Target::new(vec![endpoint]);
-        if rescues {
-            target = target.alone();
-        }
-        let mut control = Control::connect(&target).with_context(|| {
-            format!(
-                "cannot read from the source {target}; put its credentials in the URL, \
-                 redis://USER:PASSWORD@HOST:PORT, with %40 for @ and %2F for /; its TLS options start with --source-"
-            )
-        })?;
-        let mut servers = Vec::new();
-        if is_cluster(&mut control)? {
-            for master in redis_cluster::masters(&target, &mut control)? {
-                let cannot = format!(
-                    "cannot read {master}, a master of the source cluster, so nothing was imported"
-                );
-                servers.push(Server::open(master, db).context(cannot)?);
-            }
-            redis_cluster::check_slots(
-                servers
-                    .iter()
-                    .flat_map(|server| server.state.slots.iter().flatten()),
-            )?;
-            eprintln!(
-                "{target} is a node of a Redis Cluster: reading all {} masters",
-                servers.len()
-            );
-        } else {
-            servers.push(Server::open(target.clone(), db)?);
-        }
+    /// Some of its keys cannot be read.
+    pub(super) fn of_server(target: Target, db: Option<u64>) -> Result<Source> {
+        let primaries = redis_cluster::primaries(&target)?.into_iter();
+        let servers = primaries.map(|primary| Server::open(primary.target, db));
         Ok(Source::Server {
+            servers: servers.collect::<Result<_>>()?,
             target,
-            servers,
             db,
             once: false,
         })
@@ -257,7 +191,7 @@ impl Source {
     pub(crate) fn servers(&self) -> &[Server] {
         match self {
             Source::Server { servers, .. } => servers,
-            Source::File { .. } => &[],
+            Source::File(_) => &[],
         }
     }
 
@@ -266,16 +200,18 @@ impl Source {
     /// # Errors
     /// A server cannot be asked.
     pub(crate) fn report_gaps(&self, tally: &mut Tally) -> Result<()> {
-        if let Source::File {
-            lacks_manifest: true,
-            path,
+        if let Source::File(Files {
+            gap: Some(gap),
+            name,
             ..
-        } = self
+        }) = self
         {
-            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
             tally.refuse(
-                "any later writes of a multi-part AOF, of which only the base file is here",
-                name,
+                gap,
+                Path::new(name)
+                    .file_name()
+                    .unwrap_or_default()
+                    .as_encoded_bytes(),
             );
         }
         for Server { target, state, .. } in self.servers() {
@@ -299,7 +235,7 @@ impl Source {
     /// How much there is to read: bytes of a file, keys of a server.
     pub(crate) fn size(&self) -> u64 {
         match self {
-            Source::File { bytes, .. } => *bytes,
+            Source::File(files) => files.bytes(),
             Source::Server { servers, .. } => servers.iter().map(|server| server.keys).sum(),
         }
     }
@@ -316,12 +252,14 @@ impl Source {
     ) -> Result<()> {
         let pieces = Pieces { work, news, stop };
         match self {
-            Source::File { path, .. } => {
-                let cannot = || format!("cannot read {} to the end", path.display());
-                let file = fs::File::open(path).with_context(cannot)?;
-                read_file(BufReader::with_capacity(FILE_BUFFER_BYTES, file), &pieces)
-                    .with_context(cannot)
-            }
+            Source::File(files) => read_entries(files, &mut |piece, read| match piece {
+                Piece::Work(work) => Ok(pieces.hand_out(work, read)),
+                Piece::Skipped(reason, name) => {
+                    pieces.refuse(reason, name);
+                    Ok(true)
+                }
+            })
+            .with_context(|| format!("cannot read {} to the end", files.name)),
             Source::Server {
                 servers, db, once, ..
             } => {
@@ -371,34 +309,52 @@ impl Pieces<'_> {
     }
 }
 
-fn read_file(mut input: impl Read, pieces: &Pieces<'_>) -> Result<()> {
-    let mut file = File::open(&mut input)?;
+/// What a file yields.
+pub(super) enum Piece<'p> {
+    Work(Work),
+    /// The reason why something cannot be imported, and its name.
+    Skipped(&'p str, &'p [u8]),
+}
+
+/// Passes the RDB data of `files` to `take`, with the bytes read so far, until that returns false.
+pub(super) fn read_entries(
+    files: &Files,
+    take: &mut dyn FnMut(Piece<'_>, u64) -> Result<bool>,
+) -> Result<()> {
+    let Some(part) = files.parts.iter().find(|part| part.rdb_bytes > 0) else {
+        return Ok(());
+    };
+    let mut file = File::open(part.read()?)?;
     let (mut db, mut entries, mut bytes) = (0, Vec::new(), 0);
     while let Some(part) = file.next_part()? {
         let entry = match part {
             Part::Entry(entry) => entry,
             Part::Functions(code) => {
                 let name = library_name(&code).to_vec();
-                if !pieces.hand_out(Work::Functions { name, code }, file.offset()) {
+                if !take(Piece::Work(Work::Functions { name, code }), file.offset())? {
                     return Ok(());
                 }
                 continue;
             }
             Part::Module(name) => {
-                pieces.refuse("what modules keep beside the keys", name.as_bytes());
+                take(
+                    Piece::Skipped("what modules keep beside the keys", name.as_bytes()),
+                    0,
+                )?;
                 continue;
             }
         };
         let value = match entry.value {
             Ok(value) => value,
             Err(foreign) => {
-                pieces.refuse(&foreign.to_string(), &entry.key);
+                take(Piece::Skipped(&foreign.to_string(), &entry.key), 0)?;
                 continue;
             }
         };
         if entry.db != db || entries.len() == PIECE_KEYS || bytes > PIECE_BYTES {
             let entries = std::mem::take(&mut entries);
-            if !entries.is_empty() && !pieces.hand_out(Work::Entries { db, entries }, file.offset())
+            if !entries.is_empty()
+                && !take(Piece::Work(Work::Entries { db, entries }), file.offset())?
             {
                 return Ok(());
             }
@@ -411,14 +367,11 @@ fn read_file(mut input: impl Read, pieces: &Pieces<'_>) -> Result<()> {
             value,
         });
     }
-    let end = file.offset();
-    pieces.hand_out(Work::Entries { db, entries }, end);
-    // An AOF may have grown since it was checked.
-    aof::check_end(input, end)
+    take(Piece::Work(Work::Entries { db, entries }), file.offset()).map(drop)
 }
 
 /// The name that a library has in its first line: `#!lua name=NAME`.
-fn library_name(code: &[u8]) -> &[u8] {
+pub(super) fn library_name(code: &[u8]) -> &[u8] {
     let line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let mut words = line.split(|byte| byte.is_ascii_whitespace());
     words
@@ -428,10 +381,10 @@ fn library_name(code: &[u8]) -> &[u8] {
 
 /// The databases that have keys, and how many; or only that one. A node of Piccolo counts what it has itself, which may be nothing, and
 /// the first key of a database may come any time: there all are read.
-fn databases(control: &mut Control, wanted: Option<u64>) -> Result<Vec<(u64, u64)>> {
+pub(super) fn databases(control: &mut Control, wanted: Option<u64>) -> Result<Vec<(u64, u64)>> {
     let mut databases = Vec::new();
     if control.info("piccolo")?.contains_key("piccolo_version") {
-        for db in (0..PICCOLO_DATABASES).filter(|db| wanted.is_none_or(|only| only == *db)) {
+        for db in (0..DATABASES).filter(|db| wanted.is_none_or(|only| only == *db)) {
             control.call(&[b"SELECT", db.to_string().as_bytes()])?;
             let Value::Integer(keys) = control.call(&[b"DBSIZE"])? else {
                 bail!("the reply to DBSIZE is not an integer");
@@ -469,33 +422,43 @@ fn read_libraries(
     seen: &mut BTreeSet<Vec<u8>>,
     pieces: &Pieces<'_>,
 ) -> Result<()> {
-    match link.call(0, &[b"FUNCTION", b"LIST", b"WITHCODE"]) {
-        Ok(Value::Array(libraries)) => {
-            for library in libraries {
-                let Value::Array(fields) = library else {
-                    continue;
-                };
-                if let Some(Value::Bulk(code)) = fields.last()
-                    && seen.insert(code.clone())
-                {
-                    let (name, code) = (library_name(code).to_vec(), code.clone());
-                    pieces.hand_out(Work::Functions { name, code }, 0);
-                }
+    match libraries(link) {
+        Ok(libraries) => {
+            for code in libraries
+                .into_iter()
+                .filter(|code| seen.insert(code.clone()))
+            {
+                let name = library_name(&code).to_vec();
+                pieces.hand_out(Work::Functions { name, code }, 0);
             }
         }
-        // Servers before 7.0 have none.
-        Err(error) if error.to_string().contains("unknown command") => {}
         // Only keys are rescued, which is said.
         Err(_) if target.is_alone() => {}
         Err(error) if once => return Err(error),
         Err(error) => pieces.refuse(&format!("libraries of functions: {error:#}"), b"all"),
-        Ok(_) => {}
     }
     Ok(())
 }
 
+/// The code of each function library.
+pub(super) fn libraries(link: &mut Link<'_>) -> Result<Vec<Vec<u8>>> {
+    let code = |library| match library {
+        Value::Array(mut fields) => match fields.pop()? {
+            Value::Bulk(code) => Some(code),
+            _ => None,
+        },
+        _ => None,
+    };
+    match link.call(0, &[b"FUNCTION", b"LIST", b"WITHCODE"]) {
+        Ok(Value::Array(libraries)) => Ok(libraries.into_iter().filter_map(code).collect()),
+        // Servers before 7.0 have none.
+        Err(error) if !error.to_string().contains("unknown command") => Err(error),
+        _ => Ok(Vec::new()),
+    }
+}
+
 /// Passes the keys of a database to `take`, until that returns false.
-fn scan(
+pub(super) fn scan(
     link: &mut Link<'_>,
     target: &Target,
     db: u64,

@@ -9,8 +9,8 @@ use anyhow::{Result, anyhow, bail};
 use resp::Value;
 use resp::client::request;
 
-use super::News;
-use super::source::{Server, Work};
+use super::source::{NO_DATABASE, Server, Work};
+use super::{News, Side};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
 use crate::tally::Tally;
@@ -54,8 +54,6 @@ pub(super) struct Worker<'s> {
     /// How many databases the target has.
     databases: u64,
 }
-
-const NO_DATABASE: &str = "keys of databases that the target does not have";
 
 /// How many databases a server has; 16 where it does not tell, as they are by default.
 fn databases(link: &mut Link<'_>) -> Result<u64> {
@@ -149,9 +147,8 @@ impl<'s> Worker<'s> {
                 self.leave_out_present(db, &mut keys, |key| key, tally)?;
                 while !keys.is_empty() {
                     let rest = keys.split_off(self.fetched.min(keys.len()));
-                    let items =
-                        self.fetch(server, db, std::mem::replace(&mut keys, rest), tally)?;
-                    self.restore(db, items, tally)?;
+                    let items = self.fetch(server, db, std::mem::replace(&mut keys, rest), tally);
+                    self.restore(db, Side::Source.of(items)?, tally)?;
                 }
             }
             Work::Entries { db, mut entries } => {

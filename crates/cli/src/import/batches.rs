@@ -1,0 +1,264 @@
+//! The importer's side of `PICCOLO IMPORT`: numbered batches of commands, each stored with the position that it reaches.
+//!
+//! One batch is in flight at a time. Shards ignore a batch that they have applied, so it is simply sent again after a lost
+//! connection or an `UNCERTAIN` reply.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+
+use anyhow::{Context, Result, anyhow, bail};
+use base::varint;
+use resp::Value;
+use resp::client::request;
+
+use super::Side;
+use super::position::Position;
+use crate::control::{Target, refused};
+use crate::link::{Link, Patience, may_pass};
+use crate::progress;
+use crate::tally::{Tally, shown};
+
+const BATCH_BYTES: usize = 512 << 10;
+const BATCH_COMMANDS: usize = 2000;
+
+/// What one shard knows about an import.
+pub(super) struct ShardState {
+    pub(super) sequence: u64,
+    pub(super) position: Option<Position>,
+    /// A bit for each database that may hold keys which others wrote.
+    pub(super) foreign: u16,
+    /// Keys may have expired while no importer ran.
+    pub(super) is_stale: bool,
+    /// In Unix milliseconds; in the future while an importer runs.
+    pub(super) held_until: u64,
+    refusals: Vec<(String, u64, Vec<u8>)>,
+}
+
+impl ShardState {
+    fn decode(value: &Value) -> Option<ShardState> {
+        use Value::{Array, Bulk, Integer};
+        let Array(fields) = value else { return None };
+        let [
+            Integer(sequence),
+            Bulk(position),
+            Integer(foreign),
+            Integer(is_stale),
+            Integer(held_until),
+            Array(refusals),
+            ..,
+        ] = &fields[..]
+        else {
+            return None;
+        };
+        let refusal = |value: &Value| match value {
+            Array(fields) => match &fields[..] {
+                [Bulk(reason), Integer(count), Bulk(key)] => Some((
+                    String::from_utf8_lossy(reason).into_owned(),
+                    *count as u64,
+                    key.clone(),
+                )),
+                _ => None,
+            },
+            _ => None,
+        };
+        Some(ShardState {
+            sequence: *sequence as u64,
+            position: serde_json::from_slice(position).ok(),
+            foreign: *foreign as u16,
+            is_stale: *is_stale != 0,
+            held_until: *held_until as u64,
+            refusals: refusals.iter().map(refusal).collect::<Option<_>>()?,
+        })
+    }
+}
+
+/// See the module.
+pub(super) struct Batches<'s> {
+    target: &'s Target,
+    stop: &'s AtomicBool,
+    link: Link<'s>,
+    name: String,
+    token: String,
+    /// As of the last reply.
+    pub(super) shards: Vec<ShardState>,
+    commands: Vec<Vec<u8>>,
+    bytes: usize,
+    /// Messages to publish once the batch is committed.
+    messages: (Vec<u8>, usize),
+}
+
+impl<'s> Batches<'s> {
+    /// Connects and reads the state of the import of that name, changing nothing.
+    pub(super) fn open(
+        target: &'s Target,
+        name: String,
+        stop: &'s AtomicBool,
+    ) -> Result<Batches<'s>> {
+        let token = getrandom::u64().map_err(|error| anyhow!("no random numbers: {error}"))?;
+        let mut batches = Batches {
+            target,
+            stop,
+            link: Side::Target.of(Link::new(target, stop))?,
+            name,
+            token: format!("{token:016x}"),
+            shards: Vec::new(),
+            commands: Vec::new(),
+            bytes: 0,
+            messages: Default::default(),
+        };
+        batches.refresh()?;
+        Ok(batches)
+    }
+
+    pub(super) fn refresh(&mut self) -> Result<()> {
+        let name = self.name.clone();
+        self.shards = self.call(&[b"PICCOLO", b"IMPORTED", name.as_bytes()])?;
+        Ok(())
+    }
+
+    /// A bit for each database that has keys.
+    pub(super) fn occupied(&mut self) -> Result<u16> {
+        // To an import that does not exist, all keys are foreign.
+        let shards = self.call(&[b"PICCOLO", b"IMPORTED", b""])?;
+        Ok(shards.iter().fold(0, |all, shard| all | shard.foreign))
+    }
+
+    /// A bit for each database that may hold keys which this import did not write.
+    pub(super) fn foreign(&self) -> u16 {
+        self.shards.iter().fold(0, |all, shard| all | shard.foreign)
+    }
+
+    /// Fences every other importer.
+    pub(super) fn claim(&mut self) -> Result<()> {
+        let (name, token) = (self.name.clone(), self.token.clone());
+        self.shards = self.call(&[
+            b"PICCOLO",
+            b"IMPORT",
+            name.as_bytes(),
+            b"CLAIM",
+            token.as_bytes(),
+        ])?;
+        Ok(())
+    }
+
+    /// Adds a command to the batch.
+    pub(super) fn push(&mut self, db: u8, words: &[impl AsRef<[u8]>]) {
+        let length: usize = words.iter().map(|word| word.as_ref().len() + 5).sum();
+        if length >= rdb::STRING_BYTES_MAX {
+            let key = words.get(1).map_or(&[][..], AsRef::as_ref);
+            return self.refuse("commands and values of more than 512 MiB", key);
+        }
+        let mut command = Vec::with_capacity(length + 1);
+        command.push(db);
+        for word in words {
+            varint::put_bytes(&mut command, word.as_ref());
+        }
+        self.bytes += command.len();
+        self.commands.push(command);
+    }
+
+    /// Records with the batch that something is left out, so that a later run reports it too.
+    pub(super) fn refuse(&mut self, reason: &str, key: &[u8]) {
+        self.push(
+            0,
+            &[b"REFUSE", reason.as_bytes(), &key[..key.len().min(200)]],
+        );
+    }
+
+    /// Publishes a message after the batch, at most once.
+    pub(super) fn publish(&mut self, words: &[Vec<u8>]) {
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        request(&mut self.messages.0, &words);
+        self.messages.1 += 1;
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes + self.messages.0.len() >= BATCH_BYTES
+            || self.commands.len() + self.messages.1 >= BATCH_COMMANDS
+    }
+
+    /// Sends the batch until every shard has it. `options` are those of `PICCOLO IMPORT`.
+    pub(super) fn commit(&mut self, position: &Position, options: &str) -> Result<()> {
+        let sequences = || self.shards.iter().map(|shard| shard.sequence);
+        let after = sequences().min().unwrap_or(0).to_string();
+        let sequence = (sequences().max().unwrap_or(0) + 1).to_string();
+        let (name, token) = (self.name.clone(), self.token.clone());
+        let position = serde_json::to_string(position)?;
+        let head = [
+            "PICCOLO", "IMPORT", &name, "APPLY", &token, &after, &sequence, options, &position,
+        ];
+        let commands = std::mem::take(&mut self.commands);
+        self.bytes = 0;
+        let commands = commands.iter().map(Vec::as_slice);
+        let args: Vec<&[u8]> = head
+            .map(str::as_bytes)
+            .into_iter()
+            .chain(commands)
+            .collect();
+        let known = self.refusals();
+        self.shards = self.call(&args)?;
+        for (reason, (_, key)) in self.refusals() {
+            if !known.contains_key(&reason) {
+                progress::note(&format!("warning: not imported: {reason}: {}", shown(&key)));
+            }
+        }
+        let (messages, count) = std::mem::take(&mut self.messages);
+        if count > 0 && !self.link.send_once(&messages, count) {
+            progress::note("warning: some published messages may not have reached the target");
+        }
+        Ok(())
+    }
+
+    /// By reason: how much was not imported since the import started, and one key.
+    pub(super) fn refusals(&self) -> BTreeMap<String, (u64, Vec<u8>)> {
+        let mut all = BTreeMap::new();
+        for (reason, count, key) in self.shards.iter().flat_map(|shard| &shard.refusals) {
+            all.entry(reason.clone()).or_insert((0, key.clone())).0 += count;
+        }
+        all
+    }
+
+    pub(super) fn report(&self, tally: &mut Tally) {
+        for (reason, (count, key)) in self.refusals() {
+            tally.refuse_many(&reason, count, &key);
+        }
+    }
+
+    fn call(&mut self, args: &[&[u8]]) -> Result<Vec<ShardState>> {
+        let called = self.repeat(args);
+        Side::Target.of(called)
+    }
+
+    fn repeat(&mut self, args: &[&[u8]]) -> Result<Vec<ShardState>> {
+        let (mut bytes, mut patience, mut last) =
+            (Vec::new(), Patience::new(self.stop), String::new());
+        request(&mut bytes, args);
+        let target = self.target;
+        loop {
+            let text = match self.link.ask(0, &bytes, 1)?.replies.pop() {
+                Some(Value::Error(text)) => text,
+                Some(Value::Array(shards)) if !shards.is_empty() => {
+                    let shards: Option<_> = shards.iter().map(ShardState::decode).collect();
+                    return shards.context("unexpected reply to PICCOLO IMPORT");
+                }
+                _ => bail!("unexpected reply to PICCOLO IMPORT"),
+            };
+            if text.starts_with("ERR unknown") {
+                bail!(
+                    "{target} cannot replay writes: it is not a Piccolo node, or needs an upgrade"
+                );
+            } else if text.starts_with("FOREIGN") {
+                bail!(
+                    "the source flushed or swapped a database in which {target} has keys that the import did not \
+                     write: run again with --flush to allow that"
+                );
+            } else if !may_pass(&text) && !text.starts_with("UNCERTAIN") {
+                return Err(refused(&target.to_string(), "the import", &text));
+            } else if text != last {
+                progress::note(&format!("waiting for the target: {text}"));
+            }
+            patience.wait(anyhow!("{target} replied {text}"))?;
+            last = text;
+        }
+    }
+}

@@ -1,0 +1,582 @@
+//! `--follow`: attaches to each primary of the source as a replica, and applies its writes until a signal arrives.
+//!
+//! A thread per primary receives ([`Replica`]); this one decodes, and commits one batch at a time. A batch holds whole
+//! transactions of one stream. After a lost connection, a stream continues from its committed offset, or from a new snapshot.
+//! `docs/adr/0030-following-redis.md` has the reasons.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fs::File;
+use std::io::BufReader;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+
+use super::batches::Batches;
+use super::position::{Offset, Position, Redo};
+use super::redis_cluster::{self, Primary};
+use super::replay::{Replay, scope_of};
+use super::replica::{Event, Replica};
+use super::source::DATABASES;
+use super::verify::{self, Comparison};
+use super::writes::Decoder;
+use super::{ImportArgs, Side};
+use crate::admin::interrupt;
+use crate::bench::thousands;
+use crate::control::{Control, Target};
+use crate::progress::{self, Progress, Status};
+use crate::tally::{Tally, size};
+
+/// An empty batch keeps expired keys held, and shows whether another importer took over.
+const HEARTBEAT: Duration = Duration::from_secs(2);
+/// How often the source is asked for its offset, and how soon a lost connection is made again.
+const INTERVAL: Duration = Duration::from_secs(1);
+const IDLE: Duration = Duration::from_millis(50);
+/// After a signal, an unreachable source is waited for this long.
+const GRACE: Duration = Duration::from_secs(3);
+/// A greater lag is shown as this many intervals.
+const SAMPLES_MAX: usize = 100_000;
+const BUFFER_BYTES: usize = 256 << 10;
+const RESHARDING: &str =
+    "the source cluster is moving slots: run the command again when the resharding has finished";
+
+/// The name under which the target stores the position.
+pub(super) fn import_name(db: Option<u64>) -> String {
+    db.map_or("follow".to_owned(), |db| format!("follow/{db}"))
+}
+
+/// The writes of one primary.
+struct Stream {
+    primary: Primary,
+    replica: Option<Replica>,
+    /// From the end of the handshake on.
+    decoder: Option<Decoder>,
+    /// Since when it has been without a working connection.
+    lost_at: Option<Instant>,
+    retry_at: Instant,
+    last_error: String,
+    /// For asking the source.
+    control: Option<Control>,
+    /// Offsets of the source that the target has not reached, each with the time when it was seen.
+    samples: VecDeque<(u64, Instant)>,
+}
+
+struct Follower<'s> {
+    replay: Replay<'s>,
+    streams: Vec<Stream>,
+    /// Nodes through which the primaries of a Redis Cluster can be found again.
+    seeds: Vec<Target>,
+    redo: Option<Redo>,
+    /// The stored position belongs to this source, so its keys may be deleted for a new snapshot.
+    is_own: bool,
+    has_attached: bool,
+    is_signalled: Arc<AtomicBool>,
+    committed_at: Instant,
+    sampled_at: Instant,
+    status: Status,
+    buffer: Vec<u8>,
+}
+
+/// Follows until SIGINT or SIGTERM. With `--verify`, also compares both sides once it has caught up.
+pub(super) fn follow(
+    seed: &Target,
+    db: Option<u64>,
+    target: &Target,
+    args: &ImportArgs,
+) -> Result<(Tally, Option<Comparison>)> {
+    ensure!(
+        db.unwrap_or(0) < DATABASES,
+        "the target has only the databases 0 to 15"
+    );
+    let primaries = Side::Source.of(redis_cluster::primaries(seed))?;
+    let stop = AtomicBool::new(false);
+    let batches = Batches::open(target, import_name(db), &stop)?;
+    if batches.shards.len() > 1 {
+        eprintln!(
+            "warning: the target has several shards: a transaction is atomic within each shard only, and a command \
+             such as RENAME or SMOVE whose keys are in different shards is reported and not applied"
+        );
+    }
+    let replay = Replay::new(batches, db, scope_of(db), args);
+    let mut follower = Follower::start(replay, &primaries)?;
+    let mut comparison = None;
+    let mut is_whole = follower.catch_up()?;
+    if is_whole {
+        progress::note("caught up; to cut over, stop the source's writers, then press Ctrl-C");
+    }
+    if is_whole && args.verify {
+        let mut reach = |stream, offset| follower.reach(stream, offset);
+        let compared = verify::servers(&primaries, db, target, Some(&mut reach))?;
+        progress::note(compared.to_string().trim_end());
+        comparison = Some(compared);
+    }
+    while !follower.is_signalled.load(Ordering::Relaxed) {
+        follower.step(None)?;
+    }
+    is_whole = is_whole && follower.catch_up()?;
+    let Follower {
+        mut replay, redo, ..
+    } = follower;
+    if redo.is_none() && !replay.position.streams.is_empty() {
+        replay.commit(true)?;
+    }
+    if !is_whole {
+        let reason = "any writes since the source became unreachable";
+        replay.tally.refuse(reason, seed.to_string().as_bytes());
+    }
+    replay.batches.report(&mut replay.tally);
+    Ok((replay.tally, comparison))
+}
+
+impl<'s> Follower<'s> {
+    fn start(mut replay: Replay<'s>, primaries: &[Primary]) -> Result<Follower<'s>> {
+        let resume = |batches: &Batches<'_>| {
+            let shards = batches
+                .shards
+                .iter()
+                .map(|shard| (shard.sequence, shard.position.clone()));
+            Position::resume(&shards.collect::<Vec<_>>())
+        };
+        let is_own = |position: &Position| {
+            primaries
+                .iter()
+                .any(|primary| position.servers.contains(&primary.target.to_string()))
+        };
+        // Refused before it costs the source a snapshot, or another importer its claim.
+        let (position, _) = resume(&replay.batches);
+        if !position.has_offsets() && !is_own(&position) {
+            let occupied = replay.batches.occupied()?;
+            replay.must_merge(occupied, true)?;
+        }
+        replay.batches.claim()?;
+        let (mut position, mut redo) = resume(&replay.batches);
+        let is_known = |name: &String| primaries.iter().any(|primary| primary.name == *name);
+        if !position.streams.keys().all(is_known) {
+            position.streams.clear();
+            redo = None;
+        }
+        let now = Instant::now();
+        let stream = |primary: &Primary| Stream {
+            primary: primary.clone(),
+            replica: None,
+            decoder: None,
+            lost_at: None,
+            retry_at: now,
+            last_error: String::new(),
+            control: None,
+            samples: VecDeque::new(),
+        };
+        let is_own = is_own(&position);
+        replay.position = position;
+        Ok(Follower {
+            replay,
+            streams: primaries.iter().map(stream).collect(),
+            seeds: primaries
+                .iter()
+                .flat_map(|primary| primary.nodes.clone())
+                .collect(),
+            redo,
+            is_own,
+            has_attached: false,
+            is_signalled: interrupt::on_first_signal(
+                "applying the source's remaining writes; a second signal exits at once",
+            )?,
+            committed_at: now,
+            sampled_at: now,
+            status: Status::every(progress::PLAIN_INTERVAL),
+            buffer: vec![0; BUFFER_BYTES],
+        })
+    }
+
+    fn offset(&self, index: usize) -> Option<&Offset> {
+        self.replay
+            .position
+            .streams
+            .get(&self.streams[index].primary.name)?
+            .as_ref()
+    }
+
+    /// Whether a signal has arrived and the stream has been unreachable for too long to wait.
+    fn gives_up(&self, index: usize) -> bool {
+        let lost_at = self.streams[index].lost_at;
+        self.is_signalled.load(Ordering::Relaxed) && lost_at.is_some_and(|at| at.elapsed() > GRACE)
+    }
+
+    /// Applies all that the source has written until now. False if it [gives up](Self::gives_up).
+    fn catch_up(&mut self) -> Result<bool> {
+        let mut is_whole = true;
+        for index in 0..self.streams.len() {
+            let mut goal = None;
+            loop {
+                let stream = &mut self.streams[index];
+                // A new connection may belong to another history.
+                goal = match stream.decoder.is_some() {
+                    true => goal.or_else(|| stream.source_offset()),
+                    false => None,
+                };
+                let reached = self.offset(index).zip(goal);
+                if self.redo.is_none() && reached.is_some_and(|(at, goal)| at.offset >= goal) {
+                    break;
+                } else if self.gives_up(index) {
+                    is_whole = false;
+                    break;
+                }
+                self.step(None)?;
+            }
+        }
+        Ok(is_whole)
+    }
+
+    /// Applies a stream up to this offset and no further. False if it got elsewhere, through a new connection.
+    fn reach(&mut self, index: usize, offset: u64) -> Result<bool> {
+        let is_behind =
+            |follower: &Self| follower.offset(index).is_none_or(|at| at.offset < offset);
+        while is_behind(self) {
+            if self.gives_up(index) {
+                return Side::Source
+                    .of(Err(anyhow!("it became unreachable during the comparison")));
+            }
+            self.step(Some((index, offset)))?;
+            if self.streams[index].decoder.is_none() {
+                return Ok(false);
+            }
+        }
+        if self.committed_at.elapsed() > HEARTBEAT {
+            self.step(Some((index, offset)))?;
+        }
+        Ok(self.offset(index).is_some_and(|at| at.offset == offset))
+    }
+
+    /// Commits at most one batch of each stream, or waits a moment for one.
+    fn step(&mut self, limit: Option<(usize, u64)>) -> Result<()> {
+        let is_stale = self
+            .replay
+            .batches
+            .shards
+            .iter()
+            .any(|shard| shard.is_stale);
+        if is_stale && self.replay.position.has_offsets() {
+            progress::note(
+                "keys may have expired on the target while no importer ran: loading a new snapshot",
+            );
+            self.start_over();
+        }
+        let mut is_busy = false;
+        for index in 0..self.streams.len() {
+            let limit = match &self.redo {
+                Some((name, to)) if *name == self.streams[index].primary.name => to.offset,
+                Some(_) => continue,
+                None => limit
+                    .filter(|(of, _)| *of == index)
+                    .map_or(u64::MAX, |(_, offset)| offset),
+            };
+            is_busy |= self.apply(index, limit)? || self.connect(index)?;
+        }
+        if self.committed_at.elapsed() > HEARTBEAT
+            && self.is_own
+            && self.redo.is_none()
+            && self.replay.position.has_offsets()
+        {
+            self.commit()?;
+        }
+        if self.sampled_at.elapsed() > INTERVAL {
+            self.sample()?;
+        }
+        if !is_busy {
+            thread::park_timeout(IDLE);
+        }
+        Ok(())
+    }
+
+    /// Gives up all offsets.
+    fn start_over(&mut self) {
+        self.replay.position.streams.clear();
+        self.redo = None;
+        for stream in &mut self.streams {
+            (stream.replica, stream.decoder) = (None, None);
+        }
+    }
+
+    fn commit(&mut self) -> Result<()> {
+        self.replay.commit(false)?;
+        self.committed_at = Instant::now();
+        for index in 0..self.streams.len() {
+            if let (Some(at), Some(replica)) = (self.offset(index), &self.streams[index].replica)
+                && self.streams[index].decoder.is_some()
+            {
+                replica.shared.committed.store(at.offset, Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits the next batch of a stream, which ends at `limit` at the latest. False if nothing has arrived.
+    fn apply(&mut self, index: usize, limit: u64) -> Result<bool> {
+        let Stream {
+            primary,
+            replica: Some(replica),
+            decoder: Some(decoder),
+            ..
+        } = &mut self.streams[index]
+        else {
+            return Ok(false);
+        };
+        let (start, is_redo) = (decoder.position().0, self.redo.is_some());
+        // A redo must be the same batch as before, so it waits for its end.
+        let deadline = Instant::now() + GRACE * 20;
+        while decoder.position().0 < limit && (is_redo || !self.replay.batches.is_full()) {
+            let unit = decoder
+                .next_unit()
+                .context("its replication stream is malformed");
+            let Some(unit) = Side::Source.of(unit)? else {
+                let read = replica.shared.spool.read(&mut self.buffer);
+                match read.context("cannot read a temporary file")? {
+                    0 if is_redo && Instant::now() < deadline => thread::park_timeout(IDLE),
+                    0 if is_redo => return Side::Source.of(Err(anyhow!("its stream stalled"))),
+                    0 => break,
+                    length => decoder.feed(&self.buffer[..length]),
+                }
+                continue;
+            };
+            for write in &unit {
+                // The old owner deletes the key in its own stream, and the two are not ordered.
+                if primary.slots.is_some() && write.1[0].eq_ignore_ascii_case(b"restore-asking") {
+                    return self.stop_for_resharding();
+                }
+                self.replay.write(write, primary.slots.as_deref())?;
+            }
+        }
+        let (offset, db) = decoder.position();
+        if offset == start {
+            return Ok(false);
+        }
+        if let Some(Some(at)) = self.replay.position.streams.get_mut(&primary.name) {
+            (at.offset, at.db) = (offset, db);
+        }
+        self.redo = None;
+        self.commit()?;
+        Ok(true)
+    }
+
+    fn stop_for_resharding<T>(&mut self) -> Result<T> {
+        self.start_over();
+        self.replay.commit(true)?;
+        Side::Source.of(Err(anyhow!(RESHARDING)))
+    }
+
+    /// Attaches a stream that has nothing to apply, and handles what becomes of its connection.
+    fn connect(&mut self, index: usize) -> Result<bool> {
+        let from = self.offset(index).cloned();
+        let stream = &mut self.streams[index];
+        let source = stream.primary.target.clone();
+        let Some(replica) = &stream.replica else {
+            if Instant::now() >= stream.retry_at {
+                stream.replica = Some(Replica::attach(source, from));
+            }
+            return Ok(false);
+        };
+        let Ok(event) = replica.events.try_recv() else {
+            return Ok(false);
+        };
+        let at = match event {
+            Event::Refused(error) => return Side::Source.of(Err(error)),
+            Event::Lost(error)
+                if !self.has_attached && !error.to_string().starts_with("it replied") =>
+            {
+                return Side::Source.of(Err(error.context(format!("cannot attach to {source}"))));
+            }
+            Event::Lost(error) => {
+                // What arrived just before the end is applied first: the source may never return.
+                while self.redo.is_none() && self.apply(index, u64::MAX)? {}
+                self.lose(index, &error);
+                return Ok(true);
+            }
+            // After a failover, the shards that are ahead may have writes which the new primary lacks.
+            Event::Continued(id) if self.redo.as_ref().is_some_and(|(_, to)| to.id != id) => {
+                self.start_over();
+                return Ok(true);
+            }
+            Event::Continued(id) => {
+                let Some(from) = from else {
+                    stream.replica = None;
+                    return Ok(true);
+                };
+                progress::note(&format!("resuming {source} at offset {}", from.offset));
+                Offset { id, ..from }
+            }
+            Event::Snapshot(file, at) => {
+                self.load(index, file)?;
+                at
+            }
+        };
+        (self.is_own, self.has_attached) = (true, true);
+        self.replay.position.servers = self.servers();
+        let stream = &mut self.streams[index];
+        stream.decoder = Some(Decoder::new(at.offset, at.db));
+        stream.lost_at = None;
+        stream.last_error.clear();
+        self.replay
+            .position
+            .streams
+            .insert(stream.primary.name.clone(), Some(at));
+        if self.redo.is_none() {
+            self.commit()?;
+        }
+        Ok(true)
+    }
+
+    fn servers(&self) -> BTreeSet<String> {
+        self.streams
+            .iter()
+            .map(|stream| stream.primary.target.to_string())
+            .collect()
+    }
+
+    fn lose(&mut self, index: usize, error: &anyhow::Error) {
+        let stream = &mut self.streams[index];
+        let text = format!(
+            "lost the source {}, retrying: {error:#}",
+            stream.primary.target
+        );
+        if text != stream.last_error {
+            progress::note(&text);
+        }
+        (
+            stream.replica,
+            stream.decoder,
+            stream.control,
+            stream.last_error,
+        ) = (None, None, None, text);
+        stream.samples.clear();
+        stream.retry_at = Instant::now() + stream.lost_at.map_or(Duration::ZERO, |_| INTERVAL);
+        stream.lost_at.get_or_insert_with(Instant::now);
+        let successor = |seed| redis_cluster::owner(seed, &stream.primary).ok().flatten();
+        if let Some(target) = self.seeds.iter().find_map(successor) {
+            stream.primary.target = target;
+        }
+    }
+
+    /// Replaces the keys of a primary with its snapshot.
+    fn load(&mut self, index: usize, file: File) -> Result<()> {
+        let primary = self.streams[index].primary.clone();
+        self.redo = None;
+        let was_loaded = self.replay.position.streams.remove(&primary.name).is_some();
+        let foreign = match self.is_own {
+            true => self
+                .replay
+                .batches
+                .refresh()
+                .map(|()| self.replay.batches.foreign())?,
+            false => self.replay.batches.occupied()?,
+        };
+        if !self.is_own || !self.replay.position.has_offsets() {
+            let merges = self.replay.must_merge(foreign, !self.is_own)?;
+            if !self.is_own {
+                self.replay.position.libraries.clear();
+            }
+            self.replay.restart(merges);
+        } else if was_loaded {
+            self.replay.must_merge(foreign, false)?;
+            self.replay.flush(u16::MAX, primary.slots.as_deref());
+        }
+        self.replay.position.servers = self.servers();
+        self.replay.position.streams.insert(primary.name, None);
+        let bytes = file.metadata()?.len();
+        progress::note(&format!(
+            "loading a snapshot of {} from {}",
+            size(bytes),
+            primary.target
+        ));
+        self.status.clear();
+        let mut progress = Progress::new(bytes);
+        self.replay.load(
+            BufReader::with_capacity(BUFFER_BYTES, file),
+            &mut progress,
+            0,
+        )?;
+        progress.clear();
+        Ok(())
+    }
+
+    /// Asks each primary for its offset and slots, and shows the lag.
+    fn sample(&mut self) -> Result<()> {
+        let (mut bytes, mut age, mut waiting) = (0, Duration::ZERO, None);
+        for index in 0..self.streams.len() {
+            let at = self.offset(index).map(|at| at.offset);
+            let stream = &mut self.streams[index];
+            let (Some(at), Some(_)) = (at, &stream.decoder) else {
+                waiting = Some(stream.primary.target.to_string());
+                continue;
+            };
+            if let Some(offset) = stream.source_offset() {
+                stream.samples.truncate(SAMPLES_MAX);
+                stream.samples.push_back((offset, Instant::now()));
+                bytes += offset.saturating_sub(at);
+            }
+            while stream
+                .samples
+                .pop_front_if(|(offset, _)| *offset <= at)
+                .is_some()
+            {}
+            age = age.max(
+                stream
+                    .samples
+                    .front()
+                    .map_or(Duration::ZERO, |(_, seen)| seen.elapsed()),
+            );
+            if let Some(control) = &mut stream.control
+                && redis_cluster::has_moved(control, &stream.primary).unwrap_or(false)
+            {
+                return self.stop_for_resharding();
+            }
+        }
+        self.sampled_at = Instant::now();
+        let refused: u64 = self
+            .replay
+            .batches
+            .refusals()
+            .values()
+            .map(|(count, _)| count)
+            .sum();
+        let mut text = match waiting {
+            Some(source) => format!("waiting for {source}"),
+            None => format!("following: lag {}, {:.0} s", size(bytes), age.as_secs_f64()),
+        };
+        text += &format!(
+            "; {} commands applied",
+            thousands(self.replay.tally.commands)
+        );
+        if refused > 0 {
+            text += &format!(", {} not imported", thousands(refused));
+        }
+        self.status.show(&text);
+        Ok(())
+    }
+}
+
+impl Stream {
+    /// The source's current offset, if it answers.
+    fn source_offset(&mut self) -> Option<u64> {
+        let mut ask = || -> Result<u64> {
+            let control = match &mut self.control {
+                Some(control) => control,
+                none => none.insert(Control::connect(&self.primary.target)?),
+            };
+            let Some(offset) = control.info("replication")?.remove("master_repl_offset") else {
+                bail!("INFO has no offset");
+            };
+            Ok(offset.parse()?)
+        };
+        let offset = ask().ok();
+        match offset {
+            Some(_) => self.lost_at = None,
+            None => {
+                self.control = None;
+                self.lost_at.get_or_insert_with(Instant::now);
+            }
+        }
+        offset
+    }
+}

@@ -1,0 +1,255 @@
+//! Turns snapshots and writes of a source into batches for the target; shared by `--follow` and AOFs.
+
+use std::io::Read;
+
+use anyhow::{Context, Result, bail};
+use rdb::{File, Part};
+
+use super::batches::Batches;
+use super::position::Position;
+use super::source::{DATABASES, NO_DATABASE, library_name};
+use super::writes::Write;
+use super::{ImportArgs, Side};
+use crate::progress::Progress;
+use crate::tally::Tally;
+
+/// See the module.
+pub(super) struct Replay<'s> {
+    pub(super) batches: Batches<'s>,
+    /// As of the commands pushed so far.
+    pub(super) position: Position,
+    pub(super) tally: Tally,
+    /// The only database to import.
+    db: Option<u64>,
+    /// A bit for each database that the import fills and may flush.
+    scope: u16,
+    args: &'s ImportArgs,
+    /// The next batch starts the import over.
+    restarts: bool,
+}
+
+/// The scope of an import of all databases, or of one.
+pub(super) fn scope_of(db: Option<u64>) -> u16 {
+    db.map_or(u16::MAX, |db| if db < DATABASES { 1 << db } else { 0 })
+}
+
+impl<'s> Replay<'s> {
+    pub(super) fn new(
+        batches: Batches<'s>,
+        db: Option<u64>,
+        scope: u16,
+        args: &'s ImportArgs,
+    ) -> Replay<'s> {
+        Replay {
+            batches,
+            position: Position::default(),
+            tally: Tally::default(),
+            db,
+            scope,
+            args,
+            restarts: false,
+        }
+    }
+
+    /// Decides whether an import that starts over keeps the keys in the `foreign` databases.
+    ///
+    /// # Errors
+    /// There are such keys, and no flag says what becomes of them.
+    pub(super) fn must_merge(&self, foreign: u16, may_merge: bool) -> Result<bool> {
+        let foreign = foreign & self.scope;
+        if foreign == 0 || self.args.flush {
+            return Ok(false);
+        }
+        let db = foreign.trailing_zeros();
+        if !may_merge {
+            bail!(
+                "the source must be loaded again, but database {db} of the target has keys that this import did not \
+                 write: run again with --flush to delete them"
+            );
+        } else if !self.args.replace {
+            bail!(
+                "database {db} of the target has keys that this import did not write, and replaying commands on them \
+                 would corrupt them; nothing was imported. --replace overwrites those that the source has too, and \
+                 --flush deletes all of them"
+            );
+        }
+        Ok(true)
+    }
+
+    /// Starts the import over: removes what an earlier attempt left, or with `merges` keeps all keys until they are replaced.
+    pub(super) fn restart(&mut self, merges: bool) {
+        if !merges {
+            self.flush(self.scope, None);
+            self.flush_libraries();
+        }
+        self.position.streams.clear();
+        (self.position.merges, self.position.is_complete) = (merges, false);
+        self.restarts = true;
+    }
+
+    /// Deletes the keys of these databases that are in the scope; with a bitmap of `slots`, only those in them.
+    pub(super) fn flush(&mut self, databases: u16, slots: Option<&[u8]>) {
+        for db in (0..DATABASES as u8).filter(|db| (databases & self.scope) >> db & 1 == 1) {
+            match slots {
+                Some(slots) => self.batches.push(db, &[b"FLUSHSLOTS", slots]),
+                None => self.batches.push(db, &["FLUSHDB"]),
+            }
+        }
+    }
+
+    /// Commits the batch. After the last one, the target removes expired keys again.
+    pub(super) fn commit(&mut self, is_last: bool) -> Result<()> {
+        let options = [
+            ('r', std::mem::take(&mut self.restarts)),
+            ('m', self.position.merges),
+            ('f', self.args.flush),
+            ('e', is_last),
+        ];
+        let options = options.iter().filter(|(_, is_set)| *is_set);
+        let options: String = options.map(|(letter, _)| letter).collect();
+        self.batches.commit(&self.position, &options)
+    }
+
+    /// Loads an RDB file and commits all of it. `before` is what the progress display has counted so far.
+    pub(super) fn load(
+        &mut self,
+        input: impl Read,
+        progress: &mut Progress,
+        before: u64,
+    ) -> Result<()> {
+        let mut file = Side::Source.of(File::open(input).context("cannot read the snapshot"))?;
+        while let Some(part) =
+            Side::Source.of(file.next_part().context("cannot read the snapshot"))?
+        {
+            match part {
+                Part::Functions(code) => self.load_library(&code),
+                Part::Module(name) => self
+                    .batches
+                    .refuse("what modules keep beside the keys", name.as_bytes()),
+                Part::Entry(entry) if self.db.is_some_and(|db| db != entry.db) => {}
+                Part::Entry(entry) if entry.db >= DATABASES => {
+                    self.batches.refuse(NO_DATABASE, &entry.key)
+                }
+                Part::Entry(entry) => match entry.value {
+                    Err(foreign) => self.batches.refuse(&foreign.to_string(), &entry.key),
+                    Ok(mut payload) => {
+                        rdb::seal(&mut payload, rdb::VERSION_READ);
+                        // Keys that have expired come along: a later write may extend them. 0 would mean no expiry.
+                        let expires_at = entry.expires_at.map_or(0, |at| at.max(1)).to_string();
+                        let words: [&[u8]; 6] = [
+                            b"RESTORE",
+                            &entry.key,
+                            expires_at.as_bytes(),
+                            &payload,
+                            b"REPLACE",
+                            b"ABSTTL",
+                        ];
+                        self.batches.push(entry.db as u8, &words);
+                        self.tally.add_key(payload.len());
+                    }
+                },
+            }
+            if self.batches.is_full() {
+                self.commit(false)?;
+                progress.read(before + file.offset());
+                progress.show(&self.tally);
+            }
+        }
+        self.commit(false)
+    }
+
+    /// Adds a write of the primary that has these `slots`, or all.
+    ///
+    /// # Errors
+    /// It depends on a database that is not imported.
+    pub(super) fn write(&mut self, (db, words): &Write, slots: Option<&[u8]>) -> Result<()> {
+        let word = |at: usize| words.get(at).map_or(&[][..], Vec::as_slice);
+        let number = |at: usize| str::from_utf8(word(at)).ok()?.parse::<u64>().ok();
+        let name = word(0).to_ascii_lowercase();
+        // The databases that it reads from and writes to.
+        let (from, to) = match &name[..] {
+            b"ping" | b"replconf" => return Ok(()),
+            // Sentinels find each other on this channel.
+            b"publish" if word(1) == b"__sentinel__:hello" => return Ok(()),
+            b"publish" | b"spublish" => {
+                self.batches.publish(words);
+                return Ok(());
+            }
+            b"move" => (*db, number(2).unwrap_or(*db)),
+            b"copy" => {
+                let option = (3..words.len()).find(|&at| word(at).eq_ignore_ascii_case(b"db"));
+                (*db, option.and_then(|at| number(at + 1)).unwrap_or(*db))
+            }
+            b"swapdb" => number(1).zip(number(2)).unwrap_or((*db, *db)),
+            _ => (*db, *db),
+        };
+        let is_imported = |db: u64| self.db.is_none_or(|only| only == db);
+        match (&name[..], is_imported(from), is_imported(to)) {
+            (b"flushall", ..) => self.flush(u16::MAX, slots),
+            (b"function", ..) => self.function(words),
+            (b"script", ..) => self.batches.push(0, words),
+            (_, false, false) | (b"copy", true, false) => return Ok(()),
+            (b"move", true, false) => self.batches.push(from as u8, &[b"DEL", word(1)]),
+            (_, true, false) | (_, false, true) => bail!(
+                "the source ran {} between the databases {from} and {to}, of which the URL selects only one: remove \
+                 the database from the URL, and run again with --flush",
+                String::from_utf8_lossy(word(0))
+            ),
+            (b"flushdb", ..) => self.flush(scope_of(Some(*db)), slots),
+            _ if from.max(to) >= DATABASES => self.batches.refuse(NO_DATABASE, word(1)),
+            (b"swapdb", ..) => self.batches.push(0, words),
+            _ => self.batches.push(from as u8, words),
+        }
+        self.tally.commands += 1;
+        Ok(())
+    }
+
+    /// `FUNCTION`, limited to the libraries of the source: the target may have others.
+    fn function(&mut self, words: &[Vec<u8>]) {
+        let is = |at: usize, name: &str| {
+            words
+                .get(at)
+                .is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+        };
+        let (Some(last), argument) = (words.last(), words.get(2)) else {
+            return;
+        };
+        if is(1, "load") {
+            self.load_library(last);
+        } else if is(1, "flush") {
+            self.flush_libraries();
+        } else if is(1, "delete") {
+            // Each primary of a Redis Cluster sends it.
+            if self
+                .position
+                .libraries
+                .remove(&*String::from_utf8_lossy(last))
+            {
+                self.batches.push(0, words);
+            }
+        } else if is(1, "restore")
+            && let Some(Ok(value)) = argument.map(|payload| rdb::open(payload))
+            && let Ok(libraries) = rdb::read_libraries(value)
+        {
+            if is(3, "flush") {
+                self.flush_libraries();
+            }
+            libraries.iter().for_each(|code| self.load_library(code));
+        } else {
+            self.batches.push(0, words);
+        }
+    }
+
+    fn load_library(&mut self, code: &[u8]) {
+        self.batches
+            .push(0, &[b"FUNCTION", &b"LOAD"[..], b"REPLACE", code]);
+        let name = String::from_utf8_lossy(library_name(code)).into_owned();
+        self.tally.libraries += u64::from(self.position.libraries.insert(name));
+    }
+
+    fn flush_libraries(&mut self) {
+        for name in std::mem::take(&mut self.position.libraries) {
+            self.batches.push(0, &["FUNCTION", "DELETE", &name]);
+        }
+    }
+}
