@@ -7,18 +7,21 @@ use commands::Spec;
 use super::RandomCalls;
 
 /// Placeholders are in lower case. `?word` is present half of the time.
+///
+/// Only `queue:0` gets holes, and only `queue:1` is trimmed by `MINID`: the two together can leave an empty node in Redis.
 const CALLS: &[&str] = &[
     "XADD key 99999999999999-* f value",
     "XADD key 99999999999999-* f value",
-    "XADD key references trim 99999999999999-* f value",
+    "XADD queue:0 references trim 99999999999999-* f value",
     "XADD key NOMKSTREAM IDMP name value * f value",
     "XADD key NOMKSTREAM IDMPAUTO name trim * name value name value",
     "XCFGSET key IDMP-MAXSIZE count",
     "XIDMPRECORD key name value id",
-    "XTRIM key trim references",
-    "XDEL key id",
-    "XDELEX key references ids",
-    "XACKDEL key name references ids",
+    "XTRIM queue:0 trim references",
+    "XTRIM queue:1 MINID ?~ id ?DELREF",
+    "XDEL queue:0 id",
+    "XDELEX queue:0 references ids",
+    "XACKDEL queue:0 name references ids",
     "XACK key name id id",
     "XNACK key name mode ids ?FORCE",
     "XNACK key name mode RETRYCOUNT count ids",
@@ -75,12 +78,9 @@ impl RandomCalls {
                 return format!("IDS {} {}", ids.len(), ids.join(" "));
             }
             "trim" => {
-                let (by, threshold) = match self.random.one_in(3) {
-                    true => ("MINID", self.fill("id")),
-                    false => ("MAXLEN", (5 + self.random.below(30)).to_string()),
-                };
+                let threshold = 5 + self.random.below(30);
                 let (sign, limit) = self.random.pick(&[("", ""), ("~", ""), ("~", "LIMIT 7")]);
-                return format!("{by} {sign} {threshold} {limit}");
+                return format!("MAXLEN {sign} {threshold} {limit}");
             }
             _ => match word.strip_prefix('?') {
                 Some(option) => &[option, ""],

@@ -338,6 +338,11 @@ fn without_times(value: Value) -> Value {
             {
                 *time = Value::Null;
             }
+            // A script flattens a map in an order that depends on all of its fields.
+            if values.contains(&Value::bulk("seen-time")) || values.contains(&Value::bulk("idle")) {
+                let (pairs, _) = values.as_chunks_mut::<2>();
+                pairs.sort_by_key(|[name, _]| name.to_string());
+            }
             let mut left = Vec::new();
             let mut values = values.into_iter();
             while let Some(value) = values.next() {
