@@ -120,6 +120,11 @@ impl Batch {
         }
     }
 
+    /// The call of a batch that [blocks](Batch::blocks), before it waits.
+    pub fn blocking_call(&self) -> (&'static Command, Db, Vec<&[u8]>) {
+        self.parts[0].commands.call()
+    }
+
     /// The number of replies to come.
     pub(crate) fn len(&self) -> usize {
         self.len + self.known.len()

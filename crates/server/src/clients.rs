@@ -14,6 +14,8 @@ use coordinator::sentinel::Transport;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
+use crate::blocking_keys::BlockingKeys;
+
 /// What is known of one client. Its own core writes; any core reads.
 #[derive(Debug)]
 pub(crate) struct Client {
@@ -48,6 +50,7 @@ pub(crate) struct Client {
     /// Whether it waits for a key, and whether somebody wants that to end: a [`Waiting`].
     waiting: AtomicU8,
     unblocked: Notify,
+    pub(crate) blocking_keys: BlockingKeys,
 }
 
 /// The numbers in a client's line of `CLIENT LIST`.
@@ -455,6 +458,7 @@ impl Clients {
             subscriptions: Default::default(),
             waiting: AtomicU8::new(Waiting::No as u8),
             unblocked: Notify::new(),
+            blocking_keys: BlockingKeys::default(),
         });
         connected.insert(client.id, Arc::clone(&client));
         Some(client)

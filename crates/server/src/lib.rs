@@ -11,6 +11,7 @@
 mod acl;
 mod admin;
 mod audit;
+mod blocking_keys;
 mod buffers;
 mod clients;
 mod connection;

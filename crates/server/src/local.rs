@@ -289,6 +289,7 @@ async fn run(
             Step::Wait { mut batch, timeout } => {
                 let left = deadline.saturating_duration_since(Instant::now());
                 let timeout = timeout.map_or(left, |timeout| timeout.min(left));
+                let _keys = link.client.blocking_keys.note(&batch);
                 let _blocked = link.client.block();
                 link.unless_closed(batch.wait(&*core.core, over(link.client, Some(timeout))))
                     .await?;

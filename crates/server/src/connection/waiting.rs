@@ -83,6 +83,7 @@ impl Serving<'_, '_, '_> {
                 reply
             }
         };
+        let _keys = client.blocking_keys.note(batch);
         let waiting = pin!(batch.wait(&*self.server.core, ended));
         Ok(self.block_on(waiting, session).await?.is_some())
     }

@@ -66,6 +66,9 @@ pub(super) fn clients(shared: &Shared, fields: &mut Fields) {
     fields.put("maxclients", shared.max_clients());
     fields.put("blocked_clients", shared.clients.blocked());
     fields.put("tracking_clients", shared.tracking.figures().clients);
+    let (keys, on_nokey) = crate::blocking_keys::count(&shared.clients);
+    fields.put("total_blocking_keys", keys);
+    fields.put("total_blocking_keys_on_nokey", on_nokey);
 }
 
 pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
