@@ -6,6 +6,8 @@ import json
 SETTINGS = ("maxmemory", "maxmemory-policy", "hash-max-listpack-entries", "notify-keyspace-events", "slowlog-max-len")
 LONGEST = 600
 """A longer value is represented by its hash."""
+NEW_STREAM_FIELDS = ("idmp-", "pids-", "iids-")
+"""Format 1 lacks the fields of `XINFO STREAM` that start so."""
 
 
 def text(reply):
@@ -29,6 +31,10 @@ def describe(connection, key):
     value = text(connection.call(*read[kind]))
     if kind == "set":
         value.sort()
+    if kind == "stream":
+        value = {name: field for name, field in value.items() if not name.startswith(NEW_STREAM_FIELDS)}
+        for group in value["groups"]:
+            group.pop("nacked-count", None)
     encoded = json.dumps(value, sort_keys=True)
     if len(encoded) > LONGEST:
         value = "sha256 " + hashlib.sha256(encoded.encode()).hexdigest()
