@@ -9,7 +9,7 @@ import pytest
 
 from support.importing import Follower, imports, url
 from support.keys import assert_same, fill
-from support.node import free_port
+from support.node import free_port, run
 from support.redis_server import REFERENCE_SERVERS
 from support.waiting import wait_until
 
@@ -148,8 +148,31 @@ def test_a_key_that_the_source_extends_outlives_the_lag(make_redis, node, follow
     assert "resuming" in output and "loading" not in output
     assert target.hget("session", "user") == "1" and target.hget("fields", "a") == "1"
     # Without an importer, keys expire as usual.
-    target.set("short", 1, px=1)
-    wait_until(lambda: target.dbsize() == 3, "expired keys are removed")
+    assert not target.exists("dropped")
+    source.set("brief", 1, px=3000)
+    follow(url(server), [node]).wait_for("caught up").stop()
+    assert source.persist("brief")
+    wait_until(lambda: target.dbsize() == 3, "the key is removed")
+    assert "loading a new snapshot" in follow(url(server), [node]).wait_for("loading").wait_for("caught up").stop()
+    assert target.get("brief") == "1"
+
+
+def test_the_position_survives_a_restart_and_stays_out_of_backups(make_redis, make_node, follow, tmp_path):
+    node = make_node(redis__bind_port=free_port()).start()
+    server = make_redis(*OPTIONS)
+    source = server.client()
+    follower = follow(url(server), [node]).wait_for("caught up")
+    with load(source):
+        arrives(source, node.client())
+        assert node.client().save()
+        node.kill()
+        arrives(source, node.start().client())
+    follower.stop()
+    assert source.info("stats")["sync_full"] == 1
+    assert_same(source, node.client(decode_responses=False))
+    done = run("export", "backup.rdb", "--json", "--address", "{}:{}".format(*node.redis_address), cwd=tmp_path)
+    assert (done.returncode, json.loads(done.stdout)["keys"]) == (0, source.dbsize())
+    assert "APPLY" not in node.log_text(last=10_000)
 
 
 def test_a_second_importer_fences_the_first(make_redis, node, follow):

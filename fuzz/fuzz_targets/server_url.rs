@@ -13,7 +13,7 @@ fuzz_target!(|text: &str| {
     {
         let again = url::Url::parse(&url.address).expect("an address is valid by itself");
         assert_eq!(again.host(), url.host());
-        assert!(again.scheme.is_none());
+        assert!(again.scheme.is_none() && !again.is_user_ambiguous);
         assert_eq!((again.user, again.password, again.db), (None, None, None));
     }
 });

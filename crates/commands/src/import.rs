@@ -291,7 +291,7 @@ fn run(
     let command = by_name_in(keyspace.format(), words[0]).ok_or("not supported")?;
     command.spec.check(words).or(Err("unsupported arguments"))?;
     let count;
-    let mut words = without_limit(command, words);
+    let (command, mut words) = (crate::replayed(command), words.to_vec());
     let keys: Vec<usize> = command.spec.key_positions(&words).collect();
     let (own, others): (Vec<usize>, Vec<usize>) =
         keys.iter().partition(|&&key| keyspace.is_for(words[key]));
@@ -351,32 +351,6 @@ fn reads_clock(command: &Command, words: &[&[u8]]) -> bool {
                 || command.spec.categories.contains(Categories::SCRIPTING)
         }
     }
-}
-
-/// A source rewrites `MAXLEN ~ 10 LIMIT 5` as the exact `MAXLEN = 12 LIMIT 5`, which only replicas accept.
-fn without_limit<'a>(command: &Command, words: &[&'a [u8]]) -> Vec<&'a [u8]> {
-    let mut words = words.to_vec();
-    if !matches!(command.spec.name, "xadd" | "xtrim") {
-        return words;
-    }
-    let mut at = 2;
-    // The options end at the entry's id.
-    let is_option = |word: &&&[u8]| word.first().is_some_and(u8::is_ascii_alphabetic);
-    while let Some(word) = words.get(at).filter(is_option) {
-        let is_exact = words.get(at + 1).is_some_and(|next| *next == b"=");
-        if is(word, "limit") && at + 1 < words.len() {
-            words.drain(at..at + 2);
-        } else if is(word, "maxlen") || is(word, "minid") {
-            at += 2 + usize::from(is_exact);
-        } else {
-            at += if is(word, "idmp") {
-                3
-            } else {
-                1 + usize::from(is(word, "idmpauto"))
-            };
-        }
-    }
-    words
 }
 
 /// Removes the keys of the slots whose bits are set, the lowest bit of the first byte being slot 0.

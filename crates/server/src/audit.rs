@@ -62,12 +62,16 @@ pub(crate) fn may_concern(spec: &Spec) -> bool {
 fn is_action(spec: &Spec, args: &[&[u8]]) -> bool {
     match spec.name {
         "flushall" | "flushdb" | "swapdb" | "latency|reset" | "slowlog|reset" => true,
+        // The batches that follow a claim hold data.
+        "piccolo|import" => args
+            .get(3)
+            .is_some_and(|arg| arg.eq_ignore_ascii_case(b"claim")),
         "acl|log" => args
             .get(2)
             .is_some_and(|arg| arg.eq_ignore_ascii_case(b"reset")),
         "acl|dryrun" | "acl|getuser" | "acl|list" | "acl|users" | "client|list"
         | "client|no-evict" | "config|get" | "lastsave" | "module|list" | "piccolo|health"
-        | "piccolo|status" | "piccolo|verify" | "replconf" | "role" => false,
+        | "piccolo|imported" | "piccolo|status" | "piccolo|verify" | "replconf" | "role" => false,
         name if ["latency", "sentinel", "slowlog"]
             .iter()
             .any(|prefix| name.starts_with(prefix)) =>

@@ -128,7 +128,7 @@ impl<'s> Replay<'s> {
                     .refuse("what modules keep beside the keys", name.as_bytes()),
                 Part::Entry(entry) if self.db.is_some_and(|db| db != entry.db) => {}
                 Part::Entry(entry) if entry.db >= DATABASES => {
-                    self.batches.refuse(NO_DATABASE, &entry.key)
+                    self.batches.refuse(NO_DATABASE, &entry.key);
                 }
                 Part::Entry(entry) => match entry.value {
                     Err(foreign) => self.batches.refuse(&foreign.to_string(), &entry.key),
