@@ -2,10 +2,12 @@
 //!
 //! Shared by the tests and by the fuzz targets `restore` and `dump_file`.
 
+use std::collections::BTreeSet;
+
 use base::{Db, Format, Timestamp};
 use commands::{Handler, ReadContext, Reply, WriteContext, apply, by_name};
 use keyspace::Keyspace;
-use rdb::{File, Part};
+use rdb::{File, Part, Value};
 
 /// Calls that look at a value from all sides and change it, by what may be wrong inside of it. A value of another kind refuses
 /// them.
@@ -112,8 +114,31 @@ fn check_as(value: &[u8], version: u16, format: Format) {
 fn check_copy(keyspace: &mut Keyspace) {
     if let Some(first) = dump(keyspace, b"key") {
         assert!(restore(keyspace, b"copy", &first));
-        assert_eq!(dump(keyspace, b"copy"), Some(first));
+        let second = dump(keyspace, b"copy").unwrap();
+        match expiring_fields(&first) {
+            Some(fields) => assert_eq!(expiring_fields(&second), Some(fields)),
+            None => assert_eq!(second, first),
+        }
     }
+}
+
+type Field = (Vec<u8>, Vec<u8>, Option<u64>);
+
+/// The fields of a hash with expiries. Their order differs between a table and a copy that is small enough to be packed.
+fn expiring_fields(payload: &[u8]) -> Option<BTreeSet<Field>> {
+    let (24, Value::Hash(hash)) = (
+        payload[0],
+        Value::read(rdb::open(payload).unwrap()).unwrap(),
+    ) else {
+        return None;
+    };
+    let mut fields = BTreeSet::new();
+    let read = hash.for_each(&mut |field, value, expires_at| {
+        fields.insert((field.to_vec(), value.to_vec(), expires_at));
+        Ok(())
+    });
+    read.unwrap();
+    Some(fields)
 }
 
 /// Reads a dump file of Redis and of Valkey after its head, to its end or to where it is damaged, and takes all its values.
