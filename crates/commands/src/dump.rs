@@ -170,8 +170,7 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         delete(keyspace, db, key);
         return Ok(Reply::Ok);
     }
-    let has_expired_fields =
-        reading::put(keyspace, db, key, expires_at, value).map_err(|_| BAD_DATA)?;
+    let expired = reading::put(keyspace, db, key, expires_at, value).map_err(|_| BAD_DATA)?;
     if let (Some(idle), Some(entry)) = (options.idle, keyspace.entry(db, key)) {
         let idle = idle.saturating_mul(1000);
         let used_at = context.stamp.millis().saturating_sub(idle);
@@ -183,11 +182,9 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     }
     keyspace.notice(Class::Generic, "restore", db, key);
     // Redis restores such fields too, and expires them right afterwards.
-    if has_expired_fields {
-        keyspace.notice(Class::Hash, "hexpired", db, key);
-        if keyspace.entry(db, key).is_none() {
-            keyspace.notice(Class::Generic, "del", db, key);
-        }
+    if expired.count() > 0 {
+        keyspace.notice_fields("hexpired", db, key, expired);
+        keyspace.notice_if_gone(db, key);
     }
     Ok(Reply::Ok)
 }

@@ -12,7 +12,6 @@ mod in_process;
 mod inputs;
 mod payloads;
 mod random_calls;
-#[allow(dead_code, reason = "others use more of it")]
 #[path = "../../rdb/tests/samples/mod.rs"]
 mod samples;
 mod scan;

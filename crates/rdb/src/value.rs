@@ -226,7 +226,7 @@ impl Hash<'_> {
         };
         match self.form {
             Form::Hash | Form::HashExpiring | Form::HashValkey => {
-                self.table(earliest, &mut visit)?
+                self.table(earliest, &mut visit)?;
             }
             _ => self.packed(&mut visit)?,
         }

@@ -1,10 +1,10 @@
 //! Values out of Redis's own form.
 
 use base::{Db, Timestamp};
-use keyspace::{End, Expiry, Group, Idmp, Keyspace, StreamId, StreamMut};
+use keyspace::{End, Expiry, FieldNames, Group, Idmp, Keyspace, StreamId, StreamMut};
 use rdb::{Corrupt, EntriesRead, StreamPart, Value};
 
-/// Puts a value in the place of what the key holds. Returns whether hash fields were left out because they had expired;
+/// Puts a value in the place of what the key holds. Returns the hash fields that were left out because they had expired;
 /// if all were, the key is absent.
 ///
 /// # Errors
@@ -15,8 +15,8 @@ pub(super) fn put(
     key: &[u8],
     expires_at: Option<Timestamp>,
     value: Value<'_>,
-) -> Result<bool, Corrupt> {
-    let (stamp, mut has_expired) = (keyspace.stamp(), false);
+) -> Result<FieldNames, Corrupt> {
+    let (stamp, mut expired) = (keyspace.stamp(), keyspace.field_names());
     let once = |is_new: bool| match is_new {
         true => Ok(()),
         false => Err(Corrupt("duplicate element")),
@@ -42,7 +42,9 @@ pub(super) fn put(
         Value::Hash(fields) => keyspace.put_hash(db, key, expires_at, |hash| {
             fields.for_each(&mut |field, value, expires_at| {
                 let expires_at = expires_at.map(Timestamp::from_millis);
-                has_expired |= expires_at.is_some_and(|at| at <= stamp);
+                if expires_at.is_some_and(|at| at <= stamp) {
+                    expired.push(field);
+                }
                 once(hash.set_with_expiry(
                     field,
                     value,
@@ -59,7 +61,7 @@ pub(super) fn put(
             parts.for_each(&mut |part| builder.add(&part))
         }),
     }?;
-    Ok(has_expired)
+    Ok(expired)
 }
 
 fn stream_id(id: rdb::Id) -> StreamId {
