@@ -167,3 +167,10 @@ def test_an_upgraded_node_names_itself_among_format_1_nodes(make_cluster, tool, 
         with pytest.raises(ReplyError, match="upgrade all nodes first"):
             connection.call("ACL", "SETUSER", "app", rule)
     assert connection.call("ACL", "SETUSER", "app", "+piccolo") == "OK"
+
+
+def test_a_pause_spares_the_sentinel_port(make_node, keep):
+    node = make_node(redis__sentinel_port=0).start()
+    assert keep(node.connect()).call("CLIENT", "PAUSE", 600_000, "ALL") == "OK"
+    connection = keep(Connection(node.bound("sentinel")))
+    assert wait_until(lambda: master(connection), "a master") == node.redis_address

@@ -225,6 +225,8 @@ impl Session {
             _ => spec.flags.contains(Flags::WRITE),
         };
         match called(args) {
+            // A Sentinel is not the server that was paused.
+            _ if self.is_on_sentinel_port() => false,
             _ if pause == Paused::All => true,
             Some(spec) if spec.name == "exec" => self.state.any_queued(writes),
             // Queueing changes nothing yet.

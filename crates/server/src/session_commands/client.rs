@@ -37,11 +37,12 @@ const ADMINISTRATION: Flags = SUBCOMMAND.flags.with(Flags::ADMIN);
 /// The syntax of the filters of LIST and KILL.
 macro_rules! filters {
     () => {
-        "[ID client-id [client-id ...]] [TYPE type] [USER user] [ADDR address] [LADDR address] [IP ip] [NAME name] \
-         [LIB-NAME name] [LIB-VER version] [DB index] [FLAGS flags] [CAPA capabilities] [NODE name] \
-         [NOT-ID client-id [client-id ...]] [NOT-TYPE type] [NOT-USER user] [NOT-ADDR address] [NOT-LADDR address] \
-         [NOT-IP ip] [NOT-NAME name] [NOT-LIB-NAME name] [NOT-LIB-VER version] [NOT-DB index] [NOT-FLAGS flags] \
-         [NOT-CAPA capabilities] [NOT-NODE name] [MAXAGE seconds] [IDLE seconds] [SKIPME yes/no]"
+        "[ID client-id [client-id ...]] [TYPE <NORMAL | PUBSUB | PRIMARY | MASTER | REPLICA | SLAVE>] [USER user] \
+         [ADDR address] [LADDR address] [IP ip] [NAME name] [LIB-NAME name] [LIB-VER version] [DB index] [FLAGS flags] \
+         [CAPA capabilities] [NODE name] [NOT-ID client-id [client-id ...]] \
+         [NOT-TYPE <NORMAL | PUBSUB | PRIMARY | MASTER | REPLICA | SLAVE>] [NOT-USER user] [NOT-ADDR address] \
+         [NOT-LADDR address] [NOT-IP ip] [NOT-NAME name] [NOT-LIB-NAME name] [NOT-LIB-VER version] [NOT-DB index] \
+         [NOT-FLAGS flags] [NOT-CAPA capabilities] [NOT-NODE name] [MAXAGE seconds] [IDLE seconds] [SKIPME <YES | NO>]"
     };
 }
 
