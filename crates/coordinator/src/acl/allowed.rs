@@ -1,8 +1,7 @@
 //! The commands that a selector allows.
 //!
-//! They follow from a list of rules, each of which turns commands on or off: `+@all -@dangerous +config|get`. What a
-//! later rule decides anew is left out of the list, and so is what changes nothing; so it says what is allowed, not how
-//! that came about.
+//! They follow from a list of rules, each of which turns commands on or off: `+@all -@dangerous +config|get`. A rule
+//! replaces earlier ones for the same command or category, as in Redis 8.8; `+@all` and `-@all` replace all.
 
 use std::collections::BTreeMap;
 
@@ -87,11 +86,6 @@ impl Places {
     fn has(&self, place: usize) -> bool {
         self.0[place / 64] & 1 << (place % 64) != 0
     }
-
-    fn is_within(&self, other: &Places) -> bool {
-        let mut words = self.0.iter().zip(&other.0);
-        words.all(|(own, other)| own & !other == 0)
-    }
 }
 
 /// A rule: it allows or forbids a command with its subcommands, or all commands of a category.
@@ -132,7 +126,7 @@ impl Allowed {
 
     /// Whether every command is allowed, and will be.
     pub(super) fn is_all(&self) -> bool {
-        self.all && self.rules.is_empty()
+        self.all && self.rules.iter().all(|rule| rule.allow)
     }
 
     /// Applies a rule: `+get`, `-config|set`, `+@string`.
@@ -184,17 +178,14 @@ impl Allowed {
             decides,
             first_arg,
         };
-        self.rules.retain(|earlier| match &rule.first_arg {
-            None => !earlier.decides.is_within(&rule.decides),
-            Some(_) => *earlier != rule,
-        });
-        self.derive();
-        let before = (self.commands.clone(), self.first_args.clone());
+        // Other rules stay even if they change nothing: tools compare the rules that they set with those listed.
+        let is_replaced = |name: &str| {
+            let rest = name.strip_prefix(&rule.name);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
+        };
+        self.rules.retain(|earlier| !is_replaced(&earlier.name));
         self.rules.push(rule);
         self.derive();
-        if (&self.commands, &self.first_args) == (&before.0, &before.1) {
-            self.rules.pop();
-        }
     }
 
     /// Makes anew what follows from the rules.

@@ -37,6 +37,9 @@ pub(crate) struct Entry {
     /// What was denied.
     pub(crate) object: Vec<u8>,
     pub(crate) user: String,
+    /// Set by [`AclLog::add`]: the number of the entry, and when it first happened.
+    pub(crate) id: u64,
+    pub(crate) created_at: Timestamp,
     /// When it last happened.
     pub(crate) at: Timestamp,
     /// The client's line in `CLIENT LIST`.
@@ -60,6 +63,7 @@ pub(crate) struct AclLog {
     entries: VecDeque<Entry>,
     /// How many there were, by reason.
     counts: BTreeMap<&'static str, u64>,
+    next_id: u64,
 }
 
 impl AclLog {
@@ -68,9 +72,13 @@ impl AclLog {
         *self.counts.entry(entry.reason).or_default() += 1;
         entry.object.truncate(OBJECT_BYTES);
         let mut last = self.entries.iter().take(LOOKED_AT);
-        if let Some(place) = last.position(|there| there.is_like(&entry)) {
-            let alike = self.entries.remove(place);
-            entry.count += alike.map_or(0, |alike| alike.count);
+        let place = last.position(|there| there.is_like(&entry));
+        if let Some(alike) = place.and_then(|place| self.entries.remove(place)) {
+            entry.count += alike.count;
+            (entry.id, entry.created_at) = (alike.id, alike.created_at);
+        } else {
+            (entry.id, entry.created_at) = (self.next_id, entry.at);
+            self.next_id += 1;
         }
         self.entries.push_front(entry);
         self.entries.truncate(most);
@@ -101,6 +109,8 @@ mod tests {
             context: Context::TopLevel,
             object: object.into(),
             user: "bob".into(),
+            id: 0,
+            created_at: Timestamp::ZERO,
             at: Timestamp::from_millis(at),
             client: String::new(),
         }
@@ -121,6 +131,9 @@ mod tests {
             shown(&log),
             expected.map(|(object, count)| (object.into(), count))
         );
+        let first = |entry: Entry| (entry.id, entry.created_at.millis());
+        let firsts: Vec<_> = log.newest(10).into_iter().map(first).collect();
+        assert_eq!(firsts, [(2, 70_000), (0, 0), (1, 1)]);
         log.add(denied("c", 0), 2);
         assert_eq!(shown(&log).len(), 2);
         log.clear();

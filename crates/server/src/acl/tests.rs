@@ -14,21 +14,21 @@ fn after(rules: &str) -> Result<String, String> {
 }
 
 #[test]
-fn the_rules_say_what_is_allowed_not_how_that_came_about() {
+fn a_rule_replaces_earlier_ones_of_the_same_name() {
     for (rules, described) in [
         ("", "-@all"),
         ("+@ALL", "+@all"),
         ("+@all -client +client|id", "+@all -client +client|id"),
         ("+@all -client|kill", "+@all -client|kill"),
         ("+config|get +config", "-@all +config"),
-        ("+config|get +@all +client|id", "+@all"),
+        ("+config|get +@all +client|id", "+@all +client|id"),
         ("+@all -config|get -config", "+@all -config"),
-        ("+@string -get +GET", "-@all +@string"),
+        ("+@string -get +GET", "-@all +@string +get"),
         ("+select|0 +Select|1", "-@all +select|0 +select|1"),
         ("+select|0 +select|0", "-@all +select|0"),
         ("+select|0 +select", "-@all +select"),
-        ("+select +select|0", "-@all +select"),
-        ("+select|0 -select", "-@all"),
+        ("+select +select|0", "-@all +select +select|0"),
+        ("+select|0 -select", "-@all -select"),
         ("+@read -get", "-@all +@read -get"),
     ] {
         assert_eq!(after(rules).as_deref(), Ok(described), "{rules}");

@@ -132,6 +132,8 @@ impl Session {
             },
             object: object.to_vec(),
             user: user.to_owned(),
+            id: 0,
+            created_at: shared.now(),
             at: shared.now(),
             client: session_commands::client_line(&self.client, shared),
         };

@@ -375,6 +375,15 @@ fn log(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
             (word("username"), bulk(entry.user)),
             (word("age-seconds"), Reply::Double(age)),
             (word("client-info"), bulk(entry.client)),
+            (word("entry-id"), Reply::Integer(entry.id as i64)),
+            (
+                word("timestamp-created"),
+                Reply::Integer(entry.created_at.millis() as i64),
+            ),
+            (
+                word("timestamp-last-updated"),
+                Reply::Integer(entry.at.millis() as i64),
+            ),
         ])
     };
     Reply::Array(entries.map(told).collect())
