@@ -25,7 +25,8 @@ use crate::servers::{Fsync, Recipe, Server};
 use crate::tools::{Tools, suites};
 use crate::workspace::Workspace;
 
-/// The share of Redis's passes that Piccolo must pass, in each suite.
+/// The share of Redis's passes that Piccolo must pass in Redis's suite. That of redis-py has no target: a tenth of its tests
+/// are for arrays, which Piccolo lacks.
 const TARGET: f64 = 0.985;
 /// How long a server may take for an answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -116,6 +117,7 @@ type Run = Box<dyn Fn(&str, u16, &[String]) -> Result<Results> + Sync>;
 /// One of the suites, ready to run.
 struct Suite {
     title: String,
+    target: Option<f64>,
     files: Vec<String>,
     run: Run,
     /// The cache of the tests that Redis passes.
@@ -165,6 +167,8 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         let (home, version) = suites::of_redis(&workspace)?;
         suites.push(Suite {
             title: format!("The suite of Redis {version}"),
+            // A target is a share of the whole suite.
+            target: options.only.is_none().then_some(TARGET),
             files: tcl::prepare(&home, &servers.redis)?,
             baseline: baseline(&home, tcl::ARGUMENTS),
             run: Box::new(move |file, port, skipped| tcl::run(&home, file, port, skipped)),
@@ -174,6 +178,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         let (python, home) = suites::of_redis_py(&workspace)?;
         suites.push(Suite {
             title: format!("The suite of redis-py {}", suites::REDIS_PY),
+            target: None,
             files: pytest::FILES.iter().map(|&file| file.to_owned()).collect(),
             baseline: baseline(&home, pytest::ARGUMENTS),
             run: Box::new(move |file, port, _| pytest::run(&python, &home, file, port)),
@@ -199,8 +204,16 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         }
         has_tests = true;
         println!("\n## {}\n\n{}", suite.title, report.text);
-        // The target is a share of the whole suite.
-        is_met &= report.unexplained == 0 && (options.only.is_some() || report.is_on_target());
+        is_met &= report.unexplained == 0;
+        if let Some(target) = suite.target {
+            let verdict = if report.reaches(target) {
+                "met"
+            } else {
+                "**missed**"
+            };
+            println!("Target: at least {:.1} %, {verdict}.", target * 100.0);
+            is_met &= report.reaches(target);
+        }
     }
     ensure!(has_tests, "--only selects no test that Redis passes");
     Ok(is_met)
@@ -236,9 +249,17 @@ impl Report {
             table += &row(file, redis.passed.len(), passed);
             report.expected += redis.passed.len();
             report.passed += passed;
+            let mut groups: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+            let listed = || reasons.iter().filter(|((of, _), _)| of == file);
             for test in missed {
-                if let Some(reason) = reasons.get(&((*file).to_owned(), test.clone())) {
-                    notes += &format!("- {file}: {test}: {reason}\n");
+                let matches = |pattern: &str| match pattern.strip_suffix('*') {
+                    Some(start) => test.starts_with(start),
+                    None => pattern == test,
+                };
+                if let Some(((_, pattern), reason)) =
+                    listed().find(|((_, pattern), _)| matches(pattern))
+                {
+                    *groups.entry((pattern, reason)).or_default() += 1;
                     continue;
                 }
                 let failure = piccolo.failed.get(test);
@@ -246,29 +267,27 @@ impl Report {
                 notes += &format!("- {file}: {test}: **not explained**: {failure}\n");
                 report.unexplained += 1;
             }
-            for (_, test) in reasons.keys().filter(|(of, _)| of == file) {
-                if piccolo.passed.contains(test) {
-                    notes += &format!("- {file}: {test}: passed, although {REASONS} lists it\n");
-                }
+            for ((pattern, reason), count) in groups {
+                notes += &match count {
+                    1 => format!("- {file}: {pattern}: {reason}\n"),
+                    _ => format!("- {file}: {pattern} ({count} tests): {reason}\n"),
+                };
+            }
+            for ((_, test), _) in listed().filter(|((_, test), _)| piccolo.passed.contains(test)) {
+                notes += &format!("- {file}: {test}: passed, although {REASONS} lists it\n");
             }
         }
         table += &row("**together**", report.expected, report.passed);
         report.text = format!(
             "{table}\nFiles without a test that Redis passes externally: {empty}.\n\n{notes}\n\
-             Target: at least {:.1} %, {}. Misses without a reason: {}.",
-            TARGET * 100.0,
-            if report.is_on_target() {
-                "met"
-            } else {
-                "**missed**"
-            },
+             Misses without a reason: {}.",
             report.unexplained
         );
         report
     }
 
-    fn is_on_target(&self) -> bool {
-        self.passed as f64 >= TARGET * self.expected as f64
+    fn reaches(&self, target: f64) -> bool {
+        self.passed as f64 >= target * self.expected as f64
     }
 }
 
@@ -309,9 +328,9 @@ impl Suite {
         let piccolo = self.run_to_the_end(file, &servers.scratch, |folder| {
             let recipe = Recipe::piccolo(&servers.piccolo, folder, Fsync::Never)?;
             let server = recipe.with_arguments("--set http.enabled=false").start(0)?;
-            // The suites start endless scripts, which only the budget ends.
+            // The suites start endless scripts, which only the budget ends. One test needs 10^8 steps.
             Connection::open(server.port, PATIENCE)?
-                .ask("CONFIG SET script-max-steps 100000000")?;
+                .ask("CONFIG SET script-max-steps 110000000")?;
             Ok(server)
         })?;
         Ok(Comparison { redis, piccolo })
@@ -430,15 +449,15 @@ mod tests {
 
     #[test]
     fn the_report_counts_only_what_redis_passes() {
-        let reasons = reasons("= known\nf: 0\n").unwrap();
+        let reasons = reasons("= known\nf: 0\nf: 3*\ng: 1\n").unwrap();
         let report = |first| {
             let (redis, piccolo) = (passing(0..200), passing(first..300));
             Report::of(&[("f", Comparison { redis, piccolo })].into(), &reasons)
         };
-        for (first, is_on_target, unexplained) in [(1, true, 0), (3, true, 2), (4, false, 3)] {
+        for (first, is_on_target, unexplained) in [(1, true, 0), (3, true, 2), (4, false, 2)] {
             let report = report(first);
             assert_eq!((report.expected, report.passed), (200, 200 - first));
-            assert_eq!(report.is_on_target(), is_on_target);
+            assert_eq!(report.reaches(TARGET), is_on_target);
             assert_eq!(report.unexplained, unexplained);
         }
     }

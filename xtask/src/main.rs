@@ -52,8 +52,8 @@ cargo xtask COMMAND
              --only WORDS     selects scenarios by name, as pytest -k does
   conformance
            runs the test suites of Redis and redis-py; reports the pass rate relative to Redis 8.8 and the
-           reason for each failure; fails below 98.5 % or on a failure without a reason; downloads the
-           suites to target/ and needs tclsh
+           reason for each failure; fails on a failure without a reason, or below 98.5 % of Redis's suite;
+           downloads the suites to target/ and needs tclsh
              --suite NAME     runs only redis or redis-py
              --jobs N         files that run at a time [default: the number of cores]
              --only WORD      selects the files whose names contain WORD

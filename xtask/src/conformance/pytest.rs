@@ -39,6 +39,8 @@ pub(super) fn run(python: &Path, suite: &Path, file: &str, port: u16) -> Result<
     pytest
         .current_dir(suite)
         .env("PYTHONDONTWRITEBYTECODE", "1")
+        // pytest shortens its summary of a failure to this width.
+        .env("COLUMNS", "300")
         .args(["--kill-after=5", PATIENCE_SECONDS])
         .arg(python)
         .args(["-m", "pytest", "-p", "no:cacheprovider", "--color=no", "-v"])

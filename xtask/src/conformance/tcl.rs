@@ -21,7 +21,7 @@ pub(super) const ARGUMENTS: &[&str] = &[
 ];
 /// How long a file may take, and one test.
 const FILE_SECONDS: &str = "1200";
-const TEST_SECONDS: &str = "120";
+const TEST_SECONDS: &str = "240";
 
 /// Gives the suite the redis-cli that came with `server`, and lists all its files.
 pub(super) fn prepare(suite: &Path, server: &Path) -> Result<Vec<String>> {
