@@ -184,7 +184,9 @@ def test_calls_of_scripts_are_counted(node):
 
 def test_administration_commands_of_valkey_work_or_give_a_reason(node):
     with node.connect() as connection:
-        assert connection.call("HELLO", 3)["version"].decode() == node.info()["redis_version"] == "8.8.0"
+        assert (
+            connection.call("HELLO", 3)["version"].decode() == node.client().info("server")["redis_version"] == "8.8.0"
+        )
         digest = connection.call("SCRIPT", "LOAD", "return 7")
         assert connection.call("SCRIPT", "SHOW", digest) == b"return 7"
         connection.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
@@ -206,3 +208,25 @@ def test_administration_commands_of_valkey_work_or_give_a_reason(node):
             ("MODULE UNLOAD json", "does not support Redis modules"),
         ]:
             assert error in reply(connection, *call.split()), call
+
+
+def test_restore_sets_the_access_counter_and_exists_does_not_raise_it(node):
+    with node.connect() as connection:
+        connection.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
+        connection.call("SET", "old", "v")
+        payload = connection.call("DUMP", "old")
+        connection.call("RESTORE", "hot", 0, payload, "FREQ", 100)
+        # The counter loses one at the start of each minute.
+        assert connection.call("OBJECT", "FREQ", "hot") in (99, 100)
+        connection.call("RESTORE", "cold", 0, payload, "FREQ", 0)
+        assert connection.call("EXISTS", "cold") == 1
+        assert connection.call("OBJECT", "FREQ", "cold") == 0
+
+
+def test_a_transaction_cannot_queue_a_write_above_maxmemory(node):
+    with node.connect() as connection:
+        connection.call("CONFIG", "SET", "maxmemory", 1)
+        connection.call("MULTI")
+        assert connection.call("DEL", "a") == "QUEUED"
+        assert reply(connection, "SET", "a", 1).startswith("OOM")
+        assert reply(connection, "EXEC").startswith("EXECABORT")

@@ -100,8 +100,8 @@ struct Options {
     absolute: bool,
     /// Seconds since the value was last used.
     idle: Option<u64>,
-    /// How often it was used lately is checked and not kept, as nothing here goes by it.
-    frequency: Option<i64>,
+    /// The LFU counter; kept only under an LFU policy.
+    frequency: Option<u8>,
 }
 
 impl Options {
@@ -120,11 +120,9 @@ impl Options {
                 options.idle = Some(idle);
             } else if is(arg, "FREQ") && options.idle.is_none() {
                 let frequency = integer(args.next().ok_or(SYNTAX)?)?;
-                if !(0..=255).contains(&frequency) {
-                    return Err(Reply::refusal(
-                        "ERR Invalid FREQ value, must be >= 0 and <= 255",
-                    ));
-                }
+                let frequency = u8::try_from(frequency).map_err(|_| {
+                    Reply::refusal("ERR Invalid FREQ value, must be >= 0 and <= 255")
+                })?;
                 options.frequency = Some(frequency);
             } else {
                 return Err(SYNTAX);
@@ -175,6 +173,11 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         let idle = idle.saturating_mul(1000);
         let used_at = context.stamp.millis().saturating_sub(idle);
         entry.touch(Timestamp::from_millis(used_at));
+    }
+    if let (Some(frequency), Some(entry)) = (options.frequency, keyspace.entry(db, key))
+        && keyspace.eviction().policy.counts_uses()
+    {
+        entry.set_frequency(context.stamp, frequency);
     }
     if existed {
         // What was there went before, as far as Redis tells.

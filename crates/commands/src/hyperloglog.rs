@@ -237,6 +237,13 @@ fn pfmerge(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
 
 fn pfdebug(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let (subcommand, key) = (args[1], args[2]);
+    if is(subcommand, "SIMD") && keyspace.format() >= base::Format::V2 {
+        // There is one implementation, as in a Redis that is built without SIMD.
+        return match is(key, "ON") || is(key, "OFF") {
+            true => Ok(Reply::Simple("disabled")),
+            false => Err(Reply::refusal("ERR Argument must be ON or OFF")),
+        };
+    }
     let Some(sketch) = current(keyspace, key, context)? else {
         return Err(Reply::refusal("ERR The specified key does not exist"));
     };

@@ -229,7 +229,6 @@ const OTHER_OUTLINE: &[&str] = &[
     "delex",
     "geosearch",
     "geosearchstore",
-    "hsetex",
     "set",
     "xinfo|stream",
 ];

@@ -397,16 +397,8 @@ fn hsetex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     }
     let expiry = options.expiry.unwrap_or(Expiry::Clear);
     keyspace.change_hash(db, key, Absent::Make, |hash| {
-        // Fields whose time has passed are stored first, so that they decide the encoding as they do in Redis.
-        let passed = match expiry {
-            Expiry::At(at) if at <= context.stamp => Some(at),
-            _ => None,
-        };
         for [field, value] in pairs {
-            hash.set_with_expiry(field, value, passed.map_or(expiry, |_| Expiry::Keep));
-        }
-        for [field, _] in pairs.iter().filter(|_| passed.is_some()) {
-            hash.set_expiry(field, passed);
+            hash.set_with_expiry(field, value, expiry);
         }
     })?;
     notice_pairs(keyspace, "hset", key, pairs, context);

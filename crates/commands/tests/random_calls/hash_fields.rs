@@ -49,10 +49,7 @@ impl RandomCalls {
             3 => parts[0][0] = b"FIELD".to_vec(),
             _ => {}
         }
-        // Redis takes a long option after the values of HSETEX for a reason to unpack the hash.
-        let has_long_option =
-            name == "hsetex" && parts[1..].iter().flatten().any(|arg| arg.len() > 8);
-        if has_long_option || !self.random.one_in(6) {
+        if !self.random.one_in(6) {
             parts.reverse();
         }
         args.extend(parts.into_iter().flatten());

@@ -55,6 +55,11 @@ impl Access {
         })
     }
 
+    /// Of an entry whose counter is given.
+    pub(crate) fn with_frequency(now: Timestamp, frequency: u8) -> Access {
+        Access(counter(now, frequency.into()))
+    }
+
     /// After another use.
     #[inline]
     #[must_use]

@@ -108,7 +108,7 @@ impl Database {
         }
     }
 
-    /// Where the hash with the first deadline is.
+    /// Where the hash with the earliest field expiry is; of several, the first in the order of (slot, hash, key).
     ///
     /// # Panics
     /// If no field has an expiry.

@@ -28,8 +28,7 @@ pub(crate) fn decode_expiry([a, b, c, d, e, f]: [u8; EXPIRY_BYTES]) -> Timestamp
     Timestamp::from_millis(u64::from_be_bytes([0, 0, a, b, c, d, e, f]))
 }
 
-/// 48 bits of expiry, then the first 48 bits of a position in reverse. So owners that expire together leave their table
-/// evenly; one that is emptied from an end cannot shrink.
+/// 48 bits of expiry, then the first 48 bits of a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Deadline([u32; 3]);
 
@@ -37,8 +36,7 @@ impl Deadline {
     pub(crate) const BYTES: usize = size_of::<Deadline>();
 
     pub(crate) fn new(expires_at: Timestamp, position: u64) -> Deadline {
-        let bits =
-            u128::from(expires_at.millis()) << 48 | u128::from((position & !0xffff).reverse_bits());
+        let bits = u128::from(expires_at.millis()) << 48 | u128::from(position >> 16);
         Deadline([(bits >> 64) as u32, (bits >> 32) as u32, bits as u32])
     }
 
@@ -48,7 +46,7 @@ impl Deadline {
 
     /// The positions that its owner may have.
     pub(crate) fn positions(self) -> RangeInclusive<u64> {
-        let low = (u64::from(self.0[1] & 0xffff) << 32 | u64::from(self.0[2])).reverse_bits();
+        let low = u64::from(self.0[1]) << 48 | u64::from(self.0[2]) << 16;
         low..=low | 0xffff
     }
 }

@@ -181,6 +181,11 @@ impl<'k> Entry<'k> {
         self.access().frequency(now)
     }
 
+    /// Sets the counter of [`Entry::frequency`].
+    pub fn set_frequency(&self, now: Timestamp, frequency: u8) {
+        self.set_access(Access::with_frequency(now, frequency));
+    }
+
     /// From now on the number of uses is kept, or else the time of the last one.
     pub(crate) fn keep_access(&self, counted: bool, now: Timestamp) {
         self.set_access(self.access().kept(counted, now));

@@ -209,12 +209,9 @@ impl<P: Places> Subtable<P> {
 
     /// Gives memory back when most places are empty.
     pub(crate) fn shrink_if_sparse(&mut self) {
-        // Entries that are removed in hash order leave the others crowded, and a rebuild saves nothing. So it is not tried
-        // after every removal.
-        let is_due = || self.len().is_multiple_of((self.items.len() / 16).max(1));
         if self.len == 0 {
             self.items = P::default();
-        } else if self.len() * 5 < self.items.len() * 2 && self.items.len() > 2 && is_due() {
+        } else if self.len() * 5 < self.items.len() * 2 && self.items.len() > 2 {
             self.rebuild(total_for(self.len() + self.len() / 4));
         }
     }

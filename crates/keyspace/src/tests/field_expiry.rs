@@ -298,21 +298,6 @@ fn a_large_hash_is_exported_in_fragments_and_swept_in_bounded_steps() {
 }
 
 #[test]
-fn memory_shrinks_while_fields_that_expire_together_are_swept() {
-    let mut keyspace = Keyspace::new(1);
-    fill(&mut keyspace, b"h", 3000, |number| match number {
-        0 => Expiry::Clear,
-        _ => Expiry::At(at(10)),
-    });
-    keyspace.set_stamp(at(10));
-    assert_eq!(keyspace.sweep(2900), 2900);
-    let bytes = keyspace
-        .entry(db(0), b"h")
-        .map(|entry| entry.memory_bytes());
-    assert!(bytes.is_some_and(|bytes| bytes < 100 * 100), "{bytes:?}");
-}
-
-#[test]
 fn each_removal_of_expired_fields_is_reported_once() {
     for count in [3, 600] {
         let events = |then: &dyn Fn(&mut Keyspace)| {

@@ -117,7 +117,7 @@ impl Members {
         member
     }
 
-    /// Removes the element that has the first deadline.
+    /// Removes the element that expires first; of those that expire together, the first in the order.
     ///
     /// # Panics
     /// If none has an expiry.

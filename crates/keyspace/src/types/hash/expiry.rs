@@ -103,7 +103,7 @@ impl Keyspace {
     }
 
     /// Removes at most `limit` fields that expired at or before the stamp; how many. Hashes take turns in the order of
-    /// (earliest expiry, database, deadline). One without a live field goes as a whole and counts once.
+    /// (earliest expiry, database, slot, hash, key). One without a live field goes as a whole and counts once.
     pub(crate) fn sweep_fields(&mut self, limit: usize) -> usize {
         let mut removed = 0;
         while removed < limit
