@@ -257,7 +257,7 @@ impl Log {
                     })?;
                 }
                 kind @ (PENDING | PENDING_TIED | RELEASED) => {
-                    self.read_pending(kind, &mut piece)?
+                    self.read_pending(kind, &mut piece)?;
                 }
                 IDMP => self.read_idmp(&mut piece)?,
                 kind @ (PRODUCER | IDMP_RECORD) => self.read_record(kind, &mut piece)?,
