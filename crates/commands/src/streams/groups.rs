@@ -3,7 +3,7 @@
 use base::Format;
 use keyspace::{Absent, Class, Keyspace, StreamId, StreamMut};
 
-use super::{STREAM, Sender, ids};
+use super::{STREAM, ids};
 use crate::argument::{Outcome, integer, is};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec, lossy};
 use crate::table::writes;
@@ -156,15 +156,6 @@ impl Options {
 }
 
 fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    manage(keyspace, args, context, Sender::Client)
-}
-
-pub(super) fn manage(
-    keyspace: &mut Keyspace,
-    args: &[&[u8]],
-    context: WriteContext,
-    sender: Sender,
-) -> Outcome<'static> {
     let [_, subcommand, key, group, rest @ ..] = args else {
         return Ok(help::of(args[0]));
     };
@@ -184,7 +175,7 @@ pub(super) fn manage(
     }
     let last_id = stream.map_or(StreamId::MIN, |stream| stream.last_id());
     let is_there = stream.is_some_and(|stream| stream.group(group).is_some());
-    let is_strict = keyspace.format() > Format::V1 && sender == Sender::Client;
+    let is_strict = keyspace.format() > Format::V1;
     if is_strict {
         let added = stream.map_or(0, |stream| stream.counters().entries_added);
         options.entries_read = options.entries_read.map(|read| read.min(added));

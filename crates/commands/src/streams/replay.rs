@@ -5,11 +5,11 @@
 //! - `XADD ... IDMP pid iid 5-0` and `IDMPAUTO pid 5-0` add the entry, whatever is recorded for the iid.
 //! - `XADD ... IDMP pid iid *` was a duplicate, and never adds an entry.
 //! - `MAXLEN = 5 LIMIT 10` is an approximate trim made exact; the limit is ignored.
-//! - `XGROUP ... ENTRIESREAD` and XSETID may have values that only Valkey or an older Redis accepts unchanged.
+//! - XSETID may have an id below the greatest deleted one, which an older Redis accepts.
 
 use std::sync::LazyLock;
 
-use super::{Sender, add, groups, set_id, trim};
+use super::{Sender, add, set_id, trim};
 use crate::{Command, Handler, by_name};
 
 macro_rules! from_primary {
@@ -23,12 +23,11 @@ macro_rules! from_primary {
     };
 }
 
-static VARIANTS: LazyLock<[Command; 4]> = LazyLock::new(|| {
+static VARIANTS: LazyLock<[Command; 3]> = LazyLock::new(|| {
     [
         from_primary!(b"xadd", add),
         from_primary!(b"xtrim", trim),
         from_primary!(b"xsetid", set_id),
-        from_primary!(b"xgroup", groups::manage),
     ]
 });
 

@@ -186,10 +186,8 @@ fn a_primary_decides_what_is_a_duplicate() {
         replay("xadd s maxlen = 1 limit 1 idmpauto p 5-0 n 5"),
         "5-0"
     );
-    assert_eq!(replay("xgroup create s g 0 entriesread 9"), "Ok");
     assert_eq!(run(&mut keyspace, 50, "xadd s idmpauto p * n 5"), "5-0");
     let info = run(&mut keyspace, 50, "xinfo stream s full");
-    let expected = "iids-tracked:2 iids-added:3 iids-duplicates:3 entries:[[5-0 [n 5]]] \
-                    groups:[[name:g last-delivered-id:0-0 entries-read:9 ";
+    let expected = "iids-tracked:2 iids-added:3 iids-duplicates:3 entries:[[5-0 [n 5]]]";
     assert!(info.contains(expected), "{info}");
 }
