@@ -54,7 +54,8 @@ pub(super) fn run(suite: &Path, file: &str, port: u16, skipped: &[String]) -> Re
         .args(["--dont-clean", "--dont-pre-clean"])
         .args(ARGUMENTS);
     for test in skipped {
-        runtest.args(["--skiptest", test]);
+        // Some names end with a space, which is lost at the end of a line of output.
+        runtest.args(["--skiptest", test, "--skiptest", &format!("{test} ")]);
     }
     let mut reading = Reading::default();
     // The exit status adds nothing to the output.
