@@ -33,7 +33,7 @@ pub(crate) fn of_redis(workspace: &Workspace) -> Result<(PathBuf, String)> {
             match download_redis(&home.join(release), &lists, Some(release)) {
                 Ok(downloads) => return unpack(&downloads, ".orig.tar.gz", home),
                 Err(error) => {
-                    println!("the suite of Redis: not available from {release}: {error:#}")
+                    println!("the suite of Redis: not available from {release}: {error:#}");
                 }
             }
         }
