@@ -26,3 +26,8 @@ def test_golden_scripts_in_the_other_protocol(make_cluster, make_redis, tool):
     """Each script is in RESP2 here where it has RESP3 and the other way round; a real Redis is asked what is expected."""
     redis = make_redis(version="redis-8.8")
     play(tool("PICCOLO_PLAYER"), make_cluster(3).start(), "--like", f"127.0.0.1:{redis.port}")
+
+
+def test_golden_scripts_on_16_shards(make_cluster, tool):
+    """The scripts use no hash tags, so nearly every command with several keys spans shards."""
+    play(tool("PICCOLO_PLAYER"), make_cluster(3, **{"cluster.shards": 16}).start())

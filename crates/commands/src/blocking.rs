@@ -46,14 +46,41 @@ pub static ENDS: Command = Command {
     handler: reads!(ends),
 };
 
+/// Blocks until one of its keys exists, and changes nothing. Its first argument is the number of the [`Kind`] to wait for, as
+/// a byte. Only commands with keys in several shards use it.
+pub static READY: Command = Command {
+    id: CommandId(437),
+    spec: Spec {
+        name: "ready",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::BLOCKING).with(Flags::FAST),
+        ..Spec::EMPTY
+    },
+    handler: Handler::Write(|keyspace, args, context| {
+        match args[2..]
+            .iter()
+            .any(|key| keyspace.entry(context.db, key).is_some())
+        {
+            true => Reply::Ok,
+            false => Reply::Null,
+        }
+    }),
+};
+
 /// The command of that id, if it is one of these.
 pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
-    [&TAKE, &ENDS].into_iter().find(|command| command.id == id)
+    [&TAKE, &ENDS, &READY]
+        .into_iter()
+        .find(|command| command.id == id)
 }
 
 fn take(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply<'static> {
     let call = &args[1..];
-    let Some(command) = by_name(call[0]).filter(|command| command.spec.check(call).is_ok()) else {
+    let ready = (call[0] == READY.spec.name.as_bytes()).then_some(&READY);
+    let Some(command) = by_name(call[0])
+        .or(ready)
+        .filter(|command| command.spec.check(call).is_ok())
+    else {
         return Reply::Null;
     };
     let Some(wait) = Wait::of(command, call) else {
@@ -107,6 +134,11 @@ impl Wait {
                     timeout,
                 })
             }
+            "ready" => Ok(Wait {
+                kind: *Kind::ALL.get(usize::from(*args[1].first()?))?,
+                keys: 2..args.len(),
+                timeout: None,
+            }),
             "blmpop" => lists::blocking::check_pop(args).map(numbered(Kind::List)),
             "bzmpop" => sorted_sets::blocking::check_pop(args).map(numbered(Kind::SortedSet)),
             _ => return None,

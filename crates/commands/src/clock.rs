@@ -45,6 +45,10 @@ fn looks_at_unsettled(
     ) {
         return !keyspace.are_fields_settled(db, args[1], &args[2..], now);
     }
+    // Transactions across shards validate what they read.
+    if crate::cross::is_internal(spec) {
+        return false;
+    }
     let mut keys = spec.key_positions(args).peekable();
     // What names no key may look at all of them, and a script or a pattern of SORT may whatever it names.
     let may_look_at_all = keys.peek().is_none()

@@ -10,7 +10,7 @@ use keyspace::{Keyspace, NoTouch};
 use crate::argument::{is, parse_integer};
 use crate::sorted_sets::ranges::asked_for;
 use crate::streams::trimming;
-use crate::{Categories, Command, Flags, Handler, by_name, effort, growth, log};
+use crate::{Categories, Command, Flags, Handler, by_name, cross, effort, growth, log};
 
 /// Looking up or storing one argument, beside its bytes.
 const ARGUMENT: usize = 32;
@@ -74,6 +74,8 @@ fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> us
     match spec.name {
         "exec" => of_transaction(args[2], keyspace),
         "piccolo|import" => crate::import::cost(args, keyspace),
+        "decide" | "commit" => cross::protocol::cost(command, args[1], keyspace).unwrap_or(0),
+        "prepare" | "lock" | "forget" => args[1].len() * 4,
         "take" => by_name(args[1])
             .filter(|taken| taken.spec.arity_matches(args.len() - 1))
             .map_or(0, |taken| of_data(taken, &args[1..], keyspace, db)),
@@ -82,7 +84,7 @@ fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> us
         "eval" => args[1].len() * 16,
         "script" => args.get(2).map_or(0, |text| text.len() * 16),
         // The payload may be compressed.
-        "restore" => args[3].len() * 64,
+        "restore" | "put" => args[3].len() * 64,
         "flushall" | "flushdb" => keyspace.memory_used() / FREE,
         "setrange" | "setbit" | "bitfield" => growth::predict(keyspace, command, db, args),
         "lpop" | "rpop" | "spop" | "zpopmin" | "zpopmax" => args.get(2).map_or(0, elements),

@@ -4,7 +4,7 @@ pub(crate) mod file;
 mod reading;
 mod writing;
 
-use base::{Format, Timestamp};
+use base::{Db, Format, Timestamp};
 use keyspace::{Class, Keyspace};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
@@ -190,4 +190,18 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         keyspace.notice_if_gone(db, key);
     }
     Ok(Reply::Ok)
+}
+
+/// Replaces a key with the value in a payload of DUMP, without a notification.
+pub(crate) fn load(
+    keyspace: &mut Keyspace,
+    db: Db,
+    key: &[u8],
+    expires_at: Option<Timestamp>,
+    payload: &[u8],
+) -> Result<(), Reply<'static>> {
+    let opened = rdb::open_value(payload).map_err(|_| NOT_A_PAYLOAD)?;
+    let value = rdb::Value::read(opened.as_ref().map_err(|_| BAD_DATA)?).map_err(|_| BAD_DATA)?;
+    reading::put(keyspace, db, key, expires_at, value).map_err(|_| BAD_DATA)?;
+    Ok(())
 }

@@ -30,6 +30,7 @@ mod clock;
 mod compared;
 pub mod cost;
 mod counters;
+pub mod cross;
 mod database;
 mod dump;
 pub mod eviction;

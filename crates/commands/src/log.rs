@@ -200,6 +200,7 @@ fn rare_by_id(id: CommandId) -> Option<&'static Command> {
         .or_else(|| crate::import::by_id(id))
         .or_else(|| blocking::by_id(id))
         .or_else(|| eviction::by_id(id))
+        .or_else(|| crate::cross::by_id(id))
 }
 
 /// As [`decode`], but of commands alone that clients may call: those that a transaction holds.
@@ -213,7 +214,7 @@ pub(crate) fn decode_listed<'a>(
 
 /// The command of that id, if clients may call it, be it as a subcommand of one that the session has or with what they may
 /// do added.
-fn called_by_id(id: CommandId) -> Option<&'static Command> {
+pub(crate) fn called_by_id(id: CommandId) -> Option<&'static Command> {
     by_id(id)
         .or_else(|| guarded::by_id(id))
         .or_else(|| Some(&crate::database::SWAPDB_FORMAT1).filter(|swapdb| swapdb.id == id))
@@ -221,7 +222,7 @@ fn called_by_id(id: CommandId) -> Option<&'static Command> {
         .or_else(|| Some(&crate::keysizes::KEYSIZES).filter(|sizes| sizes.id == id))
 }
 
-fn decode_with<'a>(
+pub(crate) fn decode_with<'a>(
     bytes: &mut &'a [u8],
     args: &mut Vec<&'a [u8]>,
     by_id: impl FnOnce(CommandId) -> Option<&'static Command>,

@@ -35,6 +35,9 @@ fn looked_at(spec: &Spec, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize 
     if spec.categories.contains(Categories::SCRIPTING) {
         return usize::MAX;
     }
+    if spec.name == "step" {
+        return crate::cross::step::effort(args[1], keyspace).unwrap_or(0);
+    }
     let last_key = spec.key_positions(args).last().unwrap_or(0);
     // Most say so, and then no key is looked up for it.
     if is_bounded(spec.name, args, last_key) {

@@ -14,9 +14,13 @@ pub(crate) mod observer;
 mod reply;
 mod running;
 mod server_commands;
+mod speculation;
 mod steps;
 
 use std::cell::RefCell;
+use std::sync::Arc;
+
+pub(crate) use speculation::speculate;
 
 use base::Format;
 use keyspace::{Digest, Discarded, Keyspace};
@@ -25,6 +29,7 @@ use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
 use self::flags::ScriptFlags;
 use self::running::{Access, Caller, Running};
 use crate::argument::{Outcome, integer, is, owned};
+use crate::cross::Halt;
 use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::split::{Gather, Split};
 use crate::table::writes;
@@ -242,6 +247,19 @@ fn digest(text: &[u8]) -> Option<Digest> {
     are_digits.then_some(digest)
 }
 
+/// The cached script with that digest, in 40 digits.
+pub(crate) fn cached<'k>(keyspace: &'k Keyspace, digits: &[u8]) -> Option<&'k Arc<[u8]>> {
+    keyspace.script(&digest(digits)?)
+}
+
+/// Caches a script that has compiled.
+pub(crate) fn cache(keyspace: &mut Keyspace, text: &[u8]) {
+    let digest = sha1(text);
+    if keyspace.script(&digest).is_none() {
+        keyspace.keep_called_script(digest, text);
+    }
+}
+
 type Args<'a> = &'a [&'a [u8]];
 
 /// Keys and other arguments of a call.
@@ -292,6 +310,8 @@ fn call(
         let (text, is_new) = match (kept, text) {
             (Some(kept), _) => (kept, false),
             (None, Some(text)) => (text.into(), true),
+            // Another shard may have it.
+            (None, None) if running::may_halt(keyspace) => return Err(Halt::Foreign.reply()),
             (None, None) => return Err(NOSCRIPT),
         };
         let flags = check(digest, &text, is_new)?;
@@ -365,6 +385,7 @@ fn interpret(
     name: impl FnOnce() -> String,
     start: impl FnOnce(&mut Interpreter, Limits, &mut dyn Host) -> Result<Value, Failure>,
 ) -> Reply<'static> {
+    running.begin();
     INTERPRETER.with_borrow_mut(|interpreter| {
         let Some((result, limits)) = attempt::run(interpreter, running, start) else {
             interpreter.rest();
@@ -372,6 +393,10 @@ fn interpret(
             // The second attempt gives the reply.
             return Reply::Null;
         };
+        if let Some(halt) = running.finish() {
+            interpreter.rest();
+            return halt.reply();
+        }
         let is_clamped = limits.format >= Format::V2
             && limits.memory_bytes < running.keyspace().limits().script_max_memory;
         let reply = match result {

@@ -156,6 +156,17 @@ pub(crate) fn patterns<'a>(
         .filter(|(_, pattern)| pattern.contains(&b'*'))
 }
 
+/// The keys to which the patterns of a call lead for an element.
+pub(crate) fn keys_reached(args: &[&[u8]], element: &Reply<'_>) -> Vec<Vec<u8>> {
+    let keys = patterns(args).filter_map(|(_, pattern)| match (Pattern::new(pattern), element) {
+        (Pattern::Key(before, after, _), Reply::Bulk(element)) => {
+            Some([before, element, after].concat())
+        }
+        _ => None,
+    });
+    keys.collect()
+}
+
 /// Where a value is looked up.
 #[derive(Clone, Copy)]
 struct Data<'k> {

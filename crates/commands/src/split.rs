@@ -123,7 +123,7 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], shards: u32) -> Rout
                 };
             }
             match spec.split {
-                Split::ByKey(gather) => Route::Several(by_key(args, shards), gather),
+                Split::ByKey(gather) => Route::Several(by_key(args, 1, shards), gather),
                 _ => Route::Refused(CROSSSLOT),
             }
         }
@@ -138,21 +138,23 @@ pub(crate) fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
     (tag > 0).then(|| Slot::of_key(before))
 }
 
-fn by_key<'a>(args: &[&'a [u8]], shards: u32) -> Vec<Part<'a>> {
+/// Splits a call whose arguments come in groups of `step`, each starting with a key.
+pub(crate) fn by_key<'a>(args: &[&'a [u8]], step: usize, shards: u32) -> Vec<Part<'a>> {
     // Sorted, so that no search for a shard's part is needed, however many there are.
     let mut keys: Vec<(ShardId, u32)> = args[1..]
         .iter()
+        .step_by(step)
         .zip(0..)
         .map(|(key, place)| (Slot::of_key(key).shard(shards), place))
         .collect();
     keys.sort_unstable();
     keys.chunk_by(|(one, _), (other, _)| one == other)
         .map(|keys| {
-            let key = |&(_, place): &(ShardId, u32)| args[1 + place as usize];
+            let key = |&(_, place): &(ShardId, u32)| &args[1 + place as usize * step..][..step];
             Part {
                 shard: keys[0].0,
                 args: std::iter::once(args[0])
-                    .chain(keys.iter().map(key))
+                    .chain(keys.iter().flat_map(key).copied())
                     .collect(),
                 places: keys.iter().map(|&(_, place)| place).collect(),
             }

@@ -121,6 +121,15 @@ pub struct Applied {
     pub discarded: Option<Box<Discarded>>,
 }
 
+impl From<Reply<'static>> for Applied {
+    fn from(reply: Reply<'static>) -> Applied {
+        Applied {
+            reply,
+            discarded: None,
+        }
+    }
+}
+
 /// Runs a decoded command on a replica. A read, which a transaction may have in the log, sees the
 /// stamp as the time.
 pub fn apply(
@@ -159,7 +168,8 @@ pub(crate) fn apply_if_full(
     run_handler(keyspace, command, args, context)
 }
 
-fn run_handler(
+/// Runs a command regardless of memory limits.
+pub(crate) fn run_handler(
     keyspace: &mut Keyspace,
     command: &'static Command,
     args: &[&[u8]],

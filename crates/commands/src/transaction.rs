@@ -128,6 +128,18 @@ fn encode_version(version: Version, out: &mut Vec<u8>) {
     }
 }
 
+/// Appends a watched key.
+pub(crate) fn put_watched(out: &mut Vec<u8>, db: Db, version: Version, key: &[u8]) {
+    out.push(db.number());
+    encode_version(version, out);
+    varint::put_bytes(out, key);
+}
+
+/// The keys in the first argument of [`EXEC`].
+pub fn watched(mut bytes: &[u8]) -> impl Iterator<Item = (Db, Version, &[u8])> {
+    std::iter::from_fn(move || take_watched(&mut bytes).ok())
+}
+
 /// Takes a watched key from the front.
 fn take_watched<'a>(bytes: &mut &'a [u8]) -> Result<(Db, Version, &'a [u8]), LogError> {
     let [db, tag] = take(bytes)?;
@@ -235,9 +247,9 @@ fn run_all(
             discarded: None,
         };
     }
+    let mut all = Collected::default();
     // A call takes about so much of them.
-    let (mut replies, mut reply_bytes) = (Vec::with_capacity((commands.len() / 16).min(64)), 0);
-    let mut discarded: Option<Box<Discarded>> = None;
+    all.replies.reserve((commands.len() / 16).min(64));
     let mut seed = context.seed;
     let mut args = Vec::new();
     while !commands.is_empty() {
@@ -253,21 +265,46 @@ fn run_all(
             seed,
             ..context
         };
-        let applied = apply_if_full(keyspace, command, &args, context);
-        match (&mut discarded, applied.discarded) {
+        all.push(apply_if_full(keyspace, command, &args, context));
+    }
+    all.finish(Reply::Array)
+}
+
+/// The results of a transaction's commands.
+#[derive(Default)]
+pub(crate) struct Collected {
+    replies: Vec<Reply<'static>>,
+    reply_bytes: usize,
+    discarded: Option<Box<Discarded>>,
+}
+
+impl Collected {
+    pub(crate) fn len(&self) -> usize {
+        self.replies.len()
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, applied: Applied) {
+        match (&mut self.discarded, applied.discarded) {
             (Some(all), Some(more)) => all.join(*more),
             (all, more) => *all = all.take().or(more),
         }
-        if reply_bytes > REPLY_BYTES {
-            replies.push(TOO_MUCH);
+        if self.reply_bytes > REPLY_BYTES {
+            self.replies.push(TOO_MUCH);
         } else {
-            reply_bytes += applied.reply.size_bytes();
-            replies.push(applied.reply);
+            self.reply_bytes += applied.reply.size_bytes();
+            self.replies.push(applied.reply);
         }
     }
-    Applied {
-        reply: Reply::Array(replies),
-        discarded,
+
+    pub(crate) fn finish(
+        self,
+        reply: impl FnOnce(Vec<Reply<'static>>) -> Reply<'static>,
+    ) -> Applied {
+        Applied {
+            reply: reply(self.replies),
+            discarded: self.discarded,
+        }
     }
 }
 

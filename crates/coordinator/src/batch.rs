@@ -1,19 +1,22 @@
 //! The commands of one connection that are in flight, and their replies.
 //!
-//! Each shard gets its commands as one request, and all shards get theirs at the same time. So a command sees the effects of
-//! those before it, while effects on different shards are unordered. Replies come back in the order of the commands.
+//! With several shards, a [`Pipeline`] runs the commands. Otherwise, and in format 1, each shard gets its commands as one request,
+//! all at the same time. Replies come back in the order of the commands.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::pin::{Pin, pin};
 use std::time::Duration;
 use std::vec;
 
 use base::{Db, ShardId};
 use commands::blocking::{ENDS, Wait};
+use commands::cross::Halt;
 use commands::libraries::ADVANCE;
-use commands::split::{self, Gather};
+use commands::split::{self, Gather, Route};
 use commands::{Command, Reply};
-use shard::{Caller, Commands, HangUp, Refusal};
+use shard::{Commands, Refusal};
 
+use crate::cross::{Client, Context, Pipeline, Shared, blocking};
 use crate::host::join_all;
 use crate::{Host, libraries, refusals};
 
@@ -22,6 +25,8 @@ use crate::{Host, libraries, refusals};
 pub struct Pool {
     commands: RefCell<Vec<Commands>>,
     batches: RefCell<Vec<Batch>>,
+    /// See [`Shared::epoch`].
+    epoch: Cell<u64>,
 }
 
 impl Pool {
@@ -31,7 +36,7 @@ impl Pool {
     #[inline]
     pub(crate) fn take_batch(&self, shards: u32) -> Batch {
         let mut batch = self.batches.borrow_mut().pop().unwrap_or_default();
-        (batch.shards, batch.kind) = (shards, Kind::Plain);
+        (batch.shards, batch.kind, batch.shared.epoch) = (shards, Kind::Plain, self.epoch.get());
         if shards > 1 {
             batch.part_of.resize(shards as usize, 0);
         }
@@ -41,6 +46,7 @@ impl Pool {
     #[inline]
     pub(crate) fn give_batch(&self, batch: Batch) {
         debug_assert!(batch.is_empty());
+        self.epoch.set(self.epoch.get().max(batch.shared.epoch));
         Pool::give(&self.batches, batch);
     }
 
@@ -67,7 +73,10 @@ pub(crate) enum Kind {
 #[derive(Default)]
 pub struct Batch {
     pub(crate) kind: Kind,
+    /// A batch has either parts or a pipeline.
     parts: Vec<Part>,
+    pipeline: Pipeline,
+    pub(crate) shared: Shared,
     /// The number of shards of the cluster.
     shards: u32,
     /// For each shard, which of the parts is for it, counted from 1; 0 for none.
@@ -141,12 +150,16 @@ impl Batch {
             Ok(_) => part.is_incomplete.then_some(Refusal::Uncertain),
             Err(refusal) => Some(refusal),
         });
+        let refusals = refusals.chain(self.pipeline.refusal.map(|(refusal, _)| refusal));
         refusals.min_by_key(|refusal| *refusal == Refusal::DiskFull)
     }
 
     /// The shard's reply to a batch of one command.
     pub(crate) fn only_reply(&mut self) -> Option<&mut Reply<'static>> {
-        self.parts.first_mut()?.outcome.as_mut().ok()?.first_mut()
+        match self.parts.first_mut() {
+            Some(part) => part.outcome.as_mut().ok()?.first_mut(),
+            None => self.pipeline.replies.first_mut(),
+        }
     }
 
     /// Whether it holds no command.
@@ -160,17 +173,21 @@ impl Batch {
     }
 
     /// Attaches the state of the connection to each part.
-    pub(crate) fn seal(&mut self, hang_up: &HangUp, caller: &Caller, no_touch: bool, stale: bool) {
-        for part in &mut self.parts {
-            part.commands.set_hang_up(hang_up);
-            part.commands.set_caller(caller);
-            if stale {
-                part.commands.allow_stale();
-            }
-            if no_touch {
-                part.commands.set_no_touch();
-            }
+    pub(crate) fn seal(&mut self, client: Client, seed: impl FnOnce() -> u64) {
+        self.parts
+            .iter_mut()
+            .for_each(|part| client.attach(&mut part.commands));
+        if self.shards > 1 {
+            (self.shared.client, self.shared.seed) = (Some(client), seed());
         }
+    }
+
+    /// Adds a command to the pipeline.
+    pub(crate) fn push_in_order(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) {
+        let before = self.pipeline.size_bytes();
+        self.pipeline.push(command, db, args, self.shards);
+        self.size_bytes += self.pipeline.size_bytes() - before;
+        self.len += 1;
     }
 
     /// The shards that it writes to.
@@ -276,7 +293,14 @@ impl Batch {
     /// Sends each shard its part and waits for all. The commands may take effect even if the future is dropped.
     pub async fn submit(&mut self, host: &impl Host) {
         match (self.kind, &mut self.parts[..]) {
-            // Boxed, so that it does not enlarge every connection's future.
+            // Boxed, so that they do not enlarge every connection's future.
+            (_, []) => {
+                Box::pin(
+                    self.pipeline
+                        .run(&mut self.shared.context(host, self.shards)),
+                )
+                .await
+            }
             (Kind::Libraries, [part]) => Box::pin(part.change_libraries(host, self.shards)).await,
             (_, [part]) => part.submit(host).await,
             (_, parts) => {
@@ -291,20 +315,21 @@ impl Batch {
         let [part] = &mut self.parts[..] else {
             unreachable!("a command that waits is alone");
         };
-        if let Err(outcome) = part.resolve_ends(host).await {
-            part.commands.clear();
-            part.outcome = outcome;
-            return;
-        }
-        let mut last = None;
-        let commands = std::mem::take(&mut part.commands);
-        let over = async { last = Some(over.await) };
-        let response = host.wait(part.shard, commands, over).await;
-        part.commands = response.commands;
-        part.outcome = match response.outcome {
-            Ok(replies) if replies.is_empty() => Ok(vec![last.unwrap_or(Reply::NullArray)]),
-            outcome => outcome,
+        let (over, shards) = (pin!(over), self.shards);
+        let is_local = |(command, _, args): &(&'static Command, Db, Vec<&[u8]>)| {
+            matches!(split::route(&command.spec, args, shards), Route::One(_))
         };
+        let mut context = self.shared.context(host, shards);
+        part.outcome = match (shards > 1)
+            .then(|| part.commands.call())
+            .filter(|call| !is_local(call))
+        {
+            Some(call) => Box::pin(blocking::wait(&mut context, call, over))
+                .await
+                .map(|reply| vec![reply]),
+            None => part.wait(&mut context, over).await,
+        };
+        part.commands.clear();
     }
 
     /// Shows the reply of each command, in their order, and empties the batch. Where the replies had
@@ -330,7 +355,10 @@ impl Batch {
                 show(Some(&known));
             }
         };
-        if self.shards > 1 {
+        self.shared.client = None;
+        if !self.pipeline.is_empty() {
+            self.pipeline.take_replies(show);
+        } else if self.shards > 1 {
             self.take_planned_replies(show);
         } else if let Some(part) = self.parts.pop() {
             match part.outcome {
@@ -465,6 +493,36 @@ impl Part {
         Ok(())
     }
 
+    /// Blocks at its shard.
+    async fn wait<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        mut over: Pin<&mut impl Future<Output = Reply<'static>>>,
+    ) -> Result<Vec<Reply<'static>>, Refusal> {
+        if let Err(outcome) = self.resolve_ends(context.host).await {
+            return outcome;
+        }
+        loop {
+            let mut last = None;
+            let timeout = async { last = Some(over.as_mut().await) };
+            let mut reply = context
+                .host
+                .wait(self.shard, self.commands.copy_of_call(), timeout)
+                .await
+                .outcome?
+                .pop();
+            let has_halted = reply.as_ref().and_then(Halt::of).is_some();
+            if has_halted {
+                let (command, db, args) = self.commands.call();
+                reply = Box::pin(blocking::attempt(context, command, db, &args)).await?;
+            }
+            match reply.or(last) {
+                None if has_halted => {}
+                reply => return Ok(vec![reply.unwrap_or(Reply::NullArray)]),
+            }
+        }
+    }
+
     /// See [`libraries`].
     async fn change_libraries(&mut self, host: &impl Host, shards: u32) {
         self.commands
@@ -484,5 +542,14 @@ impl Part {
         let response = host.submit(self.shard, commands).await;
         self.commands = response.commands;
         self.outcome = response.outcome;
+        // Only an import, or a node that has not learnt of format 2 yet, sends a part that can halt.
+        for reply in self
+            .outcome
+            .iter_mut()
+            .flatten()
+            .filter(|reply| Halt::of(reply).is_some())
+        {
+            *reply = refusals::reply(Refusal::Busy);
+        }
     }
 }

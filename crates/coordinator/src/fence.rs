@@ -63,10 +63,7 @@ impl Fence {
 
     /// A shard refused its part of a batch of `commands`.
     pub(crate) fn raise_for(&mut self, refusal: Refusal, commands: usize) {
-        let reply = match refusal {
-            Refusal::Uncertain => refusals::BEHIND_UNCERTAIN,
-            refusal => refusals::reply(refusal),
-        };
+        let reply = refusals::behind(refusal);
         self.set(reply, refusal == Refusal::DiskFull, commands > 1);
     }
 

@@ -14,6 +14,7 @@
 
 pub mod acl;
 mod batch;
+mod cross;
 mod fence;
 mod host;
 pub mod libraries;
@@ -27,6 +28,7 @@ pub mod settings;
 mod transaction;
 
 pub use batch::{Batch, Pool};
+pub use cross::Recovery;
 pub use fence::{Fence, Hold};
 pub use host::{Freshness, Host, Replicas, View};
 pub use round::{Round, Taken};

@@ -26,7 +26,7 @@ const PARTLY: Reply<'static> = text(
 );
 
 /// A command behind one whose outcome is unknown.
-pub(crate) const BEHIND_UNCERTAIN: Reply<'static> =
+const BEHIND_UNCERTAIN: Reply<'static> =
     text("CLUSTERDOWN not executed: an earlier command of the pipeline has an unknown outcome");
 
 /// A command of a Sentinel client that is about to be disconnected.
@@ -81,11 +81,29 @@ pub const fn reply(refusal: Refusal) -> Reply<'static> {
             "CLUSTERDOWN the shard had no reachable leader within cluster.patience_ms; nothing was done; PICCOLO \
              STATUS shows which nodes are down",
         ),
-        Refusal::Busy => text("TRYAGAIN shard queue is full; nothing was done; retry with backoff"),
+        Refusal::Busy => text(
+            "TRYAGAIN shard queue is full, or keys stayed locked for too long; nothing was done; retry with backoff",
+        ),
         Refusal::Uncertain => text(
             "UNCERTAIN the leader was lost while the command was in flight: the command may or may not have taken \
              effect; check before retrying",
         ),
+    }
+}
+
+/// The reply to a command that was not sent because an earlier one was refused.
+pub(crate) const fn behind(refusal: Refusal) -> Reply<'static> {
+    match refusal {
+        Refusal::Uncertain => BEHIND_UNCERTAIN,
+        refusal => reply(refusal),
+    }
+}
+
+/// The refusal of a command that had no effect, whatever became of the request that was refused.
+pub(crate) const fn without_effect(refusal: Refusal) -> Refusal {
+    match refusal {
+        Refusal::Uncertain => Refusal::NotLeader { leader: None },
+        refusal => refusal,
     }
 }
 

@@ -7,6 +7,7 @@
 
 use base::{Db, Format, ShardId};
 use commands::blocking::Wait;
+use commands::cross;
 use commands::import::{IMPORT, IMPORTED};
 use commands::split::{self, Gather, Part, Route};
 use commands::transaction::{EXEC, WATCH};
@@ -16,6 +17,7 @@ use commands::{
 use keyspace::{Keyspace, NoTouch};
 
 use crate::batch::Kind;
+use crate::cross::Client;
 use crate::host::META;
 use crate::refusals::{self, text};
 use crate::transaction::Transaction;
@@ -44,6 +46,8 @@ pub struct Round<'h, R: Replicas, M> {
     replicas: &'h R,
     pool: &'h Pool,
     shards: u32,
+    /// There are several shards, and the format has transactions across them.
+    spans: bool,
     batch: Batch,
     /// The batch takes no further commands.
     sealed: bool,
@@ -73,6 +77,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             replicas,
             pool,
             shards,
+            spans: shards > 1 && replicas.format() > Format::V1,
             batch: pool.take_batch(shards),
             sealed: false,
             stalled: None,
@@ -124,8 +129,13 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             return None;
         }
         let no_touch = session.no_touch && self.replicas.format() > Format::V1;
-        self.batch
-            .seal(&session.hang_up, &session.caller, no_touch, session.stale);
+        let client = Client {
+            hang_up: session.hang_up.clone(),
+            caller: session.caller.clone(),
+            no_touch,
+            stale: session.stale,
+        };
+        self.batch.seal(client, || self.replicas.random());
         if self.shards > 1 {
             session.written.extend(self.batch.written());
         }
@@ -180,7 +190,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             ));
         }
         if let Some(transaction) = &mut session.transaction {
-            let queued = transaction.queue(command, args, self.shards);
+            let queued = transaction.queue(command, args, self.confining_shards());
             return self.queued(session, queued);
         }
         let (permissions, guarded);
@@ -196,6 +206,12 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         {
             None => META,
             Some(Route::One(shard)) => shard,
+            Some(_) if self.spans && Wait::of(command, args).is_some() => {
+                cross::first_shard(&command.spec, args, self.shards)
+            }
+            Some(route) if self.spans && !is_split_by_node(command) => {
+                return self.across_shards(session, route, command, args);
+            }
             Some(Route::Walk(shard)) => return self.scan(session, shard, command, args),
             Some(Route::Several(parts, gather)) => {
                 return self.split(session, parts, gather, command, args);
@@ -297,10 +313,14 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
                 Some(transaction.calls),
             );
         }
-        self.enter(shard);
         self.sealed = alone;
         let args = [EXEC.spec.name.as_bytes(), watched.bytes(), &commands];
-        self.batch.push(shard, &EXEC, session.db, &args, self.pool);
+        if self.spans {
+            self.batch.push_in_order(&EXEC, session.db, &args);
+        } else {
+            self.enter(shard);
+            self.batch.push(shard, &EXEC, session.db, &args, self.pool);
+        }
         (Taken::Batched, Some(transaction.calls))
     }
 
@@ -315,7 +335,10 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if let Some(refusal) = self.refusal(session, false) {
             return self.reply(refusal);
         }
-        match session.watch.begin(session.db, args, self.shards) {
+        match session
+            .watch
+            .begin(session.db, args, self.confining_shards())
+        {
             Ok(shard) => self.push(shard, &WATCH, session.db, args, Some(Kind::Plain)),
             Err(refusal) => self.reply(refusal),
         }
@@ -365,15 +388,59 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     fn push(
         &mut self,
         shard: ShardId,
-        command: &Command,
+        command: &'static Command,
         db: Db,
         args: &[&[u8]],
         alone: Option<Kind>,
     ) -> Taken<'static> {
+        if self.spans && alone.is_none_or(|kind| kind == Kind::Plain) {
+            return self.push_in_order(command, db, args, alone);
+        }
         self.admit(Some(shard), args, alone).unwrap_or_else(|| {
             self.batch.push(shard, command, db, args, self.pool);
             Taken::Batched
         })
+    }
+
+    fn push_in_order(
+        &mut self,
+        command: &'static Command,
+        db: Db,
+        args: &[&[u8]],
+        alone: Option<Kind>,
+    ) -> Taken<'static> {
+        self.admit(None, args, alone).unwrap_or_else(|| {
+            self.batch.push_in_order(command, db, args);
+            Taken::Batched
+        })
+    }
+
+    /// The number of shards for MULTI and WATCH, whose keys must be in one of them. Transactions across shards make it 1.
+    fn confining_shards(&self) -> u32 {
+        if self.spans { 1 } else { self.shards }
+    }
+
+    /// A command that is not for a single shard, in format 2.
+    fn across_shards(
+        &mut self,
+        session: &Session,
+        route: Route<'_>,
+        command: &'static Command,
+        args: &[&[u8]],
+    ) -> Taken<'static> {
+        if let Route::Walk(shard) = route
+            && self.end_reading()
+            && let Some(reply) = self.read_once(session, shard, command, args)
+        {
+            return Taken::Reply(split::next_cursor(reply, shard, self.shards));
+        }
+        if !self.end_reading() {
+            return Taken::Later;
+        }
+        let is_long =
+            |part: &Part<'_>| self.is_long_read(part.shard, command, session.db, &part.args);
+        let alone = matches!(&route, Route::Several(parts, _) if parts.iter().any(is_long));
+        self.push_in_order(command, session.db, args, alone.then_some(Kind::Plain))
     }
 
     /// `None` if a command for this shard, or for several, joins the batch.
@@ -464,10 +531,11 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         {
             return Taken::Reply(gather.gather(replies, random));
         }
-        let alone = parts.iter().any(|part| {
-            !self.replicas.has_leader(part.shard)
-                || self.is_long_read(part.shard, command, session.db, &part.args)
-        });
+        let alone = self.spans
+            || parts.iter().any(|part| {
+                !self.replicas.has_leader(part.shard)
+                    || self.is_long_read(part.shard, command, session.db, &part.args)
+            });
         self.admit(None, args, alone.then_some(Kind::Plain))
             .unwrap_or_else(|| {
                 self.batch
@@ -577,8 +645,13 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     }
 }
 
-/// Adds the cost of a read. `None` if the total is too much for the connection's thread, or if only a log entry can decide
-/// whether one of its keys has expired.
+/// Whether the command goes to the shards as parts in every format: libraries and imports have their own order.
+fn is_split_by_node(command: &Command) -> bool {
+    command.spec.name == "function" || command.id == IMPORT.id || command.id == IMPORTED.id
+}
+
+/// Adds the cost of a read. `None` if the total is too much for the connection's thread, if a key is locked, or if only a log
+/// entry can decide whether one has expired.
 #[inline]
 fn add_effort(
     before: usize,
@@ -588,7 +661,10 @@ fn add_effort(
     keyspace: &Keyspace,
     context: ReadContext,
 ) -> Option<usize> {
-    if !session.stale && hangs_on_clock(&command.spec, args, keyspace, context.db, context.now) {
+    if !session.stale
+        && (hangs_on_clock(&command.spec, args, keyspace, context.db, context.now)
+            || cross::blocked(keyspace, command, args).is_some())
+    {
         return None;
     }
     let total = before.checked_add(effort(&command.spec, args, keyspace, context.db))?;

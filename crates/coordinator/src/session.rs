@@ -105,6 +105,7 @@ impl Session {
         if let Some(refusal) = batch.refusal() {
             self.fence.raise_for(refusal, batch.len());
         }
+        self.written.extend(batch.shared.written.drain(..));
         if let Some(pending) = self.watch.pending.take()
             && let Some(reply) = batch.only_reply()
         {

@@ -4,6 +4,7 @@ use base::{Db, Format, Rng, Slot, Timestamp};
 
 use crate::figures::{Figures, Lookups};
 use crate::imports::Imports;
+use crate::locks::Locks;
 use crate::memory::budget::Budget;
 use crate::memory::eviction::Eviction;
 use crate::notices::Notices;
@@ -14,6 +15,7 @@ use crate::snapshot::Snapshot;
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
 use crate::tables::hasher::{Expected, Hasher};
+use crate::tentative::Undo;
 use crate::types::limits::Limits;
 use crate::versions::Versions;
 
@@ -55,6 +57,8 @@ pub struct Keyspace {
     pub(crate) scripts: Scripts,
     pub(crate) share: Option<Share>,
     pub(crate) imports: Imports,
+    pub(crate) locks: Locks,
+    pub(crate) undo: Option<Undo>,
     /// Not part of the state.
     pub(crate) notices: Notices,
     /// Nor are these.
@@ -136,6 +140,8 @@ impl Keyspace {
             scripts: Scripts::default(),
             share: None,
             imports: Imports::default(),
+            locks: Locks::default(),
+            undo: None,
             notices: Notices::default(),
             figures: Figures::default(),
             expected: None,
@@ -236,7 +242,7 @@ impl Keyspace {
     }
 
     #[inline]
-    fn live(&self, db: Db, key: &[u8], now: Timestamp) -> Option<Entry<'_>> {
+    pub(crate) fn live(&self, db: Db, key: &[u8], now: Timestamp) -> Option<Entry<'_>> {
         let entry = self.database(db).get(self.hasher, self.place(key), key)?;
         entry.is_live(now).then_some(entry)
     }

@@ -204,6 +204,22 @@ pub(crate) struct Notices {
     replaced: Option<(Db, Vec<u8>, Kind)>,
 }
 
+/// How many notices were gathered, and their size.
+#[derive(Clone, Copy)]
+pub(crate) struct NoticeMark(usize, usize);
+
+impl Notices {
+    pub(crate) fn mark(&self) -> NoticeMark {
+        NoticeMark(self.gathered.len(), self.event_bytes)
+    }
+
+    /// Drops the notices since the mark.
+    pub(crate) fn rewind(&mut self, mark: NoticeMark) {
+        self.gathered.truncate(mark.0);
+        self.event_bytes = mark.1;
+    }
+}
+
 impl Keyspace {
     /// From now on notices of those classes are gathered, until [`Keyspace::take_notices`].
     pub fn want_notices(&mut self, classes: Classes) {

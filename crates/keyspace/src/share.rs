@@ -48,6 +48,12 @@ impl Keyspace {
         self.share.is_none()
     }
 
+    /// This shard, and the number of shards.
+    pub fn share(&self) -> (ShardId, u32) {
+        self.share
+            .map_or((ShardId(0), 1), |share| (share.shard, share.shards))
+    }
+
     /// Whether a key belongs here.
     pub fn is_for(&self, key: &[u8]) -> bool {
         let here = |share: Share| Slot::of_key(key).shard(share.shards) == share.shard;

@@ -25,8 +25,8 @@ use crate::memory::size_class;
 use crate::scripts::Text;
 use crate::share::Share;
 use crate::snapshot::encoding::{
-    END, IMPORTS, KEPT, PIECE, SETTINGS, SHARE, SLICE_BYTES, SliceHeader, StreamHeader, TEXT,
-    VERSION, VERSIONS, WALK, encode_entry, encode_head,
+    END, IMPORTS, KEPT, LOCKS, PIECE, SETTINGS, SHARE, SLICE_BYTES, SliceHeader, StreamHeader,
+    TEXT, VERSION, VERSIONS, WALK, encode_entry, encode_head,
 };
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
@@ -51,6 +51,7 @@ pub(crate) struct Snapshot {
     share: Option<Share>,
     /// Encoded, until they are written.
     imports: Vec<u8>,
+    locks: Vec<Vec<u8>>,
     /// Those that are not written yet.
     texts: std::vec::IntoIter<Text>,
     crc: u32,
@@ -240,6 +241,11 @@ impl Snapshot {
         if !self.imports.is_empty() {
             let slice = Slice::open(IMPORTS, Db::default(), 0, out);
             out.append(&mut self.imports);
+            slice.finish(&mut self.crc, out);
+        }
+        for record in std::mem::take(&mut self.locks) {
+            let slice = Slice::open(LOCKS, Db::default(), 0, out);
+            out.extend_from_slice(&record);
             slice.finish(&mut self.crc, out);
         }
         for text in self.texts.by_ref() {
@@ -439,6 +445,7 @@ impl Keyspace {
             settings,
             full: self.full,
             share: self.share,
+            locks: self.locks.records(),
             texts: self.scripts.texts().into_iter(),
             header: Some(StreamHeader {
                 version: VERSION,

@@ -181,6 +181,18 @@ impl Keyspace {
         }
     }
 
+    /// Whether the key, or one of its fields, expires at or before `time`, unless it had by the stamp.
+    pub fn expires_by(&self, db: Db, key: &[u8], time: Timestamp) -> bool {
+        let expiries = self
+            .entry(db, key)
+            .map(|entry| [entry.expires_at(), entry.first_field_expiry()]);
+        expiries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|at| at <= time)
+    }
+
     /// Whether nothing has happened to a key since it stood so: no write, no removal, no expiry of what was there. Where
     /// it says so it is so, but for a key that was changed exactly 2^32 changes later; an absent key may be taken for
     /// changed though it was not.

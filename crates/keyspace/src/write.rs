@@ -215,6 +215,11 @@ impl Keyspace {
         true
     }
 
+    /// Removes a key if it has expired.
+    pub fn remove_expired(&mut self, db: Db, key: &[u8]) {
+        self.find_live(db, self.place(key), key);
+    }
+
     /// Sets or clears the expiry of a key; at or before the stamp, the key is removed. False when it
     /// is absent.
     pub fn set_expiry(&mut self, db: Db, key: &[u8], expires_at: Option<Timestamp>) -> bool {
@@ -343,6 +348,13 @@ impl Keyspace {
         if self.expiry_held_until() > self.stamp {
             return 0;
         }
+        match self.locks.sweep_horizon() {
+            Some(horizon) => self.at_time(horizon, |keyspace| keyspace.sweep_due(limit)),
+            None => self.sweep_due(limit),
+        }
+    }
+
+    fn sweep_due(&mut self, limit: usize) -> usize {
         let mut removed = 0;
         while removed < limit
             && let Some((db, slot)) = self.first_due()

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use base::{Format, ShardId};
 use coordinator::libraries::Repair;
-use coordinator::{Freshness, Host, Replicas};
+use coordinator::{Freshness, Host, Recovery, Replicas};
 use keyspace::Settings;
 use shard::{Commands, Response};
 
@@ -85,6 +85,18 @@ pub async fn repair_libraries(core: Rc<Core>) {
         tokio::time::sleep(Repair::INTERVAL).await;
         if let Some(repair) = Repair::prepare(&*core) {
             repair.run(&*core).await;
+        }
+    }
+}
+
+/// Runs [`Recovery`] for ever, on one core of the node.
+pub async fn recover_transactions(core: Rc<Core>) {
+    let (mut recovery, start) = (Recovery::default(), tokio::time::Instant::now());
+    loop {
+        tokio::time::sleep(Recovery::INTERVAL).await;
+        if let Some(sweep) = recovery.look(&*core, start.elapsed()) {
+            let core = Rc::clone(&core);
+            tokio::task::spawn_local(async move { sweep.run(&*core).await });
         }
     }
 }

@@ -47,7 +47,7 @@ pub use capture::{CAPTURES_MAX, CaptureError, CapturedShard};
 pub use cell::ShardStatus;
 pub use clock::{SystemClock, ticks};
 pub use core::Core;
-pub use host::repair_libraries;
+pub use host::{recover_transactions, repair_libraries};
 pub use memory_limit::MemoryLimit;
 pub use meta::{ClusterMap, Founder};
 pub use metrics::{Histogram, METRICS, Metrics};

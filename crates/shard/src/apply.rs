@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use base::{Db, Format, Timestamp};
+use commands::cross::{self, Guard};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, apply_unheard};
 use commands::{
@@ -147,6 +148,7 @@ pub(crate) struct Batch {
     script: Option<SuspendedScript>,
     /// The data size after a flush in this entry, while its memory is not yet freed.
     flushed_to: Option<usize>,
+    guard: Guard,
 }
 
 /// The replies to a request so far.
@@ -207,6 +209,7 @@ impl Batch {
             answer: None,
             script: None,
             flushed_to: None,
+            guard: Guard::default(),
         }
     }
 
@@ -353,6 +356,11 @@ impl Batch {
         };
         let args = &decoder.args[args.clone()];
         if self.script.is_none() {
+            if let Some(reply) = self.guard.check(keyspace, command, args) {
+                self.guard.note(command, args, &reply);
+                (self.position, self.left_bytes) = (self.position + 1, left_bytes);
+                return Some(reply);
+            }
             charge(allowance, command, args, keyspace, db)?;
             eviction::admit(keyspace, command, args, context);
         }
@@ -365,6 +373,7 @@ impl Batch {
             true => self.run_script(allowance, run)?,
             false => run(),
         };
+        self.guard.note(command, args, &reply);
         self.position += 1;
         self.left_bytes = left_bytes;
         if let Some(discarded) = discarded {
@@ -529,6 +538,9 @@ fn run(
     let Handler::Read(run) = command.handler else {
         unreachable!("only reads are put among the reads");
     };
+    if let Some(halt) = cross::blocked(keyspace, command, args) {
+        return halt;
+    }
     let _no_touch = (no_touch && command.spec.name != "touch").then(NoTouch::begin);
     let before = Lookups::of_thread();
     let reply = run(keyspace, args, context).into_owned();

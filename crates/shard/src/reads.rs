@@ -45,6 +45,8 @@ pub(crate) struct Reads {
     pub(crate) long: Vec<(Request, Timestamp)>,
     /// Those that a follower runs as a job, with the time at which they judge expiry.
     pub(crate) stale: Vec<(Request, Timestamp)>,
+    /// Those that wait for a transaction's locks, each with the time at which it is answered regardless.
+    pub(crate) parked: Vec<(Request, Duration)>,
 }
 
 impl Reads {
@@ -104,6 +106,7 @@ impl Reads {
                 .chain(self.stale.drain(..))
                 .map(|(request, _)| request),
         );
+        all.extend(self.parked.drain(..).map(|(request, _)| request));
         all.append(&mut self.fresh);
         for (_, requests) in self.confirmed.drain(..).chain(self.waiting.drain(..)) {
             all.extend(requests);
@@ -119,5 +122,6 @@ impl Reads {
             && self.unsettled.is_empty()
             && self.long.is_empty()
             && self.stale.is_empty()
+            && self.parked.is_empty()
     }
 }

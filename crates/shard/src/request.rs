@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{Db, NodeId};
 use commands::blocking::{Wait, may_serve};
+use commands::cross::{GUARD, protocol};
 use commands::log::{LogError, decode};
 use commands::{Command, Flags, Reply, ScriptObserver, growth};
 use keyspace::Keyspace;
@@ -116,8 +117,9 @@ pub(crate) enum Access {
 }
 
 /// Whether it is a write that may make the data grow. What a transaction does is not looked at.
-fn may_grow(command: &Command) -> bool {
+fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
     command.spec.flags.contains(Flags::DENYOOM)
+        || protocol::may_grow(command, args)
         || command.id == commands::transaction::EXEC.id
         || command.id == commands::import::IMPORT.id
 }
@@ -125,7 +127,7 @@ fn may_grow(command: &Command) -> bool {
 impl Commands {
     /// Adds a command. `args[0]` is its name.
     pub fn push(&mut self, command: &Command, db: Db, args: &[&[u8]]) {
-        self.grows |= may_grow(command);
+        self.grows |= may_grow(command, args);
         self.amplifies |= growth::is_predicted(command);
         let (access, out) = if command.handler.is_write() {
             (Access::Write, &mut self.writes)
@@ -136,6 +138,34 @@ impl Commands {
         self.order.push(access);
         self.waits |= may_wait(command, args);
         self.may_serve |= may_serve(&command.spec);
+    }
+
+    /// Adds a command that does what it can at once, and does not wait.
+    pub fn push_at_once(&mut self, command: &Command, db: Db, args: &[&[u8]]) {
+        self.push(command, db, args);
+        self.waits = false;
+    }
+
+    /// Puts a [`GUARD`] before the commands, if a write follows another command; returns whether it did.
+    pub fn guard(&mut self) -> bool {
+        if !self
+            .order
+            .iter()
+            .skip(1)
+            .any(|access| *access == Access::Write)
+        {
+            return false;
+        }
+        let mut guard = Vec::new();
+        commands::log::encode(
+            &mut guard,
+            GUARD.id,
+            Db::default(),
+            &[&self.count_writes().to_le_bytes(), &self.reads],
+        );
+        self.writes.splice(..0, guard);
+        self.order.insert(0, Access::Write);
+        true
     }
 
     /// Whether this is one call that waits until a key has something for it.
@@ -175,8 +205,7 @@ impl Commands {
     /// One call that does what it can at once, and does not wait.
     pub fn at_once(command: &Command, db: Db, args: &[&[u8]]) -> Commands {
         let mut commands = Commands::default();
-        commands.push(command, db, args);
-        commands.waits = false;
+        commands.push_at_once(command, db, args);
         commands
     }
 
@@ -288,7 +317,7 @@ impl Commands {
                     return Err(CommandsError::Order);
                 }
                 waits |= may_wait(command, &args);
-                grows |= may_grow(command);
+                grows |= may_grow(command, &args);
                 amplifies |= growth::is_predicted(command);
                 serves |= may_serve(&command.spec);
                 count += 1;
@@ -350,6 +379,14 @@ impl Commands {
             },
             ..Commands::default()
         })
+    }
+
+    /// A copy with the same connection.
+    pub fn copy_of_call(&self) -> Commands {
+        Commands {
+            writes: self.writes.clone(),
+            ..self.without_writes()
+        }
     }
 
     /// How many of them write.

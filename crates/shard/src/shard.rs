@@ -758,11 +758,7 @@ impl Shard {
 
     /// Whether an entry should be proposed only to sweep expired keys.
     pub fn wants_sweep(&self, keyspace: &Keyspace, now: Moment) -> bool {
-        self.is_leader()
-            && self.in_flight.is_empty()
-            && keyspace
-                .next_expiry()
-                .is_some_and(|next| next.max(keyspace.expiry_held_until()) <= self.time.at(now))
+        self.is_leader() && self.in_flight.is_empty() && keyspace.can_sweep(self.time.at(now))
     }
 
     /// The state of the keyspace right now is that after this entry. None from when Raft has gone on from a

@@ -110,7 +110,8 @@ pub(super) fn run(
         };
         let steps = limits.steps.min((allowance / STEP_COST) as u64);
         let result = start(interpreter, Limits { steps, ..limits }, &mut host);
-        if interpreter.steps_left() == 0 || matches!(result, Err(Failure::Time)) {
+        let is_exhausted = interpreter.steps_left() == 0 || matches!(result, Err(Failure::Time));
+        if is_exhausted && running.halt.is_none() {
             attempt.suspended = Some(Box::new((running.suspend(), limits)));
             return None;
         }
@@ -148,7 +149,7 @@ impl Host for Recorder<'_, '_> {
             });
         }
         let call = &self.calls[self.made - 1];
-        *steps += call.steps;
+        *steps = steps.saturating_add(call.steps);
         call.outcome.as_ref().map(|_| ()).map_err(String::clone)
     }
 

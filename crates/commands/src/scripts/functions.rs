@@ -666,3 +666,18 @@ pub(super) fn fcall_ro(
     let mut running = Running::new(Access::Read(keyspace), write_context, call.flags, caller);
     Ok(run(&call, args[1], context.random, &mut running))
 }
+
+/// Calls a function in a speculation, whose host `running` makes.
+pub(super) fn speculate<'r>(
+    keyspace: &Keyspace,
+    args: &[&[u8]],
+    is_read: bool,
+    seed: u64,
+    running: impl FnOnce(ScriptFlags) -> Running<'r>,
+) -> Outcome<'static> {
+    let call = prepare(keyspace, args)?;
+    if is_read && !call.flags.no_writes {
+        return Err(NOT_FOR_READS);
+    }
+    Ok(run(&call, args[1], seed, &mut running(call.flags)))
+}

@@ -61,17 +61,19 @@ pub fn guard_of(command: &Command) -> Option<&'static Command> {
     }
 }
 
-const MALFORMED: Reply<'static> = Reply::refusal("ERR the permissions of the caller are malformed");
+pub(super) const MALFORMED: Reply<'static> =
+    Reply::refusal("ERR the permissions of the caller are malformed");
 
 /// A call of a script with what its caller may do.
-struct Guarded<'c, 'a> {
-    permissions: Vec<Permission>,
+pub(super) struct Guarded<'c, 'a> {
+    pub(super) permissions: Vec<Permission>,
     /// In its usual form.
-    name: &'static str,
-    call: &'c [&'a [u8]],
+    pub(super) name: &'static str,
+    pub(super) call: &'c [&'a [u8]],
 }
 
-fn opened<'c, 'a>(args: &'c [&'a [u8]], guard: &Command) -> Option<Guarded<'c, 'a>> {
+pub(super) fn opened<'c, 'a>(args: &'c [&'a [u8]], guard: &Command) -> Option<Guarded<'c, 'a>> {
+    by_id(guard.id)?;
     let (mut bytes, call) = (args[1], &args[BEFORE..]);
     let command = by_name(call[0]).filter(|command| {
         guard_of(command).is_some_and(|own| own.id == guard.id) && command.spec.check(call).is_ok()

@@ -9,6 +9,7 @@ use super::flags::ScriptFlags;
 use super::steps::Charge;
 use super::{reply, server_commands};
 use crate::argument::{STRING_BYTES_MAX, is};
+use crate::cross::{self, Halt};
 use crate::permission::{self, Denied, Permission};
 use crate::sort;
 use crate::spec::{Flags, Spec};
@@ -21,6 +22,17 @@ use crate::{Applied, Command, Handler, ReadContext, Reply, WriteContext, cost, e
 pub(super) enum Access<'k> {
     Read(&'k Keyspace),
     Write(&'k mut Keyspace),
+    /// Any shard. The keyspace is that of the current one, for its settings.
+    Remote(&'k Keyspace, &'k mut Remote<'k>),
+}
+
+/// Runs a call on its shards. Returns the reply and its steps; `None` ends the script, which goes on at another shard.
+pub(super) type Remote<'k> =
+    dyn FnMut(&'static Command, Db, &[&[u8]]) -> Option<(Reply<'static>, u64)> + 'k;
+
+/// Whether a logged script is rolled back and reported with a [`Halt`] when it cannot finish on this shard.
+pub(super) fn may_halt(keyspace: &Keyspace) -> bool {
+    !keyspace.is_whole() && keyspace.format() > Format::V1
 }
 
 /// See the module.
@@ -44,6 +56,8 @@ pub(super) struct Running<'k> {
     pub(super) allowance: Option<usize>,
     /// The last call was not executed, because it costs more.
     pub(super) is_over_allowance: bool,
+    /// Why the last call ended the script.
+    pub(super) halt: Option<Halt>,
     counts: Counts,
 }
 
@@ -199,8 +213,28 @@ impl<'k> Running<'k> {
             reply: Reply::Null,
             allowance: None,
             is_over_allowance: false,
+            halt: None,
             counts: Counts::default(),
         }
+    }
+
+    /// To be called before each attempt.
+    pub(super) fn begin(&mut self) {
+        if let Access::Write(keyspace) = &mut self.access
+            && may_halt(keyspace)
+        {
+            keyspace.begin_undo();
+        }
+    }
+
+    /// To be called when the script has ended. Rolls it back if it has halted.
+    pub(super) fn finish(&mut self) -> Option<Halt> {
+        match (&mut self.access, self.halt) {
+            (Access::Write(keyspace), Some(_)) => keyspace.roll_back(),
+            (Access::Write(keyspace), None) => keyspace.keep_changes(),
+            _ => {}
+        }
+        self.halt
     }
 
     pub(super) fn suspend(&mut self) -> Progress {
@@ -229,7 +263,7 @@ impl<'k> Running<'k> {
 
     pub(super) fn keyspace(&self) -> &Keyspace {
         match &self.access {
-            Access::Read(keyspace) => keyspace,
+            Access::Read(keyspace) | Access::Remote(keyspace, _) => keyspace,
             Access::Write(keyspace) => keyspace,
         }
     }
@@ -266,7 +300,11 @@ impl<'k> Running<'k> {
             return Err(NOT_ALLOWED.into());
         }
         self.check_caller(spec, args)?;
-        self.check_place(&command.spec, args)?;
+        if let Err(refusal) = self.check_place(command, args) {
+            // No script can catch running out of steps.
+            *steps = self.halt.map_or(*steps, |_| u64::MAX);
+            return Err(refusal);
+        }
         if matches!(self.access, Access::Write(_))
             && matches!(spec.name, "object|idletime" | "object|freq")
         {
@@ -280,6 +318,9 @@ impl<'k> Running<'k> {
             return Err(format!(
                 "ERR {name} command is not allowed with BLOCK option from scripts"
             ));
+        }
+        if let Access::Remote(..) = self.access {
+            return self.run_remote(command, args, steps);
         }
         let has_room = self.flags.allow_oom || self.has_written;
         if !has_room && eviction::is_refused(self.keyspace(), command) {
@@ -300,6 +341,10 @@ impl<'k> Running<'k> {
         let context = self.context;
         self.reply = match &mut self.access {
             Access::Write(keyspace) => {
+                if command.handler.is_write() && may_halt(keyspace) {
+                    cross::keys_of(spec, context.db, args)
+                        .for_each(|(db, key)| keyspace.save_for_undo(db, key));
+                }
                 let Applied { reply, discarded } = apply_if_full(keyspace, command, args, context);
                 self.has_written |= command.handler.is_write();
                 // Later flushes are freed here, or a loop of them would keep everything that it ever wrote.
@@ -308,7 +353,7 @@ impl<'k> Running<'k> {
                 }
                 reply
             }
-            Access::Read(keyspace) => {
+            Access::Read(keyspace) | Access::Remote(keyspace, _) => {
                 let Handler::Read(run) = command.handler else {
                     unreachable!("writes were refused");
                 };
@@ -328,11 +373,46 @@ impl<'k> Running<'k> {
         }
     }
 
-    /// A script runs in one shard, and has the keys of that alone.
-    fn check_place(&self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), String> {
-        let keyspace = self.keyspace();
-        if keyspace.is_whole() {
+    fn run_remote(
+        &mut self,
+        command: &'static Command,
+        args: &[&[u8]],
+        steps: &mut u64,
+    ) -> Result<(), String> {
+        let Access::Remote(_, remote) = &mut self.access else {
+            unreachable!("the caller has looked")
+        };
+        let Some((reply, work)) = remote(command, self.context.db, args) else {
+            (self.halt, *steps) = (Some(Halt::Foreign), u64::MAX);
+            return Err(String::new());
+        };
+        // A call takes two hashes and a place in the record.
+        *steps += 4 * CALL_STEPS + work + args.iter().map(|arg| arg.len() as u64 / 16).sum::<u64>();
+        self.reply = reply;
+        match &self.reply {
+            Reply::Error(refusal) => Err(refusal.clone().into_owned()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the call can run on this shard now. In format 1, a script that needs another one fails.
+    fn check_place(&mut self, command: &'static Command, args: &[&[u8]]) -> Result<(), String> {
+        let (keyspace, spec) = (self.keyspace(), &command.spec);
+        if keyspace.is_whole() || matches!(self.access, Access::Remote(..)) {
             return Ok(());
+        }
+        if matches!(self.access, Access::Write(_)) && may_halt(keyspace) {
+            let is_local = !cross::spans_keyspace(spec)
+                && (spec.split != Split::ByPattern || sort::patterns(args).next().is_none())
+                && spec
+                    .key_positions(args)
+                    .all(|key| keyspace.is_for(args[key]));
+            self.halt = match is_local {
+                true if keyspace.locks().is_empty() => None,
+                true => cross::blocker(keyspace, command, args).map(Halt::Locked),
+                false => Some(Halt::Foreign),
+            };
+            return self.halt.map_or(Ok(()), |_| Err(String::new()));
         }
         if matches!(spec.split, Split::Everywhere(_) | Split::ByCursor) {
             return Err(
@@ -399,6 +479,15 @@ impl<'k> Running<'k> {
                     None => return Err("ERR value is not an integer or out of range".into()),
                 }
                 Reply::Ok
+            }
+            ("publish" | "spublish", [channel, text])
+                if matches!(self.access, Access::Remote(..)) && !self.flags.no_writes =>
+            {
+                return self.run_remote(
+                    &cross::PUBLISH,
+                    &[b"announce", spec.name.as_bytes(), channel, text],
+                    steps,
+                );
             }
             ("publish" | "spublish", [channel, text]) => {
                 self.publish(spec.name == "spublish", channel, text)?

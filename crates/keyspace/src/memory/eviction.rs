@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use base::{Db, Timestamp};
 
 use crate::keyspace::{Keyspace, mixed};
+use crate::locks::Mode;
 use crate::memory::access::Access;
 use crate::notices::Class;
 use crate::settings::Settings;
@@ -256,7 +257,9 @@ impl Keyspace {
     pub fn evict(&mut self, db: Db, key: &[u8]) -> bool {
         let is_safe =
             |entry: Entry<'_>| self.eviction.policy.is_volatile() && entry.expires_at().is_none();
-        if self.entry(db, key).is_none_or(is_safe) {
+        if self.entry(db, key).is_none_or(is_safe)
+            || self.locks.blocker(Some(key), Mode::Exclusive).is_some()
+        {
             return false;
         }
         self.remove(db, key);

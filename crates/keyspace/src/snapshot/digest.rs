@@ -77,6 +77,9 @@ impl StateDigest {
         for text in keyspace.scripts.texts() {
             sum.add_encoded(|out| text.encode(out));
         }
+        for record in keyspace.locks.records() {
+            sum.add(&record);
+        }
         StateDigest {
             sum,
             position: (0, 0, 0),

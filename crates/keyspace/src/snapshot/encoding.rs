@@ -15,7 +15,8 @@
 //!
 //! The first slice is of kind [`VERSIONS`] and has what [`crate::versions`] keeps, the second of kind [`SETTINGS`] and has
 //! what [`crate::settings`] writes; its count is 1 if the shard is full, else 0. Those of kind [`TEXT`] have a text of
-//! [`crate::scripts`] each, and one of kind [`SHARE`] tells which shard this is, where there are several.
+//! [`crate::scripts`] each, and one of kind [`SHARE`] tells which shard this is, where there are several. Those of kind
+//! [`LOCKS`] have a record of [`crate::locks`] each.
 //!
 //! Slices of other kinds from [`OPTIONAL`] on are of later minor versions and are passed over; so is none
 //! below, which takes another major version.
@@ -54,6 +55,7 @@ pub(crate) const SETTINGS: u8 = 7;
 pub(crate) const SHARE: u8 = 8;
 /// What [`crate::imports`] keeps, if anything; format 2.
 pub(crate) const IMPORTS: u8 = 16;
+pub(crate) const LOCKS: u8 = 17;
 /// The least kind of a slice that may be passed over by whoever does not know it.
 pub(crate) const OPTIONAL: u8 = 64;
 

@@ -8,7 +8,7 @@ use crate::memory::access::Access;
 use crate::settings::Settings;
 use crate::share::Share;
 use crate::snapshot::encoding::{
-    CRC_BYTES, END, IMPORTS, KEPT, MAGIC, MIN_ENTRY_BYTES, OPTIONAL, PIECE, SETTINGS, SHARE,
+    CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MIN_ENTRY_BYTES, OPTIONAL, PIECE, SETTINGS, SHARE,
     SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry,
     decode_head,
 };
@@ -246,6 +246,10 @@ impl SnapshotLoader {
             let imports = Imports::decode(body).map_err(|_| self.malformed("malformed imports"))?;
             let keyspace = self.keyspace.as_mut().expect("slices follow the header");
             keyspace.imports = imports;
+        } else if header.kind == LOCKS {
+            let keyspace = self.keyspace.as_mut().expect("slices follow the header");
+            let loaded = keyspace.locks.load(body);
+            loaded.ok_or_else(|| self.malformed("malformed locks"))?;
         } else if header.kind == TEXT {
             let keyspace = self.keyspace.as_mut().expect("slices follow the header");
             let loaded = keyspace.scripts.load(body);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use base::{Moment, Timestamp};
+use commands::cross::protocol::PENDING;
 use keyspace::Keyspace;
 use raft::ReadState;
 
@@ -12,6 +13,9 @@ use crate::effects::Effects;
 use crate::job::{LongReads, LongReadsDone};
 use crate::reads::Reads;
 use crate::request::{Request, Response};
+
+/// How long a leader holds a wait for locks before it reports that the wait is not over.
+const PARKED: Duration = Duration::from_millis(500);
 
 impl Shard {
     /// Reads of the keyspace are linearizable while the monotonic clock shows less than this; it is to be
@@ -78,6 +82,7 @@ impl Shard {
         self.now = now.monotonic;
         let wall = now.wall.max(keyspace.stamp());
         let is_settled = keyspace.next_expiry().is_none_or(|next| next > wall);
+        self.wake_parked(keyspace, wall, effects);
         // All that is read in one turn is to be short.
         let mut short_bytes = short_bytes;
         let is_stopped = self.is_stopped;
@@ -91,6 +96,9 @@ impl Shard {
                 None => reads.long.push((request, wall)),
                 Some(_) if hangs && !is_stopped => {
                     reads.unsettled.push(request);
+                }
+                Some(replies) if replies == [PENDING] => {
+                    reads.parked.push((request, now.monotonic + PARKED))
                 }
                 Some(replies) => return Some((request, replies)),
             }
@@ -113,6 +121,17 @@ impl Shard {
             }
         } else {
             self.ask();
+        }
+    }
+
+    /// Answers the waits for locks that are over. Their replies are only hints, so they need no lease.
+    fn wake_parked(&mut self, keyspace: &Keyspace, wall: Timestamp, effects: &mut Effects) {
+        for (request, until) in std::mem::take(&mut self.reads.parked) {
+            let replies = read_all(&request.commands, keyspace, wall, 0, &mut { usize::MAX });
+            match replies.filter(|replies| *replies != [PENDING] || self.now >= until) {
+                Some(replies) => effects.responses.push(answered(request, replies)),
+                None => self.reads.parked.push((request, until)),
+            }
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base::{Db, ShardId, Slot, Timestamp};
 use commands::Reply;
+use coordinator::Recovery;
 use coordinator::libraries::Repair;
 use coordinator::{Freshness, Hold, Pool, Replicas};
 use node::Leave;
@@ -38,6 +39,9 @@ pub struct FrontEnd {
     changes: Vec<Task<Reply<'static>>>,
     repair: Option<Task<()>>,
     next_repair: Duration,
+    recovery: Recovery,
+    sweeps: Vec<Task<()>>,
+    next_recovery: Duration,
     /// Input or a response has arrived.
     is_due: bool,
 }
@@ -203,11 +207,26 @@ impl Process {
                 self.front.is_due = true;
             }
         }
+        if self.front.next_recovery <= now {
+            self.front.next_recovery = now + Recovery::INTERVAL;
+            let mut recovery = std::mem::take(&mut self.front.recovery);
+            if let Some(sweep) = recovery.look(&Local::new(self, clock, scene), now) {
+                let port = self.front.port.clone();
+                self.front
+                    .sweeps
+                    .push(Box::pin(async move { sweep.run(&port).await }));
+                self.front.is_due = true;
+            }
+            self.front.recovery = recovery;
+        }
         if !std::mem::take(&mut self.front.is_due)
             && self.front.deadline().is_none_or(|at| at > now)
         {
             return false;
         }
+        self.front
+            .sweeps
+            .retain_mut(|sweep| poll(sweep).is_pending());
         self.front.repair.take_if(|repair| poll(repair).is_ready());
         self.front
             .changes

@@ -1,0 +1,154 @@
+//! Transactions that span shards: the part that runs on a shard. The `coordinator` crate drives it. See ADR 31.
+//!
+//! A transaction becomes a list of single-shard commands for each shard, its [`Work`].
+//! 1. Commands without data flow between shards are split by key ([`route`]).
+//! 2. Others, and scripts, run speculatively: [`step`] executes them on one shard after another, without changing any, and
+//!    records the version of each key that they saw. `flows` has the multi-key commands.
+//! 3. [`protocol`] validates these versions, takes the locks and commits in two phases.
+//!
+//! Ordinary commands never wait inside a shard. One that meets a lock has no effect and returns a [`Halt`].
+
+mod flows;
+mod halt;
+mod ops;
+mod overlay;
+pub mod protocol;
+pub mod step;
+mod work;
+
+use base::{ShardId, Slot};
+
+pub use halt::{GUARD, Guard, Halt, blocked};
+pub(crate) use halt::{blocker, keys_of, spans_keyspace};
+pub(crate) use ops::{CACHE, PUBLISH};
+pub use ops::{SOURCE, decode};
+pub use work::Work;
+
+use crate::split::{self, Gather, Part, Route, Split};
+use crate::{Categories, Command, CommandId, Spec, sort};
+
+/// The internal command of that id.
+pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
+    internal().find(|command| command.id == id)
+}
+
+/// Whether it is the record of one of them.
+pub(crate) fn is_internal(spec: &Spec) -> bool {
+    internal().any(|command| command.spec.name == spec.name)
+}
+
+fn internal() -> impl Iterator<Item = &'static Command> {
+    [&GUARD, &step::STEP, &SOURCE]
+        .into_iter()
+        .chain(protocol::COMMANDS)
+}
+
+/// Whether the command runs a script or a function.
+pub fn runs_script(spec: &Spec) -> bool {
+    spec.categories.contains(Categories::SCRIPTING) && spec.subcommands.is_empty()
+}
+
+/// For a call that runs a script: the name of its command, and its script, digest or function name.
+pub fn script_of<'a>(command: &Command, args: &[&'a [u8]]) -> Option<(&'a [u8], &'a [u8])> {
+    let call = if command.spec.name.starts_with("guarded") {
+        &args[2..]
+    } else {
+        args
+    };
+    runs_script(&command.spec).then(|| (call[0], call[1]))
+}
+
+/// Whether the digits are the SHA-1 digest of the script.
+pub fn has_digest(script: &[u8], digits: &[u8]) -> bool {
+    crate::argument::is(digits, &script::hex(&script::sha1(script)))
+}
+
+/// As [`split::route`], in a transaction. `None` if data flows between shards, so that the call needs [`step`].
+pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], shards: u32) -> Option<Route<'a>> {
+    if runs_script(spec) || spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
+    {
+        return None;
+    }
+    match split::route(spec, args, shards) {
+        Route::Refused(_) if spec.name == "mset" && args.len() % 2 == 1 => Some(Route::Several(
+            split::by_key(args, 2, shards),
+            Gather::AllOk,
+        )),
+        Route::Refused(_) if spec.name == "watch" => Some(Route::Several(
+            split::by_key(args, 1, shards),
+            Gather::InOrder,
+        )),
+        Route::Refused(_) => None,
+        route => Some(route),
+    }
+}
+
+/// The shard of the call's first key; shard 0 without one.
+pub fn first_shard(spec: &Spec, args: &[&[u8]], shards: u32) -> ShardId {
+    let first = spec.key_positions(args).next();
+    first.map_or(ShardId(0), |key| Slot::of_key(args[key]).shard(shards))
+}
+
+/// The parts of a route, which for one shard is the call itself.
+pub fn parts_of<'a>(route: Route<'a>, args: &[&'a [u8]]) -> (Vec<Part<'a>>, Merge) {
+    let whole = |shard| {
+        vec![Part {
+            shard,
+            args: args.to_vec(),
+            places: Vec::new(),
+        }]
+    };
+    match route {
+        Route::One(shard) => (whole(shard), Merge::One),
+        Route::Walk(shard) => (whole(shard), Merge::Cursor(shard)),
+        Route::Several(parts, gather) => (parts, Merge::Gather(gather)),
+        Route::Refused(_) => unreachable!("`route` returns no refusal"),
+    }
+}
+
+/// How the replies to the parts of a call become one.
+#[derive(Clone, Copy)]
+pub enum Merge {
+    /// There is only one.
+    One,
+    /// The reply of that shard to SCAN.
+    Cursor(ShardId),
+    /// See [`Gather`].
+    Gather(Gather),
+}
+
+impl Merge {
+    /// `replies` has one for each part, with the positions of its keys.
+    pub fn merge(
+        self,
+        mut replies: Vec<(Vec<u32>, crate::Reply<'static>)>,
+        shards: u32,
+        random: u64,
+    ) -> crate::Reply<'static> {
+        match self {
+            Merge::One => replies.swap_remove(0).1,
+            Merge::Cursor(shard) => split::next_cursor(replies.swap_remove(0).1, shard, shards),
+            Merge::Gather(gather) => gather.gather(replies, random),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_other_command_has_the_id_of_an_internal_one() {
+        for command in internal().chain([&crate::blocking::READY]) {
+            let mut bytes = Vec::new();
+            crate::log::encode(
+                &mut bytes,
+                command.id,
+                base::Db::default(),
+                &vec![&b""[..]; usize::from(command.spec.arity.unsigned_abs()) - 1],
+            );
+            let (decoded, _) = crate::log::decode(&mut &bytes[..], &mut Vec::new()).unwrap();
+            assert_eq!(decoded.spec.name, command.spec.name);
+        }
+    }
+}

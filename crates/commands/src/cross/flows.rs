@@ -1,0 +1,329 @@
+//! Multi-key commands in which data flows between shards, in terms of single-shard calls.
+//!
+//! Commands that move or pop an element touch only that element. All others copy their sources to a scratch keyspace, run their
+//! usual handler there, and write back the keys that changed.
+
+use std::collections::BTreeMap;
+
+use base::{Db, ShardId, Slot};
+use keyspace::{Class, Classes, Keyspace};
+
+use super::ops::PUT;
+use super::overlay::elements;
+use super::runs_script;
+use super::step::{Speculation, Stop};
+use crate::argument::{is, parse_integer};
+use crate::spec::{Find, KeyFlags};
+use crate::split::Split;
+use crate::table::run_handler;
+use crate::{Command, Reply, WriteContext, by_name, sort};
+
+type Flow = Result<Reply<'static>, Stop>;
+
+/// One call, whose keys are in several shards.
+struct Call<'c, 'k> {
+    run: &'c mut Speculation<'k>,
+    command: &'static Command,
+    db: Db,
+    args: &'c [&'c [u8]],
+    scratch: Keyspace,
+}
+
+/// The flows that do not copy whole values.
+fn special(name: &str) -> Option<fn(&mut Call<'_, '_>) -> Flow> {
+    Some(match name {
+        "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => |call| call.move_element(),
+        "smove" => |call| call.move_member(),
+        "blpop" | "brpop" | "lmpop" | "blmpop" | "bzpopmin" | "bzpopmax" | "zmpop" | "bzmpop" => {
+            |call| call.pop_first()
+        }
+        "xread" | "xreadgroup" => |call| call.read_streams(),
+        _ => return None,
+    })
+}
+
+pub(super) fn run(
+    run: &mut Speculation<'_>,
+    command: &'static Command,
+    db: Db,
+    args: &[&[u8]],
+) -> Flow {
+    let scratch = run.base.scratch(run.time);
+    let mut call = Call {
+        run,
+        command,
+        db,
+        args,
+        scratch,
+    };
+    match special(command.spec.name) {
+        Some(flow) => flow(&mut call),
+        None => call.on_copies(),
+    }
+}
+
+/// How much of this shard's data a step of the call may look at.
+pub(super) fn effort(command: &Command, db: Db, args: &[&[u8]], keyspace: &Keyspace) -> usize {
+    let spec = &command.spec;
+    if runs_script(spec) || spec.split == Split::ByPattern || spec.name == "lcs" {
+        return usize::MAX;
+    }
+    if special(spec.name).is_some()
+        && !args.iter().any(|arg| is(arg, "count"))
+        && !spec.name.starts_with('x')
+    {
+        return 0;
+    }
+    let entries = spec
+        .key_positions(args)
+        .filter_map(|key| keyspace.entry(db, args[key]));
+    entries.map(|entry| entry.memory_bytes() * 8).sum()
+}
+
+fn named(name: &[u8]) -> &'static Command {
+    by_name(name).expect("flows call known commands")
+}
+
+/// Ends the flow if the reply is an error.
+macro_rules! checked {
+    ($reply:expr) => {
+        match $reply {
+            error @ Reply::Error(_) => return Ok(error),
+            reply => reply,
+        }
+    };
+}
+
+impl Call<'_, '_> {
+    fn shard_of(&self, key: &[u8]) -> ShardId {
+        Slot::of_key(key).shard(self.run.shards())
+    }
+
+    fn ask(&mut self, args: &[&[u8]]) -> Flow {
+        self.run.call(named(args[0]), self.db, args)
+    }
+
+    fn stage(&mut self, args: &[&[u8]]) -> Result<(), Stop> {
+        self.run
+            .stage(self.shard_of(args[1]), named(args[0]), self.db, args)
+    }
+
+    fn on_scratch(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) -> Reply<'static> {
+        let context = WriteContext {
+            db,
+            stamp: self.run.time,
+            seed: self.run.seed,
+        };
+        run_handler(&mut self.scratch, command, args, context).reply
+    }
+
+    /// The call on the scratch keyspace. While that is empty, this checks the arguments and gives the reply for absent keys.
+    fn dry_run(&mut self) -> Reply<'static> {
+        self.on_scratch(self.command, self.db, self.args)
+    }
+
+    fn move_element(&mut self) -> Flow {
+        let (args, nothing) = (self.args, checked!(self.dry_run()));
+        let (from_left, to_left) = match self.command.spec.name.ends_with("lmove") {
+            true => (is(args[3], "left"), is(args[4], "left")),
+            false => (false, true),
+        };
+        let Reply::Bulk(element) =
+            checked!(self.ask(&[b"lindex", args[1], if from_left { b"0" } else { b"-1" }])?)
+        else {
+            return Ok(nothing);
+        };
+        checked!(self.ask(&[b"llen", args[2]])?);
+        self.stage(&[if to_left { b"lpush" } else { b"rpush" }, args[2], &element])?;
+        self.stage(&[if from_left { b"lpop" } else { b"rpop" }, args[1]])?;
+        Ok(Reply::Bulk(element))
+    }
+
+    fn move_member(&mut self) -> Flow {
+        let (source, destination, member) = (self.args[1], self.args[2], self.args[3]);
+        if checked!(self.ask(&[b"scard", source])?) == Reply::ZERO {
+            return Ok(Reply::ZERO);
+        }
+        let is_member = self.ask(&[b"sismember", source, member])?;
+        checked!(self.ask(&[b"scard", destination])?);
+        if is_member == Reply::ONE {
+            self.stage(&[b"srem", source, member])?;
+            self.stage(&[b"sadd", destination, member])?;
+        }
+        Ok(is_member)
+    }
+
+    fn pop_first(&mut self) -> Flow {
+        let (args, spec, nothing) = (self.args, &self.command.spec, checked!(self.dry_run()));
+        let keys: Vec<usize> = spec.key_positions(args).collect();
+        for key in &keys {
+            if self.ask(&[b"exists", args[*key]])? == Reply::ONE {
+                let mut call = [
+                    &args[..keys[0]],
+                    &[args[*key]],
+                    &args[keys[0] + keys.len()..],
+                ]
+                .concat();
+                if matches!(spec.keys[0].find, Find::KeyNum { .. }) {
+                    call[keys[0] - 1] = b"1";
+                }
+                return self.run.call(self.command, self.db, &call);
+            }
+        }
+        Ok(nothing)
+    }
+
+    fn read_streams(&mut self) -> Flow {
+        let (command, args) = (self.command, self.args);
+        let keys: Vec<usize> = command.spec.key_positions(args).collect();
+        let narrowed =
+            |key: usize| [&args[..keys[0]], &[args[key], args[key + keys.len()]]].concat();
+        let group = crate::streams::blocking::group(args).filter(|_| command.handler.is_write());
+        // No stream may be read for a group unless all can be.
+        for key in keys.iter().filter(|_| group.is_some()) {
+            let create = [
+                b"xgroup",
+                &b"create"[..],
+                args[*key],
+                group.unwrap_or_default(),
+                b"0",
+                b"mkstream",
+            ];
+            self.on_scratch(named(b"xgroup"), self.db, &create);
+        }
+        let nothing = checked!(self.dry_run());
+        for key in keys.iter().filter(|_| group.is_some()) {
+            if self
+                .ask(&[
+                    b"xpending",
+                    args[*key],
+                    group.unwrap_or_default(),
+                    b"-",
+                    b"+",
+                    b"1",
+                ])?
+                .is_error()
+            {
+                return self.run.call(command, self.db, &narrowed(*key));
+            }
+        }
+        let mut found = Vec::new();
+        for key in &keys {
+            if let Reply::ByKey(entries) =
+                checked!(self.run.call(command, self.db, &narrowed(*key))?)
+            {
+                found.extend(entries);
+            }
+        }
+        Ok(if found.is_empty() {
+            nothing
+        } else {
+            Reply::ByKey(found)
+        })
+    }
+
+    fn on_copies(&mut self) -> Flow {
+        let (args, spec) = (self.args, &self.command.spec);
+        // Each key, and whether its value matters.
+        let mut keys = BTreeMap::new();
+        for (key, flags) in spec.keys_of(args) {
+            let db = self
+                .destination_db()
+                .filter(|_| key == 2)
+                .unwrap_or(self.db);
+            *keys
+                .entry((self.shard_of(args[key]), db, args[key].to_vec()))
+                .or_default() |= !flags.contains(KeyFlags::OW);
+        }
+        checked!(self.fetch(&keys)?);
+        if spec.split == Split::ByPattern {
+            let sorted = elements(self.on_scratch(
+                named(b"sort_ro"),
+                self.db,
+                &[b"sort_ro", args[1], b"by", b"nosort"],
+            ));
+            let found = sorted
+                .iter()
+                .flat_map(|element| sort::keys_reached(args, element));
+            let found: BTreeMap<_, _> = found
+                .map(|key| ((self.shard_of(&key), self.db, key), true))
+                .collect();
+            checked!(self.fetch(&found)?);
+        }
+        let time = self.run.time;
+        let versions: Vec<_> = keys
+            .keys()
+            .map(|(_, db, key)| self.scratch.version(*db, key, time))
+            .collect();
+        self.scratch.want_notices(Classes::ALL);
+        let reply = self.dry_run();
+        let notices = self.scratch.take_notices();
+        for ((shard, db, key), version) in keys.keys().zip(versions) {
+            let events = notices.iter().filter(|notice| {
+                (notice.db, &notice.key) == (*db, key) && notice.class != Class::New
+            });
+            let events: Vec<&[u8]> = events.map(|notice| notice.event.as_bytes()).collect();
+            let is_unchanged = match (version, self.scratch.version(*db, key, time)) {
+                (keyspace::Version::Absent(_), keyspace::Version::Absent(_)) => true,
+                (before, after) => before == after,
+            };
+            if is_unchanged && events.is_empty() {
+                continue;
+            }
+            let expires_at =
+                match self.on_scratch(named(b"pexpiretime"), *db, &[b"pexpiretime", key]) {
+                    Reply::Integer(millis) => millis.to_string(),
+                    _ => unreachable!("PEXPIRETIME returns an integer"),
+                };
+            let payload = match checked!(self.on_scratch(named(b"dump"), *db, &[b"dump", key])) {
+                Reply::Bulk(payload) => payload,
+                _ => Vec::new().into(),
+            };
+            self.run.stage(
+                *shard,
+                &PUT,
+                *db,
+                &[
+                    &[b"put", &key[..], expires_at.as_bytes(), &payload],
+                    &events[..],
+                ]
+                .concat(),
+            )?;
+        }
+        Ok(reply)
+    }
+
+    /// The database that the `DB` option of COPY names.
+    fn destination_db(&self) -> Option<Db> {
+        let options = self
+            .args
+            .get(3..)
+            .filter(|_| self.command.spec.name == "copy")?;
+        let number = options.windows(2).rfind(|pair| is(pair[0], "db"))?[1];
+        Db::new(parse_integer(number)?.try_into().ok()?).ok()
+    }
+
+    /// Copies keys to the scratch keyspace, shard by shard. An empty string stands in for a value that does not matter.
+    fn fetch(&mut self, keys: &BTreeMap<(ShardId, Db, Vec<u8>), bool>) -> Flow {
+        for ((_, db, key), needs_value) in keys {
+            let Reply::Integer(expires_at @ -1..) =
+                self.run
+                    .call(named(b"pexpiretime"), *db, &[b"pexpiretime", key])?
+            else {
+                continue;
+            };
+            let payload = match needs_value {
+                true => checked!(self.run.call(named(b"dump"), *db, &[b"dump", key])?),
+                false => Reply::Bulk(rdb::Writer::of_string(b"").into()),
+            };
+            if let Reply::Bulk(payload) = payload {
+                checked!(self.on_scratch(
+                    &PUT,
+                    *db,
+                    &[b"put", key, expires_at.to_string().as_bytes(), &payload]
+                ));
+            }
+        }
+        Ok(Reply::Ok)
+    }
+}

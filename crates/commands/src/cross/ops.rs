@@ -1,0 +1,132 @@
+//! Internal commands that transactions stage, and the decoding of staged commands.
+
+use base::{Db, Timestamp};
+use keyspace::{Class, Keyspace};
+
+use crate::argument::{owned, parse_integer};
+use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::{
+    Command, CommandId, Handler, Reply, WriteContext, by_name, dump, log, scripts, transaction,
+};
+
+/// Replaces a key. Its arguments are the key, its expiry in Unix ms or -1, a DUMP payload or nothing to remove the key, and
+/// the names of the keyspace events to publish.
+pub(super) static PUT: Command = Command {
+    id: CommandId(433),
+    spec: Spec {
+        name: "put",
+        arity: -4,
+        flags: Flags::WRITE.with(Flags::DENYOOM),
+        keys: &[KeySpec::one(1, KeyFlags::OW)],
+        ..Spec::EMPTY
+    },
+    handler: Handler::Write(put),
+};
+
+/// Caches a script as EVAL does.
+pub(crate) static CACHE: Command = Command {
+    id: CommandId(434),
+    spec: Spec {
+        name: "cache",
+        arity: 2,
+        flags: Flags::WRITE,
+        ..Spec::EMPTY
+    },
+    handler: Handler::Write(|keyspace, args, _| {
+        scripts::cache(keyspace, args[1]);
+        Reply::Ok
+    }),
+};
+
+/// Sends a script's message. Its arguments are `publish` or `spublish`, the channel and the message.
+pub(crate) static PUBLISH: Command = Command {
+    id: CommandId(435),
+    spec: Spec {
+        name: "announce",
+        arity: 4,
+        flags: Flags::WRITE,
+        ..Spec::EMPTY
+    },
+    handler: Handler::Write(|keyspace, args, _| {
+        keyspace.publish(args[1] == b"spublish", args[2], args[3]);
+        Reply::Ok
+    }),
+};
+
+/// Returns the cached script with that digest, or null.
+pub static SOURCE: Command = Command {
+    id: CommandId(436),
+    spec: Spec {
+        name: "source",
+        arity: 2,
+        flags: Flags::READONLY.with(Flags::FAST),
+        ..Spec::EMPTY
+    },
+    handler: Handler::Read(|keyspace, args, _| {
+        scripts::cached(keyspace, args[1]).map_or(Reply::Null, |text| owned(&text[..]))
+    }),
+};
+
+/// Takes a command of a pipeline or transaction from the front of `bytes`; `args` then holds its name and arguments.
+pub fn decode<'a>(
+    bytes: &mut &'a [u8],
+    args: &mut Vec<&'a [u8]>,
+) -> Option<(&'static Command, Db)> {
+    args.clear();
+    let own = [
+        &PUT,
+        &CACHE,
+        &PUBLISH,
+        &transaction::WATCH,
+        &transaction::EXEC,
+    ];
+    let by_id =
+        |id| log::called_by_id(id).or_else(|| own.into_iter().find(|command| command.id == id));
+    log::decode_with(bytes, args, by_id).ok()
+}
+
+fn put(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply<'static> {
+    let (db, key, payload) = (context.db, args[1], args[3]);
+    let expires_at = parse_integer(args[2]).and_then(|millis| millis.try_into().ok());
+    if payload.is_empty() {
+        keyspace.remove(db, key);
+    } else if let Err(refusal) = dump::load(
+        keyspace,
+        db,
+        key,
+        expires_at.map(Timestamp::from_millis),
+        payload,
+    ) {
+        return refusal;
+    }
+    for (class, event) in args[4..].iter().filter_map(|name| event(name)) {
+        keyspace.notice(class, event, db, key);
+    }
+    Reply::Ok
+}
+
+/// The events of multi-key commands.
+fn event(name: &[u8]) -> Option<(Class, &'static str)> {
+    const OTHERS: [(Class, &str); 6] = [
+        (Class::Generic, "rename_from"),
+        (Class::Generic, "rename_to"),
+        (Class::Generic, "copy_to"),
+        (Class::Expired, "expired"),
+        (Class::List, "sortstore"),
+        (Class::SortedSet, "georadiusstore"),
+    ];
+    let of_command = by_name(name).map(|command| {
+        let class = match command.spec.group {
+            "string" | "hyperloglog" => Class::String,
+            "set" => Class::Set,
+            "sorted-set" | "geo" => Class::SortedSet,
+            _ => Class::Generic,
+        };
+        (class, command.spec.name)
+    });
+    of_command.or_else(|| {
+        OTHERS
+            .into_iter()
+            .find(|(_, event)| event.as_bytes() == name)
+    })
+}

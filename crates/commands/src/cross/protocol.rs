@@ -1,0 +1,511 @@
+//! Two-phase commit, as internal commands. Each has one argument, whose numbers are varints.
+//!
+//! | command | sent to | effect |
+//! | --- | --- | --- |
+//! | [`LOCK`] | participants, in order | queues for the locks; only after a conflict |
+//! | [`PREPARE`] | participants except the home | validates, locks and stages the work |
+//! | [`DECIDE`] | the home | validates and runs its own work, and records the commit |
+//! | [`COMMIT`], [`RELEASE`] | participants | runs or drops the staged work, and unlocks |
+//! | [`RESOLVE`] | the home | returns the decision; without one, ensures that there never will be one |
+//! | [`FORGET`] | the home | drops decisions that no participant needs |
+//! | [`VALIDATE`] | participants | the read that ends a transaction without writes |
+//! | [`AWAIT`], [`HOLDING`] | a participant | reads the state of the locks |
+
+use base::{Format, ShardId, Timestamp, varint};
+use keyspace::{Claim, Decision, Holder, Keyspace, Mode, TransactionId};
+
+use super::keys_of;
+use super::work::{self, Work};
+use crate::argument::owned;
+use crate::spec::{Flags, Spec};
+use crate::table::run_handler;
+use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction};
+
+/// The most transactions that hold or await locks on one shard.
+const HOLDERS_MAX: usize = 1 << 16;
+/// The most decisions that a shard keeps. They accumulate only while a participant is unavailable.
+const DECISIONS_MAX: usize = 1 << 20;
+
+const fn internal(id: u16, name: &'static str, handler: Handler) -> Command {
+    let flags = match handler {
+        Handler::Read(_) => Flags::READONLY.with(Flags::FAST),
+        _ => Flags::WRITE,
+    };
+    Command {
+        id: CommandId(id),
+        spec: Spec {
+            name,
+            arity: 2,
+            flags,
+            ..Spec::EMPTY
+        },
+        handler,
+    }
+}
+
+/// Takes [`lock_argument`] and returns a [`Vote`].
+pub static LOCK: Command = internal(
+    421,
+    "lock",
+    Handler::Write(|keyspace, args, _| or_malformed(lock(keyspace, args[1]))),
+);
+/// Takes a [`Proposal`] and returns a [`Vote`].
+pub static PREPARE: Command = internal(
+    422,
+    "prepare",
+    Handler::Write(|keyspace, args, _| or_malformed(prepare(keyspace, args[1]))),
+);
+/// Takes a [`Proposal`] and returns a [`Vote`] with the replies.
+pub static DECIDE: Command = internal(423, "decide", Handler::Flush(decide));
+/// Takes [`commit_argument`]. Returns the replies, or null if the transaction is not here.
+pub static COMMIT: Command = internal(424, "commit", Handler::Flush(commit));
+/// Takes [`ids_argument`].
+pub static RELEASE: Command = internal(
+    425,
+    "release",
+    Handler::Write(|keyspace, args, _| {
+        ids(args[1]).for_each(|id| drop(keyspace.locks_mut().remove(id)));
+        Reply::Ok
+    }),
+);
+/// Takes [`ids_argument`] with one id. Returns the time of the commit, or null.
+pub static RESOLVE: Command = internal(
+    426,
+    "resolve",
+    Handler::Write(|keyspace, args, _| or_malformed(resolve(keyspace, args[1]))),
+);
+/// Takes [`ids_argument`].
+pub static FORGET: Command = internal(
+    427,
+    "forget",
+    Handler::Write(|keyspace, args, _| {
+        ids(args[1]).for_each(|id| drop(keyspace.locks_mut().decisions.remove(&id)));
+        Reply::Ok
+    }),
+);
+/// Ignores its argument. Returns the transactions that are here, as [`ids`] reads them.
+pub static HOLDING: Command = internal(
+    428,
+    "holding",
+    Handler::Read(|keyspace, _, _| {
+        owned(ids_argument(
+            keyspace.locks().holders().map(|holder| holder.id),
+        ))
+    }),
+);
+/// Takes [`await_argument`]. Returns the time, or [`PENDING`]; a leader holds that reply back for a while.
+pub static AWAIT: Command = internal(
+    429,
+    "await",
+    Handler::Read(|keyspace, args, context| or_malformed(awaited(keyspace, args[1], context))),
+);
+/// Takes a [`Proposal`] and returns a [`Vote`].
+pub static VALIDATE: Command = internal(
+    431,
+    "validate",
+    Handler::Read(|keyspace, args, context| {
+        or_malformed(Proposal::decode(args[1]).map(|proposal| {
+            let checked = proposal.validate(keyspace, &proposal.work.claim(), context.now);
+            checked
+                .err()
+                .unwrap_or(Vote::Yes(context.now, Vec::new()))
+                .reply()
+        }))
+    }),
+);
+
+pub(super) const COMMANDS: [&Command; 10] = [
+    &LOCK, &PREPARE, &DECIDE, &COMMIT, &RELEASE, &RESOLVE, &FORGET, &HOLDING, &AWAIT, &VALIDATE,
+];
+
+/// The reply of [`AWAIT`] while the wait is not over.
+pub const PENDING: Reply<'static> = Reply::Queued;
+
+pub(super) const MALFORMED: Reply<'static> = Reply::refusal("ERR malformed step of a transaction");
+
+fn or_malformed(reply: Option<Reply<'static>>) -> Reply<'static> {
+    reply.unwrap_or(MALFORMED)
+}
+
+pub(super) fn number(bytes: &mut &[u8]) -> Option<u64> {
+    varint::take(bytes).ok()
+}
+
+pub(super) fn time(bytes: &mut &[u8]) -> Option<Timestamp> {
+    number(bytes).map(Timestamp::from_millis)
+}
+
+/// A shard's answer to a transaction.
+#[derive(Debug, PartialEq)]
+pub enum Vote {
+    /// The shard's time, or for [`DECIDE`] the transaction's time and the replies to its commands there.
+    Yes(Timestamp, Vec<Reply<'static>>),
+    /// A key is locked or has changed.
+    Conflict,
+    /// The home shard needs at least this epoch.
+    Stale(u64),
+    /// The transaction has lost the locks that it queued for, by its timeout.
+    Expired,
+    /// A watched key has changed.
+    Watched,
+    /// The error for the client.
+    Refused(Reply<'static>),
+}
+
+impl Vote {
+    fn reply(self) -> Reply<'static> {
+        match self {
+            Vote::Yes(time, mut replies) => {
+                replies.push(Reply::Integer(time.millis().cast_signed()));
+                Reply::Array(replies)
+            }
+            Vote::Conflict => Reply::Null,
+            Vote::Stale(epoch) => Reply::Integer(epoch.cast_signed()),
+            Vote::Expired => Reply::Boolean(false),
+            Vote::Watched => Reply::NullArray,
+            Vote::Refused(refusal) => refusal,
+        }
+    }
+
+    /// The vote that a reply stands for.
+    pub fn of(reply: Reply<'static>) -> Vote {
+        match reply {
+            Reply::Array(mut replies) => match replies.pop() {
+                Some(Reply::Integer(time)) => {
+                    Vote::Yes(Timestamp::from_millis(time.cast_unsigned()), replies)
+                }
+                _ => Vote::Refused(MALFORMED),
+            },
+            Reply::Null => Vote::Conflict,
+            Reply::Integer(epoch) => Vote::Stale(epoch.cast_unsigned()),
+            Reply::Boolean(_) => Vote::Expired,
+            Reply::NullArray => Vote::Watched,
+            refusal => Vote::Refused(refusal),
+        }
+    }
+}
+
+/// The terms that all shards of a transaction get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Terms {
+    /// The transaction.
+    pub id: TransactionId,
+    /// See [`Holder::timeout_ms`].
+    pub timeout_ms: u64,
+    /// The time at which speculation ran. Without it, the home shard chooses one that is not before `until`.
+    pub time: Option<Timestamp>,
+    /// The latest time that a participant has reported. No key that was read may expire by then.
+    pub until: Timestamp,
+    /// It has queued for locks on this shard.
+    pub has_locks: bool,
+}
+
+/// The argument of [`PREPARE`], [`DECIDE`] and [`VALIDATE`].
+pub struct Proposal {
+    terms: Terms,
+    /// For [`DECIDE`], the other participants.
+    others: Vec<ShardId>,
+    work: Work,
+}
+
+impl Proposal {
+    /// The id, the timeout, the time or 0, `until`, `has_locks`, the number of other shards, these, and the work.
+    pub fn encode(terms: Terms, others: &[ShardId], work: &Work) -> Vec<u8> {
+        let mut out = Vec::with_capacity(64 + work.size_bytes());
+        terms.id.encode(&mut out);
+        let head = [
+            terms.timeout_ms,
+            terms.time.map_or(0, Timestamp::millis),
+            terms.until.millis(),
+            terms.has_locks.into(),
+            others.len() as u64,
+        ];
+        for number in head
+            .into_iter()
+            .chain(others.iter().map(|shard| shard.0.into()))
+        {
+            varint::put(&mut out, number);
+        }
+        work.encode(&mut out);
+        out
+    }
+
+    fn decode(mut bytes: &[u8]) -> Option<Proposal> {
+        let bytes = &mut bytes;
+        let terms = Terms {
+            id: TransactionId::decode(bytes)?,
+            timeout_ms: number(bytes)?,
+            time: Some(time(bytes)?).filter(|time| *time != Timestamp::ZERO),
+            until: time(bytes)?,
+            has_locks: number(bytes)? != 0,
+        };
+        let others = (0..number(bytes)?).map(|_| number(bytes)?.try_into().ok().map(ShardId));
+        Some(Proposal {
+            terms,
+            others: others.collect::<Option<_>>()?,
+            work: Work::decode(bytes)?,
+        })
+    }
+
+    /// Checks that the locks are free and that the keys are as the transaction saw them.
+    fn validate(&self, keyspace: &Keyspace, claim: &Claim, now: Timestamp) -> Result<(), Vote> {
+        let (id, locks, work) = (self.terms.id, keyspace.locks(), &self.work);
+        // A key that was locked before speculation began cannot have changed.
+        let was_locked = |key| {
+            locks
+                .holder(id)
+                .is_some_and(|holder| holder.claim.covers(key, Mode::Shared))
+        };
+        if !locks.is_free(id, claim) || work.reads_all && !was_locked(None) {
+            return Err(Vote::Conflict);
+        }
+        let until = self.terms.until.max(now);
+        let is_at = |db, key: &[u8], version| {
+            keyspace.is_at(db, key, version) && !keyspace.expires_by(db, key, until)
+        };
+        if !work
+            .watched
+            .iter()
+            .all(|((db, key), version)| is_at(*db, key, *version))
+        {
+            return Err(Vote::Watched);
+        }
+        match work
+            .reads
+            .iter()
+            .all(|((db, key), version)| was_locked(Some(key)) || is_at(*db, key, *version))
+        {
+            true => Ok(()),
+            false => Err(Vote::Conflict),
+        }
+    }
+
+    /// Whether the work can be promised: from then on, no limit may refuse it. Returns its locks.
+    fn admit(&self, keyspace: &Keyspace) -> Result<Claim, Vote> {
+        if self.terms.has_locks && keyspace.locks().holder(self.terms.id).is_none() {
+            return Err(Vote::Expired);
+        }
+        may_enter(keyspace, self.terms.id)?;
+        let claim = self.work.claim();
+        self.validate(keyspace, &claim, keyspace.stamp())?;
+        let mut refusal = None;
+        work::for_each(&self.work.ops, |command, db, args| {
+            if eviction::is_refused(keyspace, command) {
+                refusal = Some(eviction::refusal(keyspace));
+            } else if eviction::exceeds_headroom(keyspace, command, db, args) {
+                refusal = Some(eviction::NO_MEMORY);
+            }
+        });
+        refusal.map_or(Ok(claim), |refusal| Err(Vote::Refused(refusal)))
+    }
+}
+
+/// Whether a transaction may leave state on this shard.
+fn may_enter(keyspace: &Keyspace, id: TransactionId) -> Result<(), Vote> {
+    let locks = keyspace.locks();
+    if locks.holder(id).is_some() {
+        Ok(())
+    } else if keyspace.format() == Format::V1
+        || locks.holders().len() >= HOLDERS_MAX
+        || locks.decisions.len() >= DECISIONS_MAX
+    {
+        Err(Vote::Refused(Reply::refusal(
+            "TRYAGAIN the shard cannot take further transactions now; nothing was done; retry with backoff",
+        )))
+    } else if id.home == keyspace.share().0 && id.epoch < locks.epoch {
+        Err(Vote::Stale(locks.epoch))
+    } else {
+        Ok(())
+    }
+}
+
+/// The argument of [`LOCK`]: the id, the timeout and the claim.
+pub fn lock_argument(id: TransactionId, timeout_ms: u64, claim: &Claim) -> Vec<u8> {
+    let mut out = ids_argument([id]);
+    varint::put(&mut out, timeout_ms);
+    claim.encode(&mut out);
+    out
+}
+
+/// The vote is `Conflict` if the transaction has to wait in the queue.
+fn lock(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Reply<'static>> {
+    let (bytes, since) = (&mut bytes, keyspace.stamp());
+    let (id, timeout_ms, claim) = (
+        TransactionId::decode(bytes)?,
+        number(bytes)?,
+        Claim::decode(bytes)?,
+    );
+    if let Err(vote) = may_enter(keyspace, id) {
+        return Some(vote.reply());
+    }
+    if keyspace.locks().holder(id).is_none() {
+        keyspace.locks_mut().insert(Holder {
+            id,
+            since,
+            timeout_ms,
+            claim,
+            staged: [].into(),
+        });
+    }
+    let is_granted = keyspace.locks().is_granted(id);
+    Some(
+        if is_granted {
+            Vote::Yes(since, Vec::new())
+        } else {
+            Vote::Conflict
+        }
+        .reply(),
+    )
+}
+
+fn prepare(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Reply<'static>> {
+    let proposal = Proposal::decode(bytes)?;
+    let (Terms { id, timeout_ms, .. }, since) = (proposal.terms, keyspace.stamp());
+    let vote = proposal.admit(keyspace).map(|claim| {
+        let staged = proposal.work.ops.into();
+        keyspace.locks_mut().insert(Holder {
+            id,
+            since,
+            timeout_ms,
+            claim,
+            staged,
+        });
+        Vote::Yes(since, Vec::new())
+    });
+    Some(vote.unwrap_or_else(|vote| vote).reply())
+}
+
+fn decide(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
+    let Some(proposal) = Proposal::decode(args[1]) else {
+        return MALFORMED.into();
+    };
+    let terms = proposal.terms;
+    let admitted = proposal.admit(keyspace);
+    keyspace.locks_mut().remove(terms.id);
+    if let Err(vote) = admitted {
+        return vote.reply().into();
+    }
+    let time = terms.time.unwrap_or(terms.until.max(keyspace.stamp()));
+    if !proposal.others.is_empty() {
+        let decision = Decision {
+            time,
+            shards: proposal.others,
+        };
+        keyspace.locks_mut().decisions.insert(terms.id, decision);
+    }
+    run(keyspace, &proposal.work.ops, terms.id, time, |replies| {
+        Vote::Yes(time, replies).reply()
+    })
+}
+
+/// The argument of [`COMMIT`]: the id and the time.
+pub fn commit_argument(id: TransactionId, time: Timestamp) -> Vec<u8> {
+    let mut out = ids_argument([id]);
+    varint::put(&mut out, time.millis());
+    out
+}
+
+fn commit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
+    let bytes = &mut { args[1] };
+    let Some((id, time)) = TransactionId::decode(bytes).zip(time(bytes)) else {
+        return MALFORMED.into();
+    };
+    match keyspace.locks_mut().remove(id) {
+        Some(holder) => run(keyspace, &holder.staged, id, time, Reply::Array),
+        None => Reply::Null.into(),
+    }
+}
+
+/// Runs the commands of a transaction at its time.
+fn run(
+    keyspace: &mut Keyspace,
+    ops: &[u8],
+    id: TransactionId,
+    time: Timestamp,
+    reply: impl FnOnce(Vec<Reply<'static>>) -> Reply<'static>,
+) -> Applied {
+    let mut all = crate::transaction::Collected::default();
+    let is_ahead = time > keyspace.stamp();
+    keyspace.at_time(time, |keyspace| {
+        work::for_each(ops, |command, db, args| {
+            if is_ahead {
+                // This shard's clock is behind: what the transaction sees expired must not come back.
+                keys_of(&command.spec, db, args)
+                    .for_each(|(db, key)| keyspace.remove_expired(db, key));
+            }
+            all.push(run_handler(
+                keyspace,
+                command,
+                args,
+                work::context(db, time, id.nonce, all.len()),
+            ));
+        });
+    });
+    all.finish(reply)
+}
+
+/// The argument of [`RELEASE`], [`RESOLVE`] and [`FORGET`].
+pub fn ids_argument(ids: impl IntoIterator<Item = TransactionId>) -> Vec<u8> {
+    let mut out = Vec::new();
+    ids.into_iter().for_each(|id| id.encode(&mut out));
+    out
+}
+
+/// Reads what [`ids_argument`] wrote.
+pub fn ids(mut bytes: &[u8]) -> impl Iterator<Item = TransactionId> {
+    std::iter::from_fn(move || TransactionId::decode(&mut bytes))
+}
+
+fn resolve(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Reply<'static>> {
+    let id = ids(bytes)
+        .next()
+        .filter(|_| keyspace.format() > Format::V1)?;
+    let locks = keyspace.locks_mut();
+    if let Some(decision) = locks.decisions.get(&id) {
+        return Some(Reply::Integer(decision.time.millis().cast_signed()));
+    }
+    locks.remove(id);
+    locks.epoch = locks.epoch.max(id.epoch.saturating_add(1));
+    Some(Reply::Null)
+}
+
+/// The argument of [`AWAIT`], which waits until the transaction is gone, or with `or_granted` has its locks.
+pub fn await_argument(id: TransactionId, or_granted: bool) -> Vec<u8> {
+    let mut out = ids_argument([id]);
+    out.push(or_granted.into());
+    out
+}
+
+fn awaited(keyspace: &Keyspace, mut bytes: &[u8], context: ReadContext) -> Option<Reply<'static>> {
+    let (id, locks) = (TransactionId::decode(&mut bytes)?, keyspace.locks());
+    Some(
+        match locks.holder(id).is_none() || bytes == [1] && locks.is_granted(id) {
+            true => Reply::Integer(context.now.millis().cast_signed()),
+            false => PENDING,
+        },
+    )
+}
+
+/// The estimated cost of the commands that a call of [`DECIDE`] or [`COMMIT`] runs.
+pub(crate) fn cost(command: &Command, bytes: &[u8], keyspace: &Keyspace) -> Option<usize> {
+    Some(match command.id == COMMIT.id {
+        true => work::cost_of(
+            &keyspace.locks().holder(ids(bytes).next()?)?.staged,
+            keyspace,
+        ),
+        false => work::cost_of(&Proposal::decode(bytes)?.work.ops, keyspace),
+    })
+}
+
+/// Whether the call proposes a command that may add data.
+pub fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
+    let mut grows = false;
+    if (command.id == PREPARE.id || command.id == DECIDE.id)
+        && let Some(proposal) = Proposal::decode(args[1])
+    {
+        work::for_each(&proposal.work.ops, |command, _, _| {
+            grows |= command.spec.flags.contains(Flags::DENYOOM)
+        });
+    }
+    grows
+}

@@ -1,0 +1,447 @@
+//! Speculation: runs a command that spans shards on one shard after another, as a read.
+//!
+//! The command is a function of the replies to its single-shard calls. A step answers the earlier calls from a record, executes
+//! further ones on an [`Overlay`] while they are for this shard, and stops at the first one for another shard. So operations go to
+//! the data, and no shard keeps anything between steps.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use base::{Db, ShardId, Timestamp, varint};
+use keyspace::Keyspace;
+
+use super::overlay::Overlay;
+use super::protocol::{MALFORMED, number, time};
+use super::work::{self, Work};
+use super::{decode, flows, keys_of, parts_of, route, runs_script, spans_keyspace};
+use crate::argument::owned;
+use crate::spec::{Flags, Spec};
+use crate::work::Meter;
+use crate::{Command, CommandId, Handler, ReadContext, Reply, WriteContext, scripts, wire};
+
+/// Takes a [`Step`] and returns its [`Progress`].
+pub static STEP: Command = Command {
+    id: CommandId(430),
+    spec: Spec {
+        name: "step",
+        arity: 2,
+        flags: Flags::READONLY,
+        ..Spec::EMPTY
+    },
+    handler: Handler::Read(|keyspace, args, context| {
+        Step::decode(args[1])
+            .and_then(|step| step.run(keyspace, context))
+            .unwrap_or(MALFORMED)
+    }),
+};
+
+/// The argument of [`STEP`].
+pub struct Step<'a> {
+    /// The time of the transaction. Without one, the shard's.
+    pub time: Option<Timestamp>,
+    /// The shard's time counts as this one if it is earlier.
+    pub not_before: Timestamp,
+    /// The seed of the transaction.
+    pub seed: u64,
+    /// The transaction's commands on this shard so far, in their log encoding.
+    pub ops: &'a [u8],
+    /// The command to run on. If it is empty, the step returns the replies to `ops` instead.
+    pub call: &'a [u8],
+    /// The [`Progress::record`]s of its earlier steps.
+    pub record: &'a [u8],
+    /// The script that an EVALSHA names, once it is known.
+    pub script: &'a [u8],
+}
+
+/// The result of a step.
+pub struct Progress {
+    /// The time at which it ran.
+    pub time: Timestamp,
+    /// The shard's own time.
+    pub now: Timestamp,
+    /// The commands that it staged and the keys that it read.
+    pub work: BTreeMap<ShardId, Work>,
+    /// Its further calls: for each a hash of the call, the steps that a script pays, and the reply.
+    pub record: Vec<u8>,
+    /// The script that an EVALSHA names, if the step looked it up.
+    pub script: Vec<u8>,
+    /// The step read only keys of its shard that are neither locked nor about to expire. If it is the only one, its reply stands.
+    pub is_valid: bool,
+    /// The command's reply, or why there is none yet.
+    pub outcome: Result<Reply<'static>, Stop>,
+}
+
+/// Why a step ended before its command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// The next call is for that shard.
+    Next(ShardId),
+    /// This shard has not cached the script.
+    NoScript,
+    /// A script made another call than in an earlier step, as after a change of its library.
+    Diverged,
+}
+
+impl Work {
+    /// The commands, for [`Step::ops`].
+    pub fn ops(&self) -> &[u8] {
+        &self.ops
+    }
+}
+
+impl<'a> Step<'a> {
+    /// The time or 0, `not_before` and the seed as varints, then the other fields behind their lengths.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        varint::put(&mut out, self.time.map_or(0, Timestamp::millis));
+        varint::put(&mut out, self.not_before.millis());
+        varint::put(&mut out, self.seed);
+        for part in [self.ops, self.call, self.record, self.script] {
+            varint::put_bytes(&mut out, part);
+        }
+        out
+    }
+
+    fn decode(mut bytes: &'a [u8]) -> Option<Step<'a>> {
+        let time = Some(time(&mut bytes)?).filter(|time| *time != Timestamp::ZERO);
+        let (not_before, seed) = (
+            Timestamp::from_millis(number(&mut bytes)?),
+            number(&mut bytes)?,
+        );
+        let mut part = || varint::take_bytes(&mut bytes).ok();
+        Some(Step {
+            time,
+            not_before,
+            seed,
+            ops: part()?,
+            call: part()?,
+            record: part()?,
+            script: part()?,
+        })
+    }
+
+    fn run(&self, keyspace: &Keyspace, context: ReadContext) -> Option<Reply<'static>> {
+        let time = self.time.unwrap_or(context.now.max(self.not_before));
+        let mut run = Speculation {
+            base: keyspace,
+            overlay: Overlay::new(keyspace, time),
+            time,
+            seed: self.seed,
+            pending: VecDeque::new(),
+            position: 0,
+            replayed: self.record,
+            record: Vec::new(),
+            work: BTreeMap::new(),
+            steps: 0,
+            script: self.script,
+            found_script: Vec::new(),
+        };
+        let (mut ops, mut args) = (self.ops, Vec::new());
+        while !ops.is_empty() {
+            let (command, db) = decode(&mut ops, &mut args)?;
+            run.defer(command, db, &args);
+        }
+        let outcome = match decode(&mut { self.call }, &mut args) {
+            None => Ok(Reply::Array(run.catch_up(true))),
+            Some((command, db)) if runs_script(&command.spec) => {
+                scripts::speculate(&mut run, command, db, &args)
+            }
+            Some((command, db)) => run.call(command, db, &args),
+        };
+        let mut head = Vec::new();
+        let stop = match outcome {
+            Ok(_) => 0,
+            Err(Stop::NoScript) => 1,
+            Err(Stop::Diverged) => 2,
+            Err(Stop::Next(shard)) => 3 + u64::from(shard.0),
+        };
+        let is_valid = run.work.iter().all(|(shard, work)| {
+            let is_settled =
+                |(db, key): &(Db, Vec<u8>)| !keyspace.expires_by(*db, key, context.now);
+            *shard == keyspace.share().0
+                && keyspace.locks().is_unused(&work.claim())
+                && work.reads.keys().all(is_settled)
+        });
+        for number in [time.millis(), context.now.millis(), is_valid.into(), stop] {
+            varint::put(&mut head, number);
+        }
+        for (shard, work) in &run.work {
+            varint::put(&mut head, shard.0.into());
+            work.encode(&mut head);
+        }
+        Some(Reply::Array(vec![
+            owned(head),
+            owned(run.record),
+            owned(run.found_script),
+            outcome.unwrap_or(Reply::Null),
+        ]))
+    }
+}
+
+impl Progress {
+    /// Reads the reply to [`STEP`].
+    ///
+    /// # Errors
+    /// The error for the client.
+    pub fn of(reply: Reply<'static>) -> Result<Progress, Reply<'static>> {
+        match reply {
+            Reply::Array(parts) => Progress::of_parts(parts).ok_or(MALFORMED),
+            refusal => Err(refusal),
+        }
+    }
+
+    fn of_parts(parts: Vec<Reply<'static>>) -> Option<Progress> {
+        let [
+            Reply::Bulk(head),
+            Reply::Bulk(record),
+            Reply::Bulk(script),
+            reply,
+        ] = <[_; 4]>::try_from(parts).ok()?
+        else {
+            return None;
+        };
+        let head = &mut &head[..];
+        let (time, now, is_valid) = (time(head)?, time(head)?, number(head)? != 0);
+        let outcome = match number(head)? {
+            0 => Ok(reply),
+            1 => Err(Stop::NoScript),
+            2 => Err(Stop::Diverged),
+            next => Err(Stop::Next(ShardId((next - 3).try_into().ok()?))),
+        };
+        let mut work = BTreeMap::new();
+        while !head.is_empty() {
+            work.insert(ShardId(number(head)?.try_into().ok()?), Work::decode(head)?);
+        }
+        Some(Progress {
+            time,
+            now,
+            work,
+            record: record.into_owned(),
+            script: script.into_owned(),
+            is_valid,
+            outcome,
+        })
+    }
+}
+
+/// The [`effort`](crate::effort) of a call of [`STEP`].
+pub(crate) fn effort(bytes: &[u8], keyspace: &Keyspace) -> Option<usize> {
+    let (step, mut args) = (Step::decode(bytes)?, Vec::new());
+    let of_call = match decode(&mut { step.call }, &mut args) {
+        None => 0,
+        Some((command, db)) => flows::effort(command, db, &args, keyspace),
+    };
+    Some(
+        work::cost_of(step.ops, keyspace)
+            .saturating_add(of_call)
+            .saturating_add(step.record.len().saturating_mul(16)),
+    )
+}
+
+/// A staged command that the overlay has not run yet.
+struct Pending {
+    command: &'static Command,
+    args: Vec<Vec<u8>>,
+    context: WriteContext,
+}
+
+/// One step in progress.
+pub(crate) struct Speculation<'k> {
+    pub(crate) base: &'k Keyspace,
+    overlay: Overlay<'k>,
+    pub(crate) time: Timestamp,
+    pub(crate) seed: u64,
+    /// Staged commands run only if a later call may depend on them, because writing to a collection copies a part of it.
+    pending: VecDeque<Pending>,
+    /// The number of commands staged on this shard.
+    position: usize,
+    /// The recorded calls that have not been repeated yet.
+    replayed: &'k [u8],
+    record: Vec<u8>,
+    work: BTreeMap<ShardId, Work>,
+    /// The work of the calls so far, in steps of a script.
+    pub(crate) steps: u64,
+    /// See [`Step::script`].
+    pub(crate) script: &'k [u8],
+    /// See [`Progress::script`].
+    pub(crate) found_script: Vec<u8>,
+}
+
+impl Speculation<'_> {
+    pub(super) fn shards(&self) -> u32 {
+        self.base.share().1
+    }
+
+    /// Whether no earlier step has made a call; to be asked before the first one.
+    pub(crate) fn is_first(&self) -> bool {
+        self.replayed.is_empty()
+    }
+
+    /// Runs a command on any keys.
+    pub(crate) fn call(
+        &mut self,
+        command: &'static Command,
+        db: Db,
+        args: &[&[u8]],
+    ) -> Result<Reply<'static>, Stop> {
+        let Some(route) = route(&command.spec, args, self.shards()) else {
+            return flows::run(self, command, db, args);
+        };
+        let (parts, merge) = parts_of(route, args);
+        let mut replies = Vec::with_capacity(parts.len());
+        for part in parts {
+            replies.push((
+                part.places,
+                self.call_at(part.shard, command, db, &part.args)?,
+            ));
+        }
+        Ok(merge.merge(replies, self.shards(), self.seed))
+    }
+
+    fn call_at(
+        &mut self,
+        shard: ShardId,
+        command: &'static Command,
+        db: Db,
+        args: &[&[u8]],
+    ) -> Result<Reply<'static>, Stop> {
+        if let Some(reply) = self.replay(command, args)? {
+            return Ok(reply);
+        }
+        if shard != self.base.share().0 {
+            return Err(Stop::Next(shard));
+        }
+        if self.depends_on_pending(command, args) {
+            self.catch_up(false);
+        }
+        let meter = Meter::start();
+        let reply = self.execute(
+            command,
+            args,
+            work::context(db, self.time, self.seed, self.position),
+        );
+        if command.handler.is_write() {
+            self.work.entry(shard).or_default().push(command, db, args);
+            self.position += 1;
+        }
+        self.note(command, args, meter.steps(), &reply);
+        Ok(reply)
+    }
+
+    /// Adds a write whose reply does not matter, without going to its shard.
+    pub(crate) fn stage(
+        &mut self,
+        shard: ShardId,
+        command: &'static Command,
+        db: Db,
+        args: &[&[u8]],
+    ) -> Result<(), Stop> {
+        if self.replay(command, args)?.is_none() {
+            self.stage_unrecorded(shard, command, db, args);
+            self.note(command, args, 0, &Reply::Ok);
+        }
+        Ok(())
+    }
+
+    /// The same for a write that later steps do not come to again.
+    pub(crate) fn stage_unrecorded(
+        &mut self,
+        shard: ShardId,
+        command: &'static Command,
+        db: Db,
+        args: &[&[u8]],
+    ) {
+        self.work.entry(shard).or_default().push(command, db, args);
+        if shard == self.base.share().0 {
+            self.defer(command, db, args);
+        }
+    }
+
+    fn defer(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) {
+        let (args, context) = (
+            args.iter().map(|arg| arg.to_vec()).collect(),
+            work::context(db, self.time, self.seed, self.position),
+        );
+        self.pending.push_back(Pending {
+            command,
+            args,
+            context,
+        });
+        self.position += 1;
+    }
+
+    fn depends_on_pending(&self, command: &Command, args: &[&[u8]]) -> bool {
+        let is_named = |arg: &Vec<u8>| command.spec.key_positions(args).any(|key| args[key] == arg);
+        // A value that equals a key only makes the commands run early.
+        let matters = |pending: &Pending| {
+            spans_keyspace(&pending.command.spec) || pending.args.iter().any(is_named)
+        };
+        spans_keyspace(&command.spec)
+            || self.pending.len() > 64
+            || args.len() > 64
+            || self.pending.iter().any(matters)
+    }
+
+    /// Runs the pending writes, and the reads too if their replies are wanted.
+    fn catch_up(&mut self, wants_replies: bool) -> Vec<Reply<'static>> {
+        let mut replies = Vec::new();
+        while let Some(Pending {
+            command,
+            args,
+            context,
+        }) = self.pending.pop_front()
+        {
+            if wants_replies || command.handler.is_write() {
+                let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+                let reply = self.execute(command, &args, context);
+                replies.extend(wants_replies.then_some(reply));
+            }
+        }
+        replies
+    }
+
+    /// Runs a command on the overlay, and notes the versions that it depends on.
+    fn execute(
+        &mut self,
+        command: &'static Command,
+        args: &[&[u8]],
+        context: WriteContext,
+    ) -> Reply<'static> {
+        let work = self.work.entry(self.base.share().0).or_default();
+        work.reads_all |= spans_keyspace(&command.spec);
+        for (db, key) in keys_of(&command.spec, context.db, args) {
+            work.reads
+                .entry((db, key.to_vec()))
+                .or_insert_with(|| self.base.version(db, key, self.time));
+        }
+        self.overlay.run(command, args, context)
+    }
+
+    /// The recorded reply to the next call, if an earlier step made it.
+    fn replay(
+        &mut self,
+        command: &Command,
+        args: &[&[u8]],
+    ) -> Result<Option<Reply<'static>>, Stop> {
+        if self.replayed.is_empty() {
+            return Ok(None);
+        }
+        let bytes = &mut self.replayed;
+        let steps = number(bytes)
+            .filter(|hash| *hash == hash_of(command, args))
+            .and_then(|_| number(bytes));
+        self.steps += steps.ok_or(Stop::Diverged)?;
+        wire::decode(bytes).map(Some).map_err(|_| Stop::Diverged)
+    }
+
+    fn note(&mut self, command: &Command, args: &[&[u8]], steps: u64, reply: &Reply<'_>) {
+        varint::put(&mut self.record, hash_of(command, args));
+        varint::put(&mut self.record, steps);
+        wire::encode(reply, &mut self.record);
+        self.steps += steps;
+    }
+}
+
+fn hash_of(command: &Command, args: &[&[u8]]) -> u64 {
+    let hash = |seed, arg: &&[u8]| xxhash_rust::xxh3::xxh3_64_with_seed(arg, seed);
+    args[1..].iter().fold(command.id.0.into(), hash) >> 36
+}

@@ -1,0 +1,149 @@
+//! What a transaction does on one shard.
+
+use std::collections::BTreeMap;
+
+use base::{Db, Timestamp, varint};
+use keyspace::{Claim, Keyspace, Mode, Version};
+
+use super::{decode, spans_keyspace};
+use crate::transaction::{self, EXEC};
+use crate::{Command, WriteContext, cost, log};
+
+/// The commands of a transaction on one shard, and the state that they rely on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Work {
+    /// The commands, in their log encoding.
+    pub(super) ops: Vec<u8>,
+    len: usize,
+    has_writes: bool,
+    /// The first version that speculation saw of each key.
+    pub(super) reads: BTreeMap<(Db, Vec<u8>), Version>,
+    /// Speculation read the whole keyspace, which only a lock can keep unchanged.
+    pub(super) reads_all: bool,
+    /// The keys of WATCH.
+    pub(super) watched: BTreeMap<(Db, Vec<u8>), Version>,
+}
+
+impl Work {
+    /// Adds a command and returns its position.
+    pub fn push(&mut self, command: &Command, db: Db, args: &[&[u8]]) -> usize {
+        log::encode(&mut self.ops, command.id, db, &args[1..]);
+        self.has_writes |= command.handler.is_write();
+        self.len += 1;
+        self.len - 1
+    }
+
+    /// Makes the transaction depend on a watched key.
+    pub fn watch(&mut self, db: Db, key: &[u8], version: Version) {
+        self.watched.entry((db, key.to_vec())).or_insert(version);
+    }
+
+    /// Adds what a step of speculation did on this shard.
+    pub fn extend(&mut self, other: Work) {
+        self.ops.extend(other.ops);
+        self.len += other.len;
+        self.has_writes |= other.has_writes;
+        self.reads_all |= other.reads_all;
+        for (key, version) in other.reads {
+            self.reads.entry(key).or_insert(version);
+        }
+    }
+
+    /// The number of commands.
+    pub fn op_count(&self) -> usize {
+        self.len
+    }
+
+    /// The size of the commands.
+    pub fn size_bytes(&self) -> usize {
+        self.ops.len()
+    }
+
+    /// Whether a command may write.
+    pub fn has_writes(&self) -> bool {
+        self.has_writes
+    }
+
+    /// The locks that it needs.
+    pub fn claim(&self) -> Claim {
+        let mut claim = Claim::default();
+        for_each(&self.ops, |command, _, args| {
+            let mode = match command.handler.is_write() {
+                true => Mode::Exclusive,
+                false => Mode::Shared,
+            };
+            if spans_keyspace(&command.spec) {
+                claim.add(None, mode);
+            }
+            command
+                .spec
+                .key_positions(args)
+                .for_each(|key| claim.add(Some(args[key]), mode));
+        });
+        if self.reads_all {
+            claim.add(None, Mode::Shared);
+        }
+        for (_, key) in self.reads.keys().chain(self.watched.keys()) {
+            claim.add(Some(key), Mode::Shared);
+        }
+        claim
+    }
+
+    /// Appends `reads_all` as a byte, then the commands, the reads and the watched keys, each behind its length. Keys are
+    /// encoded as for [`EXEC`].
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.push(self.reads_all.into());
+        varint::put_bytes(out, &self.ops);
+        for keys in [&self.reads, &self.watched] {
+            let mut bytes = Vec::new();
+            for ((db, key), version) in keys {
+                transaction::put_watched(&mut bytes, *db, *version, key);
+            }
+            varint::put_bytes(out, &bytes);
+        }
+    }
+
+    /// Takes one from the front.
+    pub(super) fn decode(bytes: &mut &[u8]) -> Option<Work> {
+        let mut work = Work {
+            reads_all: *bytes.split_off_first()? != 0,
+            ..Work::default()
+        };
+        let (mut ops, mut args) = (varint::take_bytes(bytes).ok()?, Vec::new());
+        work.ops = ops.to_vec();
+        while !ops.is_empty() {
+            let (command, _) =
+                decode(&mut ops, &mut args).filter(|(command, _)| command.id != EXEC.id)?;
+            work.has_writes |= command.handler.is_write();
+            work.len += 1;
+        }
+        for keys in [&mut work.reads, &mut work.watched] {
+            let listed = transaction::watched(varint::take_bytes(bytes).ok()?);
+            keys.extend(listed.map(|(db, version, key)| ((db, key.to_vec()), version)));
+        }
+        Some(work)
+    }
+}
+
+/// Visits encoded commands, each with its database and arguments.
+pub(super) fn for_each(mut ops: &[u8], mut visit: impl FnMut(&'static Command, Db, &[&[u8]])) {
+    let mut args = Vec::new();
+    while let Some((command, db)) = decode(&mut ops, &mut args) {
+        visit(command, db, &args);
+    }
+}
+
+/// The estimated [`cost`] of encoded commands.
+pub(super) fn cost_of(ops: &[u8], keyspace: &Keyspace) -> usize {
+    let mut total = 0_usize;
+    for_each(ops, |command, db, args| {
+        total = total.saturating_add(cost::of(command, args, keyspace, db))
+    });
+    total
+}
+
+/// The context of the command at `position`, which is the same in speculation and at the commit.
+pub(super) fn context(db: Db, stamp: Timestamp, seed: u64, position: usize) -> WriteContext {
+    let seed = seed.wrapping_add((position as u64).wrapping_mul(0xd134_2543_de82_ef95));
+    WriteContext { db, stamp, seed }
+}

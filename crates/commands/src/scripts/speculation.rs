@@ -1,0 +1,112 @@
+//! Scripts whose keys are in several shards, run as a [`Speculation`].
+
+use base::Db;
+use keyspace::Keyspace;
+
+use super::flags::ScriptFlags;
+use super::running::{Access, Caller, Running};
+use super::{NOT_FOR_READS, Run, cached, check, functions, guarded, run_script, sha1, split_args};
+use crate::cross::step::{Speculation, Stop};
+use crate::cross::{self, CACHE, PUBLISH};
+use crate::{Command, Reply, WriteContext};
+
+/// Runs the next step of a call of EVAL, FCALL or one of their variants.
+pub(crate) fn speculate(
+    run: &mut Speculation<'_>,
+    command: &'static Command,
+    db: Db,
+    args: &[&[u8]],
+) -> Result<Reply<'static>, Stop> {
+    let (base, context) = (
+        run.base,
+        WriteContext {
+            db,
+            stamp: run.time,
+            seed: run.seed,
+        },
+    );
+    let first = cross::first_shard(&command.spec, args, base.share().1);
+    let opened = guarded::opened(args, command);
+    let (name, args, caller) = match &opened {
+        Some(guarded) => (
+            guarded.name,
+            guarded.call,
+            Caller::with(&guarded.permissions),
+        ),
+        None if guarded::guard_of(command).is_some() => (command.spec.name, args, Caller::UNBOUND),
+        None => return Ok(guarded::MALFORMED),
+    };
+    let is_read = name.ends_with("_ro");
+    let text = match name {
+        "evalsha" | "evalsha_ro" if run.script.is_empty() => {
+            run.found_script = cached(base, args[1]).ok_or(Stop::NoScript)?.to_vec();
+            run.found_script.clone()
+        }
+        "evalsha" | "evalsha_ro" => run.script.to_vec(),
+        _ => args[1].to_vec(),
+    };
+    let is_function = name.starts_with("fcall");
+    // Later calls look for the script at the shard of their first key. The first step runs there.
+    let is_new = !is_function
+        && !is_read
+        && first == base.share().0
+        && run.is_first()
+        && base.script(&sha1(&text)).is_none();
+    if is_new && check(sha1(&text), &text, true).is_ok() {
+        run.stage_unrecorded(first, &CACHE, db, &[b"cache", &text]);
+    }
+    let mut stop = None;
+    let mut remote = |command: &'static Command, db, args: &[&[u8]]| {
+        let before = run.steps;
+        let reply = match command.id == PUBLISH.id {
+            true => run.stage(first, command, db, args).map(|()| Reply::ZERO),
+            false => run.call(command, db, args),
+        };
+        stop = reply.as_ref().err().copied();
+        Some((reply.ok()?, run.steps - before))
+    };
+    let access = Access::Remote(base, &mut remote);
+    let running = |flags| {
+        Running::new(
+            access,
+            context,
+            if is_read {
+                ScriptFlags::NO_WRITES
+            } else {
+                flags
+            },
+            caller,
+        )
+    };
+    let reply = match is_function {
+        true => functions::speculate(base, args, is_read, context.seed, running),
+        false => evaluate(base, &text, args, is_read, context.seed, running),
+    };
+    stop.map_or(Ok(reply.unwrap_or_else(|refusal| refusal)), Err)
+}
+
+fn evaluate<'r>(
+    base: &Keyspace,
+    text: &[u8],
+    args: &[&[u8]],
+    is_read: bool,
+    seed: u64,
+    running: impl FnOnce(ScriptFlags) -> Running<'r>,
+) -> Result<Reply<'static>, Reply<'static>> {
+    let (keys, args) = split_args(args)?;
+    let digest = sha1(text);
+    let flags = check(digest, text, base.script(&digest).is_none())?;
+    if is_read && flags.has_flags && !flags.no_writes {
+        return Err(NOT_FOR_READS);
+    }
+    Ok(run_script(
+        Run {
+            digest,
+            text,
+            keys,
+            args,
+            seed,
+        },
+        &mut running(flags),
+    ))
+}

@@ -1,0 +1,193 @@
+//! Makes several shards behave as one (format 2). `commands::cross` has the part that runs on a shard. See ADR 31.
+//!
+//! - `pipeline` runs a connection's commands in their order, and waits when one meets a lock.
+//! - `transaction` runs commands that span shards atomically, through a `plan`.
+//! - `blocking` waits for keys of several shards.
+//! - `recovery` finishes the transactions of coordinators that have died.
+
+pub(crate) mod blocking;
+mod pipeline;
+mod plan;
+mod recovery;
+mod transaction;
+
+use base::{Db, Rng, ShardId, Timestamp};
+use commands::cross::protocol::{self, AWAIT};
+use commands::{Command, Reply};
+use keyspace::TransactionId;
+use shard::{Caller, Commands, HangUp, Refusal};
+
+pub(crate) use pipeline::Pipeline;
+pub use recovery::Recovery;
+
+use crate::Host;
+use crate::host::join_all;
+
+/// How often a command may wait for locks without the wait ending. A leader reports that every 500 ms.
+const WAITS_MAX: u32 = 20;
+
+/// A decoded command.
+pub(crate) struct Call<'a> {
+    command: &'static Command,
+    db: Db,
+    args: Vec<&'a [u8]>,
+    /// Its log encoding.
+    bytes: &'a [u8],
+}
+
+impl<'a> Call<'a> {
+    fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = Call<'a>> {
+        std::iter::from_fn(move || {
+            let (start, mut args) = (bytes, Vec::new());
+            let (command, db) = commands::cross::decode(&mut bytes, &mut args)?;
+            Some(Call {
+                command,
+                db,
+                args,
+                bytes: &start[..start.len() - bytes.len()],
+            })
+        })
+    }
+}
+
+/// The state of a connection that its requests carry.
+#[derive(Default)]
+pub(crate) struct Client {
+    pub(crate) hang_up: HangUp,
+    pub(crate) caller: Caller,
+    pub(crate) no_touch: bool,
+    pub(crate) stale: bool,
+}
+
+impl Client {
+    pub(crate) fn attach(&self, commands: &mut Commands) {
+        commands.set_hang_up(&self.hang_up);
+        commands.set_caller(&self.caller);
+        if self.stale {
+            commands.allow_stale();
+        }
+        if self.no_touch {
+            commands.set_no_touch();
+        }
+    }
+}
+
+/// What the commands of one batch share.
+#[derive(Default)]
+pub(crate) struct Shared {
+    /// Set while the batch is in flight on several shards.
+    pub(crate) client: Option<Client>,
+    pub(crate) seed: u64,
+    /// The highest epoch that a shard has asked for.
+    pub(crate) epoch: u64,
+    /// The shards that were written to.
+    pub(crate) written: Vec<ShardId>,
+}
+
+impl Shared {
+    pub(crate) fn context<'c, H>(&'c mut self, host: &'c H, shards: u32) -> Context<'c, H> {
+        let Shared {
+            client,
+            seed,
+            epoch,
+            written,
+        } = self;
+        Context {
+            host,
+            client: client.as_ref(),
+            shards,
+            rng: Rng::new(*seed),
+            epoch,
+            written,
+            waits: 0,
+        }
+    }
+}
+
+/// A batch while it runs.
+pub(crate) struct Context<'c, H> {
+    pub(crate) host: &'c H,
+    client: Option<&'c Client>,
+    shards: u32,
+    rng: Rng,
+    epoch: &'c mut u64,
+    written: &'c mut Vec<ShardId>,
+    /// The waits of the current command that have timed out.
+    waits: u32,
+}
+
+impl<'c, H> Context<'c, H> {
+    fn client(&self) -> &'c Client {
+        self.client
+            .expect("a batch on several shards has its client")
+    }
+}
+
+impl<H: Host> Context<'_, H> {
+    /// Waits until a transaction is gone from a shard, or with `or_granted` has its locks there. Returns the shard's time.
+    async fn await_locks(
+        &mut self,
+        shard: ShardId,
+        id: TransactionId,
+        or_granted: bool,
+    ) -> Result<Timestamp, Refusal> {
+        while self.waits < WAITS_MAX {
+            match ask(
+                self.host,
+                shard,
+                &AWAIT,
+                &protocol::await_argument(id, or_granted),
+            )
+            .await?
+            {
+                Reply::Integer(now) => return Ok(Timestamp::from_millis(now.cast_unsigned())),
+                _ => self.waits += 1,
+            }
+        }
+        Err(Refusal::Busy)
+    }
+}
+
+fn request(command: &Command, argument: &[u8]) -> Commands {
+    Commands::at_once(
+        command,
+        Db::default(),
+        &[command.spec.name.as_bytes(), argument],
+    )
+}
+
+async fn send(
+    host: &impl Host,
+    shard: ShardId,
+    commands: Commands,
+) -> Result<Reply<'static>, Refusal> {
+    Ok(host
+        .submit(shard, commands)
+        .await
+        .outcome?
+        .pop()
+        .unwrap_or(Reply::Null))
+}
+
+/// Runs an internal command of one argument.
+async fn ask(
+    host: &impl Host,
+    shard: ShardId,
+    command: &Command,
+    argument: &[u8],
+) -> Result<Reply<'static>, Refusal> {
+    send(host, shard, request(command, argument)).await
+}
+
+/// Sends the requests concurrently. The outcomes are in the order of the shards.
+async fn send_all(
+    host: &impl Host,
+    requests: Vec<(ShardId, Commands)>,
+) -> Vec<(ShardId, Result<Reply<'static>, Refusal>)> {
+    let each = requests
+        .into_iter()
+        .map(async |(shard, commands)| (shard, send(host, shard, commands).await));
+    let mut outcomes = join_all(each).await;
+    outcomes.sort_by_key(|(shard, _)| *shard);
+    outcomes
+}

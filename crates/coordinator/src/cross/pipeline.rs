@@ -1,0 +1,305 @@
+//! Runs the commands of a batch on several shards, so that their effects appear in order.
+//!
+//! Consecutive commands of one shard form a request, and requests go one after another. A stretch that changes shards often is
+//! tried as one transaction first, which takes three rounds however long it is.
+
+use base::{Db, ShardId};
+use commands::cross::{self, Halt, Merge};
+use commands::split::{Route, Split};
+use commands::transaction::{self, EXEC, WATCH};
+use commands::{Categories, Command, Reply};
+use shard::{Commands, Refusal};
+
+use super::{Call, Context, send_all};
+use crate::{Host, refusals};
+
+/// A command that has met locks this often joins their queue as a transaction.
+const HALTS_MAX: u32 = 3;
+/// Up to this many requests are not worth a transaction.
+const REQUESTS_MAX: usize = 3;
+
+/// How a command runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    /// On that shard, or as part of a transaction with its neighbours.
+    Shard(ShardId),
+    /// On that shard: a script, which may turn out to need others, or an EXEC.
+    Apart(ShardId),
+    /// As a transaction without data flow, which its neighbours may join.
+    Split,
+    /// As a transaction of its own.
+    Transaction,
+    /// On each of its shards independently: WATCH, reads of the whole keyspace, and the script cache.
+    Each,
+}
+
+impl Scope {
+    fn of(command: &'static Command, args: &[&[u8]], shards: u32) -> Scope {
+        let (spec, is_write) = (&command.spec, command.handler.is_write());
+        if command.id == EXEC.id {
+            return Scope::of_transaction(args, shards);
+        }
+        match cross::route(spec, args, shards) {
+            Some(Route::One(shard)) if command.id == WATCH.id => Scope::Apart(shard),
+            Some(Route::One(shard)) => Scope::Shard(shard),
+            Some(_)
+                if spec.split == Split::Never && command.id != WATCH.id
+                    || matches!(spec.split, Split::ByKey(_)) =>
+            {
+                Scope::Split
+            }
+            Some(_) if is_write && !spec.categories.contains(Categories::SCRIPTING) => {
+                Scope::Transaction
+            }
+            Some(_) => Scope::Each,
+            None if is_write && cross::runs_script(spec) => {
+                match commands::split::route(spec, args, shards) {
+                    Route::One(shard) => Scope::Apart(shard),
+                    _ => Scope::Transaction,
+                }
+            }
+            None => Scope::Transaction,
+        }
+    }
+
+    fn of_transaction(args: &[&[u8]], shards: u32) -> Scope {
+        let mut only = None;
+        let mut is_same = |shard| *only.get_or_insert(shard) == shard;
+        let mut watched =
+            transaction::watched(args[1]).map(|(_, _, key)| base::Slot::of_key(key).shard(shards));
+        let is_local = watched.all(&mut is_same)
+            && Call::all(args[2]).all(|call| {
+                match cross::route(&call.command.spec, &call.args, shards) {
+                    Some(Route::One(shard)) => {
+                        call.command.spec.key_positions(&call.args).next().is_none()
+                            || is_same(shard)
+                    }
+                    _ => false,
+                }
+            });
+        match is_local {
+            true => Scope::Apart(only.unwrap_or(ShardId(0))),
+            false => Scope::Transaction,
+        }
+    }
+
+    fn shard(self) -> Option<ShardId> {
+        match self {
+            Scope::Shard(shard) | Scope::Apart(shard) => Some(shard),
+            _ => None,
+        }
+    }
+}
+
+/// The commands of a batch, and then their replies.
+#[derive(Default)]
+pub(crate) struct Pipeline {
+    /// In their log encoding.
+    bytes: Vec<u8>,
+    scopes: Vec<Scope>,
+    /// There are fewer than commands after a refusal, or if they grew too large.
+    pub(crate) replies: Vec<Reply<'static>>,
+    /// Why the next commands have no reply, and how many of them it concerns. Later ones were not sent.
+    pub(crate) refusal: Option<(Refusal, usize)>,
+}
+
+/// Why a pipeline ends early.
+enum End {
+    Refused(Refusal, usize),
+    TooLarge,
+}
+
+impl Pipeline {
+    /// Memory for this many bytes of commands is kept between batches.
+    const KEPT_BYTES: usize = 64 << 10;
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.scopes.is_empty()
+    }
+
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn push(&mut self, command: &'static Command, db: Db, args: &[&[u8]], shards: u32) {
+        commands::log::encode(&mut self.bytes, command.id, db, &args[1..]);
+        self.scopes.push(Scope::of(command, args, shards));
+    }
+
+    /// Shows each reply and empties the pipeline; see [`Replies::for_each`](crate::Replies::for_each).
+    pub(crate) fn take_replies(&mut self, mut show: impl FnMut(Option<&Reply<'_>>)) {
+        let missing = self.scopes.len() - self.replies.len();
+        self.replies.iter().for_each(|reply| show(Some(reply)));
+        match self.refusal.take() {
+            Some((refusal, count)) => {
+                let (own, behind) = (refusals::reply(refusal), refusals::behind(refusal));
+                (0..missing).for_each(|at| show(Some(if at < count { &own } else { &behind })));
+            }
+            None if missing > 0 => show(None),
+            None => {}
+        }
+        self.replies = Vec::new();
+        self.scopes.clear();
+        self.bytes.clear();
+        self.bytes.shrink_to(Pipeline::KEPT_BYTES);
+    }
+
+    pub(crate) async fn run<H: Host>(&mut self, context: &mut Context<'_, H>) {
+        let calls: Vec<Call<'_>> = Call::all(&self.bytes).collect();
+        assert_eq!(
+            calls.len(),
+            self.scopes.len(),
+            "the commands were checked and encoded here"
+        );
+        let mut run = Run {
+            calls: &calls,
+            scopes: &self.scopes,
+            replies: &mut self.replies,
+            halts: 0,
+            apart_until: 0,
+        };
+        while run.replies.len() < calls.len() {
+            match run.advance(context).await {
+                Ok(()) => {}
+                Err(End::Refused(refusal, count)) => return self.refusal = Some((refusal, count)),
+                Err(End::TooLarge) => return,
+            }
+        }
+    }
+}
+
+struct Run<'r> {
+    calls: &'r [Call<'r>],
+    scopes: &'r [Scope],
+    replies: &'r mut Vec<Reply<'static>>,
+    /// How often the next command has met a lock.
+    halts: u32,
+    /// The commands before this one have met a conflict as one transaction.
+    apart_until: usize,
+}
+
+impl Run<'_> {
+    /// Runs the next commands, or waits for what keeps them from running.
+    async fn advance<H: Host>(&mut self, context: &mut Context<'_, H>) -> Result<(), End> {
+        let next = self.replies.len();
+        let (calls, scopes) = (&self.calls[next..], &self.scopes[next..]);
+        if next >= self.apart_until {
+            let joint = scopes
+                .iter()
+                .take_while(|scope| matches!(scope, Scope::Shard(_) | Scope::Split))
+                .count();
+            let requests =
+                scopes[..joint].chunk_by(|one, other| one.shard().is_some() && one == other);
+            let rounds = requests.map(|request| {
+                if request[0] == Scope::Split {
+                    REQUESTS_MAX
+                } else {
+                    1
+                }
+            });
+            self.apart_until = next + joint;
+            if rounds.sum::<usize>() > REQUESTS_MAX && !context.client().stale {
+                // Boxed here and below, so that transactions do not enlarge every connection's future.
+                let replies =
+                    Box::pin(super::transaction::run_together(context, &calls[..joint])).await;
+                self.replies.extend(
+                    replies
+                        .map_err(|refusal| End::Refused(refusal, joint))?
+                        .into_iter()
+                        .flatten(),
+                );
+                return Ok(());
+            }
+        }
+        let reply = match scopes[0].shard().filter(|_| self.halts < HALTS_MAX) {
+            Some(shard) => {
+                let count = scopes
+                    .iter()
+                    .take_while(|scope| scope.shard() == Some(shard))
+                    .count();
+                return self.request(context, shard, &calls[..count]).await;
+            }
+            None if scopes[0] == Scope::Each => Box::pin(on_each(context, &calls[0])).await,
+            None => Box::pin(super::transaction::run(context, &calls[0])).await,
+        };
+        self.replies
+            .push(reply.map_err(|refusal| End::Refused(refusal, 1))?);
+        (self.halts, context.waits) = (0, 0);
+        Ok(())
+    }
+
+    /// Sends commands of one shard, and takes their replies up to the first one that halted.
+    async fn request<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        shard: ShardId,
+        calls: &[Call<'_>],
+    ) -> Result<(), End> {
+        let mut commands = Commands::default();
+        calls
+            .iter()
+            .for_each(|call| commands.push_at_once(call.command, call.db, &call.args));
+        context.client().attach(&mut commands);
+        if commands.has_writes() {
+            context.written.push(shard);
+        }
+        let guards = usize::from(commands.guard());
+        let outcome = context.host.submit(shard, commands).await.outcome;
+        let mut replies = outcome.map_err(|refusal| End::Refused(refusal, calls.len()))?;
+        let halt = replies
+            .iter()
+            .enumerate()
+            .find_map(|(at, reply)| Some((at, Halt::of(reply)?)));
+        let is_whole = replies.len() == guards + calls.len();
+        replies.truncate(halt.map_or(usize::MAX, |(at, _)| at));
+        if replies.len() > guards {
+            (self.halts, context.waits) = (0, 0);
+            self.replies.extend(replies.into_iter().skip(guards));
+        }
+        match halt {
+            Some((_, Halt::Locked(id))) => {
+                self.halts += 1;
+                let waited = context.await_locks(shard, id, false).await;
+                waited
+                    .map(drop)
+                    .map_err(|refusal| End::Refused(refusals::without_effect(refusal), 1))
+            }
+            Some((_, Halt::Foreign)) => {
+                self.halts = HALTS_MAX;
+                Ok(())
+            }
+            None if is_whole => Ok(()),
+            None => Err(End::TooLarge),
+        }
+    }
+}
+
+async fn on_each<H: Host>(
+    context: &mut Context<'_, H>,
+    call: &Call<'_>,
+) -> Result<Reply<'static>, Refusal> {
+    let route =
+        cross::route(&call.command.spec, &call.args, context.shards).expect("its scope says so");
+    let (parts, merge): (_, Merge) = cross::parts_of(route, &call.args);
+    let requests = parts.iter().map(|part| {
+        let mut commands = Commands::at_once(call.command, call.db, &part.args);
+        context.client().attach(&mut commands);
+        (part.shard, commands)
+    });
+    let outcomes = send_all(context.host, requests.collect()).await;
+    let is_partial =
+        call.command.handler.is_write() && outcomes.iter().any(|(_, outcome)| outcome.is_ok());
+    let replies = parts
+        .into_iter()
+        .zip(outcomes)
+        .map(|(part, (_, outcome))| Ok((part.places, outcome?)));
+    let replies: Result<_, Refusal> = replies.collect();
+    let replies = replies.map_err(|refusal| {
+        if is_partial {
+            Refusal::Uncertain
+        } else {
+            refusal
+        }
+    })?;
+    Ok(merge.merge(replies, context.shards, context.rng.draw()))
+}

@@ -1,0 +1,271 @@
+//! Turns the commands of a transaction into work for each shard, and the shards' replies into those of the commands.
+
+use std::collections::BTreeMap;
+
+use base::{ShardId, Slot, Timestamp};
+use commands::cross::step::{Progress, STEP, Step, Stop};
+use commands::cross::{self, Merge, SOURCE, Work};
+use commands::{Reply, transaction};
+use shard::Refusal;
+
+use super::{Call, Context, request, send, send_all};
+use crate::Host;
+use crate::refusals::{self, text};
+
+/// How often one command may move on to another shard.
+const STEPS_MAX: usize = 4096;
+/// The limit of a transaction's commands, and of the replies that one command's speculation records.
+const BYTES_MAX: usize = 192 << 20;
+
+const TOO_MANY_STEPS: Reply<'static> = text(
+    "ERR the script changes between shards more than 4096 times; nothing was written; split it up, or give its keys one {tag}",
+);
+const TOO_LARGE: Reply<'static> = text(
+    "ERR the command moves more than 192 MiB between shards; nothing was written; split it up, or give its keys one {tag}",
+);
+const NOSCRIPT: Reply<'static> = text("NOSCRIPT No matching script. Please use EVAL.");
+
+/// Why an attempt ended without a commit. It had no effect, unless the refusal is `Uncertain`.
+pub(super) enum Failure {
+    /// Another attempt may succeed.
+    Conflict,
+    /// A watched key has changed.
+    Watched,
+    /// The error for the client.
+    Error(Reply<'static>),
+    Refused(Refusal),
+}
+
+impl From<Refusal> for Failure {
+    /// For requests before the decision.
+    fn from(refusal: Refusal) -> Failure {
+        Failure::Refused(refusals::without_effect(refusal))
+    }
+}
+
+/// Where the reply to a command comes from.
+enum Source {
+    Known(Reply<'static>),
+    /// For each part its shard, its position there, and the positions of its keys.
+    Parts(Merge, Vec<(ShardId, usize, Vec<u32>)>),
+}
+
+/// One attempt's commands.
+#[derive(Default)]
+pub(super) struct Plan {
+    seed: u64,
+    pub(super) work: BTreeMap<ShardId, Work>,
+    /// The time at which speculation runs, once that is fixed.
+    pub(super) time: Option<Timestamp>,
+    /// The latest time that a shard has reported.
+    pub(super) until: Timestamp,
+    /// The replies to each shard's commands.
+    pub(super) replies: BTreeMap<ShardId, Vec<Reply<'static>>>,
+    sources: Vec<Source>,
+    /// The number of steps, and whether the last one needs no validation.
+    steps: (usize, bool),
+    /// The scripts of EVAL calls, for an EVALSHA later in the transaction.
+    scripts: Vec<Vec<u8>>,
+}
+
+impl Plan {
+    /// `locked_at` is a time after the transaction got its locks, if it has any.
+    pub(super) fn new(
+        seed: u64,
+        watched: &[u8],
+        shards: u32,
+        locked_at: Option<Timestamp>,
+    ) -> Plan {
+        let mut plan = Plan {
+            seed,
+            until: locked_at.unwrap_or_default(),
+            ..Plan::default()
+        };
+        for (db, version, key) in transaction::watched(watched) {
+            plan.work
+                .entry(Slot::of_key(key).shard(shards))
+                .or_default()
+                .watch(db, key, version);
+        }
+        plan
+    }
+
+    pub(super) fn has_writes(&self) -> bool {
+        self.work.values().any(Work::has_writes)
+    }
+
+    /// Whether a single step has read all that the transaction needs, at one moment.
+    pub(super) fn is_valid(&self) -> bool {
+        self.steps == (1, true)
+    }
+
+    /// Adds the commands, with speculation where data flows.
+    pub(super) async fn build<H: Host>(
+        &mut self,
+        context: &Context<'_, H>,
+        calls: &[Call<'_>],
+    ) -> Result<(), Failure> {
+        for call in calls {
+            let source = match cross::route(&call.command.spec, &call.args, context.shards) {
+                Some(route) => {
+                    let (parts, merge) = cross::parts_of(route, &call.args);
+                    let parts = parts.into_iter().map(|part| {
+                        let position = self.work.entry(part.shard).or_default().push(
+                            call.command,
+                            call.db,
+                            &part.args,
+                        );
+                        (part.shard, position, part.places)
+                    });
+                    Source::Parts(merge, parts.collect())
+                }
+                None => Source::Known(self.speculate(context, call).await?),
+            };
+            self.sources.push(source);
+        }
+        match self.work.values().map(Work::size_bytes).sum::<usize>() > BYTES_MAX {
+            true => Err(Failure::Error(TOO_LARGE)),
+            false => Ok(()),
+        }
+    }
+
+    fn step<H>(
+        &self,
+        context: &Context<'_, H>,
+        shard: ShardId,
+        call: &[u8],
+        record: &[u8],
+        script: &[u8],
+    ) -> shard::Commands {
+        let ops = self.work.get(&shard).map_or(&[][..], Work::ops);
+        let step = Step {
+            time: self.time,
+            not_before: self.until,
+            seed: self.seed,
+            ops,
+            call,
+            record,
+            script,
+        };
+        let mut commands = request(&STEP, &step.encode());
+        if context.client().no_touch {
+            commands.set_no_touch();
+        }
+        commands
+    }
+
+    fn note(&mut self, reply: Reply<'static>) -> Result<Progress, Failure> {
+        let mut progress = Progress::of(reply).map_err(Failure::Error)?;
+        self.until = self.until.max(progress.now).max(progress.time);
+        self.steps = (self.steps.0 + 1, progress.is_valid);
+        for (shard, work) in std::mem::take(&mut progress.work) {
+            self.work.entry(shard).or_default().extend(work);
+        }
+        Ok(progress)
+    }
+
+    async fn speculate<H: Host>(
+        &mut self,
+        context: &Context<'_, H>,
+        call: &Call<'_>,
+    ) -> Result<Reply<'static>, Failure> {
+        let mut shard = cross::first_shard(&call.command.spec, &call.args, context.shards);
+        let (mut record, mut script) = (Vec::new(), Vec::new());
+        let (name, named) = cross::script_of(call.command, &call.args).unwrap_or_default();
+        if name.eq_ignore_ascii_case(b"eval") {
+            self.scripts.push(named.to_vec());
+        }
+        for _ in 0..STEPS_MAX {
+            let reply = send(
+                context.host,
+                shard,
+                self.step(context, shard, call.bytes, &record, &script),
+            )
+            .await?;
+            let progress = self.note(reply)?;
+            self.time = Some(progress.time);
+            record.extend(progress.record);
+            script.extend(progress.script);
+            match progress.outcome {
+                Ok(reply) => return Ok(reply),
+                Err(_) if record.len() > BYTES_MAX => return Err(Failure::Error(TOO_LARGE)),
+                Err(Stop::Next(next)) => shard = next,
+                Err(Stop::Diverged) => return Err(Failure::Conflict),
+                Err(Stop::NoScript) => match self.find_script(context, named).await? {
+                    Some(found) => script = found,
+                    None => return Ok(NOSCRIPT),
+                },
+            }
+        }
+        Err(Failure::Error(TOO_MANY_STEPS))
+    }
+
+    /// EVAL caches a script only at the shard of its first key.
+    async fn find_script<H: Host>(
+        &self,
+        context: &Context<'_, H>,
+        digest: &[u8],
+    ) -> Result<Option<Vec<u8>>, Refusal> {
+        if let Some(script) = self
+            .scripts
+            .iter()
+            .find(|script| cross::has_digest(script, digest))
+        {
+            return Ok(Some(script.clone()).filter(|script| !script.is_empty()));
+        }
+        let requests = (0..context.shards).map(|shard| (ShardId(shard), request(&SOURCE, digest)));
+        let found = send_all(context.host, requests.collect())
+            .await
+            .into_iter()
+            .find_map(|(_, outcome)| match outcome {
+                Ok(Reply::Bulk(script)) if !script.is_empty() => Some(script.into_owned()),
+                _ => None,
+            });
+        Ok(found)
+    }
+
+    /// Runs the commands without data flow speculatively too, on all their shards at once.
+    pub(super) async fn evaluate<H: Host>(
+        &mut self,
+        context: &Context<'_, H>,
+    ) -> Result<(), Failure> {
+        let mut shards: Vec<ShardId> = self.sources.iter().flat_map(Source::shards).collect();
+        shards.sort_unstable();
+        shards.dedup();
+        let requests = shards
+            .into_iter()
+            .map(|shard| (shard, self.step(context, shard, &[], &[], &[])));
+        for (shard, outcome) in send_all(context.host, requests.collect()).await {
+            let Ok(Reply::Array(replies)) = self.note(outcome?)?.outcome else {
+                return Err(Failure::Conflict);
+            };
+            self.replies.insert(shard, replies);
+        }
+        Ok(())
+    }
+
+    /// The replies to the commands; `None` if a shard's are missing.
+    pub(super) fn into_replies(mut self, shards: u32) -> Option<Vec<Reply<'static>>> {
+        let reply = |source| match source {
+            Source::Known(reply) => Some(reply),
+            Source::Parts(merge, parts) => {
+                let parts = parts.into_iter().map(|(shard, position, places)| {
+                    let reply = self.replies.get_mut(&shard)?.get_mut(position)?;
+                    Some((places, std::mem::replace(reply, Reply::Null)))
+                });
+                Some(merge.merge(parts.collect::<Option<_>>()?, shards, self.seed))
+            }
+        };
+        self.sources.into_iter().map(reply).collect()
+    }
+}
+
+impl Source {
+    fn shards(&self) -> impl Iterator<Item = ShardId> {
+        let parts = match self {
+            Source::Known(_) => &[][..],
+            Source::Parts(_, parts) => parts,
+        };
+        parts.iter().map(|(shard, _, _)| *shard)
+    }
+}

@@ -1,0 +1,318 @@
+//! Commits a transaction across shards.
+//!
+//! The first attempt is optimistic: it waits for no lock. After a conflict, the transaction queues for the locks that its earlier
+//! attempts needed, shard by shard in ascending order, and then runs again. Only that queueing waits, so there is no deadlock.
+
+use std::collections::BTreeMap;
+
+use base::{ShardId, Timestamp};
+use commands::Reply;
+use commands::cross::Work;
+use commands::cross::protocol::{
+    self, COMMIT, DECIDE, LOCK, PREPARE, Proposal, RELEASE, Terms, VALIDATE, Vote,
+};
+use commands::transaction::EXEC;
+use keyspace::{Claim, TransactionId};
+use shard::Refusal;
+
+use super::plan::{Failure, Plan};
+use super::{Call, Context, ask, recovery, request, send, send_all};
+use crate::{Host, refusals};
+
+/// After this many attempts, the client gets `TRYAGAIN`.
+const ATTEMPTS_MAX: u32 = 32;
+/// How long locks outlive a dead coordinator. The time doubles when it has ended an attempt of a live one.
+const TIMEOUT_MS: u64 = 1500;
+const TIMEOUT_MS_MAX: u64 = 48_000;
+/// The most keys that a transaction locks on one shard.
+const KEYS_MAX: usize = 1 << 20;
+
+const TOO_MANY_KEYS: Reply<'static> = refusals::text(
+    "ERR the transaction locks more than 1048576 keys of one shard; nothing was written; split it up",
+);
+
+/// Runs one command, or the commands of an EXEC.
+pub(super) async fn run<H: Host>(
+    context: &mut Context<'_, H>,
+    call: &Call<'_>,
+) -> Result<Reply<'static>, Refusal> {
+    let is_exec = call.command.id == EXEC.id;
+    let queued: Vec<Call<'_>> =
+        Call::all(if is_exec { call.args[2] } else { call.bytes }).collect();
+    let mut transaction = Transaction::new(&queued, if is_exec { call.args[1] } else { &[] });
+    for _ in 0..ATTEMPTS_MAX {
+        return match transaction.attempt(context).await {
+            Ok(replies) if is_exec => Ok(Reply::Array(replies)),
+            Ok(mut replies) => Ok(replies.swap_remove(0)),
+            Err(Failure::Conflict) => continue,
+            Err(Failure::Watched) => Ok(Reply::NullArray),
+            Err(Failure::Error(error)) if is_exec => Ok(refusals::exec_aborted(&error)),
+            Err(Failure::Error(error)) => Ok(error),
+            Err(Failure::Refused(refusal)) => Err(refusal),
+        };
+    }
+    Err(Refusal::Busy)
+}
+
+/// Tries independent commands as one transaction, once. `None` if that had no effect and they must run one by one.
+pub(super) async fn run_together<H: Host>(
+    context: &mut Context<'_, H>,
+    calls: &[Call<'_>],
+) -> Result<Option<Vec<Reply<'static>>>, Refusal> {
+    match Transaction::new(calls, &[]).attempt(context).await {
+        Ok(replies) => Ok(Some(replies)),
+        // Some of the commands may fit on a full disk.
+        Err(Failure::Refused(refusal)) if refusal != Refusal::DiskFull => Err(refusal),
+        Err(_) => Ok(None),
+    }
+}
+
+struct Transaction<'t> {
+    calls: &'t [Call<'t>],
+    watched: &'t [u8],
+    /// The locks that earlier attempts needed.
+    claims: BTreeMap<ShardId, Claim>,
+    timeout_ms: u64,
+    /// The shards on which the current attempt may hold locks.
+    holding: Vec<ShardId>,
+}
+
+impl<'t> Transaction<'t> {
+    fn new(calls: &'t [Call<'t>], watched: &'t [u8]) -> Transaction<'t> {
+        Transaction {
+            calls,
+            watched,
+            claims: BTreeMap::new(),
+            timeout_ms: TIMEOUT_MS,
+            holding: Vec::new(),
+        }
+    }
+
+    async fn attempt<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+    ) -> Result<Vec<Reply<'static>>, Failure> {
+        let home = self.claims.keys().next_back().copied();
+        let mut id = TransactionId {
+            nonce: context.rng.draw(),
+            home: home.unwrap_or(ShardId(0)),
+            epoch: *context.epoch,
+        };
+        let outcome = self.commit(context, &mut id).await;
+        // No decision was asked for, or it was a definite no.
+        let held = std::mem::take(&mut self.holding).into_iter();
+        send_all(
+            context.host,
+            held.map(|shard| (shard, request(&RELEASE, &protocol::ids_argument([id]))))
+                .collect(),
+        )
+        .await;
+        outcome
+    }
+
+    async fn commit<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        id: &mut TransactionId,
+    ) -> Result<Vec<Reply<'static>>, Failure> {
+        let locked_at = self.lock(context, *id).await?;
+        let mut plan = Plan::new(id.nonce, self.watched, context.shards, locked_at);
+        plan.build(context, self.calls).await?;
+        let only_reads = !plan.has_writes() && locked_at.is_none();
+        // Speculation has fixed the time, so all commands need their keys validated for it.
+        if only_reads || plan.time.is_some() {
+            plan.evaluate(context).await?;
+        }
+        for shard in self.claims.keys() {
+            plan.work.entry(*shard).or_default();
+        }
+        if locked_at.is_none() {
+            id.home = plan.work.keys().next_back().copied().unwrap_or(id.home);
+        }
+        let voted = match only_reads {
+            true if plan.is_valid() && self.watched.is_empty() => Ok(()),
+            true => self.vote(context, &VALIDATE, *id, &mut plan).await,
+            false => self.commit_in_two_phases(context, *id, &mut plan).await,
+        };
+        if let Err(Failure::Conflict) = voted {
+            for (shard, work) in &plan.work {
+                self.claims.entry(*shard).or_default().extend(&work.claim());
+            }
+        }
+        voted?;
+        plan.into_replies(context.shards)
+            .ok_or(Failure::Refused(Refusal::Uncertain))
+    }
+
+    /// Queues for the known locks. Returns a time after it got all of them.
+    async fn lock<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        id: TransactionId,
+    ) -> Result<Option<Timestamp>, Failure> {
+        let mut latest = None;
+        for shard in self.claims.keys().copied().collect::<Vec<_>>() {
+            self.holding.push(shard);
+            let argument = protocol::lock_argument(id, self.timeout_ms, &self.claims[&shard]);
+            let time = match Vote::of(ask(context.host, shard, &LOCK, &argument).await?) {
+                Vote::Conflict => context.await_locks(shard, id, true).await?,
+                vote => self.accept(context, vote)?.0,
+            };
+            latest = latest.max(Some(time));
+        }
+        Ok(latest)
+    }
+
+    fn accept<H>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        vote: Vote,
+    ) -> Result<(Timestamp, Vec<Reply<'static>>), Failure> {
+        match vote {
+            Vote::Yes(time, replies) => Ok((time, replies)),
+            Vote::Conflict => Err(Failure::Conflict),
+            Vote::Stale(epoch) => {
+                *context.epoch = epoch.max(*context.epoch);
+                Err(Failure::Conflict)
+            }
+            Vote::Expired => {
+                self.timeout_ms = TIMEOUT_MS_MAX.min(2 * self.timeout_ms);
+                Err(Failure::Conflict)
+            }
+            Vote::Watched => Err(Failure::Watched),
+            Vote::Refused(error) => Err(Failure::Error(error)),
+        }
+    }
+
+    fn proposal(
+        &self,
+        id: TransactionId,
+        plan: &Plan,
+        shard: ShardId,
+        others: &[ShardId],
+    ) -> Result<Vec<u8>, Failure> {
+        let work: &Work = &plan.work[&shard];
+        if work.size_bytes() > KEYS_MAX && work.claim().key_count() > KEYS_MAX {
+            return Err(Failure::Error(TOO_MANY_KEYS));
+        }
+        let terms = Terms {
+            id,
+            timeout_ms: self.timeout_ms,
+            time: plan.time,
+            until: plan.until,
+            has_locks: self.claims.contains_key(&shard),
+        };
+        Ok(Proposal::encode(terms, others, work))
+    }
+
+    /// Sends [`VALIDATE`] to all participants, or [`PREPARE`] to all but the home.
+    async fn vote<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        command: &commands::Command,
+        id: TransactionId,
+        plan: &mut Plan,
+    ) -> Result<(), Failure> {
+        let prepares = command.id == PREPARE.id;
+        let mut requests = Vec::new();
+        for shard in plan
+            .work
+            .keys()
+            .filter(|shard| !prepares || **shard != id.home)
+        {
+            requests.push((
+                *shard,
+                request(command, &self.proposal(id, plan, *shard, &[])?),
+            ));
+        }
+        let mut result = Ok(());
+        for (shard, outcome) in send_all(context.host, requests).await {
+            let vote = outcome.map(Vote::of);
+            if prepares
+                && matches!(vote, Ok(Vote::Yes(..)) | Err(Refusal::Uncertain))
+                && !self.holding.contains(&shard)
+            {
+                self.holding.push(shard);
+            }
+            match vote
+                .map_err(failure_of_vote)
+                .and_then(|vote| self.accept(context, vote))
+            {
+                Ok((time, _)) => plan.until = plan.until.max(time),
+                // Any other failure is final.
+                Err(failure) if matches!(result, Ok(()) | Err(Failure::Conflict)) => {
+                    result = Err(failure)
+                }
+                Err(_) => {}
+            }
+        }
+        result
+    }
+
+    async fn commit_in_two_phases<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        id: TransactionId,
+        plan: &mut Plan,
+    ) -> Result<(), Failure> {
+        self.vote(context, &PREPARE, id, plan).await?;
+        let others: Vec<ShardId> = plan
+            .work
+            .keys()
+            .copied()
+            .filter(|shard| *shard != id.home)
+            .collect();
+        let of_client = |mut commands: shard::Commands| {
+            commands.set_caller(&context.client().caller);
+            commands
+        };
+        let mut decide = of_client(request(
+            &DECIDE,
+            &self.proposal(id, plan, id.home, &others)?,
+        ));
+        decide.set_hang_up(&context.client().hang_up);
+        let vote = match send(context.host, id.home, decide).await {
+            Err(Refusal::Uncertain) => {
+                // Only the home knows whether the others may be released.
+                self.holding.clear();
+                recovery::resolve(context.host, id, &others).await;
+                return Err(if plan.has_writes() {
+                    Failure::Refused(Refusal::Uncertain)
+                } else {
+                    Failure::Conflict
+                });
+            }
+            outcome => Vote::of(outcome?),
+        };
+        self.holding.retain(|shard| *shard != id.home);
+        let (time, replies) = self.accept(context, vote)?;
+        self.holding.clear();
+        plan.replies.insert(id.home, replies);
+        context.written.extend(
+            plan.work
+                .iter()
+                .filter(|(_, work)| work.has_writes())
+                .map(|(shard, _)| *shard),
+        );
+        let commits = others.iter().map(|shard| {
+            let mut commit = request(&COMMIT, &protocol::commit_argument(id, time));
+            commit.set_caller(&context.client().caller);
+            (*shard, commit)
+        });
+        // A participant that does not answer commits through recovery. Its keys stay locked until then.
+        for (shard, outcome) in send_all(context.host, commits.collect()).await {
+            if let Ok(Reply::Array(replies)) = outcome {
+                plan.replies.insert(shard, replies);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A vote that was lost with its leader can be asked for again in another attempt.
+fn failure_of_vote(refusal: Refusal) -> Failure {
+    match refusal {
+        Refusal::Uncertain => Failure::Conflict,
+        refusal => Failure::Refused(refusal),
+    }
+}

@@ -1,0 +1,484 @@
+//! The locks and staged commands of transactions that span shards, and the decisions of those whose home is this shard.
+//!
+//! All of it is replicated state. Transactions stand in the order of their arrival, and one is *granted* when no earlier one
+//! conflicts with it. A lock covers a key's name in all databases. See ADR 31.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base::{ShardId, Timestamp, varint};
+
+use crate::keyspace::Keyspace;
+
+/// Names one attempt of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TransactionId {
+    /// Random; also the seed of the transaction's commands.
+    pub nonce: u64,
+    /// The shard whose log decides it.
+    pub home: ShardId,
+    /// The home shard accepts it only if this is at least its [`Locks::epoch`].
+    pub epoch: u64,
+}
+
+impl TransactionId {
+    /// Appends the fields as varints.
+    pub fn encode(self, out: &mut Vec<u8>) {
+        for number in [self.nonce, self.home.0.into(), self.epoch] {
+            varint::put(out, number);
+        }
+    }
+
+    /// Takes one from the front.
+    pub fn decode(bytes: &mut &[u8]) -> Option<TransactionId> {
+        Some(TransactionId {
+            nonce: number(bytes)?,
+            home: shard(bytes)?,
+            epoch: number(bytes)?,
+        })
+    }
+}
+
+/// How a key is locked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mode {
+    /// Others may read it.
+    Shared = 1,
+    /// Others may neither read nor write it.
+    Exclusive = 2,
+}
+
+impl Mode {
+    fn conflicts(self, other: Mode) -> bool {
+        self.max(other) == Mode::Exclusive
+    }
+}
+
+/// The locks that a transaction needs on one shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Claim {
+    keys: BTreeMap<Vec<u8>, Mode>,
+    all: Option<Mode>,
+}
+
+impl Claim {
+    /// Adds a key, or with `None` all keys.
+    pub fn add(&mut self, key: Option<&[u8]>, mode: Mode) {
+        match key {
+            _ if self.covers(key, mode) => {}
+            Some(key) => drop(self.keys.insert(key.to_vec(), mode)),
+            None => self.all = Some(mode),
+        }
+    }
+
+    /// Adds all locks of another claim.
+    pub fn extend(&mut self, other: &Claim) {
+        other.locks().for_each(|(key, mode)| self.add(key, mode));
+    }
+
+    /// Whether it includes that lock.
+    pub fn covers(&self, key: Option<&[u8]>, mode: Mode) -> bool {
+        let of_key = key.and_then(|key| self.keys.get(key).copied());
+        self.all.max(of_key) >= Some(mode)
+    }
+
+    /// The number of keys.
+    pub fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    fn locks(&self) -> impl Iterator<Item = (Option<&[u8]>, Mode)> {
+        let keys = self.keys.iter().map(|(key, mode)| (Some(&key[..]), *mode));
+        self.all.map(|mode| (None, mode)).into_iter().chain(keys)
+    }
+
+    /// Appends the mode for all keys (0 for none) and the number of keys, then each key's mode and name.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.push(self.all.map_or(0, |mode| mode as u8));
+        varint::put(out, self.keys.len() as u64);
+        for (key, mode) in &self.keys {
+            out.push(*mode as u8);
+            varint::put_bytes(out, key);
+        }
+    }
+
+    /// Takes one from the front.
+    pub fn decode(bytes: &mut &[u8]) -> Option<Claim> {
+        let mode = |bytes: &mut &[u8]| {
+            let modes = [None, Some(Mode::Shared), Some(Mode::Exclusive)];
+            modes.get(usize::from(*bytes.split_off_first()?)).copied()
+        };
+        let mut claim = Claim {
+            all: mode(bytes)?,
+            ..Claim::default()
+        };
+        for _ in 0..number(bytes)? {
+            let mode = mode(bytes)??;
+            claim
+                .keys
+                .insert(varint::take_bytes(bytes).ok()?.to_vec(), mode);
+        }
+        Some(claim)
+    }
+}
+
+/// A transaction that holds locks here, or waits for them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Holder {
+    /// The transaction.
+    pub id: TransactionId,
+    /// The stamp at its arrival. No key that expires later is swept while it is here.
+    pub since: Timestamp,
+    /// A leader that has seen it for this many ms resolves it.
+    pub timeout_ms: u64,
+    /// Its locks.
+    pub claim: Claim,
+    /// The commands that its commit runs, in their log encoding.
+    pub staged: Arc<[u8]>,
+}
+
+/// The record of a commit, kept at the home shard until all other participants have committed too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decision {
+    /// The time at which the transaction's commands run.
+    pub time: Timestamp,
+    /// The other participants.
+    pub shards: Vec<ShardId>,
+}
+
+/// See the module.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Locks {
+    /// By position of arrival. Positions only order the holders: snapshots do not keep them.
+    holders: BTreeMap<u64, Holder>,
+    positions: BTreeMap<TransactionId, u64>,
+    by_key: BTreeMap<Vec<u8>, BTreeMap<u64, Mode>>,
+    of_all: BTreeMap<u64, Mode>,
+    /// The decisions that are not forgotten yet.
+    pub decisions: BTreeMap<TransactionId, Decision>,
+    /// Raised when a transaction is aborted for its coordinator, so that a late request cannot commit it.
+    pub epoch: u64,
+}
+
+impl Locks {
+    /// Whether no transaction holds or awaits a lock.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.holders.is_empty()
+    }
+
+    /// The transactions, in order of arrival.
+    pub fn holders(&self) -> impl ExactSizeIterator<Item = &Holder> {
+        self.holders.values()
+    }
+
+    /// That transaction, if it is here.
+    pub fn holder(&self, id: TransactionId) -> Option<&Holder> {
+        self.holders.get(self.positions.get(&id)?)
+    }
+
+    /// The last transaction that keeps an ordinary command from using a key, or with `None` all keys.
+    pub fn blocker(&self, key: Option<&[u8]>, mode: Mode) -> Option<TransactionId> {
+        let last = self.conflicting(key, mode).max()?;
+        Some(self.holders[&last].id)
+    }
+
+    /// Whether the transaction is here and no earlier one conflicts with it.
+    pub fn is_granted(&self, id: TransactionId) -> bool {
+        self.positions.get(&id).is_some_and(|own| {
+            let mut locks = self.holders[own].claim.locks();
+            locks.all(|(key, mode)| self.conflicting(key, mode).all(|other| other >= *own))
+        })
+    }
+
+    /// Whether the transaction can have all of `claim` at once: those locks that it lacks conflict with no other one.
+    pub fn is_free(&self, id: TransactionId, claim: &Claim) -> bool {
+        let (own, held) = (self.positions.get(&id), self.holder(id));
+        let mut lacking = claim
+            .locks()
+            .filter(|(key, mode)| !held.is_some_and(|held| held.claim.covers(*key, *mode)));
+        (own.is_none() || self.is_granted(id))
+            && lacking
+                .all(|(key, mode)| self.conflicting(key, mode).all(|other| Some(&other) == own))
+    }
+
+    /// Whether no transaction conflicts with `claim`.
+    pub fn is_unused(&self, claim: &Claim) -> bool {
+        claim
+            .locks()
+            .all(|(key, mode)| self.blocker(key, mode).is_none())
+    }
+
+    /// The positions of the transactions that conflict with a lock.
+    fn conflicting(&self, key: Option<&[u8]>, mode: Mode) -> impl Iterator<Item = u64> {
+        let of_key = key.and_then(|key| self.by_key.get(key)).into_iter();
+        let of_any_key = key
+            .is_none()
+            .then(|| self.by_key.values())
+            .into_iter()
+            .flatten();
+        let locks = of_key.chain(of_any_key).chain([&self.of_all]).flatten();
+        locks
+            .filter(move |(_, held)| mode.conflicts(**held))
+            .map(|(position, _)| *position)
+    }
+
+    /// Adds a transaction behind all others. One that is here keeps its position, gains the locks and stages other commands.
+    pub fn insert(&mut self, holder: Holder) {
+        let next = self
+            .holders
+            .last_key_value()
+            .map_or(0, |(last, _)| last + 1);
+        let position = *self.positions.entry(holder.id).or_insert(next);
+        for (key, mode) in holder.claim.locks() {
+            let locks = match key {
+                Some(key) => self.by_key.entry(key.to_vec()).or_default(),
+                None => &mut self.of_all,
+            };
+            let held = locks.entry(position).or_insert(mode);
+            *held = mode.max(*held);
+        }
+        match self.holders.get_mut(&position) {
+            Some(earlier) => {
+                // Not `Claim::extend`, which leaves out keys that the index has.
+                for (key, mode) in holder.claim.keys {
+                    let held = earlier.claim.keys.entry(key).or_insert(mode);
+                    *held = mode.max(*held);
+                }
+                earlier.claim.all = earlier.claim.all.max(holder.claim.all);
+                earlier.staged = holder.staged;
+            }
+            None => drop(self.holders.insert(position, holder)),
+        }
+    }
+
+    /// Releases the locks of a transaction.
+    pub fn remove(&mut self, id: TransactionId) -> Option<Holder> {
+        let position = self.positions.remove(&id)?;
+        let holder = self.holders.remove(&position)?;
+        self.of_all.remove(&position);
+        for key in holder.claim.keys.keys() {
+            let locks = self
+                .by_key
+                .get_mut(key)
+                .expect("each claimed key is in the index");
+            locks.remove(&position);
+            if locks.is_empty() {
+                self.by_key.remove(key);
+            }
+        }
+        Some(holder)
+    }
+
+    /// Keys that expire after this time must stay: a transaction may still run at a time before their expiry.
+    pub(crate) fn sweep_horizon(&self) -> Option<Timestamp> {
+        self.holders.values().next().map(|holder| holder.since)
+    }
+
+    /// The state in records for a snapshot or digest; none if it was never used. All numbers are varints.
+    ///
+    /// | first byte | then |
+    /// | --- | --- |
+    /// | 0 | the epoch |
+    /// | 1 | a holder: id, `since`, timeout, claim, staged commands |
+    /// | 2 | decisions to the end: id, time, the number of shards, the shards |
+    pub(crate) fn records(&self) -> Vec<Vec<u8>> {
+        let mut records = Vec::new();
+        if self.epoch > 0 {
+            let mut out = vec![0];
+            varint::put(&mut out, self.epoch);
+            records.push(out);
+        }
+        for holder in self.holders.values() {
+            let mut out = vec![1];
+            holder.id.encode(&mut out);
+            varint::put(&mut out, holder.since.millis());
+            varint::put(&mut out, holder.timeout_ms);
+            holder.claim.encode(&mut out);
+            out.extend_from_slice(&holder.staged);
+            records.push(out);
+        }
+        if !self.decisions.is_empty() {
+            let mut out = vec![2];
+            for (id, decision) in &self.decisions {
+                id.encode(&mut out);
+                varint::put(&mut out, decision.time.millis());
+                varint::put(&mut out, decision.shards.len() as u64);
+                for shard in &decision.shards {
+                    varint::put(&mut out, shard.0.into());
+                }
+            }
+            records.push(out);
+        }
+        records
+    }
+
+    /// Adds one of the [`Locks::records`]; `None` if it is malformed.
+    pub(crate) fn load(&mut self, mut record: &[u8]) -> Option<()> {
+        let bytes = &mut record;
+        match bytes.split_off_first()? {
+            0 => self.epoch = number(bytes)?,
+            1 => self.insert(Holder {
+                id: TransactionId::decode(bytes)?,
+                since: Timestamp::from_millis(number(bytes)?),
+                timeout_ms: number(bytes)?,
+                claim: Claim::decode(bytes)?,
+                staged: std::mem::take(bytes).into(),
+            }),
+            2 => {
+                while !bytes.is_empty() {
+                    let id = TransactionId::decode(bytes)?;
+                    let time = Timestamp::from_millis(number(bytes)?);
+                    let shards = (0..number(bytes)?)
+                        .map(|_| shard(bytes))
+                        .collect::<Option<_>>()?;
+                    self.decisions.insert(id, Decision { time, shards });
+                }
+            }
+            _ => return None,
+        }
+        bytes.is_empty().then_some(())
+    }
+}
+
+fn number(bytes: &mut &[u8]) -> Option<u64> {
+    varint::take(bytes).ok()
+}
+
+fn shard(bytes: &mut &[u8]) -> Option<ShardId> {
+    number(bytes)?.try_into().ok().map(ShardId)
+}
+
+impl Keyspace {
+    /// The transactions that span shards.
+    #[inline]
+    pub fn locks(&self) -> &Locks {
+        &self.locks
+    }
+
+    /// The same, to be changed. Format 1 cannot hold any.
+    pub fn locks_mut(&mut self) -> &mut Locks {
+        &mut self.locks
+    }
+
+    /// Runs `act` with another time than the stamp. No key that it uses may have been removed for expiring after that time.
+    pub fn at_time<R>(&mut self, time: Timestamp, act: impl FnOnce(&mut Keyspace) -> R) -> R {
+        let stamp = std::mem::replace(&mut self.stamp, time);
+        let result = act(self);
+        self.stamp = stamp;
+        result
+    }
+
+    /// Whether a sweep at `now` would remove something.
+    pub fn can_sweep(&self, now: Timestamp) -> bool {
+        let until = self.locks.sweep_horizon().unwrap_or(now);
+        self.expiry_held_until() <= now && self.next_expiry().is_some_and(|next| next <= until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Db;
+
+    use super::*;
+    use crate::{Expiry, SnapshotLoader};
+
+    fn id(nonce: u64) -> TransactionId {
+        TransactionId {
+            nonce,
+            home: ShardId(1),
+            epoch: 0,
+        }
+    }
+
+    fn claim(locks: &[(Option<&str>, Mode)]) -> Claim {
+        let mut claim = Claim::default();
+        for (key, mode) in locks {
+            claim.add(key.map(str::as_bytes), *mode);
+        }
+        claim
+    }
+
+    fn holder(nonce: u64, locks: &[(Option<&str>, Mode)]) -> Holder {
+        Holder {
+            id: id(nonce),
+            since: Timestamp::from_millis(100),
+            timeout_ms: 7,
+            claim: claim(locks),
+            staged: b"staged"[..].into(),
+        }
+    }
+
+    #[test]
+    fn locks_are_granted_in_order_of_arrival() {
+        let mut locks = Locks::default();
+        locks.insert(holder(1, &[(Some("a"), Mode::Shared)]));
+        locks.insert(holder(
+            2,
+            &[(Some("a"), Mode::Shared), (Some("b"), Mode::Exclusive)],
+        ));
+        locks.insert(holder(3, &[(Some("a"), Mode::Exclusive)]));
+        locks.insert(holder(4, &[(None, Mode::Shared)]));
+        let granted = |locks: &Locks| {
+            (1..=4)
+                .filter(|nonce| locks.is_granted(id(*nonce)))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(granted(&locks), [1, 2]);
+        assert_eq!(locks.blocker(Some(b"a"), Mode::Shared), Some(id(3)));
+        assert_eq!(locks.blocker(Some(b"c"), Mode::Shared), None);
+        assert_eq!(locks.blocker(Some(b"c"), Mode::Exclusive), Some(id(4)));
+        assert!(locks.is_free(
+            id(2),
+            &claim(&[(Some("b"), Mode::Exclusive), (Some("c"), Mode::Shared)])
+        ));
+        assert!(!locks.is_free(id(2), &claim(&[(Some("a"), Mode::Exclusive)])));
+        assert!(!locks.is_free(id(3), &Claim::default()));
+        for (nonce, next) in [(1, vec![2]), (2, vec![3]), (3, vec![4]), (4, vec![])] {
+            locks.remove(id(nonce));
+            assert_eq!(granted(&locks), next);
+        }
+        assert_eq!(locks, Locks::default());
+    }
+
+    #[test]
+    fn a_snapshot_holds_locks_and_decisions() {
+        let mut keyspace = Keyspace::new(1);
+        let locks = keyspace.locks_mut();
+        locks.insert(holder(1, &[(Some("a"), Mode::Exclusive)]));
+        locks.insert(holder(
+            2,
+            &[(Some("b"), Mode::Exclusive), (None, Mode::Shared)],
+        ));
+        locks.decisions.insert(
+            id(3),
+            Decision {
+                time: Timestamp::from_millis(5),
+                shards: vec![ShardId(0), ShardId(300)],
+            },
+        );
+        locks.epoch = 9;
+        let mut bytes = Vec::new();
+        keyspace.begin_snapshot();
+        while !keyspace.snapshot_step(1, &mut bytes) {}
+        let mut loader = SnapshotLoader::new();
+        loader.feed(&bytes).unwrap();
+        assert_eq!(loader.finish().unwrap().locks(), keyspace.locks());
+    }
+
+    #[test]
+    fn a_key_stays_while_a_transaction_may_run_before_its_expiry() {
+        let (mut keyspace, db) = (Keyspace::new(1), Db::default());
+        keyspace.set(db, b"a", b"1", Expiry::At(Timestamp::from_millis(150)));
+        keyspace
+            .locks_mut()
+            .insert(holder(1, &[(Some("a"), Mode::Exclusive)]));
+        keyspace.set_stamp(Timestamp::from_millis(200));
+        assert_eq!(keyspace.sweep(10), 0);
+        assert!(keyspace.at_time(Timestamp::from_millis(120), |keyspace| {
+            keyspace.entry(db, b"a").is_some()
+        }));
+        keyspace.locks_mut().remove(id(1));
+        assert_eq!(keyspace.sweep(10), 1);
+    }
+}

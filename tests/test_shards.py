@@ -1,0 +1,217 @@
+"""Several shards behave as one Redis: multi-key commands, transactions, scripts and pipelines."""
+
+import random
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import redis
+
+from support.waiting import wait_until
+
+SHARDS = 16
+KEYS = [f"key:{number}" for number in range(10)]
+
+TRANSFER = """
+local from, to = 'key:' .. ARGV[1], 'key:' .. ARGV[2]
+if tonumber(redis.call('get', from)) < 3 then return 0 end
+redis.call('decrby', from, 3)
+redis.call('incrby', to, 3)
+return 1
+"""
+
+
+def shard_of(key):
+    return redis.crc.key_slot(key.encode()) * SHARDS // 16384
+
+
+@pytest.fixture
+def cluster(make_cluster):
+    assert len({shard_of(key) for key in KEYS}) > 3
+    return make_cluster(3, **{"cluster.shards": SHARDS}).start()
+
+
+def run_all(count, work):
+    with ThreadPoolExecutor(count) as pool:
+        return list(pool.map(work, range(count)))
+
+
+def test_transfers_of_every_kind_keep_the_total_and_all_clients_progress(cluster):
+    cluster.nodes[0].client().mset(dict.fromkeys(KEYS, 100))
+
+    def work(number):
+        client, rng = cluster.nodes[number % 3].client(socket_timeout=120), random.Random(number)
+        for _ in range(4):
+            one, other = rng.sample(range(len(KEYS)), 2)
+            match number % 4:
+                case 0:
+                    client.pipeline().decrby(KEYS[one], 7).incrby(KEYS[other], 7).execute()
+                case 1:
+                    client.eval(TRANSFER, 0, one, other)
+                case 2:
+                    assert sum(map(int, client.mget(KEYS))) == 1000
+                case 3:
+                    client.incrby(KEYS[one], 0)
+
+    run_all(64, work)
+    assert sum(map(int, cluster.nodes[1].client().mget(KEYS))) == 1000
+
+
+def test_a_pipelines_writes_become_visible_in_order(cluster):
+    done = threading.Event()
+
+    def write():
+        client = cluster.nodes[0].client()
+        try:
+            for first in range(0, 400, 8):
+                pipeline = client.pipeline(transaction=False)
+                for number in range(first, first + (8 if first % 16 else 1)):
+                    pipeline.set(f"job:{number}", 1).set("latest", number)
+                pipeline.execute()
+        finally:
+            done.set()
+
+    def read(number):
+        client, seen = cluster.nodes[number].client(), set()
+        while not done.is_set():
+            if (latest := client.get("latest")) is not None:
+                assert client.exists(f"job:{int(latest)}")
+                seen.add(latest)
+        return seen
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    seen = run_all(3, read)
+    writer.join()
+    assert len(set.union(*seen)) > 5
+
+
+def test_a_watched_key_of_any_shard_aborts_the_transaction(cluster):
+    client, other = cluster.nodes[0].client(), cluster.nodes[1].client()
+    for changed in [*KEYS[:4], None]:
+        with client.pipeline() as transaction:
+            transaction.watch(*KEYS[:4])
+            if changed:
+                other.incr(changed)
+            transaction.multi()
+            transaction.incr(KEYS[5]).incr(KEYS[6])
+            if changed:
+                with pytest.raises(redis.WatchError):
+                    transaction.execute()
+            else:
+                assert transaction.execute() == [1, 1]
+
+
+def test_a_transaction_has_one_time(cluster):
+    client = cluster.nodes[0].client()
+    transaction = client.pipeline()
+    for key in KEYS:
+        transaction.set(key, 1, px=100_000)
+    transaction.execute()
+    assert len({client.pexpiretime(key) for key in KEYS}) == 1
+
+
+def test_a_script_that_leaves_its_shard_runs_once_and_sees_its_own_writes(cluster):
+    client = cluster.nodes[0].client()
+    script = """
+        redis.call('rpush', KEYS[1], 'once')
+        for number = 0, 9 do redis.call('set', 'key:' .. number, number) end
+        redis.call('del', 'key:0', 'old')
+        redis.call('publish', 'news', 'done')
+        return {redis.call('dbsize'), #redis.call('keys', 'key:*'), redis.call('lrange', KEYS[1], 0, -1)}
+    """
+    client.set("old", 1)
+    subscriber = cluster.nodes[1].client().pubsub()
+    subscriber.subscribe("news")
+    assert subscriber.get_message(timeout=10)["type"] == "subscribe"
+    assert client.eval(script, 1, "list") == [10, 9, ["once"]]
+    assert client.lrange("list", 0, -1) == ["once"]
+    assert subscriber.get_message(timeout=10)["data"] == "done"
+
+
+def test_evalsha_finds_a_script_that_eval_cached_on_another_shard(cluster):
+    client, script = cluster.nodes[0].client(), "return redis.call('incr', KEYS[1])"
+    client.eval(script, 1, KEYS[0])
+    digest = client.register_script(script).sha
+    assert [client.evalsha(digest, 1, key) for key in KEYS] == [2] + [1] * 9
+    with pytest.raises(redis.exceptions.NoScriptError):
+        client.evalsha("0" * 40, 1, KEYS[0])
+
+
+def test_a_script_over_the_limit_of_shard_changes_has_no_effect(make_node):
+    client = make_node(**{"cluster.shards": SHARDS}).start().client(socket_timeout=200)
+    script = "redis.call('set', 'key:0', 1) for i = 1, 5000 do redis.call('exists', 'key:' .. i % 2) end"
+    with pytest.raises(redis.ResponseError, match="changes between shards more than"):
+        client.eval(script, 0)
+    assert client.dbsize() == 0
+
+
+def test_a_dead_coordinator_leaves_no_lock_and_no_partial_transaction(cluster):
+    victim, survivor = cluster.nodes[0], cluster.nodes[1].client()
+    survivor.mset(dict.fromkeys(KEYS, 0))
+
+    def write(number):
+        client = victim.client()
+        with pytest.raises(redis.RedisError):
+            for value in range(100_000):
+                client.mset(dict.fromkeys(KEYS, f"{number}:{value}"))
+
+    with ThreadPoolExecutor(4) as pool:
+        writers = [pool.submit(write, number) for number in range(4)]
+        wait_until(lambda: int(survivor.get(KEYS[0]).split(":")[-1]) > 3, "the writers are under way")
+        victim.kill()
+        for writer in writers:
+            writer.result()
+
+    def values():
+        try:
+            return survivor.mget(KEYS)
+        except redis.ResponseError:
+            return None
+
+    assert len(set(wait_until(values, "the keys can be read"))) == 1
+    assert survivor.mset(dict.fromkeys(KEYS, "after"))
+
+
+def test_blocked_clients_get_each_element_once_and_keys_keep_their_priority(cluster):
+    client, queues = cluster.nodes[0].client(), KEYS[:3]
+    assert client.brpop(queues, timeout=0.05) is None
+    for queue in reversed(queues):
+        client.lpush(queue, "first")
+    assert [client.brpop(queues)[0] for _ in queues] == queues
+
+    def work(number):
+        own, taken = cluster.nodes[number % 3].client(socket_timeout=60), []
+        if number == 0:
+            wait_until(lambda: sum("b" in each["flags"] for each in own.client_list()) == 4, "all are blocked")
+            for job in range(60):
+                own.lpush(queues[job % 3], job)
+            own.lpush(queues[-1], *["end"] * 4)
+        while number and (job := own.brpop(queues)[1]) != "end":
+            taken.append(int(job))
+        return taken
+
+    assert sorted(sum(run_all(5, work), [])) == list(range(60))
+
+
+@pytest.mark.parametrize(
+    ("call", "write", "expected"),
+    [
+        ("BLMOVE key:1 key:2 LEFT LEFT 0", "RPUSH key:1 a", "a"),
+        ("BZPOPMIN key:0 key:1 0", "ZADD key:1 1 a", ["key:1", "a", "1"]),
+        ("XREAD BLOCK 0 STREAMS key:3 key:4 $ $", "XADD key:4 5-0 a b", [["key:4", [["5-0", ["a", "b"]]]]]),
+        ("XREADGROUP GROUP g c BLOCK 0 STREAMS key:3 key:4 > >", "XADD key:4 5-0 a b", [["key:4", [["5-0", ["a", "b"]]]]]),
+    ],
+)
+def test_a_blocked_client_is_woken_by_any_of_its_shards(make_node, call, write, expected):
+    node = make_node(**{"cluster.shards": SHARDS}).start()
+    client, blocked = node.client(), node.client(protocol=2)
+    blocked.response_callbacks.clear()
+    for stream in KEYS[3:5]:
+        client.xadd(stream, {"old": 1}, id="1-0")
+        client.xgroup_create(stream, "g")
+    with ThreadPoolExecutor(1) as pool:
+        reply = pool.submit(blocked.execute_command, *call.split())
+        wait_until(lambda: client.info("clients")["blocked_clients"] == 1, "the client is blocked")
+        client.execute_command(*write.split())
+        assert reply.result() == expected
