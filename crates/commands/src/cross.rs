@@ -13,6 +13,7 @@ mod halt;
 mod ops;
 mod overlay;
 pub mod protocol;
+mod scan;
 pub mod step;
 mod work;
 
@@ -22,10 +23,11 @@ pub use halt::{GUARD, Guard, Halt, blocked};
 pub(crate) use halt::{blocker, keys_of, spans_keyspace};
 pub(crate) use ops::{CACHE, PUBLISH};
 pub use ops::{SOURCE, decode};
+pub use scan::Scan;
 pub use work::Work;
 
 use crate::split::{self, Gather, Part, Route, Split};
-use crate::{Categories, Command, CommandId, Spec, sort};
+use crate::{Categories, Command, CommandId, Reply, Spec, sort};
 
 /// The internal command of that id.
 pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
@@ -78,7 +80,7 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], shards: u32) -> Opti
             split::by_key(args, 1, shards),
             Gather::InOrder,
         )),
-        Route::Refused(_) => None,
+        Route::Refused(_) | Route::Walk(_) => None,
         route => Some(route),
     }
 }
@@ -89,47 +91,31 @@ pub fn first_shard(spec: &Spec, args: &[&[u8]], shards: u32) -> ShardId {
     first.map_or(ShardId(0), |key| Slot::of_key(args[key]).shard(shards))
 }
 
-/// The parts of a route, which for one shard is the call itself.
-pub fn parts_of<'a>(route: Route<'a>, args: &[&'a [u8]]) -> (Vec<Part<'a>>, Merge) {
-    let whole = |shard| {
-        vec![Part {
-            shard,
-            args: args.to_vec(),
-            places: Vec::new(),
-        }]
-    };
+/// The parts of a route, which for one shard is the call itself, and how their replies are gathered.
+pub fn parts_of<'a>(route: Route<'a>, args: &[&'a [u8]]) -> (Vec<Part<'a>>, Option<Gather>) {
     match route {
-        Route::One(shard) => (whole(shard), Merge::One),
-        Route::Walk(shard) => (whole(shard), Merge::Cursor(shard)),
-        Route::Several(parts, gather) => (parts, Merge::Gather(gather)),
-        Route::Refused(_) => unreachable!("`route` returns no refusal"),
+        Route::One(shard) => (
+            vec![Part {
+                shard,
+                args: args.to_vec(),
+                places: Vec::new(),
+            }],
+            None,
+        ),
+        Route::Several(parts, gather) => (parts, Some(gather)),
+        Route::Walk(_) | Route::Refused(_) => unreachable!("`route` returns neither"),
     }
 }
 
-/// How the replies to the parts of a call become one.
-#[derive(Clone, Copy)]
-pub enum Merge {
-    /// There is only one.
-    One,
-    /// The reply of that shard to SCAN.
-    Cursor(ShardId),
-    /// See [`Gather`].
-    Gather(Gather),
-}
-
-impl Merge {
-    /// `replies` has one for each part, with the positions of its keys.
-    pub fn merge(
-        self,
-        mut replies: Vec<(Vec<u32>, crate::Reply<'static>)>,
-        shards: u32,
-        random: u64,
-    ) -> crate::Reply<'static> {
-        match self {
-            Merge::One => replies.swap_remove(0).1,
-            Merge::Cursor(shard) => split::next_cursor(replies.swap_remove(0).1, shard, shards),
-            Merge::Gather(gather) => gather.gather(replies, random),
-        }
+/// One reply from those to the parts of a call, each with the positions of its keys.
+pub fn merge(
+    gather: Option<Gather>,
+    mut replies: Vec<(Vec<u32>, Reply<'static>)>,
+    random: u64,
+) -> Reply<'static> {
+    match gather {
+        Some(gather) => gather.gather(replies, random),
+        None => replies.swap_remove(0).1,
     }
 }
 

@@ -59,7 +59,7 @@ fn format_1_keeps_its_step_counts_and_numbers() {
 }
 
 #[test]
-fn a_script_catches_cross_shard_errors_in_the_wording_of_its_format() {
+fn a_script_that_leaves_its_shard_fails_in_format_1() {
     let caught = |format, call: &str| {
         let mut session = InProcess::new(START);
         session.keyspace.set_format(format);
@@ -78,6 +78,13 @@ fn a_script_catches_cross_shard_errors_in_the_wording_of_its_format() {
          the keys that the call names; give keys that belong together one {tag}, or found the cluster with \
          cluster.shards = 1"
     );
-    assert!(caught(Format::V2, "'dbsize'").contains("the whole keyspace"));
-    assert!(caught(Format::V2, "'get', 'a'").contains("bootstrap the cluster"));
+    // In format 2 the script cannot catch anything: it halts, and the coordinator runs it across shards.
+    let halt = golden::Value::Array(Vec::new()).to_string();
+    assert_eq!(
+        [
+            caught(Format::V2, "'dbsize'"),
+            caught(Format::V2, "'get', 'a'")
+        ],
+        [halt.as_str(); 2]
+    );
 }

@@ -210,7 +210,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
                 cross::first_shard(&command.spec, args, self.shards)
             }
             Some(route) if self.spans && !is_split_by_node(command) => {
-                return self.across_shards(session, route, command, args);
+                return self.across_shards(session, &route, command, args);
             }
             Some(Route::Walk(shard)) => return self.scan(session, shard, command, args),
             Some(Route::Several(parts, gather)) => {
@@ -424,22 +424,16 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     fn across_shards(
         &mut self,
         session: &Session,
-        route: Route<'_>,
+        route: &Route<'_>,
         command: &'static Command,
         args: &[&[u8]],
     ) -> Taken<'static> {
-        if let Route::Walk(shard) = route
-            && self.end_reading()
-            && let Some(reply) = self.read_once(session, shard, command, args)
-        {
-            return Taken::Reply(split::next_cursor(reply, shard, self.shards));
-        }
         if !self.end_reading() {
             return Taken::Later;
         }
         let is_long =
             |part: &Part<'_>| self.is_long_read(part.shard, command, session.db, &part.args);
-        let alone = matches!(&route, Route::Several(parts, _) if parts.iter().any(is_long));
+        let alone = matches!(route, Route::Several(parts, _) if parts.iter().any(is_long));
         self.push_in_order(command, session.db, args, alone.then_some(Kind::Plain))
     }
 

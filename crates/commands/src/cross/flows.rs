@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use base::{Db, ShardId, Slot};
 use keyspace::{Class, Classes, Keyspace};
 
-use super::ops::PUT;
+use super::ops::{PUT, RAW};
 use super::overlay::elements;
 use super::runs_script;
 use super::step::{Speculation, Stop};
@@ -65,7 +65,10 @@ pub(super) fn run(
 /// How much of this shard's data a step of the call may look at.
 pub(super) fn effort(command: &Command, db: Db, args: &[&[u8]], keyspace: &Keyspace) -> usize {
     let spec = &command.spec;
-    if runs_script(spec) || spec.split == Split::ByPattern || spec.name == "lcs" {
+    if runs_script(spec)
+        || matches!(spec.split, Split::ByPattern | Split::ByCursor)
+        || spec.name == "lcs"
+    {
         return usize::MAX;
     }
     if special(spec.name).is_some()
@@ -262,13 +265,18 @@ impl Call<'_, '_> {
             let events = notices.iter().filter(|notice| {
                 (notice.db, &notice.key) == (*db, key) && notice.class != Class::New
             });
-            let events: Vec<&[u8]> = events.map(|notice| notice.event.as_bytes()).collect();
+            let mut events: Vec<&[u8]> = events.map(|notice| notice.event.as_bytes()).collect();
             let is_unchanged = match (version, self.scratch.version(*db, key, time)) {
                 (keyspace::Version::Absent(_), keyspace::Version::Absent(_)) => true,
                 (before, after) => before == after,
             };
             if is_unchanged && events.is_empty() {
                 continue;
+            }
+            if self.on_scratch(named(b"object"), *db, &[b"object", b"encoding", key])
+                == Reply::bulk(RAW)
+            {
+                events.push(RAW);
             }
             let expires_at =
                 match self.on_scratch(named(b"pexpiretime"), *db, &[b"pexpiretime", key]) {
@@ -316,13 +324,20 @@ impl Call<'_, '_> {
                 true => checked!(self.run.call(named(b"dump"), *db, &[b"dump", key])?),
                 false => Reply::Bulk(rdb::Writer::of_string(b"").into()),
             };
-            if let Reply::Bulk(payload) = payload {
-                checked!(self.on_scratch(
-                    &PUT,
-                    *db,
-                    &[b"put", key, expires_at.to_string().as_bytes(), &payload]
-                ));
-            }
+            let Reply::Bulk(payload) = payload else {
+                continue;
+            };
+            let is_raw = *needs_value
+                && self
+                    .run
+                    .call(named(b"object"), *db, &[b"object", b"encoding", key])?
+                    == Reply::bulk(RAW);
+            let (expires_at, encoding) = (expires_at.to_string(), if is_raw { RAW } else { b"" });
+            checked!(self.on_scratch(
+                &PUT,
+                *db,
+                &[b"put", key, expires_at.as_bytes(), &payload, encoding]
+            ));
         }
         Ok(Reply::Ok)
     }

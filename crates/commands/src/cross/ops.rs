@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Replaces a key. Its arguments are the key, its expiry in Unix ms or -1, a DUMP payload or nothing to remove the key, and
-/// the names of the keyspace events to publish.
+/// the names of the keyspace events to publish. [`RAW`] among these keeps the encoding of a short string.
 pub(super) static PUT: Command = Command {
     id: CommandId(433),
     spec: Spec {
@@ -22,6 +22,9 @@ pub(super) static PUT: Command = Command {
     },
     handler: Handler::Write(put),
 };
+
+/// The one encoding that does not follow from a string's content.
+pub(super) const RAW: &[u8] = b"raw";
 
 /// Caches a script as EVAL does.
 pub(crate) static CACHE: Command = Command {
@@ -98,6 +101,9 @@ fn put(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply<
         payload,
     ) {
         return refusal;
+    }
+    if args[4..].contains(&RAW) && keyspace.entry(db, key).is_some() {
+        keyspace.append(db, key, b"").ok();
     }
     for (class, event) in args[4..].iter().filter_map(|name| event(name)) {
         keyspace.notice(class, event, db, key);

@@ -12,9 +12,10 @@ use keyspace::Keyspace;
 use super::overlay::Overlay;
 use super::protocol::{MALFORMED, number, time};
 use super::work::{self, Work};
-use super::{decode, flows, keys_of, parts_of, route, runs_script, spans_keyspace};
+use super::{Scan, decode, flows, keys_of, merge, parts_of, route, runs_script, spans_keyspace};
 use crate::argument::owned;
 use crate::spec::{Flags, Spec};
+use crate::split::Split;
 use crate::work::Meter;
 use crate::{Command, CommandId, Handler, ReadContext, Reply, WriteContext, scripts, wire};
 
@@ -283,10 +284,20 @@ impl Speculation<'_> {
         db: Db,
         args: &[&[u8]],
     ) -> Result<Reply<'static>, Stop> {
+        if command.spec.split == Split::ByCursor {
+            let mut scan = Scan::new(args, self.shards());
+            loop {
+                let (shard, args) = scan.call();
+                let page = self.call_at(shard, command, db, &args)?;
+                if let Some(reply) = scan.take(page) {
+                    return Ok(reply);
+                }
+            }
+        }
         let Some(route) = route(&command.spec, args, self.shards()) else {
             return flows::run(self, command, db, args);
         };
-        let (parts, merge) = parts_of(route, args);
+        let (parts, gather) = parts_of(route, args);
         let mut replies = Vec::with_capacity(parts.len());
         for part in parts {
             replies.push((
@@ -294,7 +305,7 @@ impl Speculation<'_> {
                 self.call_at(part.shard, command, db, &part.args)?,
             ));
         }
-        Ok(merge.merge(replies, self.shards(), self.seed))
+        Ok(merge(gather, replies, self.seed))
     }
 
     fn call_at(

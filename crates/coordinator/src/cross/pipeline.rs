@@ -4,13 +4,13 @@
 //! tried as one transaction first, which takes three rounds however long it is.
 
 use base::{Db, ShardId};
-use commands::cross::{self, Halt, Merge};
+use commands::cross::{self, Halt, Scan};
 use commands::split::{Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
 use commands::{Categories, Command, Reply};
 use shard::{Commands, Refusal};
 
-use super::{Call, Context, send_all};
+use super::{Call, Context, send, send_all};
 use crate::{Host, refusals};
 
 /// A command that has met locks this often joins their queue as a transaction.
@@ -52,6 +52,7 @@ impl Scope {
                 Scope::Transaction
             }
             Some(_) => Scope::Each,
+            None if spec.split == Split::ByCursor => Scope::Each,
             None if is_write && cross::runs_script(spec) => {
                 match commands::split::route(spec, args, shards) {
                     Route::One(shard) => Scope::Apart(shard),
@@ -278,14 +279,25 @@ async fn on_each<H: Host>(
     context: &mut Context<'_, H>,
     call: &Call<'_>,
 ) -> Result<Reply<'static>, Refusal> {
+    let request = |args: &[&[u8]]| {
+        let mut commands = Commands::at_once(call.command, call.db, args);
+        context.client().attach(&mut commands);
+        commands
+    };
+    if call.command.spec.split == Split::ByCursor {
+        let mut scan = Scan::new(&call.args, context.shards);
+        loop {
+            let (shard, args) = scan.call();
+            let page = send(context.host, shard, request(&args)).await?;
+            if let Some(reply) = scan.take(page) {
+                return Ok(reply);
+            }
+        }
+    }
     let route =
         cross::route(&call.command.spec, &call.args, context.shards).expect("its scope says so");
-    let (parts, merge): (_, Merge) = cross::parts_of(route, &call.args);
-    let requests = parts.iter().map(|part| {
-        let mut commands = Commands::at_once(call.command, call.db, &part.args);
-        context.client().attach(&mut commands);
-        (part.shard, commands)
-    });
+    let (parts, gather) = cross::parts_of(route, &call.args);
+    let requests = parts.iter().map(|part| (part.shard, request(&part.args)));
     let outcomes = send_all(context.host, requests.collect()).await;
     let is_partial =
         call.command.handler.is_write() && outcomes.iter().any(|(_, outcome)| outcome.is_ok());
@@ -301,5 +313,5 @@ async fn on_each<H: Host>(
             refusal
         }
     })?;
-    Ok(merge.merge(replies, context.shards, context.rng.draw()))
+    Ok(cross::merge(gather, replies, context.rng.draw()))
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use base::{ShardId, Slot, Timestamp};
 use commands::cross::step::{Progress, STEP, Step, Stop};
-use commands::cross::{self, Merge, SOURCE, Work};
+use commands::cross::{self, SOURCE, Work};
+use commands::split::Gather;
 use commands::{Reply, transaction};
 use shard::Refusal;
 
@@ -47,7 +48,7 @@ impl From<Refusal> for Failure {
 enum Source {
     Known(Reply<'static>),
     /// For each part its shard, its position there, and the positions of its keys.
-    Parts(Merge, Vec<(ShardId, usize, Vec<u32>)>),
+    Parts(Option<Gather>, Vec<(ShardId, usize, Vec<u32>)>),
 }
 
 /// One attempt's commands.
@@ -108,7 +109,7 @@ impl Plan {
         for call in calls {
             let source = match cross::route(&call.command.spec, &call.args, context.shards) {
                 Some(route) => {
-                    let (parts, merge) = cross::parts_of(route, &call.args);
+                    let (parts, gather) = cross::parts_of(route, &call.args);
                     let parts = parts.into_iter().map(|part| {
                         let position = self.work.entry(part.shard).or_default().push(
                             call.command,
@@ -117,7 +118,7 @@ impl Plan {
                         );
                         (part.shard, position, part.places)
                     });
-                    Source::Parts(merge, parts.collect())
+                    Source::Parts(gather, parts.collect())
                 }
                 None => Source::Known(self.speculate(context, call).await?),
             };
@@ -245,15 +246,19 @@ impl Plan {
     }
 
     /// The replies to the commands; `None` if a shard's are missing.
-    pub(super) fn into_replies(mut self, shards: u32) -> Option<Vec<Reply<'static>>> {
+    pub(super) fn into_replies(mut self) -> Option<Vec<Reply<'static>>> {
         let reply = |source| match source {
             Source::Known(reply) => Some(reply),
-            Source::Parts(merge, parts) => {
+            Source::Parts(gather, parts) => {
                 let parts = parts.into_iter().map(|(shard, position, places)| {
                     let reply = self.replies.get_mut(&shard)?.get_mut(position)?;
                     Some((places, std::mem::replace(reply, Reply::Null)))
                 });
-                Some(merge.merge(parts.collect::<Option<_>>()?, shards, self.seed))
+                Some(cross::merge(
+                    gather,
+                    parts.collect::<Option<_>>()?,
+                    self.seed,
+                ))
             }
         };
         self.sources.into_iter().map(reply).collect()

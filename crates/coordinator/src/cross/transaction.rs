@@ -140,7 +140,7 @@ impl<'t> Transaction<'t> {
             }
         }
         voted?;
-        plan.into_replies(context.shards)
+        plan.into_replies()
             .ok_or(Failure::Refused(Refusal::Uncertain))
     }
 

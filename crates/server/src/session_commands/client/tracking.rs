@@ -57,12 +57,6 @@ pub(super) fn tracking(
         0 => None,
         id => match server.shared().clients.get(id) {
             Some(client) => Some(client),
-            None if session.has_peers() && server.shared().clients.is_elsewhere(id) => {
-                return refusal(
-                    "ERR The client ID you want redirect to does not exist on this node; open both connections to the \
-                     same node, or use RESP3 without REDIRECT",
-                );
-            }
             None => return refusal("ERR The client ID you want redirect to does not exist"),
         },
     };
