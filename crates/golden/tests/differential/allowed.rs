@@ -212,10 +212,11 @@ pub(crate) fn definite(mut call: Call) -> Option<Call> {
         b"BITFIELD" => call
             .iter()
             .any(|arg| arg.starts_with(b"-922337203685477580")),
-        // With the least number, Redis 8.8 refuses LREM, and its index overflows in the others.
-        b"LREM" | b"LSET" | b"LINDEX" => call
+        // Redis 8.8 refuses the least number in LREM. In a small list, an index near either end of the range overflows.
+        b"LREM" => call
             .get(2)
             .is_some_and(|arg| arg == b"-9223372036854775808"),
+        b"LSET" | b"LINDEX" => call.get(2).is_some_and(|arg| arg.len() > 18),
         // Values come from the other side; those made here may have a member twice, which Redis does not always see.
         b"RESTORE" => call
             .get(3)
@@ -391,15 +392,6 @@ fn reprinted(value: &Value, print: fn(f64) -> String) -> Value {
         _ => None,
     };
     changed.unwrap_or_else(|| value.clone())
-}
-
-/// A reply to DUMP, converted as `piccolo import` does: RESTORE refuses RDB versions after that of Redis 7.2. None for
-/// a type that cannot be converted, such as the streams of Redis 8.8.
-pub(crate) fn readable(dumped: Value) -> Option<Value> {
-    match dumped {
-        Value::Bulk(payload) => rdb::adopt(payload).unwrap().ok().map(Value::Bulk),
-        other => Some(other),
-    }
 }
 
 /// Whether a call can be compared in a format: Redis 7.0 lacks the WITHSCORE of ZRANK, which format 1 has.

@@ -189,9 +189,6 @@ impl Both {
         };
         let dump = vec![b"DUMP".to_vec(), key.to_vec()];
         let (ours, redis) = (self.ours.call(&dump), self.redis.call(&dump).unwrap());
-        let Some(redis) = allowed::readable(redis) else {
-            return Default::default();
-        };
         let restored = (
             self.ours.call(&restore(&redis)),
             self.redis.call(&restore(&ours)).unwrap(),
