@@ -6,7 +6,7 @@ use keyspace::{Keyspace, Mode, TransactionId};
 use super::runs_script;
 use crate::blocking::{ENDS, TAKE};
 use crate::import::IMPORT;
-use crate::spec::{Categories, Flags, Spec};
+use crate::spec::{Flags, Spec};
 use crate::split::Split;
 use crate::transaction::{self, EXEC, WATCH};
 use crate::{Command, CommandId, Handler, Reply, by_name, eviction, log};
@@ -43,10 +43,9 @@ impl Halt {
     }
 }
 
-/// Whether the command reads or writes all keys of a database.
+/// Whether the command reads or writes all keys of a database. SCRIPT and FUNCTION go to all shards too, but use no key.
 pub(crate) fn spans_keyspace(spec: &Spec) -> bool {
-    matches!(spec.split, Split::Everywhere(_) | Split::ByCursor)
-        && !spec.categories.contains(Categories::SCRIPTING)
+    matches!(spec.split, Split::Everywhere(_) | Split::ByCursor) && spec.subcommands.is_empty()
 }
 
 /// The keys of a call, each in the databases where the call may use it.

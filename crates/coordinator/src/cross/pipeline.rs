@@ -7,7 +7,7 @@ use base::{Db, ShardId};
 use commands::cross::{self, Halt, Scan};
 use commands::split::{Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
-use commands::{Categories, Command, Reply};
+use commands::{Command, Reply};
 use shard::{Commands, Refusal};
 
 use super::{Call, Context, send, send_all};
@@ -48,9 +48,7 @@ impl Scope {
             {
                 Scope::Split
             }
-            Some(_) if is_write && !spec.categories.contains(Categories::SCRIPTING) => {
-                Scope::Transaction
-            }
+            Some(_) if is_write && spec.subcommands.is_empty() => Scope::Transaction,
             Some(_) => Scope::Each,
             None if spec.split == Split::ByCursor => Scope::Each,
             None if is_write && cross::runs_script(spec) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base::{Format, ShardId, Timestamp};
 use commands::Reply;
-use commands::cross::protocol::{self, COMMIT, FORGET, HOLDING, RELEASE, RESOLVE};
+use commands::cross::protocol::{self, AWAIT, COMMIT, FORGET, HOLDING, RELEASE, RESOLVE};
 use keyspace::TransactionId;
 
 use super::{ask, request, send_all};
@@ -80,7 +80,7 @@ impl Sweep {
         join_all(
             self.overdue
                 .iter()
-                .map(|(id, shards)| resolve(host, *id, shards)),
+                .map(|(id, shards)| resolve(host, *id, shards, true)),
         )
         .await;
         // A participant was prepared before the decision, so if it does not hold the transaction now, it has committed.
@@ -115,7 +115,10 @@ impl Sweep {
 }
 
 /// Asks the home for the outcome, which aborts an undecided transaction, and passes it on to these participants.
-pub(super) async fn resolve(host: &impl Host, id: TransactionId, shards: &[ShardId]) {
+///
+/// With `yields`, a commit first waits briefly for the coordinator's own. The coordinator may only be slow, and it cannot answer
+/// its client without the replies to that commit.
+pub(super) async fn resolve(host: &impl Host, id: TransactionId, shards: &[ShardId], yields: bool) {
     let (command, argument) =
         match ask(host, id.home, &RESOLVE, &protocol::ids_argument([id])).await {
             Ok(Reply::Integer(time)) => (
@@ -126,11 +129,14 @@ pub(super) async fn resolve(host: &impl Host, id: TransactionId, shards: &[Shard
             _ => return,
         };
     let others = shards.iter().filter(|shard| **shard != id.home);
-    send_all(
-        host,
-        others
-            .map(|shard| (*shard, request(command, &argument)))
-            .collect(),
-    )
-    .await;
+    let to_others = |command, argument: &[u8]| {
+        let requests = others
+            .clone()
+            .map(|shard| (*shard, request(command, argument)));
+        send_all(host, requests.collect())
+    };
+    if yields && command.id == COMMIT.id {
+        to_others(&AWAIT, &protocol::await_argument(id, false)).await;
+    }
+    to_others(command, &argument).await;
 }

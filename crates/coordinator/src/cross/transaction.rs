@@ -140,8 +140,8 @@ impl<'t> Transaction<'t> {
             }
         }
         voted?;
-        plan.into_replies()
-            .ok_or(Failure::Refused(Refusal::Uncertain))
+        let lost = failure_of_lost_reply(&plan);
+        plan.into_replies().ok_or(lost)
     }
 
     /// Queues for the known locks. Returns a time after it got all of them.
@@ -275,12 +275,8 @@ impl<'t> Transaction<'t> {
             Err(Refusal::Uncertain) => {
                 // Only the home knows whether the others may be released.
                 self.holding.clear();
-                recovery::resolve(context.host, id, &others).await;
-                return Err(if plan.has_writes() {
-                    Failure::Refused(Refusal::Uncertain)
-                } else {
-                    Failure::Conflict
-                });
+                recovery::resolve(context.host, id, &others, false).await;
+                return Err(failure_of_lost_reply(plan));
             }
             outcome => Vote::of(outcome?),
         };
@@ -306,6 +302,14 @@ impl<'t> Transaction<'t> {
             }
         }
         Ok(())
+    }
+}
+
+/// A transaction without writes can run again, whether it has committed or not.
+fn failure_of_lost_reply(plan: &Plan) -> Failure {
+    match plan.has_writes() {
+        true => Failure::Refused(Refusal::Uncertain),
+        false => Failure::Conflict,
     }
 }
 
