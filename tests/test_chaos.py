@@ -14,6 +14,7 @@ import pytest
 from support.cluster import is_balanced
 from support.node import run
 from support.resp import command
+from support.transactions import TransactionLoad
 from support.waiting import wait_until
 
 SECONDS = float(os.environ.get("PICCOLO_CHAOS_SECONDS", "0"))
@@ -364,6 +365,61 @@ def test_from_three_nodes_to_five_and_back(make_cluster, tmp_path):
     verify_filled(cluster.nodes[0], 5_000)
     load.judge(tmp_path)
     assert not unexpected, "clients see nothing but a few TRYAGAIN"
+
+
+def kill_one(cluster, load, node):
+    node.kill()
+    load.acknowledged_after(time.monotonic(), BACK_SECONDS)
+    cluster.restart(node)
+
+
+def kill_all(cluster, load, _):
+    for node in cluster.nodes:
+        node.kill()
+    for node in cluster.nodes:
+        cluster.restart(node)
+
+
+def pause_one(cluster, load, node):
+    # Long enough for the others to abort the transactions that it coordinates. It then tries to finish them.
+    node.pause()
+    try:
+        load.run_for(4.0)
+    finally:
+        node.resume()
+
+
+def stop_one(cluster, load, node):
+    cluster.stop(node)
+    cluster.restart(node)
+
+
+def isolate_one(cluster, load, node):
+    cluster.hosts.partition([cluster.number(node)], [cluster.number(other) for other in cluster.others(node)])
+    load.run_for(4.0)
+    cluster.hosts.heal()
+
+
+@pytest.mark.parametrize("fault", [kill_one, kill_all, pause_one, stop_one, isolate_one])
+def test_transactions_across_shards(make_cluster, network_of, tmp_path, fault):
+    hosts = network_of(3) if fault is isolate_one else None
+    cluster = make_cluster(3, hosts=hosts, cluster__shards=5, **SMALL).start()
+    load = cluster.load(TransactionLoad, pause=PAUSE)
+    for number in rounds(1):
+        load.acknowledged_after(time.monotonic(), BACK_SECONDS)
+        load.run_for(1.0)
+        fault(cluster, load, cluster.leader(shard=number % 5))
+        cluster.wait_until_ok()
+    heal_and_judge(cluster, load, tmp_path)
+
+
+def test_transactions_are_not_refused_without_faults(make_cluster, tmp_path):
+    # A busy machine must not look like a fault.
+    cluster = make_cluster(3, cluster__shards=5, cluster__election_ms=3_000, cluster__patience_ms=10_000).start()
+    load = cluster.wait_until_balanced().load(TransactionLoad, pause=PAUSE)
+    load.run_for(SECONDS or 3.0)
+    load.judge(tmp_path)
+    assert load.refusals == {}
 
 
 def test_a_signal_to_all_ends_all(make_cluster):

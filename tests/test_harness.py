@@ -9,6 +9,8 @@ import pytest
 from support import history
 from support.node import Node, free_port
 from support.resp import ReplyError
+from support.transactions import TransactionLoad
+from support.waiting import wait_until
 
 RECEIVE = """
 import socket
@@ -96,6 +98,19 @@ def test_a_load_writes_down_what_it_was_told(node, tmp_path):
             last = [line for line in lines if line["key"] == key][-1]
             value = connection.call("GET", key)
             assert last["answer"] == ("nil" if value is None else {"value": value.decode()})
+
+
+def test_transactions_are_recorded_and_judged(node, tmp_path):
+    load = TransactionLoad(lambda: [node.redis_address], clients=4, pause=0.0).start()
+    kinds = {"append", "read", "audit", "mint", "census", "job"}
+    wait_until(lambda: kinds == {name for call in list(load.calls) for op in call["ops"] for name in op}, "all ran", 30)
+    load.judge(tmp_path)
+    # The same history with a last read that misses an acknowledged append.
+    append = next(op["append"] for call in load.calls for op in call["ops"] if "length" in op.get("append", ()))
+    stale = {"read": {"key": append["key"], "values": []}}
+    load.calls.append({"client": 0, "called_us": 1 << 62, "outcome": {"committed": 1 << 62}, "ops": [stale]})
+    with pytest.raises(AssertionError, match="not strictly serializable: Cycle"):
+        load.judge(tmp_path)
 
 
 def test_a_load_goes_on_where_it_is_answered(make_node, tmp_path):

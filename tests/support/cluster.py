@@ -87,10 +87,10 @@ class Cluster:
     def running(self):
         return [node for node in self.nodes if node.is_running]
 
-    def load(self, **options):
+    def load(self, kind=Load, **options):
         """Clients at work on all nodes, already started."""
         password = None if self.hosts is None else PASSWORD
-        return Load(self.addresses, password=password, **options).start()
+        return kind(self.addresses, password=password, **options).start()
 
     # What it says.
 

@@ -91,8 +91,11 @@ class Load:
         """(called, acknowledged) of each write that was acknowledged, in seconds of the monotonic clock."""
         self.failures = []
         self.refusals = {}
-        self.clients = [Client(self, number) for number in range(clients)]
+        self.clients = [self.make_client(number) for number in range(clients)]
         print(f"load {name}: seed {self.seed}")
+
+    def make_client(self, number):
+        return Client(self, number)
 
     def start(self):
         for client in self.clients:
@@ -153,13 +156,16 @@ class Load:
             times = sorted(returned for _, returned in self.writes if after <= returned <= before)
         return max((late - early for early, late in zip(times, times[1:])), default=float("inf"))
 
-    def finish(self):
-        """Ends the clients and reads every key once more."""
+    def stop_clients(self):
         self.stopping.set()
         for client in self.clients:
             client.join(ANSWER_SECONDS + 10)
             assert not client.is_alive(), "a client hangs"
         assert not self.failures, self.failures[0]
+
+    def finish(self):
+        """Ends the clients and reads every key once more."""
+        self.stop_clients()
         reader = Client(self, len(self.clients))
         for key in self.called:
             wait_until(lambda: reader.call("get", key, 0) == "answered", f"{key} is read at the end", 30)
@@ -190,12 +196,15 @@ class Client(threading.Thread):
     def run(self):
         try:
             while not self.load.stopping.wait(self.load.pause):
-                key, value = self.load.pick(self.chance)
-                self.call(self.chance.choice(self.load.ops), key, value)
+                self.step()
         except Exception as failure:  # It fails the test, in `check_alive`.
             self.load.failures.append(failure)
         finally:
             self.close()
+
+    def step(self):
+        key, value = self.load.pick(self.chance)
+        self.call(self.chance.choice(self.load.ops), key, value)
 
     def close(self):
         if self.connection is not None:

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use commands::Command;
 use serde::{Deserialize, Serialize};
 
 use crate::network::Machine;
@@ -54,6 +55,72 @@ pub enum Effect {
     SnapshotPlaced,
 }
 
+/// A request of the protocol for transactions across shards: see [`commands::cross`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "each is the command of that name")]
+pub enum ProtocolStep {
+    Step,
+    Validate,
+    Lock,
+    Await,
+    Prepare,
+    Decide,
+    Commit,
+    Release,
+    Resolve,
+    Holding,
+    Forget,
+}
+
+impl ProtocolStep {
+    /// All of them, with the names of their commands.
+    pub const ALL: [(ProtocolStep, &str); 11] = [
+        (ProtocolStep::Step, "step"),
+        (ProtocolStep::Validate, "validate"),
+        (ProtocolStep::Lock, "lock"),
+        (ProtocolStep::Await, "await"),
+        (ProtocolStep::Prepare, "prepare"),
+        (ProtocolStep::Decide, "decide"),
+        (ProtocolStep::Commit, "commit"),
+        (ProtocolStep::Release, "release"),
+        (ProtocolStep::Resolve, "resolve"),
+        (ProtocolStep::Holding, "holding"),
+        (ProtocolStep::Forget, "forget"),
+    ];
+
+    /// The step that a command is.
+    pub fn of(command: &Command) -> Option<ProtocolStep> {
+        let mut all = ProtocolStep::ALL.into_iter();
+        all.find_map(|(step, name)| (name == command.spec.name).then_some(step))
+    }
+}
+
+/// The node that a [`StepCrash`] ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Victim {
+    /// The sender of the request.
+    Coordinator,
+    /// The leader of the shard that it is for.
+    Leader,
+}
+
+/// A crash at the next time that any node gets to a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepCrash {
+    /// The request.
+    pub step: ProtocolStep,
+    /// Whether the moment is the arrival of its response, or else its submission.
+    pub answered: bool,
+    /// How long after that moment. Without a delay, a coordinator does nothing further.
+    pub delay: Duration,
+    /// The node.
+    pub victim: Victim,
+    /// How: not [`Death::Stop`].
+    pub death: Death,
+    /// For how long nothing runs there.
+    pub down: Duration,
+}
+
 /// Something that goes wrong, whole in itself: with its end, where it has one. So any part of a schedule is
 /// a schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +149,8 @@ pub enum Fault {
         /// For how long nothing runs there.
         down: Duration,
     },
+    /// A crash in the middle of a transaction across shards.
+    CrashAtStep(StepCrash),
     /// A process is stopped as by SIGSTOP and goes on later.
     Pause {
         /// Where.
@@ -221,6 +290,7 @@ impl Fault {
         match *self {
             Fault::Crash { down, .. }
             | Fault::CrashAt { down, .. }
+            | Fault::CrashAtStep(StepCrash { down, .. })
             | Fault::SyncFails { down, .. } => down,
             Fault::Pause { lasts, .. }
             | Fault::Partition { lasts, .. }

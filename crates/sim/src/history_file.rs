@@ -1,6 +1,6 @@
 //! Histories of real clusters, as files: what `cargo xtask check-history` reads.
 //!
-//! A line is a call, as a JSON object. Lines may have any order; times are of one monotonic clock.
+//! A line is a call, as a JSON object. Lines may have any order, except within a pipeline; times are of one monotonic clock.
 //!
 //! | field | meaning |
 //! | --- | --- |
@@ -13,6 +13,13 @@
 //! | `outcome` | `answered`; `unknown`: it may take effect at any later time, or never; `not_taken`: it never does |
 //! | `returned_us` | when it was answered, or after |
 //! | `answer` | `"ok"`, `"nil"`, `{"number": 1}`, `{"value": "12"}`, or `"refused"` for INCR of what is no number |
+//!
+//! A line with the field `ops` is a [`Transaction`] instead:
+//!
+//! ```text
+//! {"client": 1, "called_us": 10, "outcome": {"committed": 20}, "ops": [{"read": {"key": "a", "values": [3, 5]}}]}
+//! {"client": 2, "called_us": 12, "outcome": "unknown", "ops": [{"append": {"key": "a", "value": 7}}]}
+//! ```
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
@@ -23,6 +30,16 @@ use thiserror::Error;
 
 use crate::history::{Call, Outcome};
 use crate::op::{Answer, Op};
+use crate::serializability::Transaction;
+
+/// The content of a file, in the order of its lines.
+#[derive(Debug, Default)]
+pub struct Recorded {
+    /// The calls on single keys.
+    pub keys: BTreeMap<String, Vec<Call>>,
+    /// The multi-key transactions.
+    pub transactions: Vec<Transaction>,
+}
 
 /// Why a file is no history.
 #[derive(Debug, Error)]
@@ -38,24 +55,29 @@ pub enum ReadError {
     Field(usize, &'static str),
 }
 
-/// Reads the calls, by key, in the order of their lines.
+/// Reads a history.
 ///
 /// # Errors
 /// [`ReadError`], with the number of the line.
-pub fn read(lines: impl BufRead) -> Result<BTreeMap<String, Vec<Call>>, ReadError> {
-    let mut keys: BTreeMap<String, Vec<Call>> = BTreeMap::new();
+pub fn read(lines: impl BufRead) -> Result<Recorded, ReadError> {
+    let mut recorded = Recorded::default();
     for (index, line) in lines.lines().enumerate() {
         let line = line?;
         if line.is_empty() {
             continue;
         }
         let number = index + 1;
-        let value: Value =
-            serde_json::from_str(&line).map_err(|error| ReadError::Json(number, error))?;
+        let malformed = |error| ReadError::Json(number, error);
+        let value: Value = serde_json::from_str(&line).map_err(malformed)?;
+        if value.get("ops").is_some() {
+            let transaction = serde_json::from_value(value).map_err(malformed)?;
+            recorded.transactions.push(transaction);
+            continue;
+        }
         let (key, call) = call(&value).map_err(|field| ReadError::Field(number, field))?;
-        keys.entry(key).or_default().push(call);
+        recorded.keys.entry(key).or_default().push(call);
     }
-    Ok(keys)
+    Ok(recorded)
 }
 
 fn call(line: &Value) -> Result<(String, Call), &'static str> {
@@ -137,7 +159,7 @@ mod tests {
 {"client": 1, "key": "a", "op": "get", "called_us": 21, "outcome": "answered", "returned_us": 21, "answer": {"value": "7"}}
 {"client": 1, "key": "a", "op": "pexpire", "ttl_ms": 5, "called_us": 22, "outcome": "not_taken"}
 "#;
-        let keys = read(text.as_bytes()).unwrap();
+        let keys = read(text.as_bytes()).unwrap().keys;
         assert_eq!(keys["a"].len(), 3);
         assert_eq!(keys["b"][0].outcome, Outcome::Unknown);
         let call = &keys["a"][1];
@@ -155,6 +177,7 @@ mod tests {
             r#"{"client": 1, "key": "a", "op": "get", "called_us": 5, "outcome": "unknown"}"#;
         for (line, told) in [
             ("{", "line 2"),
+            (r#"{"client": 1, "ops": []}"#, "`called_us`"),
             (r#"{"client": 1}"#, "`key`"),
             (
                 r#"{"client": 1, "key": "a", "op": "zadd", "called_us": 5, "outcome": "unknown"}"#,

@@ -15,6 +15,7 @@ mod one_cluster;
 mod pipelines;
 mod power_loss;
 mod queues;
+mod replay;
 mod replica_identity;
 pub mod stable_leader;
 mod state_machine;
@@ -76,6 +77,8 @@ pub enum Invariant {
     Expiry,
     /// Clients cannot tell the cluster from one copy that does one thing at a time.
     Linearizability,
+    /// The same for transactions over several keys.
+    Serializability,
     /// After the faults, leaders are elected and replicas become equal.
     Liveness,
     /// A slow command causes no election.
@@ -329,13 +332,15 @@ impl Witness {
         records: &[pipeline::Record],
         clocks: Clocks,
         quiet: Duration,
+        hash_seed: u64,
     ) -> Result<Finished, Violation> {
         if self.may_have_lost_writes() {
             return Ok(Finished::default());
         }
-        acknowledged::check(history, &self.machine, plan.shards)?;
-        pipelines::check(plan, records, &self.machine)?;
-        queues::check(history, &self.machine, plan.shards, quiet)?;
+        let executed = replay::executed(&self.machine, plan.shards, hash_seed)?;
+        acknowledged::check(history, &executed, plan.shards)?;
+        pipelines::check(plan, records, &executed)?;
+        queues::check(history, &executed, quiet)?;
         let mut finished = Finished::default();
         for key in history.keys() {
             let calls = history.of_key(key);

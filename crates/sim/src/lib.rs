@@ -6,7 +6,7 @@
 //! happen, and takes one event after the other. So a run is a function of its [`plan`], and a plan of its
 //! seed: whatever was seen once can be seen again, and made [shorter](shrink).
 //!
-//! What must hold is in [`invariants`]; what clients were told is judged by [`linearizability`]. Some nodes are of the
+//! What must hold is in [`invariants`]; what clients were told is judged by [`linearizability`] and [`serializability`]. Some nodes are of the
 //! [next version](newer). That all this
 //! sees what it should is shown by bugs that are [`planted`].
 //!
@@ -42,5 +42,7 @@ pub mod queue;
 pub mod register;
 pub mod run;
 pub mod scene;
+pub mod serializability;
 pub mod shrink;
+pub mod workload;
 pub mod world;

@@ -3,6 +3,7 @@
 // The one place that looks at real clocks and starts threads: each run stays a function of its seed.
 #![allow(clippy::disallowed_methods)]
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use sim::fault::ProtocolStep;
 use sim::invariants::Violation;
 use sim::plan::{Plan, file};
 use sim::planted::Planted;
@@ -18,13 +20,14 @@ use sim::run::run;
 use sim::shrink::shrink;
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 
   --seeds N     number of seeds [default: 1000]
   --seed S      first seed [default: 1]
   --minutes M   starts no new seed after M minutes
   --threads T   number of parallel runs [default: one per CPU]
+  --transactions  gives every seed the multi-key workload, instead of one in five
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
   --save FILE   writes the shortest failing plan to FILE
@@ -39,11 +42,21 @@ struct Options {
     first: u64,
     minutes: Option<u64>,
     threads: usize,
+    transactions: bool,
     planted: Option<Planted>,
     trace: bool,
     keep_going: bool,
     plan: Option<PathBuf>,
     save: Option<PathBuf>,
+}
+
+impl Options {
+    fn plan_of(&self, seed: u64) -> Plan {
+        match self.transactions {
+            true => Plan::with_transactions(seed),
+            false => Plan::of(seed),
+        }
+    }
 }
 
 fn parse(arguments: &[String]) -> Option<Options> {
@@ -52,6 +65,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         first: 1,
         minutes: None,
         threads: std::thread::available_parallelism().map_or(1, usize::from),
+        transactions: false,
         planted: None,
         trace: false,
         keep_going: false,
@@ -76,6 +90,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             }
             "--plan" => options.plan = Some(arguments.next()?.into()),
             "--save" => options.save = Some(arguments.next()?.into()),
+            "--transactions" => options.transactions = true,
             "--trace" => options.trace = true,
             "--keep-going" => options.keep_going = true,
             _ => return None,
@@ -97,10 +112,13 @@ struct Found {
     answered: u64,
     unknown: u64,
     refused: u64,
+    transactions: u64,
     committed: u64,
     undecided: u64,
     lossy: u64,
     runs: u64,
+    /// The number of runs with a crash at each step of the commit protocol.
+    crashed_at: BTreeMap<ProtocolStep, u64>,
 }
 
 fn main() -> ExitCode {
@@ -119,13 +137,13 @@ fn main() -> ExitCode {
         };
     }
     if options.trace {
-        return trace(&Plan::of(options.first), options.planted);
+        return trace(&options.plan_of(options.first), options.planted);
     }
     let began = Instant::now();
     let found = search(&options, began);
     println!(
         "{} seeds in {:.1} s: {:.0} simulated seconds, {:.0} per CPU second; {} operations answered, {} \
-         unknown, {} refused; {} entries committed; {} histories undecided; {} runs lost writes to a majority's power cut",
+         unknown, {} refused; {} multi-key transactions committed; {} entries committed; {} histories undecided; {} runs lost writes to a majority's power cut",
         found.runs,
         began.elapsed().as_secs_f64(),
         found.simulated.as_secs_f64(),
@@ -133,15 +151,20 @@ fn main() -> ExitCode {
         found.answered,
         found.unknown,
         found.refused,
+        found.transactions,
         found.committed,
         found.undecided,
         found.lossy
+    );
+    println!(
+        "crashes at steps of the commit protocol: {:?}",
+        found.crashed_at
     );
     let Some((seed, violation)) = found.failures.first() else {
         return ExitCode::SUCCESS;
     };
     if !options.keep_going {
-        let least = tell_shortest(*seed, violation, options.planted);
+        let least = tell_shortest(*seed, violation, &options);
         if let Some(path) = &options.save
             && let Err(error) = fs::write(path, file::encode(&least))
         {
@@ -190,7 +213,7 @@ fn search(options: &Options, began: Instant) -> Found {
                     if seed >= last || is_late || is_over.load(Ordering::Relaxed) {
                         return;
                     }
-                    let result = run(&Plan::of(seed), options.planted, false).result;
+                    let result = run(&options.plan_of(seed), options.planted, false).result;
                     let mut found = found.lock().expect("no thread panics with it");
                     found.runs += 1;
                     match result {
@@ -199,8 +222,12 @@ fn search(options: &Options, began: Instant) -> Found {
                             found.answered += report.calls.answered;
                             found.unknown += report.calls.unknown;
                             found.refused += report.calls.refused;
+                            found.transactions += report.transactions.answered;
                             found.committed += report.committed;
                             found.undecided += u64::from(report.finished.undecided);
+                            for (step, _) in report.crashed_at {
+                                *found.crashed_at.entry(step).or_default() += 1;
+                            }
                             found.lossy += u64::from(report.lost_writes);
                         }
                         Err(violation) => {
@@ -219,9 +246,9 @@ fn search(options: &Options, began: Instant) -> Found {
 }
 
 /// Looks for the shortest run that fails in the same way, and tells all that happens in it.
-fn tell_shortest(seed: u64, violation: &Violation, planted: Option<Planted>) -> Plan {
+fn tell_shortest(seed: u64, violation: &Violation, options: &Options) -> Plan {
     println!("\nseed {seed} fails: {violation}\nlooking for the shortest run that does...");
-    let plan = Plan::of(seed);
+    let (plan, planted) = (options.plan_of(seed), options.planted);
     let least = shrink(&plan, planted, violation.invariant, SHRINK_RUNS);
     println!(
         "{} of {} faults and {} of {} requests are enough:",
@@ -237,6 +264,11 @@ fn tell_shortest(seed: u64, violation: &Violation, planted: Option<Planted>) -> 
     for (at, fault) in &least.faults {
         println!("fault at {:.4}: {fault:?}", at.as_secs_f64());
     }
-    println!("again: cargo xtask sim --seed {seed} --seeds 1 [--save FILE]");
+    let flag = if options.transactions {
+        " --transactions"
+    } else {
+        ""
+    };
+    println!("again: cargo xtask sim --seed {seed} --seeds 1{flag} [--save FILE]");
     least
 }

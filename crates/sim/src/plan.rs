@@ -11,6 +11,7 @@ use crate::network::Machine;
 use crate::op::{Op, QUEUES};
 use crate::pipeline::{self, Pipeline};
 use crate::process::Settings;
+use crate::workload::{self, PlannedWork};
 
 mod faults;
 pub mod file;
@@ -68,6 +69,9 @@ pub struct Plan {
     /// Clients that send more than single commands.
     #[serde(skip)]
     pub pipelines: Vec<Pipeline>,
+    /// The multi-key workload, in the order of time.
+    #[serde(skip)]
+    pub work: Vec<PlannedWork>,
 }
 
 /// Something that a client will ask for, as soon as the time has come and its request before was answered.
@@ -92,13 +96,25 @@ const APART: Duration = Duration::from_millis(1_500);
 const SETTLED: Duration = Duration::from_secs(3);
 
 impl Plan {
-    /// The plan of that seed.
+    /// The plan of that seed. One in five has the multi-key workload.
     pub fn of(seed: u64) -> Plan {
+        Plan::generate(seed, Rng::of(seed, 62).per_mille(200))
+    }
+
+    /// The plan of that seed with the multi-key workload.
+    pub fn with_transactions(seed: u64) -> Plan {
+        Plan::generate(seed, true)
+    }
+
+    fn generate(seed: u64, has_transactions: bool) -> Plan {
         let mut chance = Rng::of(seed, 1);
         let founders = *chance.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7]);
         let joining = *chance.pick(&[0, 0, 0, 1, 1, 2]);
         let machines = founders + joining;
-        let shards = *chance.pick(&[1, 1, 1, 1, 2, 3]);
+        let shards = *chance.pick(match has_transactions {
+            true => &[2, 2, 3, 3, 3, 4],
+            false => &[1, 1, 1, 1, 2, 3],
+        });
         let replicas = *chance.pick(&[3, 3, 3, 3, 5, 1]);
         let most = *chance.pick(&[1, 1, 5, 20]);
         let lasts = chance.millis(5_000, 25_000);
@@ -113,7 +129,12 @@ impl Plan {
             lease: chance.per_mille(850),
             long_reads,
             apply_allowance: apply_allowance(seed).filter(|_| !long_reads),
-            newer: newer(seed),
+            // Mixed versions use format 1, which has no transactions across shards.
+            newer: if has_transactions {
+                Machines(0)
+            } else {
+                newer(seed)
+            },
             patient: patient(seed),
             disk_bytes: disk_bytes(seed, shards),
             storage: Storage::default(),
@@ -127,6 +148,7 @@ impl Plan {
             faults: Vec::new(),
             requests: Vec::new(),
             pipelines: Vec::new(),
+            work: Vec::new(),
         };
         plan.faults = faults::of(&plan);
         storage::add_to(&mut plan);
@@ -135,6 +157,11 @@ impl Plan {
         }
         plan.requests = plan.requests();
         plan.pipelines = pipeline::generate(&plan);
+        if has_transactions {
+            plan.work = workload::generate(&plan);
+            plan.faults.extend(faults::at_steps(&plan));
+            plan.faults.sort_by_key(|(at, _)| *at);
+        }
         if let Some(mut queued) = queues::of(&plan) {
             plan.requests.append(&mut queued);
             plan.requests

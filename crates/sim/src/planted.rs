@@ -65,11 +65,21 @@ pub enum Planted {
     UnorderedLibraries,
     /// A slow command is applied on the thread that sends the heartbeats.
     ApplyBlocksConsensus,
+    /// A coordinator decides without waiting for the votes of the participants.
+    CommitBeforePrepared,
+    /// A received snapshot lacks the locks and staged commands.
+    LocksNotInSnapshot,
+    /// A new leader starts with an empty lock table.
+    LocksLostByNewLeader,
+    /// A single read at the leader ignores the lock of a prepared write.
+    ReadPastLock,
+    /// A decision is forgotten although a participant has not committed yet.
+    DecisionDroppedEarly,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 26] = [
+    pub const ALL: [Planted; 31] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -96,6 +106,11 @@ impl Planted {
         Planted::GhostWrite,
         Planted::UnorderedLibraries,
         Planted::ApplyBlocksConsensus,
+        Planted::CommitBeforePrepared,
+        Planted::LocksNotInSnapshot,
+        Planted::LocksLostByNewLeader,
+        Planted::ReadPastLock,
+        Planted::DecisionDroppedEarly,
     ];
 
     /// Whether a run of that plan could show the bug at all; others need not be tried.
@@ -104,7 +119,10 @@ impl Planted {
         let crashes = |fault: &Fault| {
             matches!(
                 fault,
-                Fault::Crash { .. } | Fault::CrashAt { .. } | Fault::SyncFails { .. }
+                Fault::Crash { .. }
+                    | Fault::CrashAt { .. }
+                    | Fault::CrashAtStep(_)
+                    | Fault::SyncFails { .. }
             )
         };
         let cuts_power = |fault: &Fault| {
@@ -156,6 +174,11 @@ impl Planted {
             Planted::PipelineHole | Planted::GhostWrite => several && !plan.pipelines.is_empty(),
             Planted::UnorderedLibraries => plan.shards > 1 && !plan.pipelines.is_empty(),
             Planted::HangUpUnnoticed => plan.has_queues(),
+            Planted::CommitBeforePrepared
+            | Planted::LocksNotInSnapshot
+            | Planted::LocksLostByNewLeader
+            | Planted::ReadPastLock
+            | Planted::DecisionDroppedEarly => several && plan.shards > 1 && !plan.work.is_empty(),
         }
     }
 }

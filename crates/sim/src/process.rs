@@ -14,6 +14,7 @@ mod reads;
 mod requests;
 mod snapshots;
 mod start;
+mod steps;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -60,6 +61,8 @@ pub struct Settings {
     pub apply_allowance: usize,
     /// A long apply that begins in this period lasts until its end.
     pub apply_stall: std::ops::Range<Duration>,
+    /// Whether clients run the multi-key workload.
+    pub has_transactions: bool,
     /// How many shards a founder makes.
     pub shards: u32,
     /// How many voters they should have.

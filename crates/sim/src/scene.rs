@@ -1,11 +1,12 @@
 //! What all machines of a run share: time, the network, chance, the witness.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::{NodeId, Rng, ShardId};
+use commands::Reply;
 
-use crate::fault::{Death, Effect, Machines};
+use crate::fault::{Death, Effect, Machines, ProtocolStep, StepCrash, Victim};
 use crate::history::Outcome;
 use crate::invariants::{Violation, Witness};
 use crate::network::{Due, EndId, Machine, Network};
@@ -111,12 +112,20 @@ pub enum Event {
     Packet(usize),
     /// It hangs up.
     HangUp(usize),
+    /// A client of the multi-key workload begins its next work.
+    Work(u32),
+    /// Replies to all commands of that work reach its client.
+    Replies(usize, Vec<Reply<'static>>),
+    /// Its client waits no longer.
+    WorkTimeout(usize),
     /// A process finds input on a client connection.
     Readable(Machine),
     /// A fault begins.
     Fault(usize),
     /// It ends.
     FaultEnds(usize),
+    /// A crash strikes, after that machine has sent its step to that shard.
+    StepCrash(StepCrash, Machine, ShardId),
     /// A node is started.
     Start(Machine),
     /// A process that was paused goes on.
@@ -172,6 +181,10 @@ pub struct Scene {
     pub patient: Machines,
     /// Crashes that wait for their moment.
     pub crashes: BTreeMap<Machine, CrashAt>,
+    /// Crashes that wait for their step of the commit protocol.
+    pub step_crashes: Vec<StepCrash>,
+    /// Those that have struck.
+    pub crashed_at: BTreeSet<(ProtocolStep, Victim)>,
     /// How Raft messages fare.
     pub noise: NoiseLevel,
     /// How long syncs take where disks are slow.

@@ -25,11 +25,7 @@ pub fn shrink(
     };
     let mut least = plan.clone();
     loop {
-        let before = (
-            least.faults.len(),
-            least.requests.len(),
-            least.pipelines.len(),
-        );
+        let before = least.clone();
         let faults = least.faults.clone();
         least.faults = fewer(faults, |faults| {
             fails(&Plan {
@@ -50,13 +46,13 @@ pub fn shrink(
                 ..least.clone()
             })
         });
-        if before
-            == (
-                least.faults.len(),
-                least.requests.len(),
-                least.pipelines.len(),
-            )
-        {
+        least.work = fewer(least.work.clone(), |work| {
+            fails(&Plan {
+                work: work.to_vec(),
+                ..least.clone()
+            })
+        });
+        if before == least {
             return least;
         }
     }

@@ -10,8 +10,9 @@ mod faults;
 mod health;
 mod lives;
 mod pipelines;
+mod transactions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use base::{NodeId, Rng};
 use wal::testing::MemDisk;
 
 use crate::clock::MachineClock;
+use crate::fault::{ProtocolStep, Victim};
 use crate::history::{History, Outcome};
 use crate::invariants::{Finished, Violation, Witness};
 use crate::network::{Delay, EndId, Machine, Network};
@@ -34,6 +36,7 @@ use crate::scene::{Event, NoiseLevel, Scene};
 
 use self::clients::Clients;
 use self::health::Health;
+use self::transactions::Transactions;
 
 /// A place for a node: clocks, a disk, and maybe a process.
 struct Site {
@@ -73,6 +76,7 @@ pub struct World {
     sites: Vec<Site>,
     clients: Clients,
     history: History,
+    transactions: Transactions,
     health: Health,
     /// The greatest and the least error of any wall clock at any time, in milliseconds.
     clock_errors: (i64, i64),
@@ -92,6 +96,10 @@ pub struct Report {
     pub committed: u64,
     /// How many operations clients sent, and how they ended.
     pub calls: Calls,
+    /// How the transactions of the multi-key workload ended.
+    pub transactions: Calls,
+    /// The steps of the commit protocol at which a node crashed.
+    pub crashed_at: BTreeSet<(ProtocolStep, Victim)>,
     /// How many histories of keys were judged.
     pub finished: Finished,
     /// See [`Witness::may_have_lost_writes`].
@@ -128,6 +136,8 @@ impl World {
             newer: plan.newer,
             patient: plan.patient,
             crashes: BTreeMap::new(),
+            step_crashes: Vec::new(),
+            crashed_at: BTreeSet::new(),
             noise: NoiseLevel::default(),
             slow_disks: BTreeMap::new(),
             no_room: None,
@@ -149,6 +159,7 @@ impl World {
             },
             apply_allowance: plan.apply_allowance.unwrap_or(commands::SHORT_BYTES),
             apply_stall: health::apply_stall(&plan),
+            has_transactions: !plan.work.is_empty(),
             shards: plan.shards,
             replicas: plan.replicas,
             storage: plan.storage,
@@ -183,6 +194,7 @@ impl World {
             sites: sites.collect(),
             clients: Clients::new(&plan),
             history: History::default(),
+            transactions: Transactions::default(),
             health: Health::default(),
             clock_errors: (i64::MIN, i64::MAX),
             wishes: BTreeMap::new(),
@@ -207,6 +219,7 @@ impl World {
             }
         }
         world.clients.begin(&mut world.scene);
+        world.transactions.begin(&world.plan, &mut world.scene);
         world.scene.queue.put(world.plan.turmoil.1, Event::Look);
         world
     }
@@ -234,12 +247,14 @@ impl World {
             apart: error,
             no_room: self.scene.no_room,
         };
+        let transactions = self.check_transactions()?;
         let finished = self.scene.witness.finished(
             &self.history,
             &self.plan,
             &self.scene.pipelines,
             clocks,
             self.settings.apply_stall.end,
+            self.hash_seed(),
         )?;
         let mut calls = Calls::default();
         for call in &self.history.calls {
@@ -254,6 +269,8 @@ impl World {
             events: self.events,
             committed: self.scene.witness.committed(),
             calls,
+            transactions,
+            crashed_at: self.scene.crashed_at.clone(),
             finished,
             lost_writes: self.scene.witness.may_have_lost_writes(),
             fingerprint: self.scene.chance.draw() ^ self.events,
@@ -299,9 +316,13 @@ impl World {
             Event::Answer { call, outcome } => self.answered(call, outcome),
             Event::Packet(number) => self.send_packet(number),
             Event::HangUp(number) => self.hang_up(number),
+            Event::Work(client) => self.begin_work(client),
+            Event::Replies(number, replies) => self.continue_work(number, replies),
+            Event::WorkTimeout(number) => self.end_work(number),
             Event::GiveUp(call) => self.give_up(call),
             Event::Fault(number) => self.begin_fault(number),
             Event::FaultEnds(number) => self.end_fault(number),
+            Event::StepCrash(crash, machine, shard) => self.crash_at_step(crash, machine, shard),
             Event::Start(machine) => self.start(machine),
             Event::Resume(machine) => self.resume(machine),
             Event::Wish(number) => self.wish(number),
@@ -399,6 +420,12 @@ impl World {
         } else if paused > Duration::ZERO {
             self.pause(machine, paused);
         }
+    }
+
+    fn hash_seed(&self) -> u64 {
+        let mut sites = self.sites.iter();
+        let map = sites.find_map(|site| site.process.as_ref()?.map());
+        map.expect("the cluster has recovered").hash_seed
     }
 
     /// Wall clocks may be this far off now.

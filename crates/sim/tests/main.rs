@@ -4,6 +4,7 @@ mod planted;
 mod regressions;
 mod seeds;
 mod settings;
+mod transactions;
 mod versions;
 
 /// Whether this is `cargo xtask test --full`.

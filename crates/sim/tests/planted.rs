@@ -44,6 +44,11 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::GhostWrite => &[11],
         Planted::UnorderedLibraries => &[68],
         Planted::HangUpUnnoticed => &[2, 16, 33],
+        Planted::CommitBeforePrepared => &[],
+        Planted::LocksNotInSnapshot => &[],
+        Planted::LocksLostByNewLeader => &[],
+        Planted::ReadPastLock => &[],
+        Planted::DecisionDroppedEarly => &[],
     }
 }
 
@@ -59,10 +64,13 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 return None;
             }
             let violation = run(&plan, Some(bug), false).result.err()?;
-            // These two also break other promises, and must show the damage that they are named for.
+            // These also break other promises, and must show the damage that they are named for.
             let wanted = match bug {
                 Planted::VotesWithLostTail => Invariant::LeaderCompleteness,
                 Planted::ClampedCommit => Invariant::StateMachineSafety,
+                Planted::CommitBeforePrepared
+                | Planted::ReadPastLock
+                | Planted::DecisionDroppedEarly => Invariant::Serializability,
                 _ => violation.invariant,
             };
             (violation.invariant == wanted).then_some(())?;

@@ -59,6 +59,7 @@ fn plan(seed: u64) -> Plan {
         founders: 3,
         machines,
         pipelines: sim::pipeline::generate(&usual),
+        work: Vec::new(),
         replicas: 3,
         lease: true,
         wall_offsets: vec![0; machines.into()],

@@ -21,6 +21,7 @@ fn plan() -> Plan {
         replicas: 3,
         lease: true,
         newer: NEWER,
+        work: Vec::new(),
         wall_offsets: vec![0; 5],
         turmoil: (seconds(3), seconds(42)),
         ..Plan::of(1)

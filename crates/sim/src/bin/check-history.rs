@@ -1,6 +1,6 @@
 //! Judges histories of real clusters: `check-history FILE...`. See [`sim::history_file`] for the form of a file.
 //!
-//! Exit codes: 0 all are linearizable, 1 one is not or cannot be decided, 2 one cannot be read.
+//! Exit codes: 0 all are linearizable and strictly serializable, 1 one is not or cannot be decided, 2 one cannot be read.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -8,9 +8,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use sim::history::{Call, Outcome};
-use sim::history_file;
+use sim::history_file::{self, Recorded};
 use sim::linearizability::{self, Verdict};
 use sim::register::Clocks;
+use sim::serializability;
 
 /// By how much the wall clocks of the nodes may be apart, for keys with an expiry: nodes of one machine.
 const CLOCKS: Clocks = Clocks {
@@ -30,7 +31,19 @@ fn main() -> ExitCode {
     for path in &paths {
         let file = File::open(path).map_err(history_file::ReadError::from);
         match file.and_then(|file| history_file::read(BufReader::new(file))) {
-            Ok(keys) => {
+            Ok(Recorded { keys, transactions }) => {
+                if !transactions.is_empty() {
+                    let checked = serializability::check(&transactions);
+                    let verdict = match &checked {
+                        Ok(()) => "strictly serializable".into(),
+                        Err(anomaly) => format!("not strictly serializable: {anomaly}"),
+                    };
+                    println!("{path}: {} transactions are {verdict}", transactions.len());
+                    well &= checked.is_ok();
+                    if keys.is_empty() {
+                        continue;
+                    }
+                }
                 let calls: usize = keys.values().map(Vec::len).sum();
                 let (mut violated, mut undecided) = (0, 0);
                 for (key, calls) in &keys {

@@ -1,4 +1,4 @@
-//! What was acknowledged is in the committed log exactly once; what has an unknown outcome at most once; what
+//! What was acknowledged is executed exactly once; what has an unknown outcome at most once; what
 //! was refused with the promise that it had no effect, never.
 //!
 //! Linearizability sees most of this as well, but only where somebody reads.
@@ -6,35 +6,39 @@
 use std::collections::BTreeMap;
 
 use base::{ShardId, Slot};
-use commands::log::{BatchHeader, decode};
-use shard::batch_of;
 
-use super::state_machine::StateMachine;
+use super::replay::Executed;
 use super::{Invariant, Violation, violated};
 use crate::history::{Call, History, Outcome};
 use crate::op::key_name;
 use crate::pipeline::find_tag;
+use crate::workload::PREFIX;
 
-/// How often commands stand in the committed logs, by shard and their words.
+/// How often commands were executed, by shard and their words.
 type Counts = BTreeMap<(ShardId, Vec<Vec<u8>>), u64>;
 
 /// Compares what clients were told with what was committed.
 pub(super) fn check(
     history: &History,
-    machine: &StateMachine,
+    executed: &[Executed],
     shards: u32,
 ) -> Result<(), Violation> {
     let mut counts = Counts::new();
-    for_each_command(machine, shards, |shard, args| {
+    for Executed {
+        shard, words: args, ..
+    } in executed
+    {
         // Pipelines have a check of their own.
         let is_pipelined = args[0] == b"fcall"
             || args[0].starts_with(b"libraries-")
             || args.iter().any(|arg| find_tag(arg).is_some());
-        if !is_pipelined {
-            let words = args.iter().map(|word| word.to_vec()).collect();
-            *counts.entry((shard, words)).or_default() += 1;
+        // The multi-key workload is checked by its replies alone.
+        let has_prefix =
+            |arg: &Vec<u8>| arg.windows(PREFIX.len()).any(|at| at == PREFIX.as_bytes());
+        if !is_pipelined && !args.iter().any(has_prefix) {
+            *counts.entry((*shard, args.clone())).or_default() += 1;
         }
-    })?;
+    }
     let mut groups: BTreeMap<(ShardId, Vec<Vec<u8>>), Vec<&Call>> = BTreeMap::new();
     // One call that waits may be tried any number of times; settings are changed by no client of the history.
     let is_call = |name: &[u8]| !matches!(name, b"blpop" | b"take" | b"configure" | b"adopt");
@@ -75,32 +79,6 @@ pub(super) fn check(
                 text.collect::<Vec<_>>().join(" ")
             ),
         );
-    }
-    Ok(())
-}
-
-/// Visits the committed commands of each shard in order.
-pub(super) fn for_each_command(
-    machine: &StateMachine,
-    shards: u32,
-    mut visit: impl FnMut(ShardId, &[&[u8]]),
-) -> Result<(), Violation> {
-    for shard in (0..shards).map(ShardId) {
-        for (index, entry) in machine.entries_of(shard) {
-            let Some(mut batch) = batch_of(&entry.payload) else {
-                continue;
-            };
-            let unreadable = |_| Violation {
-                invariant: Invariant::Acknowledged,
-                text: format!("entry {index} of shard {} cannot be read", shard.0),
-            };
-            BatchHeader::decode(&mut batch).map_err(unreadable)?;
-            let mut args = Vec::new();
-            while !batch.is_empty() {
-                decode(&mut batch, &mut args).map_err(unreadable)?;
-                visit(shard, &args);
-            }
-        }
     }
     Ok(())
 }

@@ -11,8 +11,7 @@ use std::time::Duration;
 use base::ShardId;
 use commands::Reply;
 
-use super::acknowledged::for_each_command;
-use super::state_machine::StateMachine;
+use super::replay::Executed;
 use super::{Invariant, Violation};
 use crate::op::Failure;
 use crate::pipeline::{PAIRS, Record, Step, Tag, find_tag, shard_of};
@@ -45,7 +44,7 @@ struct Checker<'r> {
 pub(super) fn check(
     plan: &Plan,
     records: &[Record],
-    machine: &StateMachine,
+    executed: &[Executed],
 ) -> Result<(), Violation> {
     let mut steps = BTreeMap::new();
     for (number, (pipeline, record)) in plan.pipelines.iter().zip(records).enumerate() {
@@ -64,16 +63,19 @@ pub(super) fn check(
             steps.insert((number, index), observed);
         }
     }
-    let mut position = 0;
-    for_each_command(machine, plan.shards, |shard, args| {
-        position += 1;
-        if args[0] != b"libraries-adopt"
-            && let Some(tag) = args.iter().find_map(|arg| find_tag(arg))
-            && let Some(observed) = steps.get_mut(&tag)
+    for (position, write) in executed.iter().enumerate() {
+        let tag = write.words.iter().find_map(|word| find_tag(word));
+        // A transaction across shards lists the commands of a script or MULTI one by one, and the last of them writes `y`.
+        let is_first_half = write.transaction.is_some()
+            && write.words.len() == 3
+            && write.words[1].ends_with(b"}x");
+        if write.words[0] != b"libraries-adopt"
+            && !is_first_half
+            && let Some(observed) = tag.and_then(|tag| steps.get_mut(&tag))
         {
-            observed.committed.push((shard, position));
+            observed.committed.push((write.shard, position));
         }
-    })?;
+    }
     let checker = Checker { plan, steps };
     checker.steps.iter().try_for_each(|(&tag, observed)| {
         let checked = checker
@@ -100,6 +102,11 @@ impl Observed<'_> {
             .any(|(_, reply)| Failure::of(reply) == Some(failure))
     }
 
+    /// Whether a watched key had changed.
+    fn is_aborted(&self) -> bool {
+        matches!(self.last, Some((_, Reply::NullArray)))
+    }
+
     fn acknowledged_at(&self) -> Option<Duration> {
         self.last
             .filter(|(_, reply)| !reply.is_error())
@@ -108,9 +115,10 @@ impl Observed<'_> {
 
     /// Its position in the log, if it changed that object or may have.
     fn wrote(&self, object: Object) -> Option<usize> {
-        let is_aborted = matches!(self.last, Some((_, Reply::NullArray)));
         let writes = match object {
-            Object::Pair(pair) => self.step.writes_pair() && self.pair == pair && !is_aborted,
+            Object::Pair(pair) => {
+                self.step.writes_pair() && self.pair == pair && !self.is_aborted()
+            }
             Object::Library => self.step == Step::Load,
         };
         self.committed
@@ -130,6 +138,7 @@ impl Checker<'_> {
         )?;
         let expected: BTreeSet<_> = match observed.step {
             Step::ReadAll | Step::Call => [].into(),
+            _ if observed.is_aborted() => [].into(),
             Step::Load => [ShardId(0)].into(),
             Step::DeleteAll => (0..PAIRS.len())
                 .map(|pair| shard_of(pair, shards))
@@ -152,9 +161,15 @@ impl Checker<'_> {
                 !earlier.has(Failure::Refused),
                 "was committed behind a refusal",
             )?;
-            let is_missing = earlier.step.writes_pair() && earlier.committed.is_empty();
-            let shares_shard = found.contains(&shard_of(earlier.pair, shards));
-            require(!(is_missing && shares_shard), "was committed behind a hole")?;
+            // An EXEC across shards that fails for its WATCH leaves no trace.
+            let may_abort = earlier.step == Step::Watch
+                && (earlier.is_aborted() || earlier.acknowledged_at().is_none());
+            let is_missing =
+                earlier.step.writes_pair() && earlier.committed.is_empty() && !may_abort;
+            // Format 1 keeps the order only within a shard.
+            let is_ordered =
+                self.plan.newer.0 == 0 || found.contains(&shard_of(earlier.pair, shards));
+            require(!(is_missing && is_ordered), "was committed behind a hole")?;
             let overtook = |own: &(ShardId, usize)| {
                 earlier
                     .committed

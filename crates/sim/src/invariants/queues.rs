@@ -6,16 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{ShardId, Slot};
-use commands::log::{BatchHeader, decode};
-use commands::{Reply, WriteContext, apply};
-use keyspace::Keyspace;
-use shard::batch_of;
-
-use super::state_machine::StateMachine;
+use super::replay::Executed;
 use super::{Invariant, Violation, violated};
 use crate::history::{Call, History, Outcome};
-use crate::op::{Answer, OTHER_QUEUE, Op, QUEUES, key_name};
+use crate::op::{Answer, OTHER_QUEUE, Op};
+use crate::workload::PREFIX;
 
 /// Once nothing goes wrong, a value reaches who waits for it within this time; and what was under way when a client
 /// hung up is over.
@@ -35,8 +30,7 @@ struct Taken {
 /// `quiet` is since when nothing goes wrong.
 pub(super) fn check(
     history: &History,
-    machine: &StateMachine,
-    shards: u32,
+    executed: &[Executed],
     quiet: Duration,
 ) -> Result<(), Violation> {
     let pops = || {
@@ -46,8 +40,7 @@ pub(super) fn check(
     if pops().next().is_none() {
         return Ok(());
     }
-    let shard = Slot::of_key(&key_name(QUEUES)).shard(shards);
-    let Taken { taken, left } = replay(machine, shard);
+    let Taken { taken, left } = taken(executed);
     let pushes: BTreeMap<Value, &Call> = history
         .calls
         .iter()
@@ -124,39 +117,20 @@ fn text(value: &[u8]) -> String {
     String::from_utf8_lossy(value).into_owned()
 }
 
-/// Runs the log once more, by itself.
-fn replay(machine: &StateMachine, shard: ShardId) -> Taken {
-    let mut keyspace = Keyspace::new(0);
+fn taken(executed: &[Executed]) -> Taken {
     let mut all = Taken::default();
-    for (_, entry) in machine.entries_of(shard) {
-        let Some(mut batch) = batch_of(&entry.payload) else {
-            continue;
-        };
-        let header = BatchHeader::decode(&mut batch).expect("it was read before");
-        keyspace.set_stamp(header.stamp);
-        let mut args = Vec::new();
-        while !batch.is_empty() {
-            let (command, db) = decode(&mut batch, &mut args).expect("it was read before");
-            let context = WriteContext {
-                db,
-                stamp: header.stamp,
-                seed: header.seed,
-            };
-            let reply = apply(&mut keyspace, command, &args, context).reply;
-            match command.spec.name {
-                "rpush" => {
-                    all.left.insert(args[2].to_vec());
-                }
-                "blpop" | "take" => {
-                    if let Some(Answer::Value(value)) = Answer::of(&reply)
-                        && !matches!(reply, Reply::Error(_))
-                    {
-                        all.left.remove(&value);
-                        all.taken.insert(value);
-                    }
-                }
-                _ => {}
+    for Executed { words, reply, .. } in executed {
+        match &words[0][..] {
+            b"rpush" if !words[1].starts_with(PREFIX.as_bytes()) => {
+                all.left.insert(words[2].clone());
             }
+            b"blpop" | b"take" => {
+                if let Some(Answer::Value(value)) = Answer::of(reply) {
+                    all.left.remove(&value);
+                    all.taken.insert(value);
+                }
+            }
+            _ => {}
         }
     }
     all

@@ -135,6 +135,11 @@ impl StateMachine {
             .map(|(index, applied)| (*index, &applied.entry))
     }
 
+    /// The digest of the replicas' state after that entry, if it was seen.
+    pub(super) fn digest_after(&self, shard: ShardId, index: u64) -> Option<u64> {
+        self.shards.get(&shard)?.digests.get(&index).copied()
+    }
+
     pub(super) fn committed(&self) -> u64 {
         self.shards
             .values()
@@ -160,6 +165,18 @@ pub fn digest(keyspace: &Keyspace) -> u64 {
         .values()
         .for_each(|source| mix(fingerprint(source)));
     mix(u64::from(keyspace.is_full()));
+    let locks = keyspace.locks();
+    mix(locks.epoch);
+    for holder in locks.holders() {
+        let mut claim = Vec::new();
+        holder.claim.encode(&mut claim);
+        mix(holder.id.nonce ^ holder.since.millis());
+        mix(fingerprint(&claim));
+        mix(fingerprint(&holder.staged));
+    }
+    for (id, decision) in &locks.decisions {
+        mix(id.nonce ^ decision.time.millis());
+    }
     for db in Db::all() {
         if keyspace.len(db) == 0 {
             continue;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::Rng;
 
 use super::Plan;
-use crate::fault::{Death, DiskFate, Effect, Fault, Machines};
+use crate::fault::{Death, DiskFate, Effect, Fault, Machines, ProtocolStep, StepCrash, Victim};
 use crate::network::Machine;
 
 /// The kinds of faults that a run may mix.
@@ -100,6 +100,31 @@ pub(super) fn of(plan: &Plan) -> Vec<(Duration, Fault)> {
     }
     faults.extend(filled_in_vain(plan));
     faults.sort_by_key(|(at, _)| *at);
+    faults
+}
+
+/// Crashes at steps of the commit protocol, in two runs of three.
+pub(super) fn at_steps(plan: &Plan) -> Vec<(Duration, Fault)> {
+    let mut rng = Rng::of(plan.seed, 63);
+    let ((mut at, end), mut faults) = (plan.turmoil, Vec::new());
+    let pause = *rng.pick(&[None, Some(3_000), Some(6_000)]);
+    while let Some(pause) = pause {
+        at += rng.millis(0, pause);
+        let round_trip = 2 * plan.delay.1 + Duration::from_millis(4);
+        let delay = rng.between(Duration::ZERO, round_trip);
+        let crash = StepCrash {
+            step: rng.pick(&ProtocolStep::ALL).0,
+            answered: rng.per_mille(400),
+            delay: *rng.pick(&[Duration::ZERO, delay]),
+            victim: *rng.pick(&[Victim::Coordinator, Victim::Leader]),
+            death: *rng.pick(&[Death::Kill, Death::PowerCut]),
+            down: rng.millis(20, 2_500),
+        };
+        if at + crash.down > end {
+            break;
+        }
+        faults.push((at, Fault::CrashAtStep(crash)));
+    }
     faults
 }
 

@@ -7,6 +7,7 @@
 //! [time, fault]
 //! [time, client, machine, key, operation]
 //! {pipeline}
+//! {multi-key work}
 //! ```
 
 use std::time::Duration;
@@ -18,16 +19,18 @@ use crate::fault::Fault;
 use crate::network::Machine;
 use crate::op::Op;
 use crate::pipeline::Pipeline;
+use crate::workload::PlannedWork;
 
 #[derive(Serialize, Deserialize)]
 #[serde(
     untagged,
-    expecting = "expected [time, fault], [time, client, machine, key, operation] or a pipeline"
+    expecting = "expected [time, fault], [time, client, machine, key, operation], a pipeline or multi-key work"
 )]
 enum Event {
     Fault(u64, Fault),
     Request(u64, u32, Machine, u8, Op),
     Pipeline(Pipeline),
+    Work(PlannedWork),
 }
 
 /// A line that is not part of a plan.
@@ -64,6 +67,7 @@ pub fn encode(plan: &Plan) -> String {
         ));
     }
     text.extend(plan.pipelines.iter().map(line));
+    text.extend(plan.work.iter().map(line));
     text
 }
 
@@ -81,6 +85,7 @@ pub fn decode(text: &str) -> Result<Plan, DecodeError> {
     for (line, json) in lines {
         match serde_json::from_str(json).map_err(|source| DecodeError { line, source })? {
             Event::Pipeline(pipeline) => plan.pipelines.push(pipeline),
+            Event::Work(work) => plan.work.push(work),
             Event::Fault(at, fault) => plan.faults.push((Duration::from_nanos(at), fault)),
             Event::Request(at, client, machine, key, op) => {
                 plan.requests.push(PlannedRequest {

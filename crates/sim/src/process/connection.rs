@@ -34,6 +34,10 @@ pub(super) struct Connection {
     taken_at: Duration,
     /// The replies so far.
     pub(super) output: Vec<Reply<'static>>,
+    /// How many of them a client of the multi-key workload was sent.
+    pub(super) delivered: usize,
+    /// Whether the client has hung up.
+    pub(super) is_closed: bool,
     in_flight: Option<Task<Batch>>,
     /// When the fence is lowered unless more input arrives.
     pub(super) held_until: Option<Duration>,
@@ -48,6 +52,8 @@ impl Connection {
             taken: 0,
             taken_at: Duration::ZERO,
             output: Vec::new(),
+            delivered: 0,
+            is_closed: false,
             in_flight: None,
             held_until: None,
         }

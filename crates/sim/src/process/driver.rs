@@ -86,6 +86,9 @@ impl Driver for SimDriver<'_> {
                 **keyspace = Keyspace::new(0);
                 keyspace.set_stamp(stamp);
             }
+            if self.scene.has(Planted::LocksNotInSnapshot) {
+                super::steps::lose_locks(keyspace);
+            }
         }
         if let Some(host) = self.process.shards.get_mut(&shard) {
             host.inputs.orders.push(order);

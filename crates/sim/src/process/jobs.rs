@@ -17,7 +17,9 @@ impl Process {
                 // A read that outlasts its leader is repeated, perhaps behind another. All three must fit into a client's
                 // timeout.
                 let most = *scene.chance.pick(&[2, 200, 1_500]);
-                scene.chance.millis(1, most)
+                // A transaction needs any number of reads, and must succeed after the faults.
+                let is_quick = self.settings.has_transactions && scene.now() >= scene.faults_end;
+                scene.chance.millis(1, if is_quick { 2 } else { most })
             }
             Job::Apply(_) => self.apply_time(scene),
         };

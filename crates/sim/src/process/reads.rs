@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use base::{Clock, Format, ShardId, Timestamp};
+use base::{Clock, Format, Rng, ShardId, Timestamp};
 use coordinator::{Freshness, Replicas, View};
 use keyspace::Keyspace;
 
@@ -112,7 +112,14 @@ impl Replicas for Local<'_> {
     }
 
     fn random(&self) -> u64 {
-        self.scene.now().as_nanos() as u64
+        // Transaction ids come from it, so two calls at one moment must differ.
+        let draws = &self.process.front.draws;
+        draws.set(draws.get() + 1);
+        Rng::of(
+            self.scene.now().as_nanos() as u64 ^ self.process.home.process << 48,
+            draws.get(),
+        )
+        .draw()
     }
 }
 

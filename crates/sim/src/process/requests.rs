@@ -1,5 +1,6 @@
 //! The client connections of a process, and the coordinator's background tasks.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use super::connection::{Connection, Task, poll};
 use super::host::Port;
 use super::reads::Local;
 use crate::clock::MachineClock;
+use crate::fault::ProtocolStep;
 use crate::history::Outcome;
 use crate::op::{Answer, Failure, Op, Words, key_name};
 use crate::planted::Planted;
@@ -28,6 +30,8 @@ pub enum Caller {
     Call(usize),
     /// One pipeline of the plan.
     Pipeline(usize),
+    /// One piece of the plan's multi-key work.
+    Work(usize),
 }
 
 /// See the module.
@@ -42,6 +46,10 @@ pub struct FrontEnd {
     recovery: Recovery,
     sweeps: Vec<Task<()>>,
     next_recovery: Duration,
+    /// The steps of the commit protocol that are in flight, by ticket.
+    pub(super) steps: BTreeMap<u64, (ProtocolStep, ShardId)>,
+    /// How many random numbers the coordinator has drawn.
+    pub(super) draws: Cell<u64>,
     /// Input or a response has arrived.
     is_due: bool,
 }
@@ -65,8 +73,9 @@ impl FrontEnd {
     }
 
     /// A client closes its connection.
-    pub fn hang_up(&self, caller: Caller) {
-        if let Some(connection) = self.connections.get(&caller) {
+    pub fn hang_up(&mut self, caller: Caller) {
+        if let Some(connection) = self.connections.get_mut(&caller) {
+            connection.is_closed = true;
             connection.session.hang_up.set();
         }
     }
@@ -75,7 +84,7 @@ impl FrontEnd {
     pub fn calls(&self) -> Vec<usize> {
         let call = |caller: &Caller| match caller {
             Caller::Call(call) => Some(*call),
-            Caller::Pipeline(_) => None,
+            Caller::Pipeline(_) | Caller::Work(_) => None,
         };
         self.connections.keys().filter_map(call).collect()
     }
@@ -184,6 +193,7 @@ impl Process {
     }
 
     pub(super) fn respond(&mut self, mut response: Response, scene: &mut Scene) {
+        self.on_response(&mut response, scene);
         match &mut response.outcome {
             Err(Refusal::DiskFull | Refusal::Busy) => scene.note_no_room(),
             Err(refusal) if scene.has(Planted::UncertainToldAsRefused) => {
@@ -241,11 +251,15 @@ impl Process {
                 self.known.clone().order_shards(&mut self.driver(scene));
             }
         }
-        let has_requests = !queues.requests.is_empty();
-        for (shard, request) in queues.requests.drain(..) {
-            let host = self.host(shard);
-            host.inputs.requests.push(request);
-            host.is_due = true;
+        let requests = std::mem::take(&mut queues.requests);
+        drop(queues);
+        let has_requests = !requests.is_empty();
+        for (shard, mut request) in requests {
+            if self.on_request(shard, &mut request, clock, scene) {
+                let host = self.host(shard);
+                host.inputs.requests.push(request);
+                host.is_due = true;
+            }
         }
         has_requests
     }
@@ -275,6 +289,15 @@ impl Process {
                 record.replies.extend(new.map(|reply| (at, reply.clone())));
                 hold == Hold::Release && record.replies.len() < record.commands.len()
             }
+            (Caller::Work(number), Some(Hold::Release | Hold::Close)) => {
+                if connection.delivered < connection.output.len() {
+                    let replies = connection.output[connection.delivered..].to_vec();
+                    connection.delivered = connection.output.len();
+                    let latency = Self::client_latency(scene);
+                    scene.after(self.paused + latency, Event::Replies(number, replies));
+                }
+                !connection.is_closed
+            }
             _ => true,
         }
     }
@@ -288,9 +311,12 @@ impl Process {
             }
             _ => Outcome::Unknown,
         };
-        let latency = scene
-            .chance
-            .between(Duration::from_micros(20), Duration::from_millis(1));
+        let latency = Self::client_latency(scene);
         scene.after(self.paused + latency, Event::Answer { call, outcome });
+    }
+
+    fn client_latency(scene: &mut Scene) -> Duration {
+        let (least, most) = (Duration::from_micros(20), Duration::from_millis(1));
+        scene.chance.between(least, most)
     }
 }

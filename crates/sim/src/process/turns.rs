@@ -89,6 +89,9 @@ impl Process {
         host.lease.set(lease_until);
         if (host.turn.leads(), host.turn.leader()) != led {
             let (leads, term) = (host.turn.leads(), host.turn.shard().map(shard::Shard::term));
+            if leads && scene.has(Planted::LocksLostByNewLeader) && host.job.is_none() {
+                super::steps::lose_locks(&mut host.keyspace);
+            }
             if leads || led.0 {
                 scene.note(|| {
                     let what = if leads { "leads" } else { "leads no more" };

@@ -14,7 +14,7 @@ use crate::process::Caller;
 use crate::scene::{Event, Scene};
 
 /// A client waits no longer than this for an answer.
-const PATIENCE: Duration = Duration::from_secs(6);
+pub(super) const PATIENCE: Duration = Duration::from_secs(6);
 
 /// All clients of a run.
 pub(super) struct Clients {
@@ -143,10 +143,10 @@ impl World {
     pub(super) fn give_up(&mut self, call: usize) {
         let known = &self.history.calls[call];
         let machine = self.clients.machines[call];
-        let process = self.sites[machine.index()].process.as_ref();
+        let process = self.sites[machine.index()].process.as_mut();
         if known.op.waits().is_some()
             && known.outcome == Outcome::Unknown
-            && let Some(process) = process
+            && let Some(process) = &process
         {
             let gone = Event::Leave {
                 machine,

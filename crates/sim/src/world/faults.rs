@@ -7,7 +7,7 @@ use meta::Role;
 use node::AdminCommand;
 
 use super::World;
-use crate::fault::{Death, DiskFate, Fault};
+use crate::fault::{Death, DiskFate, Fault, StepCrash, Victim};
 use crate::network::Machine;
 use crate::planted::Planted;
 use crate::process::{Former, files};
@@ -49,6 +49,7 @@ impl World {
                 };
                 self.scene.crashes.insert(machine, crash);
             }
+            Fault::CrashAtStep(crash) => self.scene.step_crashes.push(crash),
             Fault::Pause {
                 machine,
                 lasts,
@@ -165,6 +166,7 @@ impl World {
     pub(super) fn heal(&mut self) {
         self.scene.note(|| "all faults are over".into());
         self.scene.crashes.clear();
+        self.scene.step_crashes.clear();
         self.scene.pauses_in_read.clear();
         for site in &self.sites {
             site.disk.set_size(self.plan.disk_bytes);
@@ -204,6 +206,22 @@ impl World {
                 (side.has(from) && !side.has(to)) || (!one_way && !side.has(from) && side.has(to))
             })
             .collect()
+    }
+
+    pub(super) fn crash_at_step(&mut self, crash: StepCrash, coordinator: Machine, shard: ShardId) {
+        let leaders = self.sites.iter().filter_map(|site| {
+            let replica = site.process.as_ref()?.shard(shard)?.0.shard()?;
+            replica.is_leader().then(|| (replica.term(), site.machine))
+        });
+        let victim = match crash.victim {
+            Victim::Coordinator => Some(coordinator),
+            Victim::Leader => leaders.max().map(|(_, machine)| machine),
+        };
+        if let Some(machine) = victim.filter(|_| self.scene.now() < self.scene.faults_end) {
+            self.scene
+                .note(|| format!("m{} ends by {crash:?}", machine.0));
+            self.kill(machine, crash.death, crash.down);
+        }
     }
 
     fn crash(&mut self, machine: Machine, death: Death, down: Duration, disk: DiskFate) {

@@ -8,6 +8,7 @@ use base::{Format, ShardId};
 use super::World;
 use crate::history::Outcome;
 use crate::invariants::{Invariant, state_digest, violated};
+use crate::network::Machine;
 use crate::op::Op;
 use crate::plan::Plan;
 use crate::scene::Event;
@@ -73,7 +74,8 @@ impl World {
                 return false;
             }
         }
-        let is_done = self.health.had_leaders && self.clients.are_done();
+        let is_done =
+            self.health.had_leaders && self.clients.are_done() && self.transactions.are_done();
         match self.differs() {
             None if is_done => return true,
             Some(what) if now >= quiet_since + EQUAL_WITHIN => {
@@ -121,6 +123,9 @@ impl World {
                     "shard {} has other function libraries than shard 0",
                     shard.0
                 ));
+            }
+            if !state.locks().is_empty() || !state.locks().decisions.is_empty() {
+                return Some(format!("shard {} keeps {:?}", shard.0, state.locks()));
             }
             let (applied, digest) = (leader.applied(), state_digest(state));
             if applied != leader.last_index() {
@@ -200,10 +205,8 @@ impl World {
         (least, map.wanted_voters())
     }
 
-    /// Once all is well, requests are served.
-    pub(super) fn check_service(&mut self, call: usize, outcome: &Outcome) {
-        let called = self.history.calls[call].called;
-        let machine = self.clients.machines[call];
+    /// Whether a request that was sent there at that time must succeed.
+    pub(super) fn must_serve(&self, machine: Machine, called: Duration) -> bool {
         let serves = self.sites[machine.index()]
             .process
             .as_ref()
@@ -211,7 +214,13 @@ impl World {
         // Small disks are full now and then, until there is a snapshot.
         let no_room = self.scene.no_room;
         let had_room = no_room.is_none_or(|(_, last)| last < called);
-        if called < self.quiet_since() || !serves || !had_room {
+        called >= self.quiet_since() && serves && had_room
+    }
+
+    /// Once all is well, requests are served.
+    pub(super) fn check_service(&mut self, call: usize, outcome: &Outcome) {
+        let called = self.history.calls[call].called;
+        if !self.must_serve(self.clients.machines[call], called) {
             return;
         }
         let hangs_up = matches!(self.history.calls[call].op, Op::PopUntilGone(_));

@@ -173,6 +173,7 @@ impl World {
         for call in waiting {
             self.answered(call, Outcome::Unknown);
         }
+        self.end_work_at(machine);
     }
 
     /// The disk of a machine without a process is replaced by an empty one.

@@ -49,7 +49,7 @@ impl World {
     /// A pipeline's client times out.
     pub(super) fn hang_up(&mut self, number: usize) {
         let pipeline = &self.plan.pipelines[number];
-        if let Some(process) = &self.sites[pipeline.machine.index()].process
+        if let Some(process) = &mut self.sites[pipeline.machine.index()].process
             && !self.scene.has(Planted::GhostWrite)
         {
             process.front.hang_up(Caller::Pipeline(number));

@@ -1,0 +1,124 @@
+//! Watches the steps of the commit protocol as they pass between the coordinator and its host: for crashes at a step, and for
+//! planted bugs.
+
+use std::time::Duration;
+
+use base::ShardId;
+use commands::{Handler, ReadContext, Reply};
+use coordinator::{Freshness, Replicas};
+use keyspace::Keyspace;
+use shard::{Commands, Request, Response, Ticket};
+
+use super::reads::Local;
+use super::{Doom, Process};
+use crate::clock::MachineClock;
+use crate::fault::{ProtocolStep, Victim};
+use crate::planted::Planted;
+use crate::scene::{Event, Scene};
+
+/// The ticket of a request whose response nobody awaits.
+const IGNORED: Ticket = Ticket(1 << 39);
+
+impl Process {
+    /// The coordinator submits a request. Returns whether it is to go to its shard.
+    pub(super) fn on_request(
+        &mut self,
+        shard: ShardId,
+        request: &mut Request,
+        clock: &MachineClock,
+        scene: &mut Scene,
+    ) -> bool {
+        if request.commands.len() != 1 {
+            return true;
+        }
+        let (command, db, args) = request.commands.call();
+        let step = ProtocolStep::of(command);
+        if scene.has(Planted::ReadPastLock)
+            && step.is_none()
+            && let Handler::Read(read) = command.handler
+        {
+            let local = Local::new(self, clock, scene);
+            let reply = local.read(shard, Freshness::Linearizable).map(|view| {
+                let (now, random) = (view.now(), 0);
+                read(&view, &args, ReadContext { db, now, random }).into_owned()
+            });
+            if let Some(reply) = reply {
+                self.respond(forged(request.ticket, reply), scene);
+                return false;
+            }
+        }
+        let Some(step) = step else {
+            return true;
+        };
+        if step == ProtocolStep::Prepare && scene.has(Planted::CommitBeforePrepared) {
+            let yes = Reply::Array(vec![Reply::Integer(0)]);
+            let ticket = std::mem::replace(&mut request.ticket, IGNORED);
+            self.respond(forged(ticket, yes), scene);
+            return true;
+        }
+        self.front.steps.insert(request.ticket.0, (step, shard));
+        self.reach_step(step, shard, false, scene);
+        true
+    }
+
+    /// The coordinator is about to receive a response.
+    pub(super) fn on_response(&mut self, response: &mut Response, scene: &mut Scene) {
+        let Some((step, shard)) = self.front.steps.remove(&response.ticket.0) else {
+            return;
+        };
+        let m = self.home.machine.0;
+        scene.note(|| {
+            let outcome = format!("{:?}", response.outcome);
+            format!("m{m} has {step:?} of shard {}: {outcome:.60}", shard.0)
+        });
+        if step == ProtocolStep::Holding && scene.has(Planted::DecisionDroppedEarly) {
+            response.outcome = Ok(vec![Reply::Bulk(Vec::new().into())]);
+        }
+        self.reach_step(step, shard, true, scene);
+    }
+
+    fn reach_step(
+        &mut self,
+        step: ProtocolStep,
+        shard: ShardId,
+        answered: bool,
+        scene: &mut Scene,
+    ) {
+        let mut crashes = scene.step_crashes.iter();
+        let Some(at) = crashes.position(|crash| (crash.step, crash.answered) == (step, answered))
+        else {
+            return;
+        };
+        let crash = scene.step_crashes.remove(at);
+        scene.crashed_at.insert((step, crash.victim));
+        if crash.victim == Victim::Coordinator && crash.delay == Duration::ZERO {
+            self.doom = Some(Doom {
+                death: crash.death,
+                down: Some(crash.down),
+                for_ever: false,
+                why: format!("at {step:?}"),
+            });
+        } else {
+            scene.after(
+                crash.delay,
+                Event::StepCrash(crash, self.home.machine, shard),
+            );
+        }
+    }
+}
+
+fn forged(ticket: Ticket, reply: Reply<'static>) -> Response {
+    Response {
+        ticket,
+        outcome: Ok(vec![reply]),
+        commands: Commands::default(),
+    }
+}
+
+/// For planted bugs: releases all locks, and drops the staged commands.
+pub(super) fn lose_locks(keyspace: &mut Keyspace) {
+    let ids: Vec<_> = keyspace.locks().holders().map(|holder| holder.id).collect();
+    for id in ids {
+        keyspace.locks_mut().remove(id);
+    }
+}

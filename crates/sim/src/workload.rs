@@ -1,0 +1,237 @@
+//! Multi-key requests over keys without hash tags, whose replies [`crate::serializability`] can check.
+//!
+//! A [`Work`] is one connection's dialog. It makes the commands, and [`observe`] turns their replies into transactions.
+//! `tests/support/transactions.py` sends the same commands to real nodes.
+
+mod generate;
+pub mod observe;
+
+use std::time::Duration;
+
+use commands::Reply;
+use serde::{Deserialize, Serialize};
+
+pub use self::generate::generate;
+use crate::network::Machine;
+use crate::op::Words;
+
+/// Every key of this workload begins with it.
+pub const PREFIX: &str = "tx:";
+/// The number of keys in a bank or pool.
+const WIDTH: u8 = 4;
+/// The lowest balance that [`Bank::Guarded`] allows.
+const FLOOR: i64 = -10;
+
+/// Takes the keys from KEYS, or else from ARGV. An empty value reads.
+const LISTS_SCRIPT: &str = "local r={} for i=1,#ARGV/2 do local k,v=KEYS[i] or ARGV[2*i-1],ARGV[2*i] \
+    r[i]=v=='' and redis.call('lrange',k,0,-1) or redis.call('rpush',k,v) end";
+const TRANSFER_SCRIPT: &str = "if (redis.call('get',KEYS[1]) or 0)-ARGV[1]<0+ARGV[2] then return 0 end \
+    redis.call('decrby',KEYS[1],ARGV[1]) return redis.call('incrby',KEYS[2],ARGV[1])";
+/// The error of [`Via::FailingScript`].
+const FAILURE: &str = "ERR on purpose";
+
+/// A client starts this once the time has come and its previous work has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedWork {
+    /// Not before.
+    pub at: Duration,
+    /// The client.
+    pub client: u32,
+    /// It connects there, or to the next machine that runs a node.
+    pub machine: Machine,
+    /// The requests.
+    pub work: Work,
+}
+
+/// See the module. Keys are numbered within their kind.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Work {
+    /// Appends a value to each list, or reads it.
+    Lists(Via, Vec<(u8, Option<u64>)>),
+    /// Moves an amount from one account to another.
+    Transfer(Bank, u8, u8, i64),
+    /// Sets the balances to plus and minus this amount with MSET; deletes all accounts if it is zero.
+    Reset(Bank, i64),
+    /// Reads all accounts with MGET.
+    Audit(Bank),
+    /// Adds a token to a key.
+    Mint(Pool, u8, u64),
+    /// Moves a token with LMOVE or SMOVE. A set gives up the token named here, if it has it.
+    Move(Pool, u8, u8, u64),
+    /// Renames a list of tokens with RENAMENX.
+    Rename(u8, u8),
+    /// Exchanges two lists of tokens with RENAME in a transaction.
+    Swap(u8, u8),
+    /// Reads all keys in a transaction.
+    Census(Pool),
+    /// Reads all sets of tokens with SUNION.
+    Union,
+    /// Pipelines `SET job:n 1; SET latest n`.
+    Publish(u64),
+    /// Reads `latest`, then its job.
+    Follow,
+}
+
+/// How the operations on lists are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Via {
+    /// As separate commands.
+    Pipeline,
+    /// In MULTI.
+    Multi,
+    /// The reads follow a WATCH of their keys. The appends follow their replies, in MULTI.
+    Watch,
+    /// In a script that declares its keys.
+    Script,
+    /// In a script that declares only its first key.
+    UndeclaredScript,
+    /// In a script that then raises an error, which keeps its writes.
+    FailingScript,
+}
+
+/// Accounts whose total is zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Bank {
+    /// Transfers are DECRBY and INCRBY in MULTI.
+    Open,
+    /// Transfers are scripts that refuse to overdraw an account.
+    Guarded,
+}
+
+/// Keys among which tokens move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Pool {
+    /// The keys are lists.
+    Lists,
+    /// The keys are sets.
+    Sets,
+}
+
+fn key(kind: impl std::fmt::Debug, number: u8) -> String {
+    format!("{PREFIX}{kind:?}:{number}")
+}
+
+fn list(number: u8) -> String {
+    format!("{PREFIX}list:{number}")
+}
+
+/// The keys of a bank or pool, each followed by `suffix`.
+fn all(kind: impl std::fmt::Debug + Copy, suffix: impl Fn(u8) -> String) -> String {
+    (0..WIDTH)
+        .flat_map(|number| ["|".into(), key(kind, number), suffix(number)])
+        .collect()
+}
+
+fn list_command(&(number, value): &(u8, Option<u64>)) -> String {
+    match value {
+        Some(value) => format!("rpush|{}|{value};", list(number)),
+        None => format!("lrange|{}|0|-1;", list(number)),
+    }
+}
+
+fn lists_script(via: Via, ops: &[(u8, Option<u64>)]) -> String {
+    let (declared, end) = match via {
+        Via::UndeclaredScript => (1, "return r".into()),
+        Via::FailingScript => (ops.len(), format!("error({{err='{FAILURE}'}})")),
+        _ => (ops.len(), "return r".into()),
+    };
+    let mut text = format!("eval|{LISTS_SCRIPT} {end}|{declared}");
+    for (number, _) in &ops[..declared] {
+        text += &format!("|{}", list(*number));
+    }
+    for (number, value) in ops {
+        let value = value.map(|value| value.to_string()).unwrap_or_default();
+        text += &format!("|{}|{value}", list(*number));
+    }
+    text
+}
+
+impl Work {
+    /// The commands to send once all earlier ones have these replies; none at the end.
+    pub fn next_commands(&self, replies: &[Reply<'_>]) -> Vec<Words> {
+        let text = match (self, replies) {
+            (_, []) => self.first_commands(),
+            _ if replies.iter().any(Reply::is_error) => String::new(),
+            (Work::Lists(Via::Watch, ops), _) => {
+                let appends: Vec<_> = ops.iter().filter(|(_, value)| value.is_some()).collect();
+                let is_first = replies.len() == 1 + ops.len() - appends.len();
+                let appends: String = appends.into_iter().map(list_command).collect();
+                match is_first {
+                    true => format!("multi;{appends}exec"),
+                    false => String::new(),
+                }
+            }
+            (Work::Follow, [Reply::Bulk(latest)]) => {
+                format!("get|{PREFIX}job:{}", String::from_utf8_lossy(latest))
+            }
+            _ => String::new(),
+        };
+        text.split_terminator(';')
+            .map(|command| command.split('|').map(Into::into).collect())
+            .collect()
+    }
+
+    fn first_commands(&self) -> String {
+        let bare = |_| String::new();
+        match *self {
+            Work::Lists(Via::Pipeline, ref ops) => ops.iter().map(list_command).collect(),
+            Work::Lists(Via::Multi, ref ops) => {
+                let commands: String = ops.iter().map(list_command).collect();
+                format!("multi;{commands}exec")
+            }
+            Work::Lists(Via::Watch, ref ops) => {
+                let reads = || ops.iter().filter(|(_, value)| value.is_none());
+                let keys: Vec<_> = reads().map(|(number, _)| list(*number)).collect();
+                let commands: String = reads().map(list_command).collect();
+                format!("watch|{};{commands}", keys.join("|"))
+            }
+            Work::Lists(via, ref ops) => lists_script(via, ops),
+            Work::Transfer(bank, from, to, amount) => {
+                let (from, to) = (key(bank, from), key(bank, to));
+                match bank {
+                    Bank::Open => format!("multi;decrby|{from}|{amount};incrby|{to}|{amount};exec"),
+                    Bank::Guarded => {
+                        format!("eval|{TRANSFER_SCRIPT}|2|{from}|{to}|{amount}|{FLOOR}")
+                    }
+                }
+            }
+            Work::Reset(bank, 0) => format!("del{}", all(bank, bare)),
+            Work::Reset(bank, amount) => {
+                let balance = |number| format!("|{}", [amount, -amount][usize::from(number % 2)]);
+                format!("mset{}", all(bank, balance))
+            }
+            Work::Audit(bank) => format!("mget{}", all(bank, bare)),
+            Work::Mint(pool @ Pool::Lists, to, token) => format!("rpush|{}|{token}", key(pool, to)),
+            Work::Mint(pool @ Pool::Sets, to, token) => format!("sadd|{}|{token}", key(pool, to)),
+            Work::Move(pool, from, to, token) => {
+                let (from, to) = (key(pool, from), key(pool, to));
+                match pool {
+                    Pool::Lists => format!("lmove|{from}|{to}|left|right"),
+                    Pool::Sets => format!("smove|{from}|{to}|{token}"),
+                }
+            }
+            Work::Rename(from, to) => {
+                let (from, to) = (key(Pool::Lists, from), key(Pool::Lists, to));
+                format!("renamenx|{from}|{to}")
+            }
+            // The padding makes both keys exist.
+            Work::Swap(one, other) => {
+                let [a, b, spare] = [one, other, WIDTH].map(|number| key(Pool::Lists, number));
+                format!(
+                    "multi;rpush|{a}|0;rpush|{b}|0;rename|{a}|{spare};rename|{b}|{a};rename|{spare}|{b};\
+                     rpop|{a};rpop|{b};exec"
+                )
+            }
+            Work::Census(pool) => {
+                let read = |number| match pool {
+                    Pool::Lists => format!("lrange|{}|0|-1;", key(pool, number)),
+                    Pool::Sets => format!("smembers|{};", key(pool, number)),
+                };
+                format!("multi;{}exec", (0..WIDTH).map(read).collect::<String>())
+            }
+            Work::Union => format!("sunion{}", all(Pool::Sets, bare)),
+            Work::Publish(job) => format!("set|{PREFIX}job:{job}|1;set|{PREFIX}latest|{job}"),
+            Work::Follow => format!("get|{PREFIX}latest"),
+        }
+    }
+}
