@@ -21,7 +21,7 @@ fn holds(seed: u64, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
         shards: 3,
         replicas: 3,
         lease: true,
-        long_reads: false,
+        long_reads: faults.is_empty() && seed.is_multiple_of(2),
         apply_allowance: None,
         newer: Machines(0),
         patient: Machines(0),

@@ -186,10 +186,13 @@ impl Shard {
     pub(super) fn long_reads_done(&mut self, done: LongReadsDone, effects: &mut Effects) {
         let still_leads = |term| self.is_leader() && self.term() == term;
         if done.term.map_or(!self.is_quarantined, still_leads) {
-            let answers = done.answers.into_iter();
-            effects
-                .responses
-                .extend(answers.map(|(request, replies)| answered(request, replies)));
+            for (request, replies) in done.answers {
+                // A wait for locks gets here when other reads have used up the turn's allowance.
+                match replies == [PENDING] {
+                    true => self.reads.parked.push((request, self.now + PARKED)),
+                    false => effects.responses.push(answered(request, replies)),
+                }
+            }
         } else {
             let requests = done.answers.into_iter().map(|(request, _)| request);
             Self::refuse(requests.collect(), self.not_leader(), effects);
