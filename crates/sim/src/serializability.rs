@@ -82,6 +82,14 @@ pub enum Op {
         /// Unique in that pool.
         token: u64,
     },
+    /// Removes one token from a pool.
+    Take {
+        /// The pool.
+        pool: String,
+        /// The token, if the reply is known.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        token: Option<u64>,
+    },
     /// Reads all keys of a pool.
     Census {
         /// The pool.
@@ -105,7 +113,7 @@ pub enum Kind {
     ReusedValue,
     /// A read returned a value that nobody wrote.
     Garbage,
-    /// A write took effect twice.
+    /// A write took effect twice, or a token is in two places.
     Duplicate,
     /// Two observations of a list disagree about its order.
     IncompatibleOrder,

@@ -58,6 +58,10 @@ pub enum Work {
     Mint(Pool, u8, u64),
     /// Moves a token with LMOVE or SMOVE. A set gives up the token named here, if it has it.
     Move(Pool, u8, u8, u64),
+    /// Moves a token with BLMOVE.
+    BlockingMove(u8, u8),
+    /// Takes a token with BLPOP of all queues, beginning with that one.
+    Take(u8),
     /// Renames a list of tokens with RENAMENX.
     Rename(u8, u8),
     /// Exchanges two lists of tokens with RENAME in a transaction.
@@ -105,6 +109,8 @@ pub enum Pool {
     Lists,
     /// The keys are sets.
     Sets,
+    /// The keys are lists, from which tokens are taken.
+    Queues,
 }
 
 fn key(kind: impl std::fmt::Debug, number: u8) -> String {
@@ -201,14 +207,22 @@ impl Work {
                 format!("mset{}", all(bank, balance))
             }
             Work::Audit(bank) => format!("mget{}", all(bank, bare)),
-            Work::Mint(pool @ Pool::Lists, to, token) => format!("rpush|{}|{token}", key(pool, to)),
             Work::Mint(pool @ Pool::Sets, to, token) => format!("sadd|{}|{token}", key(pool, to)),
+            Work::Mint(pool, to, token) => format!("rpush|{}|{token}", key(pool, to)),
             Work::Move(pool, from, to, token) => {
                 let (from, to) = (key(pool, from), key(pool, to));
                 match pool {
-                    Pool::Lists => format!("lmove|{from}|{to}|left|right"),
+                    Pool::Lists | Pool::Queues => format!("lmove|{from}|{to}|left|right"),
                     Pool::Sets => format!("smove|{from}|{to}|{token}"),
                 }
+            }
+            Work::BlockingMove(from, to) => {
+                let (from, to) = (key(Pool::Lists, from), key(Pool::Lists, to));
+                format!("blmove|{from}|{to}|left|right|0.2")
+            }
+            Work::Take(first) => {
+                let keys = (0..WIDTH).map(|step| key(Pool::Queues, (first + step) % WIDTH));
+                format!("blpop|{}|0.3", keys.collect::<Vec<_>>().join("|"))
             }
             Work::Rename(from, to) => {
                 let (from, to) = (key(Pool::Lists, from), key(Pool::Lists, to));
@@ -224,7 +238,7 @@ impl Work {
             }
             Work::Census(pool) => {
                 let read = |number| match pool {
-                    Pool::Lists => format!("lrange|{}|0|-1;", key(pool, number)),
+                    Pool::Lists | Pool::Queues => format!("lrange|{}|0|-1;", key(pool, number)),
                     Pool::Sets => format!("smembers|{};", key(pool, number)),
                 };
                 format!("multi;{}exec", (0..WIDTH).map(read).collect::<String>())

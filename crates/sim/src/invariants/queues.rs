@@ -119,9 +119,11 @@ fn text(value: &[u8]) -> String {
 
 fn taken(executed: &[Executed]) -> Taken {
     let mut all = Taken::default();
+    let is_other = |word: &Vec<u8>| word.starts_with(PREFIX.as_bytes());
     for Executed { words, reply, .. } in executed {
         match &words[0][..] {
-            b"rpush" if !words[1].starts_with(PREFIX.as_bytes()) => {
+            _ if words.iter().any(is_other) => {}
+            b"rpush" => {
                 all.left.insert(words[2].clone());
             }
             b"blpop" | b"take" => {

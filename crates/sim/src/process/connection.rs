@@ -1,7 +1,9 @@
 //! The simulator's front end: like a RESP session, it passes one client's commands to the coordinator.
 
-use std::future::pending;
+use std::cell::Cell;
+use std::future::poll_fn;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -39,6 +41,9 @@ pub(super) struct Connection {
     /// Whether the client has hung up.
     pub(super) is_closed: bool,
     in_flight: Option<Task<Batch>>,
+    /// When its blocking command times out, and whether it has.
+    pub(super) blocked_until: Option<Duration>,
+    is_over: Rc<Cell<bool>>,
     /// When the fence is lowered unless more input arrives.
     pub(super) held_until: Option<Duration>,
 }
@@ -55,18 +60,23 @@ impl Connection {
             delivered: 0,
             is_closed: false,
             in_flight: None,
+            blocked_until: None,
+            is_over: Rc::default(),
             held_until: None,
         }
     }
 
     /// Makes all the progress that it can. Once every command has its reply, returns what to do with them.
     pub(super) fn run(&mut self, local: &Local<'_>, pool: &Pool, now: Duration) -> Option<Hold> {
+        if self.blocked_until.take_if(|until| *until <= now).is_some() {
+            self.is_over.set(true);
+        }
         loop {
             if let Some(task) = &mut self.in_flight {
                 let Poll::Ready(batch) = poll(task) else {
                     return None;
                 };
-                self.in_flight = None;
+                (self.in_flight, self.blocked_until) = (None, None);
                 self.session.complete(batch).for_each(pool, |reply| {
                     self.output
                         .push(reply.expect("replies are small").clone().into_owned());
@@ -88,10 +98,16 @@ impl Connection {
             }
             self.taken_at = now;
             if let Some(mut batch) = self.round(local, pool) {
-                let port = self.port.clone();
+                let (port, is_over) = (self.port.clone(), Rc::clone(&self.is_over));
+                self.blocked_until = batch.blocks().flatten().map(|timeout| now + timeout);
+                is_over.set(false);
+                let over = poll_fn(move |_| match is_over.get() {
+                    true => Poll::Ready(Reply::NullArray),
+                    false => Poll::Pending,
+                });
                 self.in_flight = Some(Box::pin(async move {
                     match batch.blocks() {
-                        Some(_) => batch.wait(&port, pending()).await,
+                        Some(_) => batch.wait(&port, over).await,
                         None => batch.submit(&port).await,
                     }
                     batch

@@ -3,12 +3,14 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::{poll_fn, ready};
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
 
 use base::ShardId;
 use coordinator::Host;
 use keyspace::Settings;
+use node::Leave;
 use shard::{Commands, Request, Response, Ticket};
 
 /// Shared by all futures of a process.
@@ -17,6 +19,7 @@ pub(super) struct Queues {
     pub(super) requests: Vec<(ShardId, Request)>,
     pub(super) responses: BTreeMap<u64, Response>,
     pub(super) settings: Vec<Settings>,
+    pub(super) leaves: Vec<(ShardId, Leave)>,
     tickets: u64,
 }
 
@@ -24,14 +27,47 @@ pub(super) struct Queues {
 #[derive(Clone, Default)]
 pub(super) struct Port {
     pub(super) queues: Rc<RefCell<Queues>>,
-    /// The ticket of its blocking command, which the process ends by an event.
-    pub(super) blocking: u64,
+    /// The ticket of its blocking command, if the process ends that by an event.
+    pub(super) blocking: Option<u64>,
 }
 
 /// Tickets from here on are not those of blocking commands.
 const NUMBERED: u64 = 1 << 40;
 
+/// A blocking command, which is cancelled if this is dropped before its response.
+struct Waiting<'p> {
+    port: &'p Port,
+    shard: ShardId,
+    ticket: Ticket,
+}
+
+impl Waiting<'_> {
+    fn leave(&self, is_gone: bool) {
+        let leave = Leave {
+            ticket: self.ticket,
+            is_gone,
+        };
+        self.port
+            .queues
+            .borrow_mut()
+            .leaves
+            .push((self.shard, leave));
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.leave(true);
+    }
+}
+
 impl Port {
+    fn next_ticket(&self) -> u64 {
+        let mut queues = self.queues.borrow_mut();
+        queues.tickets += 1;
+        NUMBERED + queues.tickets
+    }
+
     fn send(
         &self,
         shard: ShardId,
@@ -55,18 +91,34 @@ impl Port {
 
 impl Host for Port {
     fn submit(&self, shard: ShardId, commands: Commands) -> impl Future<Output = Response> {
-        self.queues.borrow_mut().tickets += 1;
-        let ticket = NUMBERED + self.queues.borrow().tickets;
-        self.send(shard, ticket, commands)
+        self.send(shard, self.next_ticket(), commands)
     }
 
-    fn wait(
+    async fn wait(
         &self,
         shard: ShardId,
         commands: Commands,
-        _: impl Future<Output = ()>,
-    ) -> impl Future<Output = Response> {
-        self.send(shard, self.blocking, commands)
+        timeout: impl Future<Output = ()>,
+    ) -> Response {
+        let ticket = self.blocking.unwrap_or_else(|| self.next_ticket());
+        let mut response = pin!(self.send(shard, ticket, commands));
+        let waiting = Waiting {
+            port: self,
+            shard,
+            ticket: Ticket(ticket),
+        };
+        let (mut timeout, mut is_over) = (pin!(timeout), false);
+        let response = poll_fn(|context| {
+            let polled = response.as_mut().poll(context);
+            if polled.is_pending() && !is_over && timeout.as_mut().poll(context).is_ready() {
+                is_over = true;
+                waiting.leave(false);
+            }
+            polled
+        })
+        .await;
+        std::mem::forget(waiting);
+        response
     }
 
     /// Always lost, which is the hard case: other nodes depend on the cluster map.

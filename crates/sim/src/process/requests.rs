@@ -59,7 +59,7 @@ impl FrontEnd {
     pub fn connect(&mut self, caller: Caller) {
         let mut port = self.port.clone();
         if let Caller::Call(call) = caller {
-            port.blocking = call as u64;
+            port.blocking = Some(call as u64);
         }
         self.connections.insert(caller, Connection::new(port));
     }
@@ -92,7 +92,8 @@ impl FrontEnd {
     pub(super) fn deadline(&self) -> Option<Duration> {
         self.connections
             .values()
-            .filter_map(|connection| connection.held_until)
+            .flat_map(|connection| [connection.held_until, connection.blocked_until])
+            .flatten()
             .min()
     }
 }
@@ -252,8 +253,14 @@ impl Process {
             }
         }
         let requests = std::mem::take(&mut queues.requests);
+        let leaves = std::mem::take(&mut queues.leaves);
         drop(queues);
-        let has_requests = !requests.is_empty();
+        let has_requests = !requests.is_empty() || !leaves.is_empty();
+        for (shard, leave) in leaves {
+            let host = self.host(shard);
+            host.inputs.leaves.push(leave);
+            host.is_due = true;
+        }
         for (shard, mut request) in requests {
             if self.on_request(shard, &mut request, clock, scene) {
                 let host = self.host(shard);

@@ -3,8 +3,8 @@ use base::Rng;
 use super::*;
 
 /// Transactions are separated by `;`. Each is `CALLED-RETURNED`, `CALLED-?` (unknown) or `CALLED-!` (aborted), then
-/// operations: `x+1` appends, `x+1@2` also reports a length, `x=1,2` reads, `x*1` mints, `x#1,2` takes a census, and `|`
-/// puts the transaction into the pipeline.
+/// operations: `x+1` appends, `x+1@2` also reports a length, `x=1,2` reads, `x*1` mints, `x-1` takes, `x#1,2` is a census,
+/// and `|` puts the transaction into the pipeline.
 fn history(text: &str) -> Vec<Transaction> {
     let numbers = |text: &str| text.split(',').flat_map(str::parse).collect();
     let op = |word: &str| {
@@ -23,6 +23,10 @@ fn history(text: &str) -> Vec<Transaction> {
             "*" => Op::Mint {
                 pool: key,
                 token: rest.parse().unwrap(),
+            },
+            "-" => Op::Take {
+                pool: key,
+                token: rest.parse().ok(),
             },
             _ => Op::Census {
                 pool: key,
@@ -68,6 +72,7 @@ fn valid_histories_pass() {
         "0-? | x+1; 0-! | y+1; 1-2 x=1 y=",
         "0-! | x+1; 0-1 | x=",
         "0-1 p*1; 2-? p*2; 2-! p*3; 3-4 p#1; 5-6 p#2,1",
+        "0-1 p*1; 0-1 p*2; 2-9 p-1; 3-4 p#1,2; 5-6 p#2; 7-? p-; 8-9 p#",
     ] {
         assert_eq!(check(&history(text)), Ok(()), "{text}");
     }
@@ -126,6 +131,10 @@ fn each_anomaly_is_found() {
         ("token seen before", LostToken, "0-? p*1; 4-5 p#; 2-3 p#1"),
         ("copied token", Duplicate, "0-1 p*1; 2-3 p#1,1"),
         ("refused token", AbortedRead, "0-! p*1; 2-3 p#1"),
+        ("delivered twice", Duplicate, "0-1 p*1; 2-3 p-1; 2-3 p-1"),
+        ("delivered and kept", Duplicate, "0-1 p*1; 2-3 p-1; 4-5 p#1"),
+        ("taken by a refusal", LostToken, "0-1 p*1; 2-! p-; 4-5 p#"),
+        ("two by one take", LostToken, "0-1 p*1 p*2; 2-? p-; 4-5 p#"),
         ("foreign token", Garbage, "0-1 q*1; 2-3 p#1"),
     ] {
         assert_eq!(kind(&history(text)), Some(expected), "{name}");

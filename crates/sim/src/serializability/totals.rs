@@ -4,18 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Anomaly, Kind, Op, Outcome, Transaction, require};
 
+#[derive(Default)]
+struct Pool<'h> {
+    tokens: BTreeMap<u64, Token<'h>>,
+    takes: Vec<(&'h Transaction, Option<u64>)>,
+    censuses: Vec<(&'h Transaction, &'h [u64])>,
+}
+
 struct Token<'h> {
     minted_by: &'h Transaction,
+    taken_by: Option<&'h Transaction>,
     /// The earliest time at which a client knew that it exists.
     known_us: u64,
 }
 
 pub(super) fn check(history: &[Transaction]) -> Result<(), Anomaly> {
-    let mut pools: BTreeMap<&str, BTreeMap<u64, Token<'_>>> = BTreeMap::new();
-    let mut censuses = Vec::new();
+    let mut pools: BTreeMap<&str, Pool<'_>> = BTreeMap::new();
     for transaction in history {
         let shown = || transaction.to_string();
-        let returned_us = transaction.returned_us().unwrap_or(u64::MAX);
         for op in &transaction.ops {
             match op {
                 Op::Audit { balances, floor } => {
@@ -27,41 +33,90 @@ pub(super) fn check(history: &[Transaction]) -> Result<(), Anomaly> {
                 Op::Mint { pool, token } => {
                     let minted = Token {
                         minted_by: transaction,
-                        known_us: returned_us,
+                        taken_by: None,
+                        known_us: end_us(transaction),
                     };
-                    let earlier = pools.entry(pool).or_default().insert(*token, minted);
+                    let earlier = pools.entry(pool).or_default().tokens.insert(*token, minted);
                     require(earlier.is_none(), Kind::ReusedValue, shown)?;
                 }
+                Op::Take { pool, token } => {
+                    pools
+                        .entry(pool)
+                        .or_default()
+                        .takes
+                        .push((transaction, *token));
+                }
                 Op::Census { pool, tokens } => {
-                    censuses.push((returned_us, transaction, pool, tokens));
+                    pools
+                        .entry(pool)
+                        .or_default()
+                        .censuses
+                        .push((transaction, tokens));
                 }
                 Op::Append { .. } | Op::Read { .. } => {}
             }
         }
     }
-    censuses.sort_by_key(|(returned_us, ..)| *returned_us);
-    for (returned_us, reader, pool, tokens) in censuses {
-        let pool = pools.entry(pool).or_default();
-        let mut seen = BTreeSet::new();
-        for number in tokens {
-            let shown = || format!("token {number} in {reader}");
-            require(seen.insert(number), Kind::Duplicate, shown)?;
-            let token = pool.get_mut(number).ok_or_else(|| Anomaly {
-                kind: Kind::Garbage,
-                text: shown(),
-            })?;
-            let minted_by = token.minted_by;
-            let is_aborted = minted_by.outcome == Outcome::Aborted;
-            require(!is_aborted, Kind::AbortedRead, shown)?;
-            require(minted_by.called_us <= returned_us, Kind::Garbage, shown)?;
-            token.known_us = token.known_us.min(returned_us);
+    pools.into_values().try_for_each(Pool::check)
+}
+
+fn end_us(transaction: &Transaction) -> u64 {
+    transaction.returned_us().unwrap_or(u64::MAX)
+}
+
+impl<'h> Pool<'h> {
+    fn check(mut self) -> Result<(), Anomaly> {
+        // When the takes were sent that may have removed any token.
+        let mut unknown_takes = Vec::new();
+        for (taker, number) in std::mem::take(&mut self.takes) {
+            if let Some(number) = number {
+                let earlier = self.observe(number, taker)?.taken_by.replace(taker);
+                require(earlier.is_none(), Kind::Duplicate, || taker.to_string())?;
+            } else if taker.outcome != Outcome::Aborted {
+                unknown_takes.push(taker.called_us);
+            }
         }
-        for (number, token) in pool {
-            let may_lack = token.known_us >= reader.called_us;
-            require(may_lack || seen.contains(number), Kind::LostToken, || {
-                format!("token {number} is not in {reader}")
+        self.censuses.sort_by_key(|(reader, _)| end_us(reader));
+        for (reader, numbers) in std::mem::take(&mut self.censuses) {
+            let mut seen = BTreeSet::new();
+            for number in numbers {
+                let taken_by = self.observe(*number, reader)?.taken_by;
+                let is_gone = taken_by.is_some_and(|taker| end_us(taker) < reader.called_us);
+                require(seen.insert(number) && !is_gone, Kind::Duplicate, || {
+                    format!("token {number} in {reader}")
+                })?;
+            }
+            let missing = self.tokens.iter().filter(|(number, token)| {
+                let is_there = token
+                    .taken_by
+                    .is_none_or(|taker| taker.called_us > end_us(reader));
+                token.known_us < reader.called_us && is_there && !seen.contains(number)
+            });
+            let missing: Vec<u64> = missing.map(|(number, _)| *number).collect();
+            let excuses = unknown_takes
+                .iter()
+                .filter(|called| **called <= end_us(reader));
+            require(missing.len() <= excuses.count(), Kind::LostToken, || {
+                format!("the tokens {missing:?} are not in {reader}")
             })?;
         }
+        Ok(())
     }
-    Ok(())
+
+    fn observe(&mut self, number: u64, reader: &Transaction) -> Result<&mut Token<'h>, Anomaly> {
+        let shown = || format!("token {number} in {reader}");
+        let token = self.tokens.get_mut(&number).ok_or_else(|| Anomaly {
+            kind: Kind::Garbage,
+            text: shown(),
+        })?;
+        let minted_by = token.minted_by;
+        require(
+            minted_by.outcome != Outcome::Aborted,
+            Kind::AbortedRead,
+            shown,
+        )?;
+        require(minted_by.called_us <= end_us(reader), Kind::Garbage, shown)?;
+        token.known_us = token.known_us.min(end_us(reader));
+        Ok(token)
+    }
 }

@@ -30,7 +30,12 @@ pub fn generate(plan: &Plan) -> Vec<PlannedWork> {
         tokens: 0,
     };
     let mut mix: Vec<fn(&mut Generator) -> Work> = vec![Generator::lists; 2];
-    let others = [Generator::bank, Generator::pool, Generator::jobs];
+    let others = [
+        Generator::bank,
+        Generator::pool,
+        Generator::jobs,
+        Generator::queues,
+    ];
     mix.extend(others.into_iter().filter(|_| rng.per_mille(500)));
     let clients = FIRST_CLIENT..FIRST_CLIENT + 2 + rng.below(4) as u32;
     let mut planned = Vec::new();
@@ -63,6 +68,7 @@ pub fn generate(plan: &Plan) -> Vec<PlannedWork> {
         Work::Audit(Bank::Guarded),
         Work::Census(Pool::Lists),
         Work::Census(Pool::Sets),
+        Work::Census(Pool::Queues),
     ] {
         add(at + Duration::from_millis(500), clients.end, work, &mut rng);
     }
@@ -129,11 +135,22 @@ impl Generator {
                 self.tokens += 1;
                 Work::Mint(pool, to, self.tokens)
             }
-            0..=5 => Work::Move(pool, from, to, 1 + self.rng.below(TOKENS)),
+            5 => Work::BlockingMove(from, to),
+            0..=4 => Work::Move(pool, from, to, 1 + self.rng.below(TOKENS)),
             6 => Work::Rename(from, to),
             7 => Work::Swap(from, to),
             8 => Work::Union,
             _ => Work::Census(pool),
+        }
+    }
+
+    fn queues(&mut self) -> Work {
+        let (one, other) = self.two_keys();
+        match self.rng.below(10) {
+            0..=3 => Work::Mint(Pool::Queues, one, self.value()),
+            4..=7 => Work::Take(one),
+            8 => Work::Move(Pool::Queues, one, other, 0),
+            _ => Work::Census(Pool::Queues),
         }
     }
 

@@ -44,6 +44,20 @@ impl Dialog {
                 pool: format!("{pool:?}"),
                 token: *token,
             }),
+            // A timeout shows that all queues were empty at one moment.
+            (Work::Take(_), _) if self.replies == [Reply::NullArray] => {
+                let empty = census(Pool::Queues, &Reply::Array(Vec::new()))?;
+                let outcome = Outcome::Committed(self.returned.as_micros() as u64);
+                return Some(vec![self.transaction(outcome, vec![empty])]);
+            }
+            (Work::Take(_), reply) => Some(Op::Take {
+                pool: format!("{:?}", Pool::Queues),
+                token: match reply {
+                    None => None,
+                    Some(Reply::Array(popped)) => numbers(popped.get(1)?)?.pop(),
+                    Some(_) => return None,
+                },
+            }),
             (Work::Audit(bank), Some(reply)) => Some(Op::Audit {
                 balances: numbers(reply)?,
                 floor: (*bank == Bank::Guarded).then_some(FLOOR),
