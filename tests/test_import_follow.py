@@ -262,6 +262,16 @@ def test_a_failover_of_the_source_needs_no_snapshot(make_redis, node, follow):
     assert node.client(db=3).get("n") == "2" and new.client().info("stats")["sync_full"] == 0
 
 
+def test_a_replica_that_has_lost_its_master_is_not_a_complete_source(make_redis, node, follow):
+    master = make_redis(*OPTIONS)
+    replica = make_redis(*OPTIONS, "--replicaof", "127.0.0.1", str(master.port))
+    wait_until(lambda: replica.client().info()["master_link_status"] == "up", "the replica is attached")
+    follower = follow(url(replica), [node]).wait_for("caught up")
+    master.client().shutdown()
+    wait_until(lambda: replica.client().info()["master_link_status"] == "down", "the replica has noticed")
+    assert "lost its master" in follower.stop(3)
+
+
 def test_shards_that_are_a_batch_apart_resume(make_redis, make_node, follow):
     node = make_node(cluster__shards=4).start()
     server = make_redis(*OPTIONS)

@@ -147,6 +147,9 @@ def test_addresses(make_redis, node, ca):
     ]:
         output = imports(source, node, code=1)
         assert "the source failed" in output and text in output and "p%40ss" not in output
+    for mistyped in [f"default:p%40ss@{plain}/0", f"redis:/:p%40ss@{plain}"]:
+        output = imports(mistyped, node, code=1)
+        assert "credentials need a URL" in output and "p%40ss" not in output
     assert "the target failed" in imports(f"redis://:p%40ss@{plain}", node, "--password", "wrong", code=1)
 
 

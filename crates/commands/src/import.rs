@@ -18,7 +18,7 @@ use base::{Db, ShardId, Slot, Timestamp, varint};
 use keyspace::{Discarded, Import, Keyspace};
 
 use crate::argument::{SYNTAX, is, parse_integer};
-use crate::spec::{Categories, Flags, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, Spec};
 use crate::split::{Gather, Part, Split};
 use crate::table::{apply_if_full, by_name_in};
 use crate::{Applied, Command, CommandId, Handler, Reply, WriteContext, cost, eviction};
@@ -51,7 +51,7 @@ pub static IMPORTED: Command = Command {
 
 /// Option: the import starts over; see [`Import::restart`].
 const RESTART: u8 = b'r';
-/// Option: a key that predates the import is deleted before the first command that names it.
+/// Option: the source has no key that predates the import; see [`hide_older_keys`].
 const MERGE: u8 = b'm';
 /// Option: flushes may delete keys that others wrote.
 const FORCE: u8 = b'f';
@@ -190,7 +190,7 @@ fn import(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> App
             let Some(sequence) = sequence else { return };
             keyspace.change_import(name, |keyspace, import| {
                 if options.contains(&RESTART) {
-                    import.restart(keyspace);
+                    import.restart(keyspace, options.contains(&MERGE));
                 }
                 discarded = run_all(keyspace, import, args, context);
                 (import.sequence, import.position) = (sequence, position.to_vec());
@@ -213,7 +213,10 @@ fn import(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> App
 fn admit(keyspace: &Keyspace, args: &[&[u8]]) -> Result<Option<u64>, Reply<'static>> {
     let number = |arg| parse_integer(arg).and_then(|number| u64::try_from(number).ok());
     let (after, sequence) = number(args[5]).zip(number(args[6])).ok_or(SYNTAX)?;
-    let import = keyspace.import(args[2]);
+    let mut import = keyspace.import(args[2]);
+    if args[7].contains(&RESTART) {
+        import.restart(keyspace, args[7].contains(&MERGE));
+    }
     if args[8].len() > POSITION_BYTES_MAX {
         return Err(SYNTAX);
     } else if import.token != args[4] {
@@ -290,7 +293,7 @@ fn run(
 ) -> Result<Option<Box<Discarded>>, String> {
     let command = by_name_in(keyspace.format(), words[0]).ok_or("not supported")?;
     command.spec.check(words).or(Err("unsupported arguments"))?;
-    let count;
+    let (count, hidden);
     let (command, mut words) = (crate::replayed(command), words.to_vec());
     let keys: Vec<usize> = command.spec.key_positions(&words).collect();
     let (own, others): (Vec<usize>, Vec<usize>) =
@@ -311,12 +314,15 @@ fn run(
         command.spec.check(&words).or(Err(CROSS_SHARD))?;
     }
     let db = context.db;
-    let stamp = keyspace.backdated(Timestamp::ZERO, |keyspace| {
-        for key in &keys {
-            if merges && import.predates(keyspace, db, key) {
-                keyspace.remove(db, key);
-            }
+    if merges {
+        hidden = keyspace.backdated(Timestamp::ZERO, |keyspace| {
+            hide_older_keys(keyspace, import, command, &words, db)
+        });
+        for (position, name) in &hidden {
+            words[*position] = name;
         }
+    }
+    let stamp = keyspace.backdated(Timestamp::ZERO, |keyspace| {
         if !reads_clock(command, &words) {
             return Timestamp::ZERO;
         }
@@ -337,6 +343,46 @@ fn run(
         Reply::Error(text) => Err(text.into_owned()),
         _ => Ok(applied.discarded),
     }
+}
+
+/// Makes a command see what it saw on the source, which has none of the keys that predate the import.
+///
+/// Those that the command writes are removed. Those that it only reads or deletes stay: returns their positions, each with
+/// the name of a key that does not exist.
+fn hide_older_keys(
+    keyspace: &mut Keyspace,
+    import: &Import,
+    command: &'static Command,
+    words: &[&[u8]],
+    db: Db,
+) -> Vec<(usize, Vec<u8>)> {
+    let numbered = |word: &[u8]| Db::new(u8::try_from(parse_integer(word)?).ok()?).ok();
+    let elsewhere = match command.spec.name {
+        "move" => numbered(words[2]).map(|db| (1, db)),
+        "copy" => (words[3..].windows(2).rfind(|pair| is(pair[0], "db")))
+            .and_then(|pair| Some((2, numbered(pair[1])?))),
+        _ => None,
+    };
+    let mut hidden = Vec::new();
+    for (position, flags) in command.spec.keys_of(words) {
+        let db = elsewhere
+            .filter(|&(at, _)| at == position)
+            .map_or(db, |(_, db)| db);
+        let key = words[position];
+        if !import.predates(keyspace, db, key) {
+            continue;
+        }
+        if flags.contains(KeyFlags::RO) || flags.contains(KeyFlags::RM) {
+            let mut absent = key.to_vec();
+            while keyspace.entry(db, &absent).is_some() || words.contains(&&absent[..]) {
+                absent.push(0);
+            }
+            hidden.push((position, absent));
+        } else {
+            keyspace.remove(db, key);
+        }
+    }
+    hidden
 }
 
 /// Whether the command stores the current time or a TTL from now. Sources before Redis 7 send relative TTLs.

@@ -58,7 +58,12 @@ impl Import {
     }
 
     /// Forgets what went wrong so far; all present keys count as older than the import.
-    pub fn restart(&mut self, keyspace: &Keyspace) {
+    ///
+    /// If it `merges`, they also count as written by others: they may come from another source.
+    pub fn restart(&mut self, keyspace: &Keyspace, merges: bool) {
+        for db in Db::all().filter(|&db| merges && keyspace.len(db) > 0) {
+            self.foreign |= 1 << db.number();
+        }
         self.refusals.clear();
         self.is_stale = false;
         self.began = keyspace.versions.changes();

@@ -123,7 +123,7 @@ pub(super) fn follow(
         replay.commit(true)?;
     }
     if !is_whole {
-        let reason = "any writes since the source became unreachable";
+        let reason = "any writes since the source became unreachable or lost its master";
         replay.tally.refuse(reason, seed.to_string().as_bytes());
     }
     replay.batches.report(&mut replay.tally);
@@ -557,14 +557,18 @@ impl<'s> Follower<'s> {
 }
 
 impl Stream {
-    /// The source's current offset, if it answers.
+    /// The source's current offset, if it answers and is not a replica that has lost its master.
     fn source_offset(&mut self) -> Option<u64> {
         let mut ask = || -> Result<u64> {
             let control = match &mut self.control {
                 Some(control) => control,
                 none => none.insert(Control::connect(&self.primary.target)?),
             };
-            let Some(offset) = control.info("replication")?.remove("master_repl_offset") else {
+            let mut replication = control.info("replication")?;
+            if (replication.get("master_link_status")).is_some_and(|link| link != "up") {
+                bail!("the source is a replica that has lost its master");
+            }
+            let Some(offset) = replication.remove("master_repl_offset") else {
                 bail!("INFO has no offset");
             };
             Ok(offset.parse()?)

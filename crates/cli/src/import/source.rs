@@ -134,7 +134,7 @@ pub(super) fn server(args: &ImportArgs) -> Result<Option<(Target, Option<u64>)>>
             ..Url::default()
         },
         (None, Ok(_)) => return Ok(None),
-        (None, Err(_)) if text.contains('@') && text.contains(':') && !text.contains('/') => {
+        (None, Err(_)) if text.contains('@') && text.contains(':') => {
             bail!(
                 "the source is not a file, and credentials need a URL: redis://USER:PASSWORD@HOST:PORT"
             )

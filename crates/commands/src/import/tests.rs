@@ -101,6 +101,43 @@ fn keys_of_others_are_replaced_or_flushed_only_on_request() {
 }
 
 #[test]
+fn keys_of_an_earlier_source_are_not_flushed_by_the_next() {
+    let keyspace = &mut claimed();
+    send(keyspace, "a 0 1 r", &["set first 1"]);
+    assert_eq!(send(keyspace, "a 1 2 rm", &["flushall"]), FOREIGN);
+    send(keyspace, "a 1 2 rm", &["set second 1"]);
+    assert_eq!(send(keyspace, "a 2 3 m", &["flushall"]), FOREIGN);
+    assert_eq!(client(keyspace, "get first"), bulk("1"));
+}
+
+#[test]
+fn a_merge_keeps_older_keys_that_the_source_only_reads_or_deletes() {
+    let keyspace = &mut claimed();
+    client(keyspace, "set mine 1");
+    client(keyspace, "sadd myset 1");
+    let lines = ["set a 1", "del a mine", "sadd s 2", "sunionstore d s myset"];
+    send(keyspace, "a 0 1 rm", &lines);
+    assert_eq!(client(keyspace, "exists a"), Reply::Integer(0));
+    assert_eq!(client(keyspace, "exists mine myset"), Reply::Integer(2));
+    assert_eq!(client(keyspace, "scard d"), Reply::Integer(1));
+}
+
+#[test]
+fn a_merge_replaces_older_keys_in_another_database() {
+    let keyspace = &mut claimed();
+    for line in ["mset k old c old", "move k 1", "copy c c db 1"] {
+        client(keyspace, line);
+    }
+    let lines = ["set k new", "copy k c db 1", "move k 1"];
+    send(keyspace, "a 0 1 rm", &lines);
+    assert_eq!(client(keyspace, "exists k"), Reply::Integer(0));
+    assert_eq!(client(keyspace, "get c"), bulk("old"));
+    client(keyspace, "swapdb 0 1");
+    let both = Reply::Array(vec![bulk("new"), bulk("new")]);
+    assert_eq!(client(keyspace, "mget k c"), both);
+}
+
+#[test]
 fn refusals_are_counted_and_survive_a_snapshot() {
     let keyspace = &mut claimed();
     let lines = [
