@@ -1,5 +1,6 @@
 """Several shards behave as one Redis: multi-key commands, transactions, scripts and pipelines."""
 
+import hashlib
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -7,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
+from support.resp import command
 from support.waiting import wait_until
 
 SHARDS = 16
@@ -215,3 +217,67 @@ def test_a_blocked_client_is_woken_by_any_of_its_shards(make_node, call, write, 
         wait_until(lambda: client.info("clients")["blocked_clients"] == 1, "the client is blocked")
         client.execute_command(*write.split())
         assert reply.result() == expected
+
+
+def test_a_pipeline_across_shards_stops_at_maxmemory(make_node):
+    client = make_node(**{"cluster.shards": SHARDS}).start().client()
+    client.config_set("maxmemory", "32mb")
+    pipeline = client.pipeline(transaction=False)
+    for number in range(300):
+        pipeline.setrange(f"key:{number}", 1_000_000, "x")
+    stored = pipeline.execute(raise_on_error=False).count(1_000_001)
+    assert 10 < stored < 100 and client.dbsize() == stored
+
+
+def test_the_patterns_of_sort_do_not_read_past_a_transaction(make_node):
+    node = make_node(**{"cluster.shards": SHARDS}).start()
+    writer, reader = node.client(), node.client()
+    reader.rpush("{b}list", 1)
+    reader.mset({"a": 0, "{b}w1": 0})
+    with ThreadPoolExecutor(1) as pool:
+        writing = pool.submit(lambda: [writer.mset({"a": number, "{b}w1": number}) for number in range(100)])
+        while not writing.done():
+            first = reader.get("a")
+            [later] = reader.execute_command("SORT_RO", "{b}list", "BY", "nosort", "GET", "{b}w*")
+            assert int(later) >= int(first)
+        writing.result()
+
+
+def test_the_reads_of_scripts_are_tracked(make_node):
+    node = make_node(**{"cluster.shards": SHARDS}).start()
+    script = "for _, key in ipairs(KEYS) do redis.call('get', key) end"
+    for name, keys in [("EVAL_RO", KEYS[:1]), ("EVAL", KEYS[1:5])]:
+        with node.connect() as connection:
+            for call in [("HELLO", "3"), ("CLIENT", "TRACKING", "ON"), (name, script, str(len(keys)), *keys)]:
+                connection.send(command(*call))
+                connection.reply()
+            node.client().set(keys[-1], 1)
+            assert keys[-1] in str(connection.reply())
+
+
+def test_a_readonly_connection_reads_several_shards_without_their_leaders(cluster):
+    cluster.nodes[0].client().mset(dict.fromkeys(KEYS, 1))
+    client = cluster.nodes[0].client(single_connection_client=True)
+    client.readonly()
+    wait_until(lambda: client.mget(KEYS) == ["1"] * 10, "the replicas have the keys")
+    for node in cluster.nodes[1:]:
+        node.kill()
+    assert client.exists(*KEYS) == 10
+    assert client.eval_ro("return redis.call('get', KEYS[1])", 1, KEYS[0]) == "1"
+
+
+def test_scripts_can_be_loaded_inside_multi_but_not_libraries(make_node):
+    client = make_node(**{"cluster.shards": SHARDS}).start().client()
+    digest = hashlib.sha1(b"return 7").hexdigest()
+    assert client.pipeline().script_load("return 7").evalsha(digest, 1, "a").execute() == [digest, 7]
+    library = "#!lua name=one\nredis.register_function('one', function() return 1 end)"
+    with pytest.raises(redis.ResponseError, match="cannot be changed inside MULTI"):
+        client.pipeline().set("a", 1).function_load(library).execute()
+    assert client.function_list() == [] and not client.exists("a")
+
+
+def test_a_repeated_destination_is_refused_and_not_dropped(make_node):
+    client = make_node(**{"cluster.shards": SHARDS}).start().client()
+    client.geoadd("g", (1, 1, "member"))
+    with pytest.raises(redis.ResponseError, match="more than once"):
+        client.execute_command("GEORADIUS", "g", 1, 1, 10, "km", "STORE", "a", "STORE", "b")

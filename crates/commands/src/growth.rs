@@ -13,7 +13,7 @@ use crate::argument::{STRING_BYTES_MAX, is, parse_integer};
 use crate::bitmaps::fields;
 use crate::import::{self, IMPORT};
 use crate::transaction::EXEC;
-use crate::{Command, Flags, log};
+use crate::{Command, Flags, cross};
 
 /// How the size of the destination follows from the arguments.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,11 +64,12 @@ pub fn predict(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -
     growth.map_or(0, |(_, bytes)| bytes)
 }
 
-fn of_transaction(keyspace: &Keyspace, mut commands: &[u8]) -> usize {
+/// The bytes that encoded commands are expected to add together.
+pub(crate) fn of_transaction(keyspace: &Keyspace, mut commands: &[u8]) -> usize {
     /// The allowance for storing an argument, beside its bytes.
     const ARGUMENT_BYTES: usize = 24;
     let (mut args, mut plain, mut by_key) = (Vec::new(), 0, BTreeMap::new());
-    while let Ok((command, db)) = log::decode_listed(&mut commands, &mut args) {
+    while let Some((command, db)) = cross::decode(&mut commands, &mut args) {
         if command.spec.flags.contains(Flags::DENYOOM) {
             plain += args[1..]
                 .iter()

@@ -543,13 +543,18 @@ impl Part {
         self.commands = response.commands;
         self.outcome = response.outcome;
         // Only an import, or a node that has not learnt of format 2 yet, sends a part that can halt.
-        for reply in self
-            .outcome
+        self.outcome.iter_mut().flatten().for_each(refuse_halts);
+    }
+}
+
+/// Replaces a halt, also among the replies of an EXEC, with an error.
+fn refuse_halts(reply: &mut Reply<'static>) {
+    match reply {
+        Reply::Array(replies) => replies
             .iter_mut()
-            .flatten()
             .filter(|reply| Halt::of(reply).is_some())
-        {
-            *reply = refusals::reply(Refusal::Busy);
-        }
+            .for_each(refuse_halts),
+        _ if Halt::of(reply).is_some() => *reply = refusals::reply(Refusal::Busy),
+        _ => {}
     }
 }

@@ -261,6 +261,12 @@ impl Call<'_, '_> {
         self.scratch.want_notices(Classes::ALL);
         let reply = self.dry_run();
         let notices = self.scratch.take_notices();
+        let is_named = |key: &Vec<u8>| keys.keys().any(|(_, _, named)| named == key);
+        if !notices.iter().all(|notice| is_named(&notice.key)) {
+            return Ok(Reply::refusal(
+                "ERR the destination is given more than once; nothing was written",
+            ));
+        }
         for ((shard, db, key), version) in keys.keys().zip(versions) {
             let events = notices.iter().filter(|notice| {
                 (notice.db, &notice.key) == (*db, key) && notice.class != Class::New

@@ -9,7 +9,7 @@ use crate::import::IMPORT;
 use crate::spec::{Flags, Spec};
 use crate::split::Split;
 use crate::transaction::{self, EXEC, WATCH};
-use crate::{Command, CommandId, Handler, Reply, by_name, eviction, log};
+use crate::{Command, CommandId, Handler, Reply, by_name, eviction, log, sort};
 
 /// Why a command had no effect and must be sent again. It travels as a push reply, which no command or script returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,9 @@ pub(crate) fn blocker(
         let taken = by_name(args[1]).filter(|taken| taken.spec.check(&args[1..]).is_ok())?;
         return blocker(keyspace, taken, &args[1..]);
     }
-    if (spans_keyspace(spec) || command.id == IMPORT.id) && mode == Mode::Exclusive {
+    if (spans_keyspace(spec) || command.id == IMPORT.id) && mode == Mode::Exclusive
+        || spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
+    {
         return locks.blocker(None, mode);
     }
     // Scripts check each of their calls, and eviction each key. The others only note where a later command starts from.

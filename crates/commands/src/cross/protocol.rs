@@ -19,7 +19,9 @@ use super::work::{self, Work};
 use crate::argument::owned;
 use crate::spec::{Flags, Spec};
 use crate::table::run_handler;
-use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction};
+use crate::{
+    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction, growth,
+};
 
 /// The most transactions that hold or await locks on one shard.
 const HOLDERS_MAX: usize = 1 << 16;
@@ -288,15 +290,17 @@ impl Proposal {
         may_enter(keyspace, self.terms.id)?;
         let claim = self.work.claim();
         self.validate(keyspace, &claim, keyspace.stamp())?;
-        let mut refusal = None;
-        work::for_each(&self.work.ops, |command, db, args| {
-            if eviction::is_refused(keyspace, command) {
-                refusal = Some(eviction::refusal(keyspace));
-            } else if eviction::exceeds_headroom(keyspace, command, db, args) {
-                refusal = Some(eviction::NO_MEMORY);
-            }
+        let mut is_refused = false;
+        work::for_each(&self.work.ops, |command, _, _| {
+            is_refused |= eviction::is_refused(keyspace, command);
         });
-        refusal.map_or(Ok(claim), |refusal| Err(Vote::Refused(refusal)))
+        match growth::of_transaction(keyspace, &self.work.ops) {
+            _ if is_refused => Err(Vote::Refused(eviction::refusal(keyspace))),
+            bytes @ 1.. if bytes >= keyspace.memory_headroom() => {
+                Err(Vote::Refused(eviction::NO_MEMORY))
+            }
+            _ => Ok(claim),
+        }
     }
 }
 

@@ -277,6 +277,11 @@ impl Speculation<'_> {
         self.replayed.is_empty()
     }
 
+    /// It grows with every call that is not answered from the record.
+    pub(crate) fn recorded_bytes(&self) -> usize {
+        self.record.len()
+    }
+
     /// Runs a command on any keys.
     pub(crate) fn call(
         &mut self,

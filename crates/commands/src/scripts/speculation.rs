@@ -57,11 +57,15 @@ pub(crate) fn speculate(
     }
     let mut stop = None;
     let mut remote = |command: &'static Command, db, args: &[&[u8]]| {
-        let before = run.steps;
+        let (before, recorded) = (run.steps, run.recorded_bytes());
         let reply = match command.id == PUBLISH.id {
             true => run.stage(first, command, db, args).map(|()| Reply::ZERO),
             false => run.call(command, db, args),
         };
+        // Each call is reported once, by the step that completes it.
+        if reply.is_ok() && run.recorded_bytes() > recorded && command.id != PUBLISH.id {
+            super::observer::called(args);
+        }
         stop = reply.as_ref().err().copied();
         Some((reply.ok()?, run.steps - before))
     };

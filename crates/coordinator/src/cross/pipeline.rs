@@ -7,7 +7,7 @@ use base::{Db, ShardId};
 use commands::cross::{self, Halt, Scan};
 use commands::split::{Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
-use commands::{Command, Reply};
+use commands::{Command, Reply, growth};
 use shard::{Commands, Refusal};
 
 use super::{Call, Context, send, send_all};
@@ -23,7 +23,8 @@ const REQUESTS_MAX: usize = 3;
 enum Scope {
     /// On that shard, or as part of a transaction with its neighbours.
     Shard(ShardId),
-    /// On that shard: a script, which may turn out to need others, or an EXEC.
+    /// On that shard: a script, which may turn out to need others; an EXEC; or a command that can add far more than its
+    /// arguments, which `maxmemory` must be able to refuse by itself.
     Apart(ShardId),
     /// As a transaction without data flow, which its neighbours may join.
     Split,
@@ -40,7 +41,9 @@ impl Scope {
             return Scope::of_transaction(args, shards);
         }
         match cross::route(spec, args, shards) {
-            Some(Route::One(shard)) if command.id == WATCH.id => Scope::Apart(shard),
+            Some(Route::One(shard)) if command.id == WATCH.id || growth::is_predicted(command) => {
+                Scope::Apart(shard)
+            }
             Some(Route::One(shard)) => Scope::Shard(shard),
             Some(_)
                 if spec.split == Split::Never && command.id != WATCH.id
@@ -219,6 +222,9 @@ impl Run<'_> {
                 return self.request(context, shard, &calls[..count]).await;
             }
             None if scopes[0] == Scope::Each => Box::pin(on_each(context, &calls[0])).await,
+            None if context.client().stale && is_local_read(&calls[0], context.shards) => {
+                Box::pin(on_each(context, &calls[0])).await
+            }
             None => Box::pin(super::transaction::run(context, &calls[0])).await,
         };
         self.replies
@@ -273,6 +279,21 @@ impl Run<'_> {
     }
 }
 
+/// Whether a `READONLY` connection can get the reply from local replicas, without a transaction.
+fn is_local_read(call: &Call<'_>, shards: u32) -> bool {
+    !call.command.handler.is_write() && route_of_parts(call, shards).is_some()
+}
+
+/// The parts of a call that need nothing from each other. A script counts if its declared keys are in one shard.
+fn route_of_parts<'c>(call: &'c Call<'_>, shards: u32) -> Option<Route<'c>> {
+    let spec = &call.command.spec;
+    match cross::runs_script(spec) {
+        true => Some(commands::split::route(spec, &call.args, shards))
+            .filter(|route| matches!(route, Route::One(_))),
+        false => cross::route(spec, &call.args, shards),
+    }
+}
+
 async fn on_each<H: Host>(
     context: &mut Context<'_, H>,
     call: &Call<'_>,
@@ -292,8 +313,7 @@ async fn on_each<H: Host>(
             }
         }
     }
-    let route =
-        cross::route(&call.command.spec, &call.args, context.shards).expect("its scope says so");
+    let route = route_of_parts(call, context.shards).expect("its scope says so");
     let (parts, gather) = cross::parts_of(route, &call.args);
     let requests = parts.iter().map(|part| (part.shard, request(&part.args)));
     let outcomes = send_all(context.host, requests.collect()).await;

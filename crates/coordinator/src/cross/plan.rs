@@ -6,7 +6,7 @@ use base::{ShardId, Slot, Timestamp};
 use commands::cross::step::{Progress, STEP, Step, Stop};
 use commands::cross::{self, SOURCE, Work};
 use commands::split::Gather;
-use commands::{Reply, transaction};
+use commands::{Flags, Reply, transaction};
 use shard::Refusal;
 
 use super::{Call, Context, request, send, send_all};
@@ -23,6 +23,9 @@ const TOO_MANY_STEPS: Reply<'static> = text(
 );
 const TOO_LARGE: Reply<'static> = text(
     "ERR the command moves more than 192 MiB between shards; nothing was written; split it up, or give its keys one {tag}",
+);
+const LIBRARY_CHANGE: Reply<'static> = text(
+    "ERR function libraries cannot be changed inside MULTI in a cluster with several shards; send the command by itself",
 );
 const NOSCRIPT: Reply<'static> = text("NOSCRIPT No matching script. Please use EVAL.");
 
@@ -65,7 +68,7 @@ pub(super) struct Plan {
     sources: Vec<Source>,
     /// The number of steps, and whether the last one needs no validation.
     steps: (usize, bool),
-    /// The scripts of EVAL calls, for an EVALSHA later in the transaction.
+    /// The scripts of EVAL and SCRIPT LOAD calls, for an EVALSHA later in the transaction.
     scripts: Vec<Vec<u8>>,
 }
 
@@ -107,6 +110,14 @@ impl Plan {
         calls: &[Call<'_>],
     ) -> Result<(), Failure> {
         for call in calls {
+            let spec = &call.command.spec;
+            match (call.args.get(1)).and_then(|name| spec.subcommand(name)) {
+                Some(sub) if spec.name == "function" && sub.flags.contains(Flags::WRITE) => {
+                    return Err(Failure::Error(LIBRARY_CHANGE));
+                }
+                Some(sub) if sub.name == "script|load" => self.scripts.push(call.args[2].to_vec()),
+                _ => {}
+            }
             let source = match cross::route(&call.command.spec, &call.args, context.shards) {
                 Some(route) => {
                     let (parts, gather) = cross::parts_of(route, &call.args);
@@ -149,6 +160,7 @@ impl Plan {
             script,
         };
         let mut commands = request(&STEP, &step.encode());
+        commands.set_caller(&context.client().caller);
         if context.client().no_touch {
             commands.set_no_touch();
         }
