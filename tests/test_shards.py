@@ -193,7 +193,7 @@ def test_blocked_clients_get_each_element_once_and_keys_keep_their_priority(clus
             taken.append(int(job))
         return taken
 
-    assert sorted(sum(run_all(5, work), [])) == list(range(60))
+    assert sorted(job for taken in run_all(5, work) for job in taken) == list(range(60))
 
 
 @pytest.mark.parametrize(
