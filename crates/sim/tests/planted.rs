@@ -44,11 +44,11 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::GhostWrite => &[11],
         Planted::UnorderedLibraries => &[68],
         Planted::HangUpUnnoticed => &[2, 16, 33],
-        Planted::CommitBeforePrepared => &[],
-        Planted::LocksNotInSnapshot => &[],
-        Planted::LocksLostByNewLeader => &[],
-        Planted::ReadPastLock => &[],
-        Planted::DecisionDroppedEarly => &[],
+        Planted::CommitBeforePrepared => &[4],
+        Planted::LocksNotInSnapshot => &[14],
+        Planted::LocksLostByNewLeader => &[4],
+        Planted::ReadPastLock => &[160],
+        Planted::DecisionDroppedEarly => &[130],
     }
 }
 
