@@ -102,7 +102,7 @@ def test_a_load_writes_down_what_it_was_told(node, tmp_path):
 
 def test_transactions_are_recorded_and_judged(node, tmp_path):
     load = TransactionLoad(lambda: [node.redis_address], clients=4, pause=0.0).start()
-    kinds = {"append", "read", "audit", "mint", "census", "job"}
+    kinds = {"append", "read", "audit", "mint", "take", "census", "job"}
     wait_until(lambda: kinds == {name for call in list(load.calls) for op in call["ops"] for name in op}, "all ran", 30)
     load.judge(tmp_path)
     # The same history with a last read that misses an acknowledged append.

@@ -1,7 +1,8 @@
 """Clients that send multi-key requests over keys without hash tags, and record them for the strict serializability checker.
 
 The workloads are those of the simulator (`crates/sim/src/workload.rs`): appends to lists, bank transfers, tokens that move between
-keys, and pipelined jobs. `crates/sim/src/serializability.rs` defines the recorded lines.
+keys, blocking pops, and pipelined jobs.
+`crates/sim/src/serializability.rs` defines the recorded lines.
 """
 
 import itertools
@@ -98,7 +99,8 @@ class TransactionLoad(Load):
         self.stop_clients()
         reader = self.make_client(len(self.clients))
         reads = [(reader.in_multi, [(key, None)]) for key in self.lists]
-        reads += [(reader.audit, "open"), (reader.audit, "guarded"), (reader.census, "lists"), (reader.census, "sets")]
+        reads += [(reader.audit, "open"), (reader.audit, "guarded")]
+        reads += [(reader.census, pool) for pool in ("lists", "sets", "queues")]
         for read, argument in reads:
             wait_until(lambda read=read, argument=argument: read(argument), f"{argument} is read at the end", 30)
         reader.close()
@@ -111,7 +113,7 @@ class TransactionClient(Client):
     """Each method sends one kind of request and records it."""
 
     def step(self):
-        self.chance.choice([self.lists, self.lists, self.lists, self.bank, self.pool, self.jobs])()
+        self.chance.choice([self.lists, self.lists, self.lists, self.bank, self.pool, self.queues, self.jobs])()
 
     def exchange(self, commands):
         """Sends the commands at once. Those without a reply get `LOST`."""
@@ -216,8 +218,7 @@ class TransactionClient(Client):
         pool, draw = self.chance.choice(["lists", "sets"]), self.chance.randrange(10)
         a, b = self.chance.sample(keys_of(pool), 2)
         if draw < 3 and (token := next(self.load.tokens)) <= TOKENS:
-            called, [reply] = now_us(), self.exchange([("RPUSH" if pool == "lists" else "SADD", a, token)])
-            self.record(called, reply, [{"mint": {"pool": pool, "token": token}}])
+            self.mint(pool, a, token)
         elif draw >= 6:
             self.census(pool)
         elif pool == "sets":
@@ -229,11 +230,31 @@ class TransactionClient(Client):
             swap = [("RENAME", a, "spare"), ("RENAME", b, a), ("RENAME", "spare", b)]
             self.write(*multi([("RPUSH", a, 0), ("RPUSH", b, 0), *swap, ("RPOP", a), ("RPOP", b)]))
         else:
-            self.write(("LMOVE", a, b, "LEFT", "RIGHT"))
+            self.write(self.chance.choice([("LMOVE", a, b, "LEFT", "RIGHT"), ("BLMOVE", a, b, "LEFT", "RIGHT", 0.05)]))
+
+    def queues(self):
+        keys, draw = self.chance.sample(keys_of("queues"), WIDTH), self.chance.randrange(10)
+        if draw < 4:
+            self.mint("queues", keys[0], next(self.load.numbers))
+        elif draw == 4:
+            self.census("queues")
+        else:
+            called, [reply] = now_us(), self.exchange([("BLPOP", *keys, 0.05)])
+            if reply is None:
+                # A timeout shows that all queues were empty at one moment.
+                self.record(called, [], [{"census": {"pool": "queues", "tokens": []}}])
+            else:
+                self.record(
+                    called, reply, [{"take": {"pool": "queues", "token": int(reply[1]) if ran(reply) else None}}]
+                )
+
+    def mint(self, pool, key, token):
+        called, [reply] = now_us(), self.exchange([("SADD" if pool == "sets" else "RPUSH", key, token)])
+        self.record(called, reply, [{"mint": {"pool": pool, "token": token}}])
 
     def census(self, pool):
         return self.read(
-            multi(list_command(key, None) if pool == "lists" else ("SMEMBERS", key) for key in keys_of(pool)),
+            multi(("SMEMBERS", key) if pool == "sets" else list_command(key, None) for key in keys_of(pool)),
             lambda reply: {"census": {"pool": pool, "tokens": [int(token) for key in reply for token in key]}},
         )
 
