@@ -123,6 +123,17 @@ impl<'c, H> Context<'c, H> {
     }
 }
 
+impl<H> Context<'_, H> {
+    /// A step before the decision. It stops waiting for a leader once the client has hung up, so that no write comes late.
+    fn request(&self, command: &Command, argument: &[u8]) -> Commands {
+        let mut commands = request(command, argument);
+        if let Some(client) = self.client {
+            commands.set_hang_up(&client.hang_up);
+        }
+        commands
+    }
+}
+
 impl<H: Host> Context<'_, H> {
     /// Waits until a transaction is gone from a shard, or with `or_granted` has its locks there. Returns the shard's time.
     async fn await_locks(

@@ -159,7 +159,7 @@ impl Plan {
             record,
             script,
         };
-        let mut commands = request(&STEP, &step.encode());
+        let mut commands = context.request(&STEP, &step.encode());
         commands.set_caller(&context.client().caller);
         if context.client().no_touch {
             commands.set_no_touch();

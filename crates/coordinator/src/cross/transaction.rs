@@ -16,7 +16,7 @@ use keyspace::{Claim, TransactionId};
 use shard::Refusal;
 
 use super::plan::{Failure, Plan};
-use super::{Call, Context, ask, recovery, request, send, send_all};
+use super::{Call, Context, recovery, request, send, send_all};
 use crate::{Host, refusals};
 
 /// After this many attempts, the client gets `TRYAGAIN`.
@@ -154,10 +154,12 @@ impl<'t> Transaction<'t> {
         for shard in self.claims.keys().copied().collect::<Vec<_>>() {
             self.holding.push(shard);
             let argument = protocol::lock_argument(id, self.timeout_ms, &self.claims[&shard]);
-            let time = match Vote::of(ask(context.host, shard, &LOCK, &argument).await?) {
-                Vote::Conflict => context.await_locks(shard, id, true).await?,
-                vote => self.accept(context, vote)?.0,
-            };
+            let time =
+                match Vote::of(send(context.host, shard, context.request(&LOCK, &argument)).await?)
+                {
+                    Vote::Conflict => context.await_locks(shard, id, true).await?,
+                    vote => self.accept(context, vote)?.0,
+                };
             latest = latest.max(Some(time));
         }
         Ok(latest)
@@ -220,10 +222,8 @@ impl<'t> Transaction<'t> {
             .keys()
             .filter(|shard| !prepares || **shard != id.home)
         {
-            requests.push((
-                *shard,
-                request(command, &self.proposal(id, plan, *shard, &[])?),
-            ));
+            let proposal = self.proposal(id, plan, *shard, &[])?;
+            requests.push((*shard, context.request(command, &proposal)));
         }
         let mut result = Ok(());
         for (shard, outcome) in send_all(context.host, requests).await {
