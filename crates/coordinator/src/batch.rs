@@ -96,7 +96,7 @@ struct Part {
     commands: Commands,
     /// The position in the batch of its last write; 0 without one.
     last_write: usize,
-    /// Its reply is `UNCERTAIN` although the shard answered.
+    /// The shard answered, but a command did not take effect, or not on all shards.
     is_incomplete: bool,
     outcome: Result<Vec<Reply<'static>>, Refusal>,
 }
@@ -543,18 +543,21 @@ impl Part {
         self.commands = response.commands;
         self.outcome = response.outcome;
         // Only an import, or a node that has not learnt of format 2 yet, sends a part that can halt.
-        self.outcome.iter_mut().flatten().for_each(refuse_halts);
+        for reply in self.outcome.iter_mut().flatten() {
+            self.is_incomplete |= refuse_halts(reply);
+        }
     }
 }
 
-/// Replaces a halt, also among the replies of an EXEC, with an error.
-fn refuse_halts(reply: &mut Reply<'static>) {
-    match reply {
-        Reply::Array(replies) => replies
-            .iter_mut()
-            .filter(|reply| Halt::of(reply).is_some())
-            .for_each(refuse_halts),
-        _ if Halt::of(reply).is_some() => *reply = refusals::reply(Refusal::Busy),
-        _ => {}
+/// Replaces a halt, also among the replies of an EXEC, with an error. Returns whether there was one.
+fn refuse_halts(reply: &mut Reply<'static>) -> bool {
+    let replies = match reply {
+        Reply::Array(replies) => &mut replies[..],
+        reply => std::slice::from_mut(reply),
+    };
+    let mut has_halted = false;
+    for reply in replies.iter_mut().filter(|reply| Halt::of(reply).is_some()) {
+        (*reply, has_halted) = (refusals::reply(Refusal::Busy), true);
     }
+    has_halted
 }
