@@ -233,12 +233,7 @@ def test_an_importer_that_dies_during_the_snapshot_starts_over(make_redis, node,
     # The stream is read meanwhile, so the source does not drop its replica.
     for _ in range(30):
         source.set("large", "x" * 200_000)
-        wait_until(
-            lambda: (
-                source.client_list("replica")[0]["omem"] in ("0", 0) or source.info()["mem_clients_slaves"] < 1 << 20
-            ),
-            "it reads",
-        )
+        wait_until(lambda: int(source.client_list("replica")[0]["omem"]) < 1 << 20, "it reads")
     assert source.info("stats")["sync_full"] == source.info()["connected_slaves"] == 1
     follower.kill()
     assert 0 < target.dbsize() < 20_000

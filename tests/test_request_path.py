@@ -77,7 +77,7 @@ def test_a_healthy_shard_does_not_overtake_one_that_is_down(make_cluster):
     _, node = split_cluster(make_cluster)
     with node.connect() as connection:
         connection.send(command("INCR", "b") + command("INCR", "a") + command("INCR", "b") + command("GET", "b"))
-        assert codes(connection, 4) == [1, "CLUSTERDOWN", "CLUSTERDOWN", b"1"]
+        assert codes(connection, 4) == [1, "CLUSTERDOWN", "CLUSTERDOWN", "CLUSTERDOWN"]
         assert connection.call("INCR", "b") == 2
 
 

@@ -203,7 +203,7 @@ def test_more_clients_than_allowed_are_told_so(make_node):
 
 def test_info_is_what_tools_expect(client):
     info = client.info()
-    assert info["redis_version"].startswith("7.2.")
+    assert info["redis_version"].startswith("8.8.")
     assert info["redis_mode"] == "standalone"
     assert info["role"] == "master"
     assert info["server_name"] == "piccolo"

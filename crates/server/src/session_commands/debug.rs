@@ -49,9 +49,11 @@ fn debug(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
                 (true, Protocol::Resp2) => refusal("ERR RESP2 is not supported by this command"),
                 (true, Protocol::Resp3) => {
                     let news = vec![word("server-cpu-usage"), Reply::Integer(42)];
-                    session.several.push(Reply::Push(news));
-                    // A push is no reply, so clients wait for one.
-                    word("Some real reply following the push reply")
+                    // Despite its text, Redis 8.8 sends the reply first.
+                    session
+                        .several
+                        .push(word("Some real reply following the push reply"));
+                    Reply::Push(news)
                 }
                 (false, _) => protocol(kind),
             }
