@@ -299,7 +299,7 @@ impl Batch {
                     self.pipeline
                         .run(&mut self.shared.context(host, self.shards)),
                 )
-                .await
+                .await;
             }
             (Kind::Libraries, [part]) => Box::pin(part.change_libraries(host, self.shards)).await,
             (_, [part]) => part.submit(host).await,

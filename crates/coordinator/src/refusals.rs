@@ -26,7 +26,7 @@ const PARTLY: Reply<'static> = text(
 );
 
 /// A command behind one whose outcome is unknown.
-const BEHIND_UNCERTAIN: Reply<'static> =
+pub(crate) const BEHIND_UNCERTAIN: Reply<'static> =
     text("CLUSTERDOWN not executed: an earlier command of the pipeline has an unknown outcome");
 
 /// A command of a Sentinel client that is about to be disconnected.

@@ -94,7 +94,7 @@ mod tests {
         let push = |keyspace: &mut Keyspace| {
             keyspace
                 .change_list(db, b"list", Absent::Make, |list| {
-                    list.push(End::Tail, &[&[0; 100][..]; 500])
+                    list.push(End::Tail, &[&[0; 100][..]; 500]);
                 })
                 .unwrap();
         };

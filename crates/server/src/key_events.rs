@@ -227,7 +227,7 @@ impl KeyEvents {
             }
             if heard.class.contains(Class::Fields) {
                 publish_fields(wanted, heard, |kind, name, text| {
-                    deliver(kind, heard, name, text)
+                    deliver(kind, heard, name, text);
                 });
                 continue;
             }

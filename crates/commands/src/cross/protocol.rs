@@ -508,7 +508,7 @@ pub fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
         && let Some(proposal) = Proposal::decode(args[1])
     {
         work::for_each(&proposal.work.ops, |command, _, _| {
-            grows |= command.spec.flags.contains(Flags::DENYOOM)
+            grows |= command.spec.flags.contains(Flags::DENYOOM);
         });
     }
     grows

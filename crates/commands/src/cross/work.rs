@@ -137,7 +137,7 @@ pub(super) fn for_each(mut ops: &[u8], mut visit: impl FnMut(&'static Command, D
 pub(super) fn cost_of(ops: &[u8], keyspace: &Keyspace) -> usize {
     let mut total = 0_usize;
     for_each(ops, |command, db, args| {
-        total = total.saturating_add(cost::of(command, args, keyspace, db))
+        total = total.saturating_add(cost::of(command, args, keyspace, db));
     });
     total
 }

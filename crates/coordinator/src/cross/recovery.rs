@@ -24,8 +24,10 @@ pub struct Recovery {
 pub struct Sweep {
     overdue: BTreeMap<TransactionId, Vec<ShardId>>,
     /// The decisions of each home, with their other participants.
-    decided: Vec<(ShardId, Vec<(TransactionId, Vec<ShardId>)>)>,
+    decided: Vec<(ShardId, Vec<Decided>)>,
 }
+
+type Decided = (TransactionId, Vec<ShardId>);
 
 impl Recovery {
     /// The pause between two looks.

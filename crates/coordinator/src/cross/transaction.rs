@@ -241,7 +241,7 @@ impl<'t> Transaction<'t> {
                 Ok((time, _)) => plan.until = plan.until.max(time),
                 // Any other failure is final.
                 Err(failure) if matches!(result, Ok(()) | Err(Failure::Conflict)) => {
-                    result = Err(failure)
+                    result = Err(failure);
                 }
                 Err(_) => {}
             }

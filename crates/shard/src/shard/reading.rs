@@ -98,7 +98,7 @@ impl Shard {
                     reads.unsettled.push(request);
                 }
                 Some(replies) if replies == [PENDING] => {
-                    reads.parked.push((request, now.monotonic + PARKED))
+                    reads.parked.push((request, now.monotonic + PARKED));
                 }
                 Some(replies) => return Some((request, replies)),
             }
