@@ -229,6 +229,7 @@ const OTHER_OUTLINE: &[&str] = &[
     "delex",
     "geosearch",
     "geosearchstore",
+    "hsetex",
     "set",
     "xinfo|stream",
 ];
