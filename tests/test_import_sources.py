@@ -181,7 +181,7 @@ def test_memory_is_flat(kind, make_redis, node, tmp_path):
         chunks = (range(start, start + 10_000) for start in range(0, keys, 10_000))
         if kind == "server":
             server = make_redis()
-            server.client().execute_command("DEBUG", "POPULATE", keys)
+            server.client(socket_timeout=120).execute_command("DEBUG", "POPULATE", keys)
             source = url(server)
         elif kind == "aof":
             with source.open("wb") as out:
