@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
-use base::{Db, Timestamp};
+use base::{Db, Format, Timestamp};
 use keyspace::{Class, Element, Keyspace, Set};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, non_negative};
@@ -254,8 +254,12 @@ fn store(
         delete(keyspace, context.db, args[1]);
         return Ok(Reply::ZERO);
     };
+    let format = keyspace.format();
     let Ok(()) = keyspace.put_members(context.db, args[1], None, |set| {
-        set.expect(members.len(), first);
+        // Format 1 applies the limit for integers whenever the first member is one.
+        if format == Format::V1 || !set.could_pack(members.len()) {
+            set.expect(members.len(), first);
+        }
         members.iter().for_each(|member| {
             work::element(Element::Bytes(member), work::INSERT);
             set.add(member);
@@ -322,4 +326,41 @@ fn sintercard<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) 
         found < limit
     });
     Ok(found.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_format_1_applies_the_limit_for_integers_to_a_mixed_result() {
+        for (format, encoding) in [(Format::V1, "hashtable"), (Format::V2, "listpack")] {
+            let mut keyspace = Keyspace::new(1);
+            keyspace.set_format(format);
+            let limit = ("set-max-intset-entries", Some(&b"2"[..]));
+            keyspace.change_settings(&[limit]).unwrap();
+            let context = WriteContext {
+                db: Db::default(),
+                stamp: keyspace.stamp(),
+                seed: 1,
+            };
+            let replies = [
+                "sadd s 1 a",
+                "sadd s b",
+                "sinterstore d s",
+                "object encoding d",
+            ]
+            .map(|line| {
+                let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+                crate::apply(
+                    &mut keyspace,
+                    crate::by_name(args[0]).unwrap(),
+                    &args,
+                    context,
+                )
+                .reply
+            });
+            assert_eq!(replies[3], Reply::bulk(encoding.as_bytes()));
+        }
+    }
 }

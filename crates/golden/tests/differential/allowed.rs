@@ -110,9 +110,15 @@ fn nearly(ours: &Value, redis: &Value) -> bool {
 }
 
 /// Whether a reply ends what can be compared: a damaged HyperLogLog is refused as a whole, while Redis goes on until it comes to
-/// the damage.
-pub(crate) fn ends_round(ours: &Value) -> bool {
-    matches!(ours, Value::Error(text) if text.starts_with("INVALIDOBJ"))
+/// the damage. And SORT takes an empty string for 0, as Redis 7 does; the run in format 1 compares what it refuses.
+pub(crate) fn ends_round(format: Format, ours: &Value, redis: &Value) -> bool {
+    match (ours, redis) {
+        (Value::Error(text), _) => text.starts_with("INVALIDOBJ"),
+        (_, Value::Error(text)) => {
+            format > Format::V1 && text.starts_with("ERR One or more scores can't be converted")
+        }
+        _ => false,
+    }
 }
 
 /// What a call is about: that of a script which calls its arguments is about those.

@@ -161,7 +161,7 @@ impl Both {
             };
             assert_eq!(ours.len(), redis.len());
             for ((call, ours), redis) in calls.into_iter().zip(ours).zip(redis) {
-                if ends_round(&ours) {
+                if ends_round(self.format, &ours, &redis) {
                     self.is_over = true;
                     return None;
                 }

@@ -180,6 +180,11 @@ impl SetMut<'_> {
         }
     }
 
+    /// Whether a small set may have so many members.
+    pub fn could_pack(&self, count: usize) -> bool {
+        count <= most_packed(self.0.limits)
+    }
+
     /// Adds a member; true if it is new.
     pub fn add(&mut self, member: &[u8]) -> bool {
         let number = number_of(member);
