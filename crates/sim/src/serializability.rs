@@ -2,10 +2,10 @@
 //!
 //! The workloads are chosen so that no search is needed:
 //!
-//! - Lists only grow, by unique values, so a read reveals the order of all earlier writes. [`lists`] derives the dependencies
+//! - Lists only grow, by unique values, so a read reveals the order of all earlier writes. `lists` derives the dependencies
 //!   between transactions, and any cycle among them, real time and pipeline order is an anomaly (Kingsbury and Alvaro, "Elle:
 //!   Inferring Isolation Anomalies from Experimental Observations", 2020).
-//! - Transfers keep the total of a bank, and moves keep the tokens of a pool: [`totals`].
+//! - Transfers keep the total of a bank, and moves keep the tokens of a pool: see `totals`.
 //!
 //! A [`Transaction`] is also one JSON line of a [history file](crate::history_file).
 

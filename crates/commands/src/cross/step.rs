@@ -1,7 +1,7 @@
 //! Speculation: runs a command that spans shards on one shard after another, as a read.
 //!
 //! The command is a function of the replies to its single-shard calls. A step answers the earlier calls from a record, executes
-//! further ones on an [`Overlay`] while they are for this shard, and stops at the first one for another shard. So operations go to
+//! further ones on an `Overlay` while they are for this shard, and stops at the first one for another shard. So operations go to
 //! the data, and no shard keeps anything between steps.
 
 use std::collections::{BTreeMap, VecDeque};
