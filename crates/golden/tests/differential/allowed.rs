@@ -4,7 +4,7 @@ use base::Format;
 use commands::{Flags, Spec};
 use golden::Value;
 
-use super::steps::Call;
+use super::steps::{Call, Thresholds};
 
 /// Whether both replies to a call are as equal as its command allows.
 fn alike(call: &Call, ours: &Value, redis: &Value) -> bool {
@@ -368,6 +368,19 @@ fn without_times(value: Value) -> Value {
 /// [`alike`] for the Redis that a format is compared with.
 pub(crate) fn alike_in(format: Format, call: &Call, ours: &Value, redis: &Value) -> bool {
     alike(call, ours, redis) || format == Format::V1 && alike_in_7(call, ours, redis)
+}
+
+/// Our DUMP lists the members of a small set, so that Redis 7.0 can read it. Redis restores that as a hash table if they are
+/// more than `set-max-intset-entries`, which shows only where that limit is below the one for packed sets.
+pub(crate) fn is_unpacked_set(
+    thresholds: &Thresholds,
+    call: &Call,
+    ours: &Value,
+    redis: &Value,
+) -> bool {
+    thresholds.contains(&("set-max-intset-entries", "5"))
+        && matches!(called(call), [_, _, key] if key.starts_with(b"set:"))
+        && (ours, redis) == (&Value::bulk("listpack"), &Value::bulk("hashtable"))
 }
 
 /// Redis 7.0 prints scores with 17 digits, and coordinates with 17 decimals.

@@ -65,6 +65,7 @@ struct Both {
     redis: Client,
     format: Format,
     ours: InProcess,
+    thresholds: Thresholds,
     /// How many calls were answered alike.
     compared: usize,
     /// What comes now cannot be compared.
@@ -104,6 +105,7 @@ impl Both {
             redis: client,
             format,
             ours,
+            thresholds: thresholds.clone(),
             compared: 0,
             is_over: false,
         }
@@ -166,7 +168,9 @@ impl Both {
                     return None;
                 }
                 self.compared += 1;
-                if !allowed::alike_in(self.format, &call, &ours, &redis) {
+                if !allowed::alike_in(self.format, &call, &ours, &redis)
+                    && !allowed::is_unpacked_set(&self.thresholds, &call, &ours, &redis)
+                {
                     return Some(Difference {
                         at,
                         call,
