@@ -9,6 +9,7 @@ mod id;
 mod lineage;
 mod rng;
 mod slot;
+mod slot_map;
 mod time;
 pub mod varint;
 
@@ -18,4 +19,5 @@ pub use id::{ClusterId, Db, DbOutOfRange, Incarnation, NodeId, ReplicaId, ShardI
 pub use lineage::Lineage;
 pub use rng::Rng;
 pub use slot::Slot;
+pub use slot_map::{SlotMap, SlotRange};
 pub use time::{Clock, Moment, Timestamp};

@@ -39,8 +39,7 @@ impl Slot {
         Slot(crc16(hash_tag(key)) % Slot::COUNT as u16)
     }
 
-    /// The shard that owns the slot, where there are so many: each owns a range, and no two ranges
-    /// differ by more than one slot.
+    /// The owner in [`SlotMap::even`](crate::SlotMap::even). Slots move, so routing asks a map instead.
     pub const fn shard(self, shards: u32) -> ShardId {
         ShardId((self.0 as u64 * shards as u64 / Slot::COUNT as u64) as u32)
     }

@@ -17,7 +17,7 @@ mod scan;
 pub mod step;
 mod work;
 
-use base::{ShardId, Slot};
+use base::{ShardId, SlotMap};
 
 pub use halt::{GUARD, Guard, Halt, blocked};
 pub(crate) use halt::{blocker, keys_of, spans_keyspace};
@@ -66,18 +66,17 @@ pub fn has_digest(script: &[u8], digits: &[u8]) -> bool {
 }
 
 /// As [`split::route`], in a transaction. `None` if data flows between shards, so that the call needs [`step`].
-pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], shards: u32) -> Option<Route<'a>> {
+pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> Option<Route<'a>> {
     if runs_script(spec) || spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
     {
         return None;
     }
-    match split::route(spec, args, shards) {
-        Route::Refused(_) if spec.name == "mset" && args.len() % 2 == 1 => Some(Route::Several(
-            split::by_key(args, 2, shards),
-            Gather::AllOk,
-        )),
+    match split::route(spec, args, slots) {
+        Route::Refused(_) if spec.name == "mset" && args.len() % 2 == 1 => {
+            Some(Route::Several(split::by_key(args, 2, slots), Gather::AllOk))
+        }
         Route::Refused(_) if spec.name == "watch" => Some(Route::Several(
-            split::by_key(args, 1, shards),
+            split::by_key(args, 1, slots),
             Gather::InOrder,
         )),
         Route::Refused(_) | Route::Walk(_) => None,
@@ -86,9 +85,9 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], shards: u32) -> Opti
 }
 
 /// The shard of the call's first key; shard 0 without one.
-pub fn first_shard(spec: &Spec, args: &[&[u8]], shards: u32) -> ShardId {
+pub fn first_shard(spec: &Spec, args: &[&[u8]], slots: &SlotMap) -> ShardId {
     let first = spec.key_positions(args).next();
-    first.map_or(ShardId(0), |key| Slot::of_key(args[key]).shard(shards))
+    first.map_or(ShardId(0), |key| slots.owner_of_key(args[key]))
 }
 
 /// The parts of a route, which for one shard is the call itself, and how their replies are gathered.

@@ -14,7 +14,7 @@
 //! replica, where keys expire only when the source deletes them. If it fails, it is counted in the state and the batch goes on.
 //! Two commands exist only here: `FLUSHSLOTS bitmap`, and `REFUSE reason key`, which counts what the importer left out.
 
-use base::{Db, ShardId, Slot, Timestamp, varint};
+use base::{Db, ShardId, Slot, SlotMap, Timestamp, varint};
 use keyspace::{Discarded, Import, Keyspace};
 
 use crate::argument::{SYNTAX, is, parse_integer};
@@ -96,7 +96,8 @@ fn known(words: &[&[u8]]) -> Option<&'static Command> {
 }
 
 /// The call for each shard.
-pub(crate) fn parts<'a>(args: &[&'a [u8]], shards: u32) -> Vec<Part<'a>> {
+pub(crate) fn parts<'a>(args: &[&'a [u8]], slots: &SlotMap) -> Vec<Part<'a>> {
+    let shards = slots.shards();
     let part = |shard| Part {
         shard: ShardId(shard),
         args: args[..args.len().min(FIRST_COMMAND)].to_vec(),
@@ -117,7 +118,7 @@ pub(crate) fn parts<'a>(args: &[&'a [u8]], shards: u32) -> Vec<Part<'a>> {
                 let keys = command.spec.key_positions(&words);
                 let divisible = key_groups(command).is_some();
                 let keys = keys.take(if divisible { usize::MAX } else { 1 });
-                owners.extend(keys.map(|key| Slot::of_key(words[key]).shard(shards).0));
+                owners.extend(keys.map(|key| slots.owner_of_key(words[key]).0));
                 owners.sort_unstable();
                 owners.dedup();
             }

@@ -11,7 +11,7 @@
 
 use std::borrow::Cow;
 
-use base::{ShardId, Slot};
+use base::{ShardId, Slot, SlotMap, SlotRange};
 use keyspace::Keyspace;
 
 use crate::scan::parse_cursor;
@@ -90,9 +90,9 @@ const PATTERNS: Reply<'static> = Reply::refusal(
      sorted key and before the * of each pattern, or bootstrap the cluster with cluster.shards = 1",
 );
 
-/// Where a call that [`Spec::check`] has accepted goes, among so many shards.
-pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], shards: u32) -> Route<'a> {
-    let shard_of = |position: usize| Slot::of_key(args[position]).shard(shards);
+/// Where a call that [`Spec::check`] has accepted goes, by this map.
+pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> Route<'a> {
+    let shard_of = |position: usize| slots.owner_of_key(args[position]);
     match spec.split {
         Split::Everywhere(gather) => {
             let part = |shard| Part {
@@ -100,13 +100,14 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], shards: u32) -> Rout
                 args: args.to_vec(),
                 places: Vec::new(),
             };
-            Route::Several((0..shards).map(part).collect(), gather)
+            Route::Several((0..slots.shards()).map(part).collect(), gather)
         }
-        Split::ByCommand => Route::Several(crate::import::parts(args, shards), Gather::Append),
+        Split::ByCommand => Route::Several(crate::import::parts(args, slots), Gather::Append),
         Split::ByCursor => Route::Walk(match parse_cursor(args[1]) {
-            Some(cursor) => Keyspace::slot_of_cursor(cursor)
-                // Where a walk ends, a cursor that none gives ends.
-                .map_or(ShardId(shards - 1), |slot| slot.shard(shards)),
+            // Where a walk ends, a cursor that none gives ends.
+            Some(cursor) => {
+                slots.owner(Keyspace::slot_of_cursor(cursor).unwrap_or(SlotRange::ALL.last))
+            }
             None => ShardId(0),
         }),
         Split::Never | Split::ByPattern | Split::ByKey(_) => {
@@ -114,7 +115,7 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], shards: u32) -> Rout
             let first = keys.next().map_or(ShardId(0), shard_of);
             if keys.all(|position| shard_of(position) == first) {
                 let stays = |(_, pattern)| {
-                    slot_of_pattern(pattern).is_some_and(|slot| slot.shard(shards) == first)
+                    slot_of_pattern(pattern).is_some_and(|slot| slots.owner(slot) == first)
                 };
                 return if spec.split == Split::ByPattern && !sort::patterns(args).all(stays) {
                     Route::Refused(PATTERNS)
@@ -123,7 +124,7 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], shards: u32) -> Rout
                 };
             }
             match spec.split {
-                Split::ByKey(gather) => Route::Several(by_key(args, 1, shards), gather),
+                Split::ByKey(gather) => Route::Several(by_key(args, 1, slots), gather),
                 _ => Route::Refused(CROSSSLOT),
             }
         }
@@ -139,13 +140,13 @@ pub(crate) fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
 }
 
 /// Splits a call whose arguments come in groups of `step`, each starting with a key.
-pub(crate) fn by_key<'a>(args: &[&'a [u8]], step: usize, shards: u32) -> Vec<Part<'a>> {
+pub(crate) fn by_key<'a>(args: &[&'a [u8]], step: usize, slots: &SlotMap) -> Vec<Part<'a>> {
     // Sorted, so that no search for a shard's part is needed, however many there are.
     let mut keys: Vec<(ShardId, u32)> = args[1..]
         .iter()
         .step_by(step)
         .zip(0..)
-        .map(|(key, place)| (Slot::of_key(key).shard(shards), place))
+        .map(|(key, place)| (slots.owner_of_key(key), place))
         .collect();
     keys.sort_unstable();
     keys.chunk_by(|(one, _), (other, _)| one == other)
@@ -238,11 +239,11 @@ fn elements(reply: Reply<'static>) -> Vec<Reply<'static>> {
 
 /// What SCAN answers once the walk through that shard has answered `reply`: where it has come to the
 /// end of the shard, the cursor goes on at the next one.
-pub fn next_cursor(mut reply: Reply<'_>, shard: ShardId, shards: u32) -> Reply<'_> {
+pub fn next_cursor<'r>(mut reply: Reply<'r>, shard: ShardId, slots: &SlotMap) -> Reply<'r> {
     if let Reply::Array(parts) = &mut reply
         && let Some(Reply::Bulk(cursor)) = parts.first_mut()
         && **cursor == *b"0"
-        && let Some(next) = Slot::first_of(ShardId(shard.0 + 1), shards)
+        && let Some(next) = slots.ranges_of(shard).last().and_then(SlotRange::next)
     {
         let next = itoa::Buffer::new()
             .format(Keyspace::cursor_at(next))

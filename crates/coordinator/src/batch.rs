@@ -5,10 +5,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::pin::{Pin, pin};
+use std::rc::Rc;
 use std::time::Duration;
 use std::vec;
 
-use base::{Db, ShardId};
+use base::{Db, ShardId, SlotMap};
 use commands::blocking::{ENDS, Wait};
 use commands::cross::Halt;
 use commands::libraries::ADVANCE;
@@ -34,9 +35,11 @@ impl Pool {
     const KEPT: usize = 64;
 
     #[inline]
-    pub(crate) fn take_batch(&self, shards: u32) -> Batch {
+    pub(crate) fn take_batch(&self, slots: &Rc<SlotMap>) -> Batch {
+        let shards = slots.shards();
         let mut batch = self.batches.borrow_mut().pop().unwrap_or_default();
         (batch.shards, batch.kind, batch.shared.epoch) = (shards, Kind::Plain, self.epoch.get());
+        batch.slots = Rc::clone(slots);
         if shards > 1 {
             batch.part_of.resize(shards as usize, 0);
         }
@@ -77,7 +80,8 @@ pub struct Batch {
     parts: Vec<Part>,
     pipeline: Pipeline,
     pub(crate) shared: Shared,
-    /// The number of shards of the cluster.
+    /// The map by which the commands were routed, and its number of shards.
+    slots: Rc<SlotMap>,
     shards: u32,
     /// For each shard, which of the parts is for it, counted from 1; 0 for none.
     part_of: Vec<u16>,
@@ -185,7 +189,7 @@ impl Batch {
     /// Adds a command to the pipeline.
     pub(crate) fn push_in_order(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) {
         let before = self.pipeline.size_bytes();
-        self.pipeline.push(command, db, args, self.shards);
+        self.pipeline.push(command, db, args, &self.slots);
         self.size_bytes += self.pipeline.size_bytes() - before;
         self.len += 1;
     }
@@ -297,7 +301,7 @@ impl Batch {
             (_, []) => {
                 Box::pin(
                     self.pipeline
-                        .run(&mut self.shared.context(host, self.shards)),
+                        .run(&mut self.shared.context(host, &self.slots)),
                 )
                 .await;
             }
@@ -317,9 +321,12 @@ impl Batch {
         };
         let (over, shards) = (pin!(over), self.shards);
         let is_local = |(command, _, args): &(&'static Command, Db, Vec<&[u8]>)| {
-            matches!(split::route(&command.spec, args, shards), Route::One(_))
+            matches!(
+                split::route(&command.spec, args, &self.slots),
+                Route::One(_)
+            )
         };
-        let mut context = self.shared.context(host, shards);
+        let mut context = self.shared.context(host, &self.slots);
         part.outcome = match (shards > 1)
             .then(|| part.commands.call())
             .filter(|call| !is_local(call))
@@ -406,7 +413,7 @@ impl Batch {
                 Planned::Walk(part) => {
                     let part = &mut parts[usize::from(part)];
                     let reply = next(part).map(or_refusal);
-                    reply.map(|reply| split::next_cursor(reply, part.0, self.shards))
+                    reply.map(|reply| split::next_cursor(reply, part.0, &self.slots))
                 }
                 Planned::Several(several) => several.gather(&mut parts).map(or_refusal),
             };

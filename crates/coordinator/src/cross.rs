@@ -11,7 +11,9 @@ mod plan;
 mod recovery;
 mod transaction;
 
-use base::{Db, Rng, ShardId, Timestamp};
+use std::rc::Rc;
+
+use base::{Db, Rng, ShardId, SlotMap, Timestamp};
 use commands::cross::protocol::{self, AWAIT};
 use commands::{Command, Reply};
 use keyspace::TransactionId;
@@ -85,7 +87,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn context<'c, H>(&'c mut self, host: &'c H, shards: u32) -> Context<'c, H> {
+    pub(crate) fn context<'c, H>(&'c mut self, host: &'c H, slots: &Rc<SlotMap>) -> Context<'c, H> {
         let Shared {
             client,
             seed,
@@ -95,7 +97,7 @@ impl Shared {
         Context {
             host,
             client: client.as_ref(),
-            shards,
+            slots: Rc::clone(slots),
             rng: Rng::new(*seed),
             epoch,
             written,
@@ -108,7 +110,7 @@ impl Shared {
 pub(crate) struct Context<'c, H> {
     pub(crate) host: &'c H,
     client: Option<&'c Client>,
-    shards: u32,
+    slots: Rc<SlotMap>,
     rng: Rng,
     epoch: &'c mut u64,
     written: &'c mut Vec<ShardId>,

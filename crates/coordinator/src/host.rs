@@ -2,9 +2,10 @@
 
 use std::future::poll_fn;
 use std::ops::Deref;
+use std::rc::Rc;
 use std::task::Poll;
 
-use base::{Clock, Db, Format, ShardId};
+use base::{Clock, Db, Format, ShardId, SlotMap};
 use commands::{Command, Reply};
 use keyspace::{Keyspace, Settings};
 use node::ReadView;
@@ -40,6 +41,8 @@ pub trait Replicas {
 
     /// The number of shards; 0 until the node has joined a cluster.
     fn shards(&self) -> u32;
+    /// The owners of the slots, as far as this node knows them. It takes no lock.
+    fn slot_map(&self) -> Rc<SlotMap>;
     /// The reason why there are no shards.
     fn unavailable(&self) -> String;
     /// The format in use.
@@ -73,6 +76,12 @@ pub trait Host {
 
     /// Puts settings in force on this node, unless it has newer ones.
     fn adopt_settings(&self, settings: Settings);
+
+    /// The same as [`Replicas::slot_map`].
+    fn routing(&self) -> Rc<SlotMap>;
+
+    /// Merges what a shard has reported into this node's slot map.
+    fn adopt_slots(&self, slots: &SlotMap);
 }
 
 /// Runs one internal command. `args` lacks its name. A refusal becomes an error reply.

@@ -5,7 +5,9 @@
 //! first of them, and they are batched instead. No two views are held at once: each shard may have a writer that waits for the
 //! other's reader.
 
-use base::{Db, Format, ShardId};
+use std::rc::Rc;
+
+use base::{Db, Format, ShardId, SlotMap};
 use commands::blocking::Wait;
 use commands::cross;
 use commands::import::{IMPORT, IMPORTED};
@@ -45,6 +47,8 @@ pub enum Taken<'r> {
 pub struct Round<'h, R: Replicas, M> {
     replicas: &'h R,
     pool: &'h Pool,
+    slots: Rc<SlotMap>,
+    /// The number of shards that requests can go to; 0 until the node has joined a cluster.
     shards: u32,
     /// There are several shards, and the format has transactions across them.
     spans: bool,
@@ -72,13 +76,16 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     /// `validate` checks the lease after reads: [`node::ReadView::still_valid`].
     #[inline]
     pub fn new(replicas: &'h R, pool: &'h Pool, validate: fn(&View<'h, R>) -> bool) -> Self {
-        let shards = replicas.shards();
+        // The slot map is known before the shards are.
+        let (has_shards, slots) = (replicas.shards() > 0, replicas.slot_map());
+        let shards = if has_shards { slots.shards() } else { 0 };
         Round {
             replicas,
             pool,
             shards,
             spans: shards > 1 && replicas.format() > Format::V1,
-            batch: pool.take_batch(shards),
+            batch: pool.take_batch(&slots),
+            slots,
             sealed: false,
             stalled: None,
             reading: None,
@@ -190,7 +197,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             ));
         }
         if let Some(transaction) = &mut session.transaction {
-            let queued = transaction.queue(command, args, self.confining_shards());
+            let queued = transaction.queue(command, args, self.confining());
             return self.queued(session, queued);
         }
         let (permissions, guarded);
@@ -202,12 +209,12 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
                 (guard, &guarded[..])
             }
         };
-        let shard = match (self.shards > 1).then(|| split::route(&command.spec, args, self.shards))
+        let shard = match (self.shards > 1).then(|| split::route(&command.spec, args, &self.slots))
         {
             None => META,
             Some(Route::One(shard)) => shard,
             Some(_) if self.spans && Wait::of(command, args).is_some() => {
-                cross::first_shard(&command.spec, args, self.shards)
+                cross::first_shard(&command.spec, args, &self.slots)
             }
             Some(route) if self.spans && !is_split_by_node(command) => {
                 return self.across_shards(session, &route, command, args);
@@ -335,10 +342,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if let Some(refusal) = self.refusal(session, false) {
             return self.reply(refusal);
         }
-        match session
-            .watch
-            .begin(session.db, args, self.confining_shards())
-        {
+        match session.watch.begin(session.db, args, self.confining()) {
             Ok(shard) => self.push(shard, &WATCH, session.db, args, Some(Kind::Plain)),
             Err(refusal) => self.reply(refusal),
         }
@@ -361,7 +365,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         self.shards > 0
             && !command.handler.is_write()
             && !command.spec.flags.contains(Flags::BLOCKING)
-            && match split::route(&command.spec, args, self.shards) {
+            && match split::route(&command.spec, args, &self.slots) {
                 Route::One(shard) | Route::Walk(shard) => self.replicas.has_leader(shard),
                 Route::Several(parts, _) => parts
                     .iter()
@@ -415,9 +419,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         })
     }
 
-    /// The number of shards for MULTI and WATCH, whose keys must be in one of them. Transactions across shards make it 1.
-    fn confining_shards(&self) -> u32 {
-        if self.spans { 1 } else { self.shards }
+    /// The slot map, if the keys of MULTI and WATCH must be in one of its shards, as in format 1.
+    fn confining(&self) -> Option<&SlotMap> {
+        (self.shards > 1 && !self.spans).then_some(&self.slots)
     }
 
     /// A command that is not for a single shard, in format 2.
@@ -480,7 +484,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if self.end_reading()
             && let Some(reply) = self.read_once(session, shard, command, args)
         {
-            return Taken::Reply(split::next_cursor(reply, shard, self.shards));
+            return Taken::Reply(split::next_cursor(reply, shard, &self.slots));
         }
         self.admit(Some(shard), args, None).unwrap_or_else(|| {
             self.batch

@@ -9,7 +9,7 @@
 
 use std::borrow::Cow;
 
-use base::{Db, ShardId};
+use base::{Db, ShardId, SlotMap};
 use commands::split::{self, Route};
 use commands::transaction::{WATCH, Watched};
 use commands::{Command, Reply, Spec};
@@ -74,9 +74,9 @@ impl Transaction {
         &mut self,
         command: &'static Command,
         args: &[&[u8]],
-        shards: u32,
+        confining: Option<&SlotMap>,
     ) -> Result<(), Reply<'static>> {
-        let shard = match (shards > 1).then(|| split::route(&command.spec, args, shards)) {
+        let shard = match confining.map(|slots| split::route(&command.spec, args, slots)) {
             None => None,
             Some(Route::One(shard)) => command.spec.key_positions(args).next().map(|_| shard),
             Some(Route::Refused(refusal)) => return Err(refusal),
@@ -185,10 +185,11 @@ impl Watch {
         &mut self,
         db: Db,
         args: &[&[u8]],
-        shards: u32,
+        confining: Option<&SlotMap>,
     ) -> Result<ShardId, Reply<'static>> {
-        let shard = match split::route(&WATCH.spec, args, shards) {
-            Route::One(shard) if self.shard.is_none_or(|watched| watched == shard) => shard,
+        let shard = match confining.map(|slots| split::route(&WATCH.spec, args, slots)) {
+            None => ShardId(0),
+            Some(Route::One(shard)) if self.shard.is_none_or(|watched| watched == shard) => shard,
             _ => return Err(CROSSSLOT),
         };
         let keys = &args[1..];

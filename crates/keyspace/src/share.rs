@@ -1,24 +1,56 @@
-//! Which part of the keys a keyspace is for.
+//! Which slots a keyspace owns.
 //!
-//! A command names its keys, and so comes to the right shard. A script may find others on its way, and must not touch
-//! those of another shard: nobody would look for them here.
+//! This is the truth about ownership: routing tables are caches of it. The map is exact for the shard's own slots. For a slot that
+//! the shard has given away it names the receiver, and for others it may be out of date.
 
-use base::{ShardId, Slot};
+use base::{ShardId, SlotMap};
 
 use crate::keyspace::Keyspace;
 use crate::snapshot::encoding::take;
 
-/// One of several shards. A keyspace that was told nothing is for all keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A shard's number and slots. The default owns all slots.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     shard: ShardId,
-    shards: u32,
+    map: SlotMap,
+    /// Derived: it owns all slots.
+    is_whole: bool,
+}
+
+impl Default for Share {
+    fn default() -> Share {
+        Share::new(ShardId(0), SlotMap::default())
+    }
 }
 
 impl Share {
-    pub(crate) fn encode(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.shard.0.to_le_bytes());
-        out.extend_from_slice(&self.shards.to_le_bytes());
+    fn new(shard: ShardId, map: SlotMap) -> Share {
+        let is_whole = map.ranges().all(|(_, owner)| owner == shard);
+        Share {
+            shard,
+            map,
+            is_whole,
+        }
+    }
+
+    /// Whether it is one of the shards of a new cluster, and nothing has moved.
+    fn is_initial(&self) -> bool {
+        self.map.epoch() == 0 && self.shard.0 < self.map.shards()
+    }
+
+    /// The shard as a u32. Then, if it is initial, the number of shards as a u32; otherwise (format 2) four zeros and the map.
+    /// Empty for the default.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = self.shard.0.to_le_bytes().to_vec();
+        match self.is_initial() {
+            true if self.is_whole => out.clear(),
+            true => out.extend_from_slice(&self.map.shards().to_le_bytes()),
+            false => {
+                out.extend_from_slice(&[0; 4]);
+                self.map.encode(&mut out);
+            }
+        }
+        out
     }
 
     /// Reads what [`Share::encode`] wrote; what is wrong with it if it is not that.
@@ -30,34 +62,51 @@ impl Share {
             ))
         };
         let (shard, shards) = (ShardId(number()?), number()?);
-        match shard.0 < shards && shards as usize <= Slot::COUNT && body.is_empty() {
-            true => Ok(Share { shard, shards }),
-            false => Err("there is no such shard"),
-        }
+        let map = match shards {
+            0 => SlotMap::decode(&mut body),
+            _ => (shard.0 < shards && shards as usize <= base::Slot::COUNT)
+                .then(|| SlotMap::even(shards)),
+        };
+        let map = map.filter(|_| body.is_empty());
+        Ok(Share::new(shard, map.ok_or("there is no such shard")?))
     }
 }
 
 impl Keyspace {
-    /// Tells that this is one shard of so many. Part of the state, to be set when a cluster is founded.
+    /// Makes this one of the shards of a new cluster. Part of the state.
     pub fn set_share(&mut self, shard: ShardId, shards: u32) {
-        self.share = (shards > 1).then_some(Share { shard, shards });
+        self.share = Share::new(shard, SlotMap::even(shards.max(1)));
+    }
+
+    /// Makes this a shard that is added to a cluster, and owns no slot. Format 1 cannot hold that.
+    ///
+    /// # Panics
+    /// For shard 0, which is never added.
+    pub fn set_empty_share(&mut self, shard: ShardId) {
+        assert_ne!(shard, ShardId(0), "every cluster has shard 0");
+        self.share = Share::new(shard, SlotMap::default());
     }
 
     /// Whether all keys of the cluster belong here.
+    #[inline]
     pub fn is_whole(&self) -> bool {
-        self.share.is_none()
+        self.share.is_whole
     }
 
-    /// This shard, and the number of shards.
-    pub fn share(&self) -> (ShardId, u32) {
-        self.share
-            .map_or((ShardId(0), 1), |share| (share.shard, share.shards))
+    /// The shard that this is.
+    pub fn shard(&self) -> ShardId {
+        self.share.shard
+    }
+
+    /// The owners of the slots; see the module.
+    pub fn slot_map(&self) -> &SlotMap {
+        &self.share.map
     }
 
     /// Whether a key belongs here.
+    #[inline]
     pub fn is_for(&self, key: &[u8]) -> bool {
-        let here = |share: Share| Slot::of_key(key).shard(share.shards) == share.shard;
-        self.share.is_none_or(here)
+        self.is_whole() || self.share.map.owner_of_key(key) == self.share.shard
     }
 }
 

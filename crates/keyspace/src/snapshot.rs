@@ -23,7 +23,6 @@ use base::{Db, Slot};
 use crate::keyspace::Keyspace;
 use crate::memory::size_class;
 use crate::scripts::Text;
-use crate::share::Share;
 use crate::snapshot::encoding::{
     END, IMPORTS, KEPT, LOCKS, PIECE, SETTINGS, SHARE, SLICE_BYTES, SliceHeader, StreamHeader,
     TEXT, VERSION, VERSIONS, WALK, encode_entry, encode_head,
@@ -48,8 +47,8 @@ pub(crate) struct Snapshot {
     settings: Vec<u8>,
     /// Whether the shard was full.
     full: bool,
-    share: Option<Share>,
     /// Encoded, until they are written.
+    share: Vec<u8>,
     imports: Vec<u8>,
     locks: Vec<Vec<u8>>,
     /// Those that are not written yet.
@@ -233,9 +232,9 @@ impl Snapshot {
                 slice.finish(&mut self.crc, out);
             }
         }
-        if let Some(share) = self.share.take() {
+        if !self.share.is_empty() {
             let slice = Slice::open(SHARE, Db::default(), 0, out);
-            share.encode(out);
+            out.append(&mut self.share);
             slice.finish(&mut self.crc, out);
         }
         if !self.imports.is_empty() {
@@ -444,7 +443,7 @@ impl Keyspace {
             versions,
             settings,
             full: self.full,
-            share: self.share,
+            share: self.share.encode(),
             locks: self.locks.records(),
             texts: self.scripts.texts().into_iter(),
             header: Some(StreamHeader {

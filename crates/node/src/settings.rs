@@ -6,17 +6,19 @@
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use base::Format;
+use base::{Format, SlotMap};
 use keyspace::Settings;
 use meta::ClusterMap;
 use tracing::{debug, warn};
 
-use crate::Order;
 use crate::dispatch::Driver;
+use crate::{KnownSlots, Order};
 
 /// Shared by all threads of a node.
 #[derive(Default)]
 pub struct KnownSettings {
+    /// The owners of the slots.
+    pub slots: KnownSlots,
     settings: Mutex<Arc<Settings>>,
     listener: OnceLock<Listener>,
     /// The number of the format in use; 0 without a map.
@@ -68,6 +70,7 @@ impl KnownSettings {
     pub(crate) fn adopt_map(&self, map: &ClusterMap) -> bool {
         self.format
             .fetch_max(map.format().number(), Ordering::Relaxed);
+        self.slots.adopt(&SlotMap::even(map.shards));
         let mut is_newer = false;
         if map.settings.version > self.get().version() {
             match Settings::decode(&map.settings.bytes) {

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use base::Rng;
+use base::{Rng, SlotMap};
 use node::{Leave, Outputs};
 use shard::{Commands, Request, Response, Ticket};
 
@@ -32,6 +32,8 @@ pub struct Core {
     /// Counts commands that waited for keys.
     waits: Cell<u64>,
     pub(crate) rng: RefCell<Rng>,
+    /// A copy of the node's slot map, with its version.
+    pub(crate) slots: RefCell<(u64, Rc<SlotMap>)>,
 }
 
 /// The ticket of a request tells its core and its slot there. That of a command that waits for a key also has a
@@ -56,6 +58,7 @@ impl Core {
             queued: RefCell::default(),
             woken: Cell::new(false),
             waits: Cell::new(0),
+            slots: RefCell::default(),
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use base::{Format, ShardId};
+use base::{Format, ShardId, SlotMap};
 use coordinator::libraries::Repair;
 use coordinator::{Freshness, Host, Recovery, Replicas};
 use keyspace::Settings;
@@ -18,6 +18,16 @@ impl Replicas for Core {
     #[inline]
     fn shards(&self) -> u32 {
         self.store().shards() as u32
+    }
+
+    #[inline]
+    fn slot_map(&self) -> Rc<SlotMap> {
+        let (known, mut copy) = (&self.store().known.slots, self.slots.borrow_mut());
+        let version = known.version();
+        if copy.0 != version {
+            *copy = (version, Rc::new(known.get()));
+        }
+        Rc::clone(&copy.1)
     }
 
     fn unavailable(&self) -> String {
@@ -76,6 +86,14 @@ impl Host for Core {
 
     fn adopt_settings(&self, settings: Settings) {
         self.store().hear_settings(settings);
+    }
+
+    fn routing(&self) -> Rc<SlotMap> {
+        self.slot_map()
+    }
+
+    fn adopt_slots(&self, slots: &SlotMap) {
+        self.store().known.slots.adopt(slots);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::Format;
+use base::{Format, SlotMap};
 use keyspace::Settings;
 
 use crate::store::Store;
@@ -16,6 +16,11 @@ impl Store {
     /// See [`node::KnownSettings::has_map`].
     pub fn knows_settings(&self) -> bool {
         self.known.has_map()
+    }
+
+    /// The owners of the slots, as far as this node knows them.
+    pub fn slot_map(&self) -> SlotMap {
+        self.known.slots.get()
     }
 
     /// The newest settings that this node knows.

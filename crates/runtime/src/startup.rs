@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{Clock, NodeId, Rng};
+use base::{Clock, NodeId, Rng, SlotMap};
 use meta::ClusterMap;
 use node::startup::{self, Dirs, Progress, Recovered, UnsyncedMarker};
 use node::{LogLimits, NodeLog, NodeMemory, SnapshotPolicy};
@@ -167,6 +167,7 @@ impl Store {
         let config = self.config();
         let mut policy =
             SnapshotPolicy::new(config.snapshot_every_bytes, config.segment_size_bytes);
+        self.known.slots.adopt(&SlotMap::even(map.shards));
         let (mut cells, waiting) = (Vec::new(), Arc::default());
         let memory = Arc::new(NodeMemory::new(map.shards as usize));
         if let Some(limit) = crate::MemoryLimit::detect(self.cores()) {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use base::{Db, ShardId, Slot};
+use base::{Db, ShardId};
 use keyspace::{Class, Classes, Keyspace};
 
 use super::ops::{PUT, RAW};
@@ -99,7 +99,7 @@ macro_rules! checked {
 
 impl Call<'_, '_> {
     fn shard_of(&self, key: &[u8]) -> ShardId {
-        Slot::of_key(key).shard(self.run.shards())
+        self.run.slots.owner_of_key(key)
     }
 
     fn ask(&mut self, args: &[&[u8]]) -> Flow {

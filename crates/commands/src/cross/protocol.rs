@@ -316,7 +316,7 @@ fn may_enter(keyspace: &Keyspace, id: TransactionId) -> Result<(), Vote> {
         Err(Vote::Refused(Reply::refusal(
             "TRYAGAIN the shard cannot take further transactions now; nothing was done; retry with backoff",
         )))
-    } else if id.home == keyspace.share().0 && id.epoch < locks.epoch {
+    } else if id.home == keyspace.shard() && id.epoch < locks.epoch {
         Err(Vote::Stale(locks.epoch))
     } else {
         Ok(())

@@ -1,6 +1,6 @@
 //! One call of SCAN over several shards.
 
-use base::{Format, ShardId};
+use base::{Format, ShardId, SlotMap};
 
 use super::overlay::elements;
 use crate::split::{self, Route};
@@ -9,17 +9,17 @@ use crate::{Reply, by_name, scan};
 /// Goes on at the next shard until it has as many keys as `COUNT` asks for, so that a small database takes one call.
 pub struct Scan<'a> {
     args: &'a [&'a [u8]],
-    shards: u32,
+    slots: &'a SlotMap,
     cursor: Vec<u8>,
     keys: Vec<Reply<'static>>,
 }
 
 impl<'a> Scan<'a> {
     /// For a call of SCAN.
-    pub fn new(args: &'a [&'a [u8]], shards: u32) -> Scan<'a> {
+    pub fn new(args: &'a [&'a [u8]], slots: &'a SlotMap) -> Scan<'a> {
         Scan {
             args,
-            shards,
+            slots,
             cursor: args[1].to_vec(),
             keys: Vec::new(),
         }
@@ -29,7 +29,7 @@ impl<'a> Scan<'a> {
     pub fn call(&self) -> (ShardId, Vec<&[u8]>) {
         let args = [&[self.args[0], &self.cursor], &self.args[2..]].concat();
         let spec = &by_name(b"scan").expect("SCAN is a command").spec;
-        let Route::Walk(shard) = split::route(spec, &args, self.shards) else {
+        let Route::Walk(shard) = split::route(spec, &args, self.slots) else {
             unreachable!("SCAN has a cursor")
         };
         (shard, args)
@@ -39,7 +39,7 @@ impl<'a> Scan<'a> {
     pub fn take(&mut self, reply: Reply<'static>) -> Option<Reply<'static>> {
         let has_ended =
             matches!(&reply, Reply::Array(page) if page.first() == Some(&Reply::bulk(b"0")));
-        let mut page = match split::next_cursor(reply, self.call().0, self.shards) {
+        let mut page = match split::next_cursor(reply, self.call().0, self.slots) {
             Reply::Array(page) => page,
             refusal => return Some(refusal),
         };

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use base::{Db, ShardId, Timestamp, varint};
+use base::{Db, ShardId, SlotMap, Timestamp, varint};
 use keyspace::Keyspace;
 
 use super::overlay::Overlay;
@@ -124,6 +124,7 @@ impl<'a> Step<'a> {
         let time = self.time.unwrap_or(context.now.max(self.not_before));
         let mut run = Speculation {
             base: keyspace,
+            slots: keyspace.slot_map(),
             overlay: Overlay::new(keyspace, time),
             time,
             seed: self.seed,
@@ -158,7 +159,7 @@ impl<'a> Step<'a> {
         let is_valid = run.work.iter().all(|(shard, work)| {
             let is_settled =
                 |(db, key): &(Db, Vec<u8>)| !keyspace.expires_by(*db, key, context.now);
-            *shard == keyspace.share().0
+            *shard == keyspace.shard()
                 && keyspace.locks().is_unused(&work.claim())
                 && work.reads.keys().all(is_settled)
         });
@@ -248,6 +249,7 @@ struct Pending {
 /// One step in progress.
 pub(crate) struct Speculation<'k> {
     pub(crate) base: &'k Keyspace,
+    pub(crate) slots: &'k SlotMap,
     overlay: Overlay<'k>,
     pub(crate) time: Timestamp,
     pub(crate) seed: u64,
@@ -268,10 +270,6 @@ pub(crate) struct Speculation<'k> {
 }
 
 impl Speculation<'_> {
-    pub(super) fn shards(&self) -> u32 {
-        self.base.share().1
-    }
-
     /// Whether no earlier step has made a call; to be asked before the first one.
     pub(crate) fn is_first(&self) -> bool {
         self.replayed.is_empty()
@@ -290,7 +288,7 @@ impl Speculation<'_> {
         args: &[&[u8]],
     ) -> Result<Reply<'static>, Stop> {
         if command.spec.split == Split::ByCursor {
-            let mut scan = Scan::new(args, self.shards());
+            let mut scan = Scan::new(args, self.slots);
             loop {
                 let (shard, args) = scan.call();
                 let page = self.call_at(shard, command, db, &args)?;
@@ -299,7 +297,7 @@ impl Speculation<'_> {
                 }
             }
         }
-        let Some(route) = route(&command.spec, args, self.shards()) else {
+        let Some(route) = route(&command.spec, args, self.slots) else {
             return flows::run(self, command, db, args);
         };
         let (parts, gather) = parts_of(route, args);
@@ -323,7 +321,7 @@ impl Speculation<'_> {
         if let Some(reply) = self.replay(command, args)? {
             return Ok(reply);
         }
-        if shard != self.base.share().0 {
+        if shard != self.base.shard() {
             return Err(Stop::Next(shard));
         }
         if self.depends_on_pending(command, args) {
@@ -367,7 +365,7 @@ impl Speculation<'_> {
         args: &[&[u8]],
     ) {
         self.work.entry(shard).or_default().push(command, db, args);
-        if shard == self.base.share().0 {
+        if shard == self.base.shard() {
             self.defer(command, db, args);
         }
     }
@@ -422,7 +420,7 @@ impl Speculation<'_> {
         args: &[&[u8]],
         context: WriteContext,
     ) -> Reply<'static> {
-        let work = self.work.entry(self.base.share().0).or_default();
+        let work = self.work.entry(self.base.shard()).or_default();
         work.reads_all |= spans_keyspace(&command.spec);
         for (db, key) in keys_of(&command.spec, context.db, args) {
             work.reads

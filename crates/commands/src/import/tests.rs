@@ -176,7 +176,10 @@ fn each_shard_applies_its_own_keys() {
         &["mset a 1 b 2 c 3 d 4", "del c d", "incr a", "rename a b"],
     );
     let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-    for (part, (key, refusals)) in parts(&args, 2).iter().zip([("get b", 0), ("get a", 1)]) {
+    for (part, (key, refusals)) in parts(&args, &SlotMap::even(2))
+        .iter()
+        .zip([("get b", 0), ("get a", 1)])
+    {
         let keyspace = &mut claimed();
         keyspace.set_share(part.shard, 2);
         call(keyspace, &IMPORT, &part.args);
@@ -207,7 +210,7 @@ fn damaged_batches_are_refused_or_applied() {
             _ => arg[at] = rng.draw() as u8 % 128,
         }
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-        for part in parts(&args, 2) {
+        for part in parts(&args, &SlotMap::even(2)) {
             let keyspace = &mut claimed();
             keyspace.set_share(part.shard, 2);
             let is_refused = call(keyspace, &IMPORT, &part.args).is_error();

@@ -25,7 +25,7 @@ pub(crate) fn speculate(
             seed: run.seed,
         },
     );
-    let first = cross::first_shard(&command.spec, args, base.share().1);
+    let first = cross::first_shard(&command.spec, args, run.slots);
     let opened = guarded::opened(args, command);
     let (name, args, caller) = match &opened {
         Some(guarded) => (
@@ -49,7 +49,7 @@ pub(crate) fn speculate(
     // Later calls look for the script at the shard of their first key. The first step runs there.
     let is_new = !is_function
         && !is_read
-        && first == base.share().0
+        && first == base.shard()
         && run.is_first()
         && base.script(&sha1(&text)).is_none();
     if is_new && check(sha1(&text), &text, true).is_ok() {

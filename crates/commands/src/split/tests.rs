@@ -25,10 +25,10 @@ impl Shards {
     fn call(&mut self, call: &str) -> Reply<'static> {
         let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
         let spec = &by_name(args[0]).unwrap().spec;
-        let shards = self.0.len() as u32;
-        match route(spec, &args, shards) {
+        let slots = &SlotMap::even(self.0.len() as u32);
+        match route(spec, &args, slots) {
             Route::One(shard) => self.run(shard, &args),
-            Route::Walk(shard) => next_cursor(self.run(shard, &args), shard, shards),
+            Route::Walk(shard) => next_cursor(self.run(shard, &args), shard, slots),
             Route::Several(parts, gather) => {
                 let replies = parts.into_iter().map(|part| {
                     let reply = self.run(part.shard, &part.args);

@@ -48,7 +48,7 @@ pub(crate) fn check(lines: &[u8]) {
                         "a key of {line} stands behind its end"
                     );
                 }
-                split::route(&command.spec, &args, 3);
+                split::route(&command.spec, &args, &base::SlotMap::even(3));
                 effort(&command.spec, &args, &process.keyspace, Db::default());
             }
             let (mut bytes, mut again) = (Vec::new(), Vec::new());

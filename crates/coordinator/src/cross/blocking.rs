@@ -8,7 +8,7 @@ use std::future::{pending, poll_fn};
 use std::pin::Pin;
 use std::task::Poll;
 
-use base::{Db, ShardId, Slot};
+use base::{Db, ShardId};
 use commands::blocking::{ENDS, READY, Wait};
 use commands::{Command, Reply};
 use keyspace::Kind;
@@ -25,7 +25,7 @@ pub(crate) async fn attempt<H: Host>(
     args: &[&[u8]],
 ) -> Result<Option<Reply<'static>>, Refusal> {
     let mut call = Pipeline::default();
-    call.push(command, db, args, context.shards);
+    call.push(command, db, args, &context.slots);
     call.run(context).await;
     let reply = call
         .replies
@@ -43,7 +43,7 @@ pub(crate) async fn wait<H: Host>(
     let wait = Wait::of(command, &args).expect("the command blocks");
     let mut keys: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
     for key in &args[wait.keys.clone()] {
-        keys.entry(Slot::of_key(key).shard(context.shards))
+        keys.entry(context.slots.owner_of_key(key))
             .or_default()
             .push(key);
     }

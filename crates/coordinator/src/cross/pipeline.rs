@@ -3,7 +3,7 @@
 //! Consecutive commands of one shard form a request, and requests go one after another. A stretch that changes shards often is
 //! tried as one transaction first, which takes three rounds however long it is.
 
-use base::{Db, ShardId};
+use base::{Db, ShardId, SlotMap};
 use commands::cross::{self, Halt, Scan};
 use commands::split::{Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
@@ -35,12 +35,12 @@ enum Scope {
 }
 
 impl Scope {
-    fn of(command: &'static Command, args: &[&[u8]], shards: u32) -> Scope {
+    fn of(command: &'static Command, args: &[&[u8]], slots: &SlotMap) -> Scope {
         let (spec, is_write) = (&command.spec, command.handler.is_write());
         if command.id == EXEC.id {
-            return Scope::of_transaction(args, shards);
+            return Scope::of_transaction(args, slots);
         }
-        match cross::route(spec, args, shards) {
+        match cross::route(spec, args, slots) {
             Some(Route::One(shard)) if command.id == WATCH.id || growth::is_predicted(command) => {
                 Scope::Apart(shard)
             }
@@ -55,7 +55,7 @@ impl Scope {
             Some(_) => Scope::Each,
             None if spec.split == Split::ByCursor => Scope::Each,
             None if is_write && cross::runs_script(spec) => {
-                match commands::split::route(spec, args, shards) {
+                match commands::split::route(spec, args, slots) {
                     Route::One(shard) => Scope::Apart(shard),
                     _ => Scope::Transaction,
                 }
@@ -64,14 +64,13 @@ impl Scope {
         }
     }
 
-    fn of_transaction(args: &[&[u8]], shards: u32) -> Scope {
+    fn of_transaction(args: &[&[u8]], slots: &SlotMap) -> Scope {
         let mut only = None;
         let mut is_same = |shard| *only.get_or_insert(shard) == shard;
-        let mut watched =
-            transaction::watched(args[1]).map(|(_, _, key)| base::Slot::of_key(key).shard(shards));
+        let mut watched = transaction::watched(args[1]).map(|(_, _, key)| slots.owner_of_key(key));
         let is_local = watched.all(&mut is_same)
             && Call::all(args[2]).all(|call| {
-                match cross::route(&call.command.spec, &call.args, shards) {
+                match cross::route(&call.command.spec, &call.args, slots) {
                     Some(Route::One(shard)) => {
                         call.command.spec.key_positions(&call.args).next().is_none()
                             || is_same(shard)
@@ -123,9 +122,15 @@ impl Pipeline {
         self.bytes.len()
     }
 
-    pub(crate) fn push(&mut self, command: &'static Command, db: Db, args: &[&[u8]], shards: u32) {
+    pub(crate) fn push(
+        &mut self,
+        command: &'static Command,
+        db: Db,
+        args: &[&[u8]],
+        slots: &SlotMap,
+    ) {
         commands::log::encode(&mut self.bytes, command.id, db, &args[1..]);
-        self.scopes.push(Scope::of(command, args, shards));
+        self.scopes.push(Scope::of(command, args, slots));
     }
 
     /// Shows each reply and empties the pipeline; see [`Replies::for_each`](crate::Replies::for_each).
@@ -222,7 +227,7 @@ impl Run<'_> {
                 return self.request(context, shard, &calls[..count]).await;
             }
             None if scopes[0] == Scope::Each => Box::pin(on_each(context, &calls[0])).await,
-            None if context.client().stale && is_local_read(&calls[0], context.shards) => {
+            None if context.client().stale && is_local_read(&calls[0], &context.slots) => {
                 Box::pin(on_each(context, &calls[0])).await
             }
             None => Box::pin(super::transaction::run(context, &calls[0])).await,
@@ -280,17 +285,17 @@ impl Run<'_> {
 }
 
 /// Whether a `READONLY` connection can get the reply from local replicas, without a transaction.
-fn is_local_read(call: &Call<'_>, shards: u32) -> bool {
-    !call.command.handler.is_write() && route_of_parts(call, shards).is_some()
+fn is_local_read(call: &Call<'_>, slots: &SlotMap) -> bool {
+    !call.command.handler.is_write() && route_of_parts(call, slots).is_some()
 }
 
 /// The parts of a call that need nothing from each other. A script counts if its declared keys are in one shard.
-fn route_of_parts<'c>(call: &'c Call<'_>, shards: u32) -> Option<Route<'c>> {
+fn route_of_parts<'c>(call: &'c Call<'_>, slots: &SlotMap) -> Option<Route<'c>> {
     let spec = &call.command.spec;
     match cross::runs_script(spec) {
-        true => Some(commands::split::route(spec, &call.args, shards))
+        true => Some(commands::split::route(spec, &call.args, slots))
             .filter(|route| matches!(route, Route::One(_))),
-        false => cross::route(spec, &call.args, shards),
+        false => cross::route(spec, &call.args, slots),
     }
 }
 
@@ -304,7 +309,7 @@ async fn on_each<H: Host>(
         commands
     };
     if call.command.spec.split == Split::ByCursor {
-        let mut scan = Scan::new(&call.args, context.shards);
+        let mut scan = Scan::new(&call.args, &context.slots);
         loop {
             let (shard, args) = scan.call();
             let page = send(context.host, shard, request(&args)).await?;
@@ -313,7 +318,7 @@ async fn on_each<H: Host>(
             }
         }
     }
-    let route = route_of_parts(call, context.shards).expect("its scope says so");
+    let route = route_of_parts(call, &context.slots).expect("its scope says so");
     let (parts, gather) = cross::parts_of(route, &call.args);
     let requests = parts.iter().map(|part| (part.shard, request(&part.args)));
     let outcomes = send_all(context.host, requests.collect()).await;

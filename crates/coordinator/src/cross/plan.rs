@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use base::{ShardId, Slot, Timestamp};
+use base::{ShardId, SlotMap, Timestamp};
 use commands::cross::step::{Progress, STEP, Step, Stop};
 use commands::cross::{self, SOURCE, Work};
 use commands::split::Gather;
@@ -77,7 +77,7 @@ impl Plan {
     pub(super) fn new(
         seed: u64,
         watched: &[u8],
-        shards: u32,
+        slots: &SlotMap,
         locked_at: Option<Timestamp>,
     ) -> Plan {
         let mut plan = Plan {
@@ -87,7 +87,7 @@ impl Plan {
         };
         for (db, version, key) in transaction::watched(watched) {
             plan.work
-                .entry(Slot::of_key(key).shard(shards))
+                .entry(slots.owner_of_key(key))
                 .or_default()
                 .watch(db, key, version);
         }
@@ -118,7 +118,7 @@ impl Plan {
                 Some(sub) if sub.name == "script|load" => self.scripts.push(call.args[2].to_vec()),
                 _ => {}
             }
-            let source = match cross::route(&call.command.spec, &call.args, context.shards) {
+            let source = match cross::route(&call.command.spec, &call.args, &context.slots) {
                 Some(route) => {
                     let (parts, gather) = cross::parts_of(route, &call.args);
                     let parts = parts.into_iter().map(|part| {
@@ -182,7 +182,7 @@ impl Plan {
         context: &Context<'_, H>,
         call: &Call<'_>,
     ) -> Result<Reply<'static>, Failure> {
-        let mut shard = cross::first_shard(&call.command.spec, &call.args, context.shards);
+        let mut shard = cross::first_shard(&call.command.spec, &call.args, &context.slots);
         let (mut record, mut script) = (Vec::new(), Vec::new());
         let (name, named) = cross::script_of(call.command, &call.args).unwrap_or_default();
         if name.eq_ignore_ascii_case(b"eval") {
@@ -226,7 +226,8 @@ impl Plan {
         {
             return Ok(Some(script.clone()).filter(|script| !script.is_empty()));
         }
-        let requests = (0..context.shards).map(|shard| (ShardId(shard), request(&SOURCE, digest)));
+        let requests =
+            (0..context.slots.shards()).map(|shard| (ShardId(shard), request(&SOURCE, digest)));
         let found = send_all(context.host, requests.collect())
             .await
             .into_iter()

@@ -116,7 +116,7 @@ impl<'t> Transaction<'t> {
         id: &mut TransactionId,
     ) -> Result<Vec<Reply<'static>>, Failure> {
         let locked_at = self.lock(context, *id).await?;
-        let mut plan = Plan::new(id.nonce, self.watched, context.shards, locked_at);
+        let mut plan = Plan::new(id.nonce, self.watched, &context.slots, locked_at);
         plan.build(context, self.calls).await?;
         let only_reads = !plan.has_writes() && locked_at.is_none();
         // Speculation has fixed the time, so all commands need their keys validated for it.

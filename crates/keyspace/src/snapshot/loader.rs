@@ -241,7 +241,7 @@ impl SnapshotLoader {
         } else if header.kind == SHARE {
             let share = Share::decode(body).map_err(|what| self.malformed(what))?;
             let keyspace = self.keyspace.as_mut().expect("slices follow the header");
-            keyspace.share = Some(share);
+            keyspace.share = share;
         } else if header.kind == IMPORTS {
             let imports = Imports::decode(body).map_err(|_| self.malformed("malformed imports"))?;
             let keyspace = self.keyspace.as_mut().expect("slices follow the header");

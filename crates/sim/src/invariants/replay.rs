@@ -67,7 +67,7 @@ fn apply_batch(keyspace: &mut Keyspace, mut batch: &[u8], all: &mut Vec<Executed
     keyspace.set_stamp(stamp);
     keyspace.set_format(format);
     let (mut guard, mut args) = (Guard::default(), Vec::new());
-    let shard = keyspace.share().0;
+    let shard = keyspace.shard();
     let mut note = |args: &[&[u8]], reply, transaction| {
         let words = args.iter().map(|arg| arg.to_vec()).collect();
         all.push(Executed {

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 
-use base::ShardId;
+use base::{ShardId, SlotMap};
 use coordinator::Host;
 use keyspace::Settings;
-use node::Leave;
+use node::{KnownSettings, Leave};
 use shard::{Commands, Request, Response, Ticket};
 
 /// Shared by all futures of a process.
@@ -27,6 +28,7 @@ pub(super) struct Queues {
 #[derive(Clone, Default)]
 pub(super) struct Port {
     pub(super) queues: Rc<RefCell<Queues>>,
+    pub(super) known: Arc<KnownSettings>,
     /// The ticket of its blocking command, if the process ends that by an event.
     pub(super) blocking: Option<u64>,
 }
@@ -128,5 +130,13 @@ impl Host for Port {
 
     fn adopt_settings(&self, settings: Settings) {
         self.queues.borrow_mut().settings.push(settings);
+    }
+
+    fn routing(&self) -> Rc<SlotMap> {
+        Rc::new(self.known.slots.get())
+    }
+
+    fn adopt_slots(&self, slots: &SlotMap) {
+        self.known.slots.adopt(slots);
     }
 }

@@ -1,9 +1,10 @@
 //! Direct reads of a replica's keyspace, during which the process may be paused.
 
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::time::Duration;
 
-use base::{Clock, Format, Rng, ShardId, Timestamp};
+use base::{Clock, Format, Rng, ShardId, SlotMap, Timestamp};
 use coordinator::{Freshness, Replicas, View};
 use keyspace::Keyspace;
 
@@ -65,6 +66,10 @@ impl Replicas for Local<'_> {
             .shard_count()
             .filter(|_| self.process.is_serving())
             .unwrap_or(0)
+    }
+
+    fn slot_map(&self) -> Rc<SlotMap> {
+        Rc::new(self.process.known.slots.get())
     }
 
     fn unavailable(&self) -> String {

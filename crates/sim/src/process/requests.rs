@@ -2,14 +2,15 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Db, ShardId, Slot, Timestamp};
+use base::{Db, ShardId, Timestamp};
 use commands::Reply;
 use coordinator::Recovery;
 use coordinator::libraries::Repair;
 use coordinator::{Freshness, Hold, Pool, Replicas};
-use node::Leave;
+use node::{KnownSettings, Leave};
 use shard::{Refusal, Response, Ticket};
 
 use super::Process;
@@ -55,6 +56,13 @@ pub struct FrontEnd {
 }
 
 impl FrontEnd {
+    /// The front end of a node that knows this about its cluster.
+    pub(super) fn new(known: &Arc<KnownSettings>) -> FrontEnd {
+        let mut front = FrontEnd::default();
+        front.port.known = Arc::clone(known);
+        front
+    }
+
     /// Accepts a connection.
     pub fn connect(&mut self, caller: Caller) {
         let mut port = self.port.clone();
@@ -108,7 +116,7 @@ impl Process {
         clock: &MachineClock,
         scene: &mut Scene,
     ) {
-        let shard = Slot::of_key(&key_name(key)).shard(self.settings.shards);
+        let shard = self.known.slots.get().owner_of_key(&key_name(key));
         if scene.has(Planted::ExpiryByOtherClock) && op.is_read() {
             let local = Local::new(self, clock, scene);
             let is_expired = local

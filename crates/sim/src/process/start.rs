@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId};
+use base::{Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId, SlotMap};
 use commands::log::BatchHeader;
 use node::dispatch::Driver;
 use node::startup::{Dirs, OpenError, UnsyncedMarker, recover};
@@ -198,6 +198,7 @@ impl Process {
             settings: settings.clone(),
             peers: Peers::start(home.machine, home.process, is_newer, &peer_config, local),
             supervisor,
+            front: super::FrontEnd::new(&known),
             known,
             log: None,
             shards: BTreeMap::new(),
@@ -217,7 +218,6 @@ impl Process {
             alarms: 0,
             stopping: None,
             doom: None,
-            front: super::FrontEnd::default(),
             paused: Duration::ZERO,
             halted: None,
             chance,
@@ -288,6 +288,7 @@ impl Process {
         ));
         let snapshots = self.snapshots.insert(Arc::new(recovered.snapshots));
         self.tasks = Some(Box::new(Tasks::new(snapshots, policy)));
+        self.known.slots.adopt(&SlotMap::even(map.shards));
         self.shard_count = Some(map.shards);
         for (turn, keyspace) in shards {
             if let Some(replica) = turn.shard() {
