@@ -4,6 +4,7 @@
 mod calls;
 mod control;
 pub mod dispatch;
+mod interest;
 mod lease;
 mod log;
 mod memory;
@@ -23,6 +24,7 @@ pub use control::{
     Action, AdminCommand, ClusterSide, ClusterState, Control, ControlConfig, ControlInput,
     HostState, HostView, PeerInfo, RestoreError, Restored, ShardOrder,
 };
+pub use interest::{Interest, SharedInterest};
 pub use lease::{Lease, ReadView};
 pub use log::{Fsync, LogCursor, LogLimits, LogStep, LogSync, NodeLog, Woken};
 pub use memory::NodeMemory;

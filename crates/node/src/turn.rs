@@ -22,6 +22,7 @@
 //! - A request that writes is handed to a log again only where it is certain that what was done before has no effect.
 //!   That is never guessed.
 
+mod events;
 mod guests;
 mod hand_over;
 mod inputs;
@@ -47,6 +48,8 @@ use shard::{Effects, Job, JobDone, Mark, Origin, Refusal, Request, Response, Sha
 use wal::WalError;
 
 use crate::transfer::Wanted;
+use crate::wire::Feed;
+use events::{Subscribers, Subscription};
 use guests::{Guests, is_guest};
 use hand_over::HandOver;
 pub use inputs::{FromPeer, Inputs, Leave, Order};
@@ -108,6 +111,8 @@ pub struct Turn {
     routes: Routes,
     guests: Guests,
     waits: Waits,
+    subscribers: Subscribers,
+    subscription: Subscription,
     hand_over: HandOver,
     /// When requests were last proposed.
     proposed_at: Duration,
@@ -178,6 +183,8 @@ impl Turn {
             upkeep_is_due: false,
             guests: Guests::default(),
             waits: Waits::default(),
+            subscribers: Subscribers::default(),
+            subscription: Subscription::default(),
             hand_over: HandOver::default(),
             proposed_at: Duration::ZERO,
             held: None,
@@ -284,6 +291,7 @@ impl Turn {
             (self.config.forward_limit_bytes).saturating_sub(outside.waiting_elsewhere());
         let mut clock = TurnClock::default();
         let tick = std::mem::take(&mut inputs.tick);
+        self.subscription.follow(outside.interest());
         self.note_durable(outside.durable(), out);
         if tick {
             self.tick(clock.now(outside).monotonic, out);
@@ -498,8 +506,9 @@ impl Turn {
                 }
             }
             FromPeer::Forwarded { from, id, outcome } => {
-                self.routes.forwarded(from, id, outcome, &mut out.responses);
+                self.receive_outcome((from, id), outcome, now, out);
             }
+            FromPeer::Feed { from, message } => self.receive_feed(from, message, now, out),
             FromPeer::Working { from } => self.routes.working(from, now),
             FromPeer::Waiting { from, id, news } => {
                 self.hear_of_wait(from, id, news, now, leaves, out);
@@ -510,12 +519,15 @@ impl Turn {
                     shard.lost(now, node);
                 }
                 self.lose_waits(node, requests, out);
+                self.subscribers.remove(node);
+                self.subscription.lost(node);
                 self.routes.lost(node, &mut out.responses);
             }
             FromPeer::Greeted(_) => {
                 // The leader may be there: whom the replica follows is to be looked at anew.
                 self.seen = None;
                 self.routes.greeted();
+                self.subscription.greeted();
             }
         }
     }
@@ -607,8 +619,16 @@ impl Turn {
             {
                 let routes = &mut self.routes;
                 let allowance = self.config.apply_allowance;
+                let subscribed = self.subscribers.classes();
                 out.job = outside.apply(|keyspace| {
-                    shard.apply(keyspace, allowance, |id| routes.commands_of(id), effects)
+                    let own = keyspace.wanted_notices();
+                    keyspace.want_notices(own.and(subscribed));
+                    let job =
+                        shard.apply(keyspace, allowance, |id| routes.commands_of(id), effects);
+                    if job.is_none() {
+                        keyspace.want_notices(own);
+                    }
+                    job
                 });
                 if out.job.is_some() {
                     self.worker = Worker::Busy;
@@ -650,6 +670,7 @@ impl Turn {
     /// Empties the effects.
     fn hand_out(&mut self, clock: &mut TurnClock, outside: &mut impl Outside, out: &mut Outputs) {
         let shard = self.config.shard;
+        self.hand_out_events(clock, outside, out);
         for (to, message) in self.effects.messages.drain(..) {
             out.outbox.put_raft(to, shard, message);
         }
@@ -670,7 +691,6 @@ impl Turn {
         let replaced = self.effects.replaced.take();
         out.replaced.extend(replaced.map(|replaced| *replaced));
         out.changes.append(&mut self.effects.changes);
-        self.hand_out_notices(out);
         out.wants_snapshot = false;
         out.fetch = None;
         out.purged = self.effects.purged.take().or(out.purged);
@@ -683,18 +703,6 @@ impl Turn {
             if std::mem::take(&mut self.effects.map_changed) {
                 out.map = shard.map().cloned();
             }
-        }
-    }
-
-    fn hand_out_notices(&mut self, out: &mut Outputs) {
-        if self.effects.notices.is_empty() {
-            return;
-        }
-        out.notices.append(&mut self.effects.notices);
-        out.noticed_by.clear();
-        if let Some(shard) = self.shard.as_ref().filter(|shard| shard.is_leader()) {
-            let members = shard.membership().members().iter();
-            out.noticed_by.extend(members.map(|member| member.node));
         }
     }
 
@@ -723,6 +731,13 @@ impl Turn {
 
     /// The replica is done with a request of another node.
     fn answer_guest(&mut self, response: &Response, out: &mut Outputs) {
+        if let Some((Origin { node, id }, reads)) = self.guests.reads(response.ticket) {
+            let keys = reads.take();
+            if keys.as_ref().is_none_or(|keys| !keys.is_empty()) {
+                let message = Feed::Reads { id, keys };
+                out.outbox.put_feed(node, self.config.shard, &message);
+            }
+        }
         let Some(Origin { node, id }) = self.guests.leave(response.ticket) else {
             return;
         };

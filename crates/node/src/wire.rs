@@ -18,9 +18,10 @@
 //! | 5 fetch, 6 chunk | what the transfer of snapshots says to its like |
 //! | 7 working | shard u32 |
 //! | 8 question, 9 answer | what those who serve clients ask each other |
-//! | 10 notices | what keys went through, for nodes without a replica |
+//! | 10 notices | for nodes without a replica: the messages of scripts; in format 1, keyspace events too |
 //! | 11 waiting | shard u32, id u64, what becomes of a command that [waits](WaitNews) |
 //! | 12 forward again | as a forward: a command that has waited at another leader, and is to wait here |
+//! | 20 feed | shard u32, a [message](Feed) about the shard's events; format 2 |
 //! | 24 capture | a request or reply about the snapshots of a backup; format 2 |
 //!
 //! Numbers are little-endian. A kind that is not known is passed over: it is of a later minor version.
@@ -28,6 +29,7 @@
 //!
 //! The body of an item is checked where it is used; here it is only found.
 
+mod feed;
 mod outbox;
 mod outcome;
 mod wait_news;
@@ -35,6 +37,7 @@ mod wait_news;
 use base::{NodeId, ShardId};
 use thiserror::Error;
 
+pub use feed::{Feed, Heard, Topics};
 pub use outbox::{Outbox, Parcel};
 pub use outcome::Outcome;
 pub use wait_news::WaitNews;
@@ -71,6 +74,8 @@ pub enum Kind {
     Waiting = 11,
     /// A command that waited for a key at another leader.
     ForwardAgain = 12,
+    /// About the events of a shard.
+    Feed = 20,
     /// About the snapshots of a backup.
     Capture = 24,
 }
@@ -94,6 +99,9 @@ pub enum WireError {
     /// What is said of a command that waits cannot be read.
     #[error("malformed message about a blocked command")]
     Waiting,
+    /// A message about events cannot be read.
+    #[error("malformed message about events")]
+    Feed,
     /// The outcome of a forward is none.
     #[error("the outcome of forwarded commands is damaged: {0}")]
     Outcome(#[from] outcome::OutcomeError),
@@ -139,6 +147,13 @@ pub enum Item<'p> {
         id: u64,
         /// Encoded [`WaitNews`].
         news: &'p [u8],
+    },
+    /// About the events of a shard.
+    Feed {
+        /// The shard.
+        shard: ShardId,
+        /// An encoded [`Feed`].
+        bytes: &'p [u8],
     },
     /// For `Control`.
     Control(&'p [u8]),
@@ -196,6 +211,10 @@ impl Item<'_> {
             Item::Waiting { shard, id, news } => {
                 let news = WaitNews::decode(news).ok_or(WireError::Waiting)?;
                 Some((shard, FromPeer::Waiting { from, id, news }))
+            }
+            Item::Feed { shard, bytes } => {
+                let message = Feed::decode(bytes).ok_or(WireError::Feed)?;
+                Some((shard, FromPeer::Feed { from, message }))
             }
             Item::Control(_)
             | Item::Fetch(_)
@@ -260,6 +279,7 @@ impl<'p> Iterator for Items<'p> {
                 9 => Some(Item::Answer(body)),
                 10 => Some(Item::Notices(body)),
                 11 => split_id(body).map(|(shard, id, news)| Item::Waiting { shard, id, news }),
+                20 => split_shard(body).map(|(shard, bytes)| Item::Feed { shard, bytes }),
                 24 => Some(Item::Capture(body)),
                 _ => continue,
             };

@@ -9,7 +9,8 @@ use keyspace::Keyspace;
 use meta::ReplicaStatus;
 use node::dispatch::Dispatched;
 use node::{
-    FromPeer, Inputs, Lease, Leave, LogNumber, Order, Outputs, Outside, Position, ReplayCost, Turn,
+    FromPeer, Inputs, Interest, Lease, Leave, LogNumber, Order, Outputs, Outside, Position,
+    ReplayCost, Turn,
 };
 use shard::{Job, JobDone, Request, Shard};
 use tokio::sync::{Notify, oneshot};
@@ -18,6 +19,7 @@ use wal::WalError;
 use crate::clock::SystemClock;
 use crate::log::LogWriter;
 use crate::metrics::ShardObserver;
+use crate::notices::Notices;
 use crate::shared_keyspace::SharedKeyspace;
 use crate::worker::Worker;
 
@@ -63,6 +65,8 @@ pub(crate) struct Cell {
     wanted: AtomicUsize,
     /// [`Turn::memory_guard_bytes`]; 0 for none.
     pub(crate) memory_guard: AtomicUsize,
+    /// [`Turn::subscribed_version`].
+    pub(crate) subscribed: AtomicU64,
     /// The time spent applying entries since the last snapshot began.
     replay_nanos: AtomicU64,
     /// What requests take that wait.
@@ -189,6 +193,7 @@ impl Cell {
             worker: Worker::default(),
             wanted: AtomicUsize::new(0),
             memory_guard: AtomicUsize::new(0),
+            subscribed: AtomicU64::new(0),
             replay_nanos: AtomicU64::new(0),
             waiting,
         }
@@ -400,6 +405,7 @@ impl Cell {
         &self,
         clock: &SystemClock,
         log: &LogWriter,
+        notices: &Notices,
         out: &mut Outputs,
         carry_out: impl FnOnce(&mut Outputs, &mut Dispatched),
     ) -> Taken {
@@ -407,7 +413,12 @@ impl Cell {
         match self.turn.try_lock() {
             Ok(mut holder) => {
                 if self.work.swap(false, Ordering::AcqRel) {
-                    self.run(&mut holder, clock, log, out);
+                    self.run(&mut holder, clock, log, notices, out);
+                    let version = holder.turn.subscribed_version();
+                    if self.subscribed.load(Ordering::Relaxed) != version {
+                        self.subscribed.store(version, Ordering::Release);
+                        notices.confirmed.notify_waiters();
+                    }
                     carry_out(out, &mut holder.told);
                     ran = true;
                 }
@@ -424,7 +435,14 @@ impl Cell {
         Taken { ran, more }
     }
 
-    fn run(&self, holder: &mut Holder, clock: &SystemClock, log: &LogWriter, out: &mut Outputs) {
+    fn run(
+        &self,
+        holder: &mut Holder,
+        clock: &SystemClock,
+        log: &LogWriter,
+        notices: &Notices,
+        out: &mut Outputs,
+    ) {
         let Holder {
             turn,
             random,
@@ -437,6 +455,7 @@ impl Cell {
             cell: self,
             clock,
             log,
+            notices,
             random,
         };
         let started = Instant::now();
@@ -546,6 +565,7 @@ struct Surroundings<'t> {
     cell: &'t Cell,
     clock: &'t SystemClock,
     log: &'t LogWriter,
+    notices: &'t Notices,
     random: &'t mut Rng,
 }
 
@@ -607,6 +627,10 @@ impl Outside for Surroundings<'_> {
 
     fn is_keyspace_wanted(&self) -> bool {
         self.cell.wanted.load(Ordering::SeqCst) > 0
+    }
+
+    fn interest(&self) -> Interest {
+        self.notices.interest.get()
     }
 
     fn read_keyspace<R>(&mut self, work: impl FnOnce(&Keyspace) -> R) -> R {

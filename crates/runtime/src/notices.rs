@@ -1,18 +1,17 @@
-//! Notices of what keys go through, on their way to those who want them on any node.
+//! Hands the events of all shards to the front end. The turns decide which ones (`node::turn::events`).
 //!
-//! A node with a replica takes them from that. To the other nodes the leader sends them; what it has told before it
-//! went, its successor may tell again, so nobody listens twice to one entry. What happens while nobody leads nobody hears of:
-//! like all that is published, notices are kept for no one. Of a snapshot that takes the place of the data it is told that all may have
-//! changed.
+//! The messages that scripts publish need no subscription: the leader sends them to all nodes without a replica, which drop
+//! those of an entry that they have seen. In format 1, keyspace events take that way too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use base::{Db, NodeId, ShardId};
+use base::{Format, NodeId, ShardId};
 use keyspace::{Class, Classes, Notice};
-use node::Outputs;
-use node::wire::{Kind, Outbox};
+use node::wire::{Heard, Kind, Outbox, Topics};
+use node::{Outputs, SharedInterest};
+use tokio::sync::Notify;
 use tracing::debug;
 
 use crate::store::Store;
@@ -21,27 +20,15 @@ use crate::store::Store;
 #[derive(Default)]
 pub(crate) struct Notices {
     wanted: AtomicU16,
+    pub(crate) interest: SharedInterest,
+    /// Notified when the subscription of a shard is confirmed.
+    pub(crate) confirmed: Notify,
     listener: OnceLock<Listener>,
     /// Of each shard without a replica here: the last entry that was told.
     told: Mutex<BTreeMap<ShardId, u64>>,
 }
 
 type Listener = Box<dyn Fn(&[Heard<'_>]) + Send + Sync>;
-
-/// Something that happened to a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Heard<'n> {
-    /// What kind of thing: one class.
-    pub class: Classes,
-    /// Redis's name of it.
-    pub event: &'n str,
-    /// The database of the key.
-    pub db: Db,
-    /// The key, or the channel of a message.
-    pub key: &'n [u8],
-    /// As in [`Notice::text`].
-    pub text: &'n [u8],
-}
 
 impl Store {
     /// Who hears of what keys go through; to be set once. It is called by any thread and must be short.
@@ -51,10 +38,40 @@ impl Store {
         }
     }
 
-    /// From now on notices of those classes are wanted, of all shards with a replica here.
-    pub fn want_notices(&self, classes: Classes) {
+    /// From now on notices of those classes are wanted of the replicas here, and those topics of the other shards.
+    pub fn want_notices(&self, classes: Classes, topics: Topics) {
+        self.notices.interest.set(topics);
         self.notices.wanted.store(classes.bits(), Ordering::Relaxed);
         self.order_notices();
+    }
+
+    /// `None` if the wanted events of all shards arrive here. Otherwise a future that waits for that, at most for
+    /// `cluster.patience_ms`. Clients may cache values once this is done.
+    pub fn subscribing(&self) -> Option<impl Future<Output = ()>> {
+        let Notices {
+            interest,
+            confirmed,
+            ..
+        } = &self.notices;
+        let version = interest.get().version;
+        let is_done = move || {
+            let shards = (0..).take(self.shards()).map(ShardId);
+            let mut cells = shards.filter_map(|shard| self.cell_of(shard));
+            cells.all(|cell| cell.subscribed.load(Ordering::Acquire) >= version)
+        };
+        if is_done() {
+            interest.note_caches();
+            return None;
+        }
+        Some(async move {
+            let deadline = tokio::time::Instant::now() + self.config().patience;
+            loop {
+                let changed = tokio::time::timeout_at(deadline, confirmed.notified());
+                if is_done() || changed.await.is_err() {
+                    return interest.note_caches();
+                }
+            }
+        })
     }
 
     /// Tells the shards which notices are wanted.
@@ -65,6 +82,9 @@ impl Store {
 
     /// Hands out what a turn had to tell.
     pub(crate) fn hand_out_notices(&self, shard: ShardId, out: &mut Outputs) {
+        for events in out.events.drain(..) {
+            self.notices.hear(&Heard::decode_all(&events));
+        }
         if out.notices.is_empty() {
             return;
         }
@@ -73,26 +93,29 @@ impl Store {
             self.notices.hear(&heard);
         }
         if !out.noticed_by.is_empty() {
-            let others = self.calls.connected();
-            let others = others.iter().filter(|node| !out.noticed_by.contains(node));
-            let others: BTreeSet<NodeId> = others.copied().collect();
-            self.tell_others(shard, &others, &out.notices);
+            self.tell_others(shard, &out.noticed_by, &out.notices);
         }
         out.notices.clear();
     }
 
-    fn tell_others(&self, shard: ShardId, others: &BTreeSet<NodeId>, all: &[(u64, Vec<Notice>)]) {
+    fn tell_others(&self, shard: ShardId, members: &[NodeId], all: &[(u64, Vec<Notice>)]) {
+        let format = self.format();
+        let is_sent = |notice: &&Notice| match format {
+            Format::V1 => notice.class != Class::Called,
+            Format::V2 => notice.class == Class::Published,
+        };
         let mut outbox = Outbox::default();
-        for node in others {
-            for (index, notices) in all {
-                outbox.put(*node, Kind::Notices, |out| {
+        for (index, notices) in all {
+            if !notices.iter().any(|notice| is_sent(&notice)) {
+                continue;
+            }
+            let connected = self.calls.connected().into_iter();
+            for node in connected.filter(|node| !members.contains(node)) {
+                outbox.put(node, Kind::Notices, |out| {
                     out.extend_from_slice(&shard.0.to_le_bytes());
                     out.extend_from_slice(&index.to_le_bytes());
-                    // What scripts call is for those who look at a node with a replica.
-                    notices
-                        .iter()
-                        .filter(|notice| notice.class != Class::Called)
-                        .for_each(|notice| Heard::of(notice).encode(out));
+                    let sent = notices.iter().filter(is_sent);
+                    sent.for_each(|notice| Heard::of(notice).encode(out));
                 });
             }
         }
@@ -112,7 +135,12 @@ impl Store {
             .cell_of(shard)
             .is_some_and(|cell| cell.replica_status().is_some());
         if !has_replica && self.notices.is_news(shard, u64::from_le_bytes(*index)) {
-            self.notices.hear(&decode(rest));
+            let mut heard = Heard::decode_all(rest);
+            if self.format() > Format::V1 {
+                // The leader may not have learnt of the format yet.
+                heard.retain(|heard| heard.class.contains(Class::Published));
+            }
+            self.notices.hear(&heard);
         }
     }
 }
@@ -134,53 +162,6 @@ impl Notices {
     }
 }
 
-impl<'n> Heard<'n> {
-    fn of(notice: &'n Notice) -> Heard<'n> {
-        Heard {
-            class: Classes::default().with(notice.class),
-            event: notice.event,
-            db: notice.db,
-            key: &notice.key,
-            text: &notice.text,
-        }
-    }
-
-    /// The class as u16, the database, the length of the event as u8, those of key and text as u32, and all three.
-    fn encode(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.class.bits().to_le_bytes());
-        out.push(self.db.number());
-        out.push(u8::try_from(self.event.len()).expect("events have short names"));
-        for part in [self.key, self.text] {
-            let length = u32::try_from(part.len()).expect("nothing is as long as 4 GiB");
-            out.extend_from_slice(&length.to_le_bytes());
-        }
-        out.extend_from_slice(self.event.as_bytes());
-        out.extend_from_slice(self.key);
-        out.extend_from_slice(self.text);
-    }
-}
-
-/// What [`Heard::encode`] wrote, as far as it can be read.
-pub(crate) fn decode(mut bytes: &[u8]) -> Vec<Heard<'_>> {
-    std::iter::from_fn(|| {
-        let (&[low, high, db, event], rest) = bytes.split_first_chunk()?;
-        let (key, rest) = rest.split_first_chunk()?;
-        let (text, rest) = rest.split_first_chunk()?;
-        let (event, rest) = rest.split_at_checked(usize::from(event))?;
-        let (key, rest) = rest.split_at_checked(u32::from_le_bytes(*key) as usize)?;
-        let (text, rest) = rest.split_at_checked(u32::from_le_bytes(*text) as usize)?;
-        bytes = rest;
-        Some(Heard {
-            class: Classes::of_bits(u16::from_le_bytes([low, high])),
-            event: std::str::from_utf8(event).ok()?,
-            db: Db::new(db).ok()?,
-            key,
-            text,
-        })
-    })
-    .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -194,22 +175,5 @@ mod tests {
         assert!(!notices.is_news(one, 4));
         assert!(notices.is_news(other, 4));
         assert!(notices.is_news(one, 6));
-    }
-
-    #[test]
-    fn what_is_written_is_read_and_what_is_cut_is_not() {
-        let all = ["set", "expired"].map(|event| Heard {
-            class: Classes::default().with(keyspace::Class::Expired),
-            event,
-            db: Db::default(),
-            key: b"a key",
-            text: b"a text",
-        });
-        let mut bytes = Vec::new();
-        all.iter().for_each(|heard| heard.encode(&mut bytes));
-        assert_eq!(decode(&bytes), all);
-        for cut in 0..bytes.len() {
-            assert!(decode(&bytes[..cut]).len() < 2, "{cut}");
-        }
     }
 }

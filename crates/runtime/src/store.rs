@@ -361,16 +361,22 @@ impl Store {
             .get()
             .expect("turns are taken with shards that exist");
         let cell = &running.cells[shard];
-        cell.turn(&self.clock, &running.log, out, |out, told| {
-            if let Some(job) = out.job.take() {
-                worker::start(running, shard, job);
-            }
-            self.hand_out_notices(cell.shard(), out);
-            // Before the responses: a client that has flushed waits for this.
-            running.log.drop_elsewhere(&mut out.discarded);
-            node::dispatch::outputs(&mut self.driver(), cell.shard(), out, told);
-            running.log.drop_states_elsewhere(&mut out.replaced);
-        })
+        cell.turn(
+            &self.clock,
+            &running.log,
+            &self.notices,
+            out,
+            |out, told| {
+                if let Some(job) = out.job.take() {
+                    worker::start(running, shard, job);
+                }
+                self.hand_out_notices(cell.shard(), out);
+                // Before the responses: a client that has flushed waits for this.
+                running.log.drop_elsewhere(&mut out.discarded);
+                node::dispatch::outputs(&mut self.driver(), cell.shard(), out, told);
+                running.log.drop_states_elsewhere(&mut out.replaced);
+            },
+        )
     }
 
     /// What the turn of a shard of this node is told.

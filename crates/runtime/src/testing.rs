@@ -7,7 +7,7 @@ use node::transfer::{Chunk, Fetch};
 use node::{Tally, wire};
 
 use crate::capture::message::Message;
-use crate::{notices, replication, saves};
+use crate::{replication, saves};
 
 /// Decodes `bytes` as a payload, and as each message of transfers, captures, saves, `WAIT` and notifications.
 ///
@@ -39,7 +39,7 @@ pub fn check_peer_message(bytes: &[u8]) {
         saved.len(),
         saves::read_request(bytes).map_or(0, |targets| targets.len()),
         replication::read_request(bytes).map_or(0, |(_, shards)| shards.len()),
-        notices::decode(bytes).len(),
+        wire::Heard::decode_all(bytes).len(),
     ];
     assert!(counts.iter().all(|count| count * 8 <= bytes.len()));
     let mut tallies = [(ShardId(0), Tally::default())].into();

@@ -1,16 +1,16 @@
 //! Keyspace events: what keys go through, published on the channels that Redis has for it; and what scripts publish and call.
 //!
-//! They are delivered on each node to those who listen there, from what its own replicas apply; see
-//! [`runtime::Store::set_notice_listener`] for nodes without one.
+//! They are delivered on each node to those who listen there, from what its own replicas apply, and from subscriptions to the
+//! other shards ([`runtime::Store::want_notices`]).
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use keyspace::{CLIENT_EVENT, Class, Classes, called_args};
-use runtime::{Heard, Store};
+use runtime::{Heard, Store, Topics};
 
-use crate::pubsub::{Message, PubSub};
+use crate::pubsub::{Kind, Message, PubSub};
 
 /// `K`: published by key.
 const BY_KEY: u32 = 1 << 16;
@@ -120,6 +120,17 @@ impl std::fmt::Display for Wanted {
     }
 }
 
+/// Whether a subscription to this channel or pattern can receive keyspace events.
+pub(crate) fn may_get_events(kind: Kind, name: &[u8]) -> bool {
+    let wildcard = name.iter().position(|byte| b"*?[\\".contains(byte));
+    let is_match = |prefix: &[u8]| match (kind, wildcard) {
+        (Kind::Shard, _) => false,
+        (Kind::Pattern, Some(at)) if at < prefix.len() => prefix.starts_with(&name[..at]),
+        _ => name.starts_with(prefix),
+    };
+    is_match(b"__key") || is_match(b"__subkey")
+}
+
 /// Publishes what is wanted and what scripts publish, shows what those call, and tells clients of changes to what they have
 /// read.
 #[derive(Default)]
@@ -129,6 +140,8 @@ pub(crate) struct KeyEvents {
     tracked: AtomicBool,
     /// Whether calls of scripts are needed for MONITOR.
     monitored: AtomicBool,
+    /// Whether a client of this node subscribes to keyspace events.
+    subscribed: AtomicBool,
     /// Held while one of them changes, until the shards know.
     changing: Mutex<()>,
 }
@@ -171,6 +184,15 @@ impl KeyEvents {
         }
     }
 
+    /// Follows whether any subscription can receive keyspace events.
+    pub(crate) fn follow_subscribers(&self, pubsub: &PubSub, store: &Store) {
+        let _changing = self.lock();
+        let subscribed = pubsub.has_event_subscribers();
+        if self.subscribed.swap(subscribed, Ordering::Relaxed) != subscribed {
+            self.want(store);
+        }
+    }
+
     /// Whether calls of scripts are needed.
     pub(crate) fn set_monitored(&self, monitored: bool, store: &Store) {
         let _changing = self.lock();
@@ -188,10 +210,15 @@ impl KeyEvents {
             true => Classes::EVERY.and(self.wanted().classes()),
             false => self.wanted().classes(),
         };
-        store.want_notices(match self.monitored.load(Ordering::Relaxed) {
+        let classes = match self.monitored.load(Ordering::Relaxed) {
             true => of_keys.with(Class::Called),
             false => of_keys,
-        });
+        };
+        let topics = Topics::default()
+            .and_if(self.tracked.load(Ordering::Relaxed), Topics::CHANGES)
+            .and_if(self.subscribed.load(Ordering::Relaxed), Topics::EVENTS)
+            .and_if(self.monitored.load(Ordering::Relaxed), Topics::CALLS);
+        store.want_notices(classes, topics);
     }
 
     fn publish(&self, heard: &[Heard<'_>], pubsub: &PubSub, called: &impl Fn(&Heard<'_>)) {
@@ -288,6 +315,19 @@ mod tests {
             );
         }
         assert_eq!(Wanted::parse(b"KEq"), None);
+    }
+
+    #[test]
+    fn only_some_subscriptions_can_get_events() {
+        for pattern in ["*", "_?key*", "__k*", "__keyspace@0__:*", "__subkey*"] {
+            assert!(may_get_events(Kind::Pattern, pattern.as_bytes()));
+        }
+        for pattern in ["news.*", "__", "__redis__:*"] {
+            assert!(!may_get_events(Kind::Pattern, pattern.as_bytes()));
+        }
+        assert!(may_get_events(Kind::Channel, b"__keyevent@0__:set"));
+        assert!(!may_get_events(Kind::Channel, b"*"));
+        assert!(!may_get_events(Kind::Shard, b"__keyevent@0__:set"));
     }
 
     #[test]

@@ -21,6 +21,7 @@ pub(crate) use coordinator::message::{Published as Message, TopicKind as Kind};
 use runtime::Store;
 
 use crate::clients::Client;
+use crate::key_events::may_get_events;
 
 use self::delivery::Delivery;
 use self::topics::Topics;
@@ -62,6 +63,8 @@ pub(crate) struct PubSub {
     delivery: Arc<Delivery>,
     /// The sum of [`subscription_bytes`].
     memory_bytes: AtomicUsize,
+    /// The number of subscriptions that can receive keyspace events.
+    of_events: AtomicUsize,
 }
 
 /// The estimated memory of one subscription: its name is kept for the client and for the topic, each in a tree.
@@ -75,7 +78,12 @@ impl PubSub {
         PubSub {
             delivery: Arc::new(Delivery::new(limit_bytes)),
             memory_bytes: AtomicUsize::new(0),
+            of_events: AtomicUsize::new(0),
         }
+    }
+
+    pub(crate) fn has_event_subscribers(&self) -> bool {
+        self.of_events.load(Ordering::Relaxed) > 0
     }
 
     /// The estimated memory of all subscriptions on this node.
@@ -235,6 +243,8 @@ impl Subscriptions {
             self.all
                 .memory_bytes
                 .fetch_add(subscription_bytes(name), Ordering::Relaxed);
+            let of_events = may_get_events(kind, name).into();
+            self.all.of_events.fetch_add(of_events, Ordering::Relaxed);
             self.change(|topics, client| topics.add(kind, name, client));
         }
     }
@@ -249,6 +259,8 @@ impl Subscriptions {
         self.all
             .memory_bytes
             .fetch_sub(subscription_bytes(name), Ordering::Relaxed);
+        let of_events = may_get_events(kind, name).into();
+        self.all.of_events.fetch_sub(of_events, Ordering::Relaxed);
         self.change(|topics, client| topics.remove(kind, name, client));
     }
 

@@ -216,7 +216,7 @@ impl Server {
         let clients = Arc::new(Clients::of(facts.node_id));
         let sentinel = Arc::new(Sentinel::new(&facts, &store));
         let tracking = Arc::<Tracking>::default();
-        let changes = Tracking::listener(&tracking, &clients, config.pubsub_limit_bytes);
+        let changes = Tracking::listener(&tracking, &clients, &store, config.pubsub_limit_bytes);
         let monitors = Arc::<Monitors>::default();
         let called = Monitors::listener(&monitors, config.output_limit_bytes);
         let shared = Shared {
@@ -509,7 +509,14 @@ impl Shared {
         self.rates();
         self.end_idle(self.about_now());
         self.limit_tracked_keys();
+        self.follow_subscribers();
         messages::repeat(self);
+    }
+
+    /// Has the keyspace events of all shards come to this node as long as a client subscribes to them.
+    pub(crate) fn follow_subscribers(&self) {
+        self.key_events
+            .follow_subscribers(&self.pubsub, &self.store);
     }
 
     /// Enforces `tracking-table-max-keys`.
@@ -591,6 +598,15 @@ impl CoreServer {
             Asked::Broadcast(message) => {
                 self.core.store().ask_each(&message).await;
                 Reply::Ok
+            }
+            Asked::Events(then) => {
+                if let Some(subscribed) = self.core.store().subscribing() {
+                    subscribed.await;
+                }
+                match *then {
+                    Ok(reply) => reply,
+                    Err(asked) => Box::pin(self.ask(asked)).await,
+                }
             }
             Asked::Exec(exec) => Box::pin(exec.carry_out(self)).await,
         }

@@ -86,6 +86,8 @@ pub(crate) enum Asked {
     Clients(ClientsQuery),
     /// The other nodes, to take this encoded message. The reply is `OK`.
     Broadcast(Vec<u8>),
+    /// The shards without a replica here, for their events. Then comes the reply, or another request.
+    Events(Box<Result<Reply<'static>, Asked>>),
     /// Whoever the commands of a transaction ask.
     Exec(Box<PendingExec>),
     /// All nodes.
@@ -128,6 +130,8 @@ pub(crate) struct Session {
     pub(crate) closing: Option<&'static str>,
     /// Set by a command that others are to answer; its own reply is not shown.
     pub(crate) asked: Option<Asked>,
+    /// Set by a command whose reply promises the events of all shards.
+    pub(crate) awaits_events: bool,
     /// Replies to one command that has more than one: these come before the one that it gives.
     pub(crate) several: Vec<Reply<'static>>,
     /// What it listens to.
@@ -245,6 +249,7 @@ impl Session {
             uses_cluster: false,
             closing: None,
             asked: None,
+            awaits_events: false,
             several: Vec::new(),
             subscriptions: shared.pubsub.subscriptions(Arc::clone(&client)),
             publications: Vec::new(),
@@ -725,6 +730,10 @@ impl Session {
         self.note_state();
         let reply = (command.run)(self, args, taking.server);
         self.client.note_input(0);
+        if self.must_await_events() {
+            let then = self.asked.take().map_or(Ok(reply), Err);
+            return Outcome::Asked(Asked::Events(Box::new(then)));
+        }
         if let Some(asked) = self.asked.take() {
             if matches!(asked, Asked::Configure(_)) {
                 self.state.written.insert(ShardId(0));
@@ -842,6 +851,10 @@ impl Session {
         let mut seen = Seen::default();
         self.unanswered.note_reply(&mut seen, reply, &self.stats);
         self.count_answered(taken);
+        output.append(&mut self.heard_before);
+        for reply in std::mem::take(&mut self.several) {
+            self.reply(&reply, output);
+        }
         if !self.silent {
             self.reply(reply, output);
         }

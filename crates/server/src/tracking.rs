@@ -1,18 +1,20 @@
 //! Client-side caching: who has read which keys, and is told when they change (CLIENT TRACKING).
 //!
-//! What changes is heard from the replicas of this node, as keyspace events are. A key is noted before it is read, and for as
+//! What changes is heard from every shard, as keyspace events are. A key is noted before it is read, and for as
 //! long as the client that reads it waits for the reply it stays noted whatever is heard: so no change after the read is missed,
 //! while one that came before it may be told needlessly.
 //!
-//! The keys that a script reads are noted as it calls the commands. If it is forwarded, its declared keys stand in for them.
+//! The keys that a script reads are noted as it calls the commands. If it is forwarded, they come with its reply, and
+//! those that have changed meanwhile are invalidated at once. In format 1, its declared keys stand in for them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use keyspace::{CLIENT_EVENT, Class, REPLICA_GONE};
 use resp::{Protocol, encode};
-use runtime::Heard;
+use runtime::{Heard, Store};
 
 use crate::clients::{Client, Clients};
 use crate::server::Shared;
@@ -20,6 +22,9 @@ use crate::session_commands::Tracked;
 
 /// Of so many keys at least it is looked which can go.
 const LOOKED_AT: usize = 1000;
+
+/// With more changes during a forwarded script, all keys that it has read count as changed.
+const RECENT_MAX: usize = 4096;
 
 /// The channel on which a client of RESP2 is told, if another one redirects to it.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
@@ -46,6 +51,30 @@ struct Tracker {
     prefixes: Option<Vec<Vec<u8>>>,
     /// It is not told of its own writes.
     no_loop: bool,
+    /// Its cache was flushed, and it has read nothing since.
+    is_flushed: bool,
+    /// Present while it waits for a forwarded script.
+    recent: Option<Recent>,
+}
+
+/// The hashes of keys that have changed.
+#[derive(Debug, Default)]
+struct Recent {
+    hashes: HashSet<u64>,
+    has_all: bool,
+}
+
+impl Recent {
+    fn insert(&mut self, key: &[u8]) {
+        self.has_all |= self.hashes.len() >= RECENT_MAX;
+        if !self.has_all {
+            self.hashes.insert(self.hashes.hasher().hash_one(key));
+        }
+    }
+
+    fn may_contain(&self, key: &[u8]) -> bool {
+        self.has_all || self.hashes.contains(&self.hashes.hasher().hash_one(key))
+    }
 }
 
 /// The keys that one entry changed, each with the `NOLOOP` client that made all its changes, or 0.
@@ -86,15 +115,18 @@ impl Tracking {
     pub(crate) fn listener(
         tracking: &Arc<Tracking>,
         clients: &Arc<Clients>,
+        store: &Arc<Store>,
         limit_bytes: usize,
     ) -> impl Fn(&[Heard<'_>]) + Send + Sync + use<> {
         let (tracking, clients) = (Arc::clone(tracking), Arc::clone(clients));
+        let store = Arc::downgrade(store);
         move |heard| {
             if heard
                 .iter()
                 .any(|heard| heard.class.contains(Class::Flushed))
             {
-                tracking.all_changed(&clients, limit_bytes);
+                let is_sharded = store.upgrade().is_some_and(|store| store.shards() > 1);
+                tracking.all_changed(is_sharded, &clients, limit_bytes);
             }
             if heard.iter().any(|heard| heard.event == REPLICA_GONE) {
                 tracking.hang_up(&clients);
@@ -128,15 +160,34 @@ impl Tracking {
     /// A client is about to read keys.
     pub(crate) fn note<'k>(&self, client: &Client, keys: impl Iterator<Item = &'k [u8]>) {
         client.note_reading(true);
+        self.lock().note(client.id(), keys);
+    }
+
+    /// Begins or ends recording the changes that [`Tracking::note_late`] needs.
+    pub(crate) fn record_changes(&self, client: &Client, is_on: bool) {
+        if let Some(tracker) = self.lock().trackers.get_mut(&client.id()) {
+            tracker.recent = is_on.then(|| tracker.recent.take().unwrap_or_default());
+        }
+    }
+
+    /// A client's script has read these keys, or unknown ones, on another node.
+    pub(crate) fn note_late(
+        &self,
+        client: &Client,
+        keys: Option<&[&[u8]]>,
+        clients: &Clients,
+        limit_bytes: usize,
+    ) {
         let mut state = self.lock();
-        for key in keys {
-            match state.keys.get_mut(key) {
-                Some(readers) if readers.contains(&client.id()) => {}
-                Some(readers) => readers.push(client.id()),
-                None => {
-                    state.keys.insert(key.to_vec(), vec![client.id()]);
-                }
-            }
+        state.note(client.id(), keys.into_iter().flatten().copied());
+        let Some(tracker) = state.trackers.get(&client.id()) else {
+            return;
+        };
+        let (Some(keys), Some(recent)) = (keys, &tracker.recent) else {
+            return tracker.tell(None, clients, limit_bytes);
+        };
+        for key in keys.iter().filter(|key| recent.may_contain(key)) {
+            tracker.tell(Some(&[*key]), clients, limit_bytes);
         }
     }
 
@@ -146,7 +197,12 @@ impl Tracking {
         for (key, author) in changes {
             state.invalidate(key, *author, clients, limit_bytes);
         }
-        for tracker in state.trackers.values() {
+        for tracker in state.trackers.values_mut() {
+            if let Some(mut recent) = tracker.recent.take() {
+                let keys = changes.iter().filter(|(_, by)| !tracker.ignores(**by));
+                keys.for_each(|(key, _)| recent.insert(key));
+                tracker.recent = Some(recent);
+            }
             for prefix in tracker.prefixes.iter().flatten() {
                 let keys = changes
                     .iter()
@@ -159,16 +215,28 @@ impl Tracking {
         }
     }
 
-    /// All keys may have changed.
-    pub(crate) fn all_changed(&self, clients: &Clients, limit_bytes: usize) {
-        let mut state = self.lock();
-        state.keys.clear();
-        for tracker in state.trackers.values() {
-            tracker.tell(None, clients, limit_bytes);
+    /// All keys may have changed. Each of several shards reports a `FLUSHALL`, so empty caches are skipped then.
+    fn all_changed(&self, is_sharded: bool, clients: &Clients, limit_bytes: usize) {
+        let State { keys, trackers } = &mut *self.lock();
+        // A client that waits, or is in MULTI, may read its keys after the flush.
+        let waiting = trackers.iter().filter(|(_, one)| one.client.is_reading());
+        let waiting: HashSet<u64> = waiting.map(|(id, _)| *id).collect();
+        keys.retain(|_, readers| {
+            readers.retain(|id| waiting.contains(id));
+            !readers.is_empty()
+        });
+        for (id, tracker) in trackers {
+            if !(is_sharded && tracker.is_flushed) {
+                tracker.tell(None, clients, limit_bytes);
+            }
+            tracker.is_flushed = tracker.prefixes.is_none() && !waiting.contains(id);
+            if let Some(recent) = &mut tracker.recent {
+                recent.has_all = true;
+            }
         }
     }
 
-    /// This node will not hear of all changes any more. Clients notice that a connection ends, and forget what they keep.
+    /// In format 1, this node will not hear of all changes any more. Clients notice that a connection ends, and forget what they keep.
     fn hang_up(&self, clients: &Clients) {
         let told: Vec<Arc<Client>> = {
             let state = self.lock();
@@ -249,6 +317,8 @@ impl Told {
             redirect,
             prefixes,
             no_loop: how.no_loop,
+            is_flushed: false,
+            recent: None,
         });
     }
 }
@@ -266,6 +336,21 @@ impl Drop for Told {
 }
 
 impl State {
+    fn note<'k>(&mut self, id: u64, keys: impl Iterator<Item = &'k [u8]>) {
+        if let Some(tracker) = self.trackers.get_mut(&id) {
+            tracker.is_flushed = false;
+        }
+        for key in keys {
+            match self.keys.get_mut(key) {
+                Some(readers) if readers.contains(&id) => {}
+                Some(readers) => readers.push(id),
+                None => {
+                    self.keys.insert(key.to_vec(), vec![id]);
+                }
+            }
+        }
+    }
+
     /// Tells those who have read the key.
     fn invalidate(&mut self, key: &[u8], author: u64, clients: &Clients, limit_bytes: usize) {
         for id in self.readers_to_tell(key, author) {

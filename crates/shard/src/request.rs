@@ -7,7 +7,7 @@ use base::{Db, NodeId};
 use commands::blocking::{Wait, may_serve};
 use commands::cross::{GUARD, protocol};
 use commands::log::{LogError, decode};
-use commands::{Command, Flags, Reply, ScriptObserver, growth};
+use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth};
 use keyspace::Keyspace;
 use thiserror::Error;
 
@@ -73,14 +73,19 @@ impl HangUp {
     }
 }
 
-/// What a client wants to learn about its own commands while they run. It does not leave the client's node.
+/// What a client wants to learn about its own commands while they run.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     /// Receives the calls of its scripts.
     pub scripts: Option<ScriptObserver>,
     /// Its id, if the notifications of its writes are to be marked as its own (`CLIENT TRACKING NOLOOP`).
     pub marks_writes: Option<u64>,
+    /// It tracks the keys that its scripts read.
+    pub tracks: bool,
 }
+
+/// In encoded commands, this byte comes before the caller.
+const CALLER: u8 = 3;
 
 /// A run of commands.
 ///
@@ -229,6 +234,11 @@ impl Commands {
         self.caller.clone_from(caller);
     }
 
+    /// What their client wants to learn about them.
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
     /// Whether their client has closed its connection.
     pub fn is_abandoned(&self) -> bool {
         self.hang_up
@@ -274,8 +284,27 @@ impl Commands {
     /// The caller's script observer is notified, because it will miss the calls on that node.
     pub fn encode(&self, out: &mut Vec<u8>) {
         if let Some(observer) = &self.caller.scripts {
-            observer.forwarded();
+            observer.report(ScriptEvent::Forwarded);
         }
+        self.encode_calls(out);
+    }
+
+    /// The same for format 2. If the caller wants to learn anything, there follow a 3, [`Caller::tracks`] as a byte, and
+    /// [`Caller::marks_writes`] or 0 as 8 bytes.
+    pub fn encode_with_caller(&self, out: &mut Vec<u8>) {
+        let caller = &self.caller;
+        let observer = caller.scripts.as_ref().filter(|_| caller.tracks);
+        if let Some(observer) = observer {
+            observer.report(ScriptEvent::Delegated);
+        }
+        self.encode_calls(out);
+        if observer.is_some() || caller.marks_writes.is_some() {
+            out.extend([CALLER, observer.is_some().into()]);
+            out.extend(caller.marks_writes.unwrap_or(0).to_le_bytes());
+        }
+    }
+
+    fn encode_calls(&self, out: &mut Vec<u8>) {
         out.reserve(16 + self.size_bytes() + self.len());
         for part in [&self.writes, &self.reads] {
             out.extend_from_slice(&(part.len() as u64).to_le_bytes());
@@ -297,6 +326,14 @@ impl Commands {
     pub fn decode(mut bytes: &[u8]) -> Result<Commands, CommandsError> {
         let writes = take_part(&mut bytes)?;
         let reads = take_part(&mut bytes)?;
+        let mut caller = Caller::default();
+        if let Some(at) = bytes.iter().position(|byte| *byte == CALLER) {
+            let [tracks, id @ ..] =
+                <[u8; 9]>::try_from(&bytes[at + 1..]).map_err(|_| CommandsError::Order)?;
+            caller.tracks = tracks != 0;
+            caller.marks_writes = Some(u64::from_le_bytes(id)).filter(|id| *id != 0);
+            bytes = &bytes[..at];
+        }
         let order: Vec<Access> = bytes
             .iter()
             .map(|&byte| match byte {
@@ -337,7 +374,7 @@ impl Commands {
             no_touch: bytes.contains(&2),
             stale: false,
             hang_up: None,
-            caller: Caller::default(),
+            caller,
         })
     }
 
@@ -374,8 +411,8 @@ impl Commands {
         Some(Commands {
             order: vec![Access::Write; self.count_writes() as usize],
             caller: Caller {
-                scripts: None,
                 marks_writes,
+                ..Caller::default()
             },
             ..Commands::default()
         })

@@ -17,6 +17,10 @@ pub enum ScriptEvent<'e> {
     Called(&'e [&'e [u8]]),
     /// The connection's commands are about to be sent to another node, whose calls are not reported.
     Forwarded,
+    /// The same, but that node reports the keys that their scripts read.
+    Delegated,
+    /// Scripts have read these keys on another node; `None` if there are too many to list.
+    Read(Option<&'e [&'e [u8]]>),
 }
 
 /// A callback of one connection. Any thread may call it while it holds a keyspace, so it must be short.
@@ -39,9 +43,9 @@ impl ScriptObserver {
         Observing(())
     }
 
-    /// Reports [`ScriptEvent::Forwarded`].
-    pub fn forwarded(&self) {
-        self.0(ScriptEvent::Forwarded);
+    /// Calls the callback.
+    pub fn report(&self, event: ScriptEvent<'_>) {
+        self.0(event);
     }
 }
 

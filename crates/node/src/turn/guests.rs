@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::NodeId;
-use shard::{Commands, Origin, Refusal, Request, Ticket};
+use shard::{Caller, Commands, Origin, Refusal, Request, Ticket};
+
+use super::events::ScriptReads;
 
 /// The tickets of guests have this bit, those of sessions here do not.
 const GUEST: u64 = 1 << 63;
@@ -25,6 +27,8 @@ struct Guest {
     bytes: usize,
     /// See [`FromPeer::Forward`](crate::FromPeer::Forward).
     has_waited: bool,
+    /// Present if its client tracks the keys that scripts read.
+    reads: Option<ScriptReads>,
 }
 
 /// Whether a ticket is one of a guest.
@@ -38,7 +42,7 @@ impl Guests {
         &mut self,
         origin: Origin,
         last_term: u64,
-        commands: Commands,
+        mut commands: Commands,
         limit: usize,
     ) -> Result<Request, Refusal> {
         if self.bytes > limit {
@@ -47,11 +51,21 @@ impl Guests {
         let bytes = commands.size_bytes();
         self.bytes += bytes;
         self.last += 1;
+        let caller = commands.caller();
+        let reads = caller.tracks.then(ScriptReads::default);
+        let caller = Caller {
+            scripts: reads.as_ref().map(ScriptReads::observer),
+            // Clients of different nodes can have the same id.
+            marks_writes: caller.marks_writes.map(|id| id ^ origin.node.0),
+            ..Caller::default()
+        };
+        commands.set_caller(&caller);
         let guest = Guest {
             origin,
             last_term,
             bytes,
             has_waited: false,
+            reads,
         };
         self.by_ticket.insert(self.last, guest);
         let ticket = Ticket(GUEST | self.last);
@@ -78,6 +92,12 @@ impl Guests {
     fn get(&self, ticket: Ticket) -> Option<&Guest> {
         let guest = self.by_ticket.get(&(ticket.0 & !GUEST));
         guest.filter(|_| is_guest(ticket))
+    }
+
+    /// What the scripts of a forwarded request have read, if its client tracks that.
+    pub(super) fn reads(&self, ticket: Ticket) -> Option<(Origin, &ScriptReads)> {
+        let guest = self.get(ticket)?;
+        Some((guest.origin, guest.reads.as_ref()?))
     }
 
     /// Where a guest came from.

@@ -12,7 +12,7 @@ use shard::{
 use wal::StoredEntry;
 
 use crate::control::ShardOrder;
-use crate::wire::{Outbox, Outcome, Parcel, WaitNews};
+use crate::wire::{Feed, Outbox, Outcome, Parcel, WaitNews};
 
 /// What has come in for a shard since its last turn. The turn takes out what it deals with.
 #[derive(Default)]
@@ -37,7 +37,7 @@ impl Inputs {
     /// The limit of [`Inputs::admit`] on a real node: more than a leader has in flight to one replica.
     pub const PEER_BYTES: usize = 80 << 20;
 
-    /// Queues a peer's message for `shard`. With more than `limit_bytes` queued, a Raft message is dropped, and
+    /// Queues a peer's message for `shard`. With more than `limit_bytes` queued, Raft messages and events are dropped, and
     /// forwarded commands get the returned refusal.
     pub fn admit(
         &mut self,
@@ -56,6 +56,14 @@ impl Inputs {
                 outbox.put_forwarded(*from, shard, *id, &Err(Refusal::Busy));
                 return outbox.drain().next();
             }
+            FromPeer::Feed {
+                message: Feed::Events { events, .. },
+                ..
+            } => match is_full {
+                // The next message shows the gap.
+                true => return None,
+                false => events.len(),
+            },
             FromPeer::Raft { bytes, .. } => bytes.len(),
             FromPeer::Forward { commands, .. } => commands.size_bytes(),
             // Replies and connection events must not be lost.
@@ -125,6 +133,13 @@ pub enum FromPeer {
         id: u64,
         /// What becomes of it.
         news: WaitNews,
+    },
+    /// About the events of the shard.
+    Feed {
+        /// The node.
+        from: NodeId,
+        /// The message.
+        message: Feed,
     },
     /// A payload of the outbox could not be queued for sending: it is certain that it did not arrive.
     Unsent {

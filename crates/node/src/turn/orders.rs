@@ -5,6 +5,7 @@ use keyspace::Keyspace;
 use shard::{Config, MemberChange, Refusal, Shard};
 use wal::{Body, Record};
 
+use crate::turn::events::Subscribers;
 use crate::turn::outside::TurnClock;
 use crate::turn::{Order, Outputs, Outside, Turn};
 
@@ -27,6 +28,7 @@ impl Turn {
             Order::Placed(nodes) => self.routes.set_placed(nodes),
             Order::Format(format) => {
                 self.config.format = self.config.format.max(format);
+                self.routes.format = self.config.format;
                 if let Some(shard) = &mut self.shard {
                     shard.raise_format(format);
                 }
@@ -184,6 +186,7 @@ impl Turn {
         let replica = shard.replica();
         shard.close(&mut self.effects);
         self.hand_over.end();
+        self.subscribers = Subscribers::default();
         self.seen = None;
         self.sweeping = false;
         // What comes next to the log is of another replica.

@@ -8,6 +8,7 @@ use meta::ClusterMap;
 use shard::{ChangeOutcome, ChangeRefused, Job, MessageError, Response, Ticket, WantedEntries};
 use wal::WalError;
 
+use crate::Interest;
 use crate::transfer::Wanted;
 use crate::wire::Outbox;
 
@@ -49,6 +50,8 @@ pub struct Outputs {
     pub purged: Option<(ReplicaId, u64)>,
     /// What keys went through, for each entry by its index: of the replica here.
     pub notices: Vec<(u64, Vec<Notice>)>,
+    /// Events from other nodes, and flushes of client-side caches, each for [`Heard::decode_all`](crate::wire::Heard::decode_all).
+    pub events: Vec<Vec<u8>>,
     /// With notices of a leader: the nodes that have a replica and notices of their own.
     pub noticed_by: Vec<NodeId>,
     /// Replicas of which the log says, durably, that they are no longer here: their snapshots may go.
@@ -95,6 +98,10 @@ pub trait Outside {
     /// Whether a snapshot waits for the keyspace. A turn comes when it no longer does.
     fn is_keyspace_wanted(&self) -> bool {
         false
+    }
+    /// The events that the node's clients listen to.
+    fn interest(&self) -> Interest {
+        Interest::default()
     }
     /// Runs `work` on the shard's keyspace.
     fn read_keyspace<R>(&mut self, work: impl FnOnce(&Keyspace) -> R) -> R;

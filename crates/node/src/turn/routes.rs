@@ -26,8 +26,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use base::{NodeId, ShardId};
-use commands::Reply;
+use base::{Format, NodeId, ShardId};
+use commands::{Reply, ScriptObserver};
 use shard::{Commands, Refusal, Request, Response, Ticket};
 
 pub(super) use self::parked::Leaving;
@@ -44,6 +44,8 @@ const UNAPPLIED_MAX: usize = 1024;
 pub(super) struct Routes {
     shard: ShardId,
     node: NodeId,
+    /// The format that all nodes can read.
+    pub(super) format: Format,
     patience: Duration,
     heartbeat: Duration,
     /// What writes is given up as uncertain after so long without an answer: more than a leader takes to
@@ -114,6 +116,7 @@ impl Routes {
         Routes {
             shard: config.shard,
             node: config.node,
+            format: config.format,
             patience: config.patience,
             heartbeat: config.heartbeat,
             silence: config.patience + 3 * config.election,
@@ -141,6 +144,17 @@ impl Routes {
     /// The node that is thought to lead, if it is another than this one.
     pub(super) fn leader(&self) -> Option<NodeId> {
         self.leader
+    }
+
+    /// The other nodes that have replicas.
+    pub(super) fn placed(&self) -> &[NodeId] {
+        &self.placed
+    }
+
+    /// The script observer of an outstanding request.
+    pub(super) fn observer_of(&self, id: u64) -> Option<&ScriptObserver> {
+        let request = &self.outstanding.get(&id)?.waiting.request;
+        request.commands.caller().scripts.as_ref()
     }
 
     /// Whether requests wait for a leader.
@@ -498,7 +512,10 @@ impl Routes {
             (first <= last && last <= term).then_some(last)
         });
         let until = last_term.unwrap_or(u64::MAX);
-        outbox.put_forward(to, kind, self.shard, id, until, commands);
+        outbox.put_forward(to, kind, self.shard, id, until, |out| match self.format {
+            Format::V1 => commands.encode(out),
+            Format::V2 => commands.encode_with_caller(out),
+        });
         waiting.hops += 1;
         let outstanding = Outstanding {
             waiting,

@@ -1,4 +1,5 @@
 mod checks;
+mod events;
 mod expiry;
 mod filling;
 mod forwarding;

@@ -3,10 +3,9 @@
 use std::ops::Range;
 
 use base::{NodeId, ShardId};
-use shard::Commands;
 
 use crate::wire::outcome;
-use crate::wire::{Kind, Outcome, VERSION, WaitNews};
+use crate::wire::{Feed, Kind, Outcome, VERSION, WaitNews};
 
 /// A payload is begun anew once it is this large, so that replies that are large one by one do not
 /// grow over what a connection takes at once.
@@ -108,13 +107,13 @@ impl Outbox {
         shard: ShardId,
         id: u64,
         last_term: u64,
-        commands: &Commands,
+        commands: impl FnOnce(&mut Vec<u8>),
     ) {
         let parcel = self.put_in(to, false, kind, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
             out.extend_from_slice(&id.to_le_bytes());
             out.extend_from_slice(&last_term.to_le_bytes());
-            commands.encode(out);
+            commands(out);
         });
         parcel.note_forward(id);
     }
@@ -129,6 +128,14 @@ impl Outbox {
         if let WaitNews::Accepted { .. } = news {
             parcel.note_forward(id);
         }
+    }
+
+    /// Adds a message about the events of a shard.
+    pub(crate) fn put_feed(&mut self, to: NodeId, shard: ShardId, message: &Feed) {
+        self.put(to, Kind::Feed, |out| {
+            out.extend_from_slice(&shard.0.to_le_bytes());
+            message.encode(out);
+        });
     }
 
     /// Adds what became of a forward.

@@ -35,8 +35,12 @@ fn outcomes() -> Vec<Outcome> {
 fn payload() -> Vec<u8> {
     let mut outbox = Outbox::default();
     outbox.put_raft(A, SHARD, b"message".to_vec());
-    outbox.put_forward(A, Kind::Forward, SHARD, 5, 3, &some_commands());
-    outbox.put_forward(A, Kind::ForwardAgain, SHARD, 6, 3, &some_commands());
+    outbox.put_forward(A, Kind::Forward, SHARD, 5, 3, |out| {
+        some_commands().encode(out)
+    });
+    outbox.put_forward(A, Kind::ForwardAgain, SHARD, 6, 3, |out| {
+        some_commands().encode(out)
+    });
     for (id, outcome) in outcomes().iter().enumerate() {
         outbox.put_forwarded(A, SHARD, id as u64, outcome);
     }
@@ -120,7 +124,9 @@ fn nodes_get_payloads_of_their_own_with_the_forwards_in_them() {
     let mut outbox = Outbox::default();
     assert!(outbox.is_empty());
     for (to, id) in [(A, 3), (B, 4), (A, 7)] {
-        outbox.put_forward(to, Kind::Forward, SHARD, id, 3, &some_commands());
+        outbox.put_forward(to, Kind::Forward, SHARD, id, 3, |out| {
+            some_commands().encode(out)
+        });
     }
     outbox.put_raft(NodeId(3), SHARD, Vec::new());
     let parcels: Vec<_> = outbox
@@ -135,7 +141,9 @@ fn a_payload_ends_once_it_is_large() {
     let mut outbox = Outbox::default();
     for id in 0..3 {
         outbox.put(A, Kind::Chunk, |out| out.resize(out.len() + (40 << 20), 0));
-        outbox.put_forward(A, Kind::Forward, SHARD, id, 3, &some_commands());
+        outbox.put_forward(A, Kind::Forward, SHARD, id, 3, |out| {
+            some_commands().encode(out)
+        });
     }
     let parcels: Vec<_> = outbox.drain().map(|parcel| parcel.forwards).collect();
     assert_eq!(parcels, [0..1, 1..3]);

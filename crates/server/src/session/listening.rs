@@ -42,6 +42,11 @@ impl Session {
         std::mem::take(&mut self.publications)
     }
 
+    /// Whether the reply of the current command has to wait for subscriptions to other nodes.
+    pub(super) fn must_await_events(&mut self) -> bool {
+        std::mem::take(&mut self.awaits_events) && self.shared.store().subscribing().is_some()
+    }
+
     /// The messages that wait for the client come before the replies of the command at hand.
     pub(crate) fn hear_before(&mut self) {
         self.client.take_pushes(&mut self.heard_before);

@@ -22,9 +22,9 @@ impl TrackedScripts {
             .extend(declared.map(<[u8]>::to_vec));
     }
 
-    /// All scripts are answered.
-    pub(super) fn clear(&self) {
-        *self.lock() = None;
+    /// All scripts are answered. Returns whether any was tracked.
+    pub(super) fn clear(&self) -> bool {
+        self.lock().take().is_some()
     }
 }
 
@@ -35,6 +35,8 @@ impl Session {
             let scripts = Arc::<TrackedScripts>::default();
             let (client, tracked) = (Arc::clone(&self.client), Arc::clone(&scripts));
             let tracking = Arc::clone(&self.shared.tracking);
+            let clients = Arc::clone(&self.shared.clients);
+            let limit_bytes = self.shared.config.pubsub_limit_bytes;
             self.state.caller.scripts = Some(ScriptObserver::new(move |event| {
                 if let ScriptEvent::Called(_) = event {
                     client.counters.commands.add(1);
@@ -47,6 +49,10 @@ impl Session {
                     (ScriptEvent::Forwarded, Some(declared)) => {
                         tracking.note(&client, declared.iter().map(Vec::as_slice));
                         declared.clear();
+                    }
+                    (ScriptEvent::Delegated, Some(_)) => tracking.record_changes(&client, true),
+                    (ScriptEvent::Read(keys), Some(_)) => {
+                        tracking.note_late(&client, keys, &clients, limit_bytes);
                     }
                     (ScriptEvent::Called(args), Some(_)) => {
                         if let Some(spec) = called(args)

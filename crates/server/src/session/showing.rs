@@ -163,6 +163,7 @@ impl Session {
         };
         let no_loop = how.as_ref().is_some_and(|how| how.no_loop);
         self.state.caller.marks_writes = no_loop.then(|| self.client.id());
+        self.state.caller.tracks = how.as_ref().is_some_and(|how| how.prefixes().is_none());
         if how.is_none() {
             self.client.note_reading(false);
         }
@@ -200,8 +201,8 @@ impl Session {
     pub(crate) fn note_answered(&self) {
         if self.tracked.is_some() && !self.in_transaction() {
             self.client.note_reading(false);
-            if let Some(scripts) = &self.scripts {
-                scripts.clear();
+            if self.scripts.as_ref().is_some_and(|scripts| scripts.clear()) {
+                self.shared.tracking.record_changes(&self.client, false);
             }
             self.shared.limit_tracked_keys();
         }

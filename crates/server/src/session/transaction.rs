@@ -151,6 +151,9 @@ impl Session {
                 render(&surplus, self.protocol, &mut self.heard_after);
             }
             let reply = self.publish_at_once(server).unwrap_or(reply);
+            if self.must_await_events() {
+                asks.push((all.len(), Asked::Events(Box::new(Ok(reply.clone())))));
+            }
             self.count_queued(spec, &reply, since);
             all.push(reply);
         }

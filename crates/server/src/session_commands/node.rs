@@ -65,6 +65,7 @@ fn monitor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static>
     if session.monitoring.is_none() {
         session.monitoring = Some(Monitoring::begin(&session.shared, session.client()));
     }
+    session.awaits_events = true;
     session.broadcast(&coordinator::message::Message::Monitor)
 }
 

@@ -4,6 +4,7 @@ use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Spec};
 
 use super::argument::{bulk, word};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use crate::key_events::may_get_events;
 use crate::pubsub::{Kind, Query, subscription_bytes};
 use crate::session::{Asked, Session};
 use crate::settings::Number;
@@ -256,6 +257,10 @@ fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'stati
         let count = session.subscriptions.count(kind) as i64;
         let words = vec![confirmation.clone(), bulk(*name), Reply::Integer(count)];
         session.several.push(Reply::Push(words));
+    }
+    if names.iter().any(|name| may_get_events(kind, name)) && !session.is_on_sentinel_port() {
+        session.shared.follow_subscribers();
+        session.awaits_events = true;
     }
     session.last_of_several()
 }

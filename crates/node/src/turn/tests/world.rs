@@ -11,7 +11,10 @@ use shard::{Commands, Config, Recovery, Refusal, Request, SnapshotMeta, Ticket};
 use wal::WalError;
 
 use crate::wire::{Item, Outcome, Parcel, WaitNews, items};
-use crate::{FromPeer, Inputs, LogNumber, Order, Outputs, Outside, Turn, TurnConfig};
+use crate::{
+    FromPeer, Inputs, Interest, LogNumber, Order, Outputs, Outside, SharedInterest, Turn,
+    TurnConfig,
+};
 
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(100);
 pub(super) const ELECTION: Duration = Duration::from_millis(500);
@@ -63,6 +66,7 @@ pub(super) struct FakeOutside {
     pub(super) waiting_elsewhere: usize,
     pub(super) failures: u32,
     pub(super) records: Vec<u8>,
+    pub(super) interest: SharedInterest,
 }
 
 impl FakeOutside {
@@ -131,6 +135,10 @@ impl Outside for FakeOutside {
 
     fn is_keyspace_wanted(&self) -> bool {
         self.is_keyspace_wanted
+    }
+
+    fn interest(&self) -> Interest {
+        self.interest.get()
     }
 
     fn fail(&mut self, _: &WalError) {
@@ -235,6 +243,7 @@ impl World {
                     is_keyspace_wanted: false,
                     failures: 0,
                     records: Vec::new(),
+                    interest: SharedInterest::default(),
                 },
                 answers: BTreeMap::new(),
             }

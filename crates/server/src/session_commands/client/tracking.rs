@@ -1,5 +1,6 @@
 //! CLIENT TRACKING, TRACKINGINFO, CACHING and GETREDIR.
 
+use base::Format;
 use commands::Reply;
 
 use crate::server::CoreServer;
@@ -68,10 +69,10 @@ pub(super) fn tracking(
         return refusal;
     }
     let store = server.core.store();
-    if store.replica_statuses().len() < store.shards() {
+    if store.format() == Format::V1 && store.replica_statuses().len() < store.shards() {
         return refusal(
             "ERR CLIENT TRACKING is not supported by this node: it lacks a replica of some shards and would miss \
-             their changes; use a node with replicas of all shards, see PICCOLO STATUS",
+             their changes; upgrade all nodes, or use one with replicas of all shards, see PICCOLO STATUS",
         );
     }
     if let (Some(new), Some(old)) = (
@@ -85,6 +86,7 @@ pub(super) fn tracking(
         new.dedup();
     }
     session.track(Some(wanted), redirect);
+    session.awaits_events = true;
     Reply::Ok
 }
 

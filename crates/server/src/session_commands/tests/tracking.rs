@@ -247,3 +247,28 @@ fn beyond_a_number_keys_go_that_nobody_waits_for() {
     assert_eq!(shared.tracking.figures().keys, 2);
     assert_eq!(told(&reader).matches("invalidate").count(), 3);
 }
+
+#[test]
+fn a_flush_before_exec_does_not_untrack_what_the_transaction_reads() {
+    let (node, mut reader, mut writer) = tracking("");
+    node.say(&mut reader, "MULTI\nGET a");
+    node.say(&mut writer, "FLUSHALL");
+    told(&reader);
+    node.say(&mut reader, "EXEC");
+    wait_for_input(&reader);
+    node.say(&mut writer, "SET a 1");
+    assert_eq!(told(&reader), OF_A);
+}
+
+#[test]
+fn a_key_that_changes_during_a_forwarded_script_is_invalidated() {
+    let (node, reader, mut writer) = tracking("");
+    let shared = node.node.server.shared();
+    shared.tracking.record_changes(&reader.client, true);
+    node.say(&mut writer, "SET a 1");
+    let keys: &[&[u8]] = &[b"a", b"b"];
+    shared
+        .tracking
+        .note_late(&reader.client, Some(keys), &shared.clients, 1 << 20);
+    assert_eq!(told(&reader), OF_A);
+}

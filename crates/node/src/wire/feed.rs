@@ -1,0 +1,224 @@
+//! The messages by which a node follows the events of a shard without having a replica. `turn::events` has the protocol.
+
+use base::{Db, varint};
+use keyspace::{Class, Classes, Notice};
+
+/// What the clients of a node listen to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Topics(pub(crate) u8);
+
+impl Topics {
+    /// Every change of a key, for client-side caches.
+    pub const CHANGES: Topics = Topics(1);
+    /// The events that `notify-keyspace-events` selects.
+    pub const EVENTS: Topics = Topics(2);
+    /// The calls of scripts, for `MONITOR`.
+    pub const CALLS: Topics = Topics(4);
+
+    /// These topics, and `other` too if `is_wanted`.
+    #[must_use]
+    pub fn and_if(self, is_wanted: bool, other: Topics) -> Topics {
+        Topics(if is_wanted { self.0 | other.0 } else { self.0 })
+    }
+
+    pub(crate) fn has(self, topic: Topics) -> bool {
+        self.0 & topic.0 != 0
+    }
+
+    pub(crate) fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+}
+
+/// A message about one shard: its kind as a byte, its numbers as varints, then its bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Feed {
+    /// 1: the sender wants these topics from now on. Without any, its subscription ends.
+    Subscribe {
+        /// The [version](crate::Interest::version) of the topics.
+        version: u64,
+        /// The topics.
+        topics: Topics,
+    },
+    /// 2: the events of one entry, or none as a heartbeat.
+    Events {
+        /// The version of the subscription that they were selected for.
+        version: u64,
+        /// No entry between this one and `index` has events for the subscriber.
+        after: u64,
+        /// The entry.
+        index: u64,
+        /// For [`Heard::decode_all`].
+        events: Vec<u8>,
+    },
+    /// 3, or 4 without keys: what the scripts of a forwarded request have read. Its outcome follows.
+    Reads {
+        /// The id of the request.
+        id: u64,
+        /// Each key behind its length; `None` if there are too many.
+        keys: Option<Vec<u8>>,
+    },
+}
+
+impl Feed {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let (kind, numbers, bytes): (u8, &[u64], &[u8]) = match self {
+            Feed::Subscribe { version, topics } => (1, &[*version], &[topics.0]),
+            Feed::Events {
+                version,
+                after,
+                index,
+                events,
+            } => (2, &[*version, *after, *index], events),
+            Feed::Reads {
+                id,
+                keys: Some(keys),
+            } => (3, &[*id], keys),
+            Feed::Reads { id, keys: None } => (4, &[*id], &[]),
+        };
+        out.push(kind);
+        numbers.iter().for_each(|number| varint::put(out, *number));
+        out.extend_from_slice(bytes);
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Feed> {
+        let (kind, mut bytes) = bytes.split_first()?;
+        let first = varint::take(&mut bytes).ok()?;
+        Some(match kind {
+            1 => Feed::Subscribe {
+                version: first,
+                topics: Topics(*bytes.first()?),
+            },
+            2 => Feed::Events {
+                version: first,
+                after: varint::take(&mut bytes).ok()?,
+                index: varint::take(&mut bytes).ok()?,
+                events: bytes.to_vec(),
+            },
+            3 | 4 => Feed::Reads {
+                id: first,
+                keys: (*kind == 3).then(|| bytes.to_vec()),
+            },
+            _ => return None,
+        })
+    }
+}
+
+/// Something that happened to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Heard<'n> {
+    /// What kind of thing: one class.
+    pub class: Classes,
+    /// Redis's name of it.
+    pub event: &'n str,
+    /// The database of the key.
+    pub db: Db,
+    /// The key, or the channel of a message.
+    pub key: &'n [u8],
+    /// As in [`Notice::text`].
+    pub text: &'n [u8],
+}
+
+impl<'n> Heard<'n> {
+    /// Borrows a notice.
+    pub fn of(notice: &'n Notice) -> Heard<'n> {
+        Heard {
+            class: Classes::default().with(notice.class),
+            event: notice.event,
+            db: notice.db,
+            key: &notice.key,
+            text: &notice.text,
+        }
+    }
+
+    /// Appends the event that flushes client-side caches.
+    pub(crate) fn encode_flush(out: &mut Vec<u8>) {
+        let flush = Heard {
+            class: Classes::default().with(Class::Flushed),
+            event: keyspace::ALL_CHANGED,
+            db: Db::default(),
+            key: &[],
+            text: &[],
+        };
+        flush.encode(out);
+    }
+
+    /// The class as u16, the database, the length of the event as u8, those of key and text as u32, and all three.
+    ///
+    /// # Panics
+    /// If one of them is too long for that.
+    pub fn encode(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.class.bits().to_le_bytes());
+        out.push(self.db.number());
+        out.push(u8::try_from(self.event.len()).expect("events have short names"));
+        for part in [self.key, self.text] {
+            let length = u32::try_from(part.len()).expect("nothing is as long as 4 GiB");
+            out.extend_from_slice(&length.to_le_bytes());
+        }
+        out.extend_from_slice(self.event.as_bytes());
+        out.extend_from_slice(self.key);
+        out.extend_from_slice(self.text);
+    }
+
+    /// What [`Heard::encode`] wrote, as far as it can be read.
+    pub fn decode_all(mut bytes: &'n [u8]) -> Vec<Heard<'n>> {
+        std::iter::from_fn(|| {
+            let (&[low, high, db, event], rest) = bytes.split_first_chunk()?;
+            let (key, rest) = rest.split_first_chunk()?;
+            let (text, rest) = rest.split_first_chunk()?;
+            let (event, rest) = rest.split_at_checked(usize::from(event))?;
+            let (key, rest) = rest.split_at_checked(u32::from_le_bytes(*key) as usize)?;
+            let (text, rest) = rest.split_at_checked(u32::from_le_bytes(*text) as usize)?;
+            bytes = rest;
+            Some(Heard {
+                class: Classes::of_bits(u16::from_le_bytes([low, high])),
+                event: std::str::from_utf8(event).ok()?,
+                db: Db::new(db).ok()?,
+                key,
+                text,
+            })
+        })
+        .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_decoded_as_encoded() {
+        let (version, topics) = (300, Topics::CALLS);
+        let events = Feed::Events {
+            version,
+            after: 1 << 40,
+            index: 7,
+            events: b"events".to_vec(),
+        };
+        let reads = [None, Some(vec![1, b'k'])].map(|keys| Feed::Reads { id: 9, keys });
+        let others = [Feed::Subscribe { version, topics }, events];
+        for message in others.into_iter().chain(reads) {
+            let mut bytes = Vec::new();
+            message.encode(&mut bytes);
+            assert_eq!(Feed::decode(&bytes), Some(message));
+            assert_eq!(Feed::decode(&bytes[..1]), None);
+        }
+    }
+
+    #[test]
+    fn what_is_written_is_read_and_what_is_cut_is_not() {
+        let all = ["set", "expired"].map(|event| Heard {
+            class: Classes::default().with(Class::Expired),
+            event,
+            db: Db::default(),
+            key: b"a key",
+            text: b"a text",
+        });
+        let mut bytes = Vec::new();
+        all.iter().for_each(|heard| heard.encode(&mut bytes));
+        assert_eq!(Heard::decode_all(&bytes), all);
+        for cut in 0..bytes.len() {
+            assert!(Heard::decode_all(&bytes[..cut]).len() < 2, "{cut}");
+        }
+    }
+}

@@ -1,0 +1,122 @@
+"""Client-side caching and keyspace events on nodes that lack a replica of some shards."""
+
+from contextlib import ExitStack
+
+import pytest
+from redis.cache import CacheConfig
+
+from support.cluster import shard_of as shard_status
+from support.cluster import voters
+from support.waiting import wait_until
+from test_shards import SHARDS, shard_of
+
+FLUSH = [b"invalidate", None]
+KEYS = {shard_of(f"key:{number}"): f"key:{number}" for number in range(200)}
+"""A key of each shard."""
+
+
+@pytest.fixture
+def cluster(make_cluster):
+    assert len(KEYS) == SHARDS
+    cluster = make_cluster(5, **{"cluster.shards": SHARDS, "cluster.election_ms": 1500, "cluster.patience_ms": 15_000})
+    return cluster.start().wait_until_balanced()
+
+
+@pytest.fixture
+def connect():
+    """Opens RESP3 connections that end with the test, and sends them commands."""
+    with ExitStack() as stack:
+
+        def open_one(node, *calls):
+            connection = stack.enter_context(node.connect(timeout=60))
+            for call in ["HELLO 3", *calls]:
+                connection.call(*call.split())
+            return connection
+
+        yield open_one
+
+
+def foreign_shards(cluster, node):
+    """The shards of which the node has no replica."""
+    status = cluster.status(node)
+    shards = [shard for shard in KEYS if cluster.name(node) not in voters(shard_status(status, shard), status)]
+    assert len(shards) > 1
+    return shards
+
+
+def invalidation(key):
+    return [b"invalidate", [key.encode()]]
+
+
+def test_every_shards_events_reach_a_node(cluster, connect):
+    node = cluster.nodes[0]
+    writer, neighbour = connect(cluster.nodes[1]), connect(node)
+    far, other = (KEYS[shard] for shard in foreign_shards(cluster, node)[:2])
+
+    reader = connect(node, "CLIENT TRACKING ON")
+    for key in KEYS.values():
+        assert reader.call("GET", key) is None
+        writer.call("SET", key, 1)
+        assert reader.reply() == invalidation(key)
+
+    # A write through the same node is invalidated before it is acknowledged.
+    reader.call("GET", far)
+    neighbour.call("SET", far, 2)
+    assert reader.call("PING") == invalidation(far)
+    assert reader.reply() == "PONG"
+
+    # A script's reads count, not its declared keys.
+    for name in ["EVAL", "EVAL_RO"]:
+        reader.call(name, "return redis.call('GET', ARGV[1])", 1, other, far)
+        writer.call("SET", other, 3)
+        writer.call("SET", far, 3)
+        assert reader.reply() == invalidation(far)
+
+    reader.call("GET", far)
+    neighbour.call("FLUSHALL")
+    assert reader.reply() == FLUSH
+    assert reader.call("PING") == "PONG"
+
+    broadcast = connect(node, "CLIENT TRACKING ON BCAST NOLOOP PREFIX key:")
+    assert broadcast.call("MSET", far, 4, other, 4) == "OK"
+    writer.call("DEL", other)
+    assert broadcast.reply() == invalidation(other)
+
+    cached = node.client(protocol=3, cache_config=CacheConfig())
+    assert cached.get(far) == "4"
+    writer.call("SET", far, 5)
+    wait_until(lambda: cached.get(far) == "5", "redis-py drops its copy")
+
+    writer.call("FLUSHALL")
+    subscribers = [connect(each, "PSUBSCRIBE __*keyspace@0__:*") for each in cluster.nodes]
+    writer.call("CONFIG", "SET", "notify-keyspace-events", "KSA")
+    for key in KEYS.values():
+        writer.call("HSET", key, "f", 1)
+        writer.call("DEL", key)
+    for subscriber in subscribers:
+        events = {}
+        for _ in range(3 * SHARDS):
+            _, _, channel, text = subscriber.reply()
+            events.setdefault(channel.decode().split(":", 1)[1], []).append(text)
+        assert events == {key: [b"hset", b"hset|1:f", b"del"] for key in KEYS.values()}
+        assert subscriber.call("PING") == "PONG"
+
+
+def test_no_cache_stays_stale_when_a_leader_is_killed(cluster, connect):
+    node = cluster.nodes[0]
+    shard = foreign_shards(cluster, node)[0]
+    key, leader = KEYS[shard], cluster.leader(shard)
+    writer = connect(cluster.others(node, leader)[0], "CONFIG SET notify-keyspace-events K$")
+    subscriber = connect(node, f"SUBSCRIBE __keyspace@0__:{key}")
+    reader = connect(node, "CLIENT TRACKING ON", f"GET {key}")
+    cached = node.client(protocol=3, cache_config=CacheConfig(), socket_timeout=60)
+    assert cached.get(key) is None
+
+    leader.kill()
+    assert reader.reply() == FLUSH
+    cluster.wait_until_led()
+    for value in ["1", "2"]:
+        writer.call("SET", key, value)
+        assert subscriber.reply()[2] == b"set"
+        wait_until(lambda value=value: cached.get(key) == value, "redis-py drops its copy")
+    assert subscriber.call("PING") == "PONG"
