@@ -5,12 +5,15 @@
 //! one of its keys has something ([`Wait::room`]), then on that key alone ([`TAKE`]), until it answers with something
 //! else. Time stands in no entry: it is for the session to end a wait.
 
+mod probe;
+
 use std::ops::Range;
 use std::time::Duration;
 
 use base::{Db, Format, Timestamp};
 use keyspace::{Class, Classes, Keyspace, Kind};
 
+pub use self::probe::{Probe, READY, READY_IN_GROUP};
 use crate::streams::blocking::ends;
 use crate::table::reads;
 use crate::{
@@ -46,30 +49,9 @@ pub static ENDS: Command = Command {
     handler: reads!(ends),
 };
 
-/// Blocks until one of its keys exists, and changes nothing. Its first argument is the number of the [`Kind`] to wait for, as
-/// a byte. Only commands with keys in several shards use it.
-pub static READY: Command = Command {
-    id: CommandId(437),
-    spec: Spec {
-        name: "ready",
-        arity: -3,
-        flags: Flags::WRITE.with(Flags::BLOCKING).with(Flags::FAST),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Write(|keyspace, args, context| {
-        match args[2..]
-            .iter()
-            .any(|key| keyspace.entry(context.db, key).is_some())
-        {
-            true => Reply::Ok,
-            false => Reply::Null,
-        }
-    }),
-};
-
 /// The command of that id, if it is one of these.
 pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
-    [&TAKE, &ENDS, &READY]
+    [&TAKE, &ENDS, &READY, &READY_IN_GROUP]
         .into_iter()
         .find(|command| command.id == id)
 }

@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn no_other_command_has_the_id_of_an_internal_one() {
-        for command in internal().chain([&crate::blocking::READY]) {
+        for command in internal().chain([&crate::blocking::READY, &crate::blocking::READY_IN_GROUP])
+        {
             let mut bytes = Vec::new();
             crate::log::encode(
                 &mut bytes,

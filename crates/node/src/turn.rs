@@ -463,6 +463,7 @@ impl Turn {
         if self.is_applying() {
             self.routes.wait_for_apply(now);
         }
+        self.waits.expire_reservations(now);
         let has_replica = self.shard.is_some();
         self.routes.tick(now, has_replica, &mut out.responses);
     }

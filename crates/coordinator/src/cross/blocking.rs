@@ -1,15 +1,16 @@
 //! Blocking commands whose keys are in several shards.
 //!
 //! The command runs as a transaction that does not block, so it takes one element, from the first key that has one. While it finds
-//! nothing, a probe without effect blocks at each shard, and the first one to return starts another attempt.
+//! nothing, a probe without effect blocks at each shard, and the first one to return starts another attempt. Probes stand in the
+//! same queues as other blocked clients, and an element wakes only the first of them.
 
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
-use std::pin::Pin;
-use std::task::Poll;
+use std::pin::{Pin, pin};
+use std::task::{self, Poll, Waker};
 
 use base::{Db, ShardId};
-use commands::blocking::{ENDS, READY, Wait};
+use commands::blocking::{ENDS, Probe, READY, READY_IN_GROUP, Wait};
 use commands::{Command, Reply};
 use keyspace::Kind;
 use shard::{Commands, Refusal};
@@ -47,12 +48,27 @@ pub(crate) async fn wait<H: Host>(
             .or_default()
             .push(key);
     }
+    let group = wait.group(command, &args).map(|name| Group {
+        name: name.to_vec(),
+        min_idle: Wait::min_idle(&args),
+    });
+    let mut client = Client {
+        host: context.host,
+        db,
+        kind: wait.kind,
+        group,
+        token: context.rng.draw(),
+        keys: &keys,
+        has_probed: false,
+    };
     let mut args: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
+    // They stay during later attempts, and so keep their places.
+    let mut probes = BTreeMap::new();
     loop {
         // Read before the attempt, so that no entry falls between it and the probes.
-        let ends = match wait.kind {
-            Kind::Stream => last_ids(context.host, db, &keys).await?,
-            _ => BTreeMap::new(),
+        let ends = match client.only_reads() {
+            true => last_ids(context.host, db, &keys).await?,
+            false => BTreeMap::new(),
         };
         for (key, id) in wait.open_ends(&borrowed(&args)) {
             args[id] = ends
@@ -63,22 +79,23 @@ pub(crate) async fn wait<H: Host>(
         if let Some(reply) = attempt(context, command, db, &borrowed(&args)).await? {
             return Ok(reply);
         }
+        client.has_probed = true;
         let host = context.host;
-        let probes = keys.iter().map(|(shard, keys)| {
-            Box::pin(host.wait(*shard, probe(wait.kind, db, keys, &ends), pending()))
-        });
-        let mut probes: Vec<_> = probes.collect();
-        let ended = poll_fn(|task| match over.as_mut().poll(task) {
-            Poll::Ready(reply) => Poll::Ready(Some(reply)),
-            // A probe that is refused also leads to an attempt, which reports the refusal if it lasts.
-            Poll::Pending
-                if probes
-                    .iter_mut()
-                    .any(|probe| probe.as_mut().poll(task).is_ready()) =>
-            {
-                Poll::Ready(None)
+        for (shard, keys) in &keys {
+            probes.entry(*shard).or_insert_with(|| {
+                Box::pin(host.wait(*shard, client.probe(keys, &ends), pending()))
+            });
+        }
+        let ended = poll_fn(|task| {
+            if let Poll::Ready(reply) = over.as_mut().poll(task) {
+                return Poll::Ready(Some(reply));
             }
-            Poll::Pending => Poll::Pending,
+            // A probe that is refused also leads to an attempt, which reports the refusal if it lasts.
+            probes.retain(|_, probe| probe.as_mut().poll(task).is_pending());
+            match probes.len() < keys.len() {
+                true => Poll::Ready(None),
+                false => Poll::Pending,
+            }
         });
         if let Some(reply) = ended.await {
             return Ok(reply);
@@ -117,26 +134,84 @@ async fn last_ids<'k>(
     Ok(ends)
 }
 
-/// A command that blocks until one of the keys has something, and changes nothing.
-fn probe(kind: Kind, db: Db, keys: &[&[u8]], ends: &BTreeMap<&[u8], Vec<u8>>) -> Commands {
-    let mut commands = Commands::default();
-    if kind == Kind::Stream {
-        let ids: Vec<&[u8]> = keys
-            .iter()
-            .map(|key| ends.get(key).map_or(&b"0"[..], Vec::as_slice))
-            .collect();
-        let head: &[&[u8]] = &[b"xread", b"count", b"1", b"block", b"0", b"streams"];
-        commands.push(
-            commands::by_name(b"xread").expect("XREAD is a command"),
-            db,
-            &[head, keys, &ids].concat(),
-        );
-    } else {
+/// The consumer group of an XREADGROUP.
+struct Group {
+    name: Vec<u8>,
+    /// The argument of `CLAIM`.
+    min_idle: Option<u64>,
+}
+
+/// A blocked client. When it is dropped, it releases what its probes have reserved.
+struct Client<'c, H: Host> {
+    host: &'c H,
+    db: Db,
+    kind: Kind,
+    group: Option<Group>,
+    token: u64,
+    keys: &'c BTreeMap<ShardId, Vec<&'c [u8]>>,
+    has_probed: bool,
+}
+
+impl<H: Host> Client<'_, H> {
+    /// Whether it is an XREAD, which takes nothing from other clients.
+    fn only_reads(&self) -> bool {
+        self.kind == Kind::Stream && self.group.is_none()
+    }
+
+    /// A command that blocks until one of the keys has something for the client, and changes nothing.
+    fn probe(&self, keys: &[&[u8]], ends: &BTreeMap<&[u8], Vec<u8>>) -> Commands {
+        if self.kind != Kind::Stream {
+            return self.ready(keys, false);
+        }
+        let token = self.token.to_le_bytes();
+        let min_idle = self.group.as_ref().and_then(|group| group.min_idle);
+        let min_idle = min_idle.map(|millis| millis.to_string());
+        let (command, mut args): (&Command, Vec<&[u8]>) = match &self.group {
+            Some(group) => (
+                &READY_IN_GROUP,
+                vec![&b"xreadgroup"[..], b"group", &group.name, &token],
+            ),
+            None => (
+                commands::by_name(b"xread").expect("XREAD is a command"),
+                vec![&b"xread"[..], b"count", b"1"],
+            ),
+        };
+        if let Some(min_idle) = &min_idle {
+            args.extend([&b"claim"[..], min_idle.as_bytes()]);
+        }
+        args.extend([&b"block"[..], b"0", b"streams"]);
+        args.extend(keys);
+        args.extend(keys.iter().map(|key| match self.group {
+            Some(_) => &b">"[..],
+            None => ends.get(key).map_or(&b"0"[..], Vec::as_slice),
+        }));
+        let mut commands = Commands::default();
+        commands.push(command, self.db, &args);
+        commands
+    }
+
+    fn ready(&self, keys: &[&[u8]], is_release: bool) -> Commands {
+        let token = self.token;
+        let argument = Probe { token, is_release }.argument(self.kind);
+        let mut commands = Commands::default();
         commands.push(
             &READY,
-            db,
-            &[&[&b"ready"[..], &[kind as u8]], keys].concat(),
+            self.db,
+            &[&[&b"ready"[..], &argument], keys].concat(),
         );
+        commands
     }
-    commands
+}
+
+impl<H: Host> Drop for Client<'_, H> {
+    fn drop(&mut self) {
+        if !self.has_probed || self.only_reads() {
+            return;
+        }
+        for (shard, keys) in self.keys {
+            // The first poll queues a request. The client's reply must not wait for the answer.
+            let release = pin!(self.host.submit(*shard, self.ready(&keys[..1], true)));
+            drop(release.poll(&mut task::Context::from_waker(Waker::noop())));
+        }
+    }
 }

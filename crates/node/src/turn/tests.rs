@@ -11,6 +11,7 @@ mod learning;
 mod leaving;
 mod long_reads;
 mod notices;
+mod probes;
 mod replicas;
 mod serving;
 mod slow_applies;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use base::NodeId;
-use commands::blocking::found_nothing;
+use commands::blocking::{Probe, found_nothing};
 use shard::{Commands, Origin, Refusal, Request, Response, Shard, Ticket};
 
 use super::guests::is_guest;
@@ -23,10 +23,14 @@ impl Turn {
         outside: &mut impl Outside,
         out: &mut Outputs,
     ) {
-        let Some(shard) = &mut self.shard else { return };
         let mut idle = Vec::new();
         let waiting = requests.extract_if(.., |request| request.commands.waits());
         let waiting: Vec<Request> = waiting.collect();
+        let waiting = waiting.into_iter();
+        let waiting: Vec<Request> = waiting
+            .filter_map(|request| self.unless_release(request, out))
+            .collect();
+        let Some(shard) = &mut self.shard else { return };
         let (waits, guests) = (&mut self.waits, &self.guests);
         let now = outside.now().wall;
         outside.read_keyspace(|keyspace| {
@@ -50,6 +54,17 @@ impl Turn {
                 self.tell(ticket, WaitNews::Begun, out);
             }
         }
+    }
+
+    /// Answers the request if it releases a reservation, and returns it otherwise.
+    fn unless_release(&mut self, request: Request, out: &mut Outputs) -> Option<Request> {
+        let (command, _, args) = request.commands.call();
+        let Some(probe) = Probe::of(command, &args).filter(|probe| probe.is_release) else {
+            return Some(request);
+        };
+        self.waits.release(probe.token);
+        self.respond(ended(request.ticket, request.commands), out);
+        None
     }
 
     /// Tells whoever waits how its command stands.
@@ -85,7 +100,10 @@ impl Turn {
                     self.send_on(Request { ticket, commands }, false, now, out);
                 }
             }
-            _ => {
+            outcome => {
+                if outcome.is_ok() {
+                    self.waits.reserve(ticket, now);
+                }
                 self.waits.remove(ticket);
                 self.respond(response, out);
             }

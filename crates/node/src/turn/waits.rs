@@ -12,6 +12,7 @@
 //! A session here need not be called. So the order in which values go out is that in which calls came, and a node that
 //! is slow to answer holds up the others for [`CALL_PATIENCE`] at the most.
 
+mod reservations;
 mod riding;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,10 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Db, Moment, NodeId, Timestamp};
-use commands::blocking::{TAKE, Wait};
+use commands::blocking::{Probe, READY_IN_GROUP, TAKE, Wait};
 use keyspace::{Classes, Keyspace, Kind};
 use shard::{Commands, Origin, Request, Ticket};
 
+use self::reservations::Reservations;
 use crate::wire::WaitNews;
 
 /// Whose node does not answer for so long loses its place.
@@ -56,6 +58,9 @@ pub(super) struct Waits {
     released: BTreeSet<u64>,
     /// How often something has happened to keys that anybody waits for.
     touches: u64,
+    /// The tickets of probes, by their tokens.
+    probes: BTreeMap<u64, u64>,
+    reservations: Reservations,
     last_place: u64,
     next_look: Duration,
 }
@@ -68,6 +73,8 @@ struct Waiter {
     group: Option<Arc<[u8]>>,
     /// The ms after which it claims an idle pending entry, if it does.
     min_idle: Option<u64>,
+    /// Its token, if it is a probe.
+    token: Option<u64>,
     /// Without those that were named twice.
     keys: Vec<Key>,
     place: u64,
@@ -114,7 +121,7 @@ impl Waiter {
     fn try_at(&mut self, ticket: u64, key: Key) -> Request {
         let (command, db, args) = self.commands.call();
         let wait = Wait::of(command, &args).expect("it waits");
-        let commands = match command.handler.is_write() {
+        let commands = match command.handler.is_write() && command.id != READY_IN_GROUP.id {
             true => Commands::at_once(&TAKE, db, &wait.take(&args, &key.1)),
             false => Commands::at_once(command, db, &wait.narrowed(&args, &key.1)),
         };
@@ -159,15 +166,20 @@ impl Waits {
         keys.extend(named.into_iter().map(|key| (db, key.to_vec())));
         let group = wait.group(command, &args).map(Arc::from);
         let min_idle = group.as_ref().and_then(|_| Wait::min_idle(&args));
+        let token = Probe::of(command, &args).map(|probe| probe.token);
         let is_first = !has_waited
             && (found.as_ref().is_some_and(|key| {
                 let kind = keyspace.entry(db, &key.1).map(|entry| entry.kind());
                 // Another kind is refused at once.
                 kind != Some(wait.kind) || !self.queues.contains_key(key)
-            }) || group.is_some() && Wait::runs_first(keyspace, db, &args, now));
+            }) || group.is_some()
+                && token.is_none()
+                && Wait::runs_first(keyspace, db, &args, now));
         let once = is_first.then(|| Commands::at_once(command, db, &args));
         self.last_place += 1;
-        let place = self.last_place;
+        let former = token.and_then(|token| self.release(token));
+        let place = former.unwrap_or(self.last_place);
+        self.probes.extend(token.map(|token| (token, ticket.0)));
         for key in &keys {
             let queue = self.queues.entry(key.clone()).or_default();
             queue.insert(place, ticket.0);
@@ -195,6 +207,7 @@ impl Waits {
             kind,
             group,
             min_idle,
+            token,
             keys,
             place,
             state,
@@ -271,7 +284,8 @@ impl Waits {
         }
         let room = kind.map(|kind| Wait::room(kind, keyspace, key.0, &key.1));
         // Who reads in a group is told when the stream goes, or something else comes to its place.
-        let mut room = room.filter(|room| *room > 0).unwrap_or(usize::MAX);
+        let room = room.filter(|room| *room > 0).unwrap_or(usize::MAX);
+        let mut room = room.saturating_sub(self.reservations.count(key, None));
         // Of each group that reads the key, and what it was in the beginning.
         let mut rooms_in_groups: BTreeMap<Arc<[u8]>, (usize, usize)> = BTreeMap::new();
         // Of each group, the idle times of the pending entries that no earlier waiter will claim.
@@ -297,7 +311,8 @@ impl Waits {
                             let most = queue.len();
                             let room = Wait::room_in_group(keyspace, key.0, &key.1, group, most);
                             let room = room.unwrap_or(usize::MAX);
-                            (room, room)
+                            let reserved = self.reservations.count(key, Some(group));
+                            (room.saturating_sub(reserved), room)
                         });
                     is_claimed |= *left == 0 && *all > 0;
                     left
@@ -307,7 +322,10 @@ impl Waits {
             if let (0, Some(group), Some(min_idle)) = (*room, &waiter.group, waiter.min_idle) {
                 let idle = idle_in_groups.entry(Arc::clone(group)).or_insert_with(|| {
                     let now = now.wall.max(keyspace.stamp());
-                    Wait::idle_in_group(keyspace, key.0, &key.1, group, now, queue.len()).into()
+                    let reserved = self.reservations.count(key, Some(group));
+                    let most = queue.len() + reserved;
+                    let idle = Wait::idle_in_group(keyspace, key.0, &key.1, group, now, most);
+                    idle.into_iter().skip(reserved).collect()
                 });
                 let is_free = waiter.state == State::Idle || waiter.state.counts_at(key);
                 let claims = is_free && idle.front().is_some_and(|idle| *idle >= min_idle);
@@ -553,6 +571,11 @@ impl Waits {
     pub(super) fn remove(&mut self, ticket: Ticket) -> Option<Commands> {
         let waiter = self.by_ticket.remove(&ticket.0)?;
         self.undecided.remove(&ticket.0);
+        if let Some(token) = waiter.token
+            && self.probes.get(&token) == Some(&ticket.0)
+        {
+            self.probes.remove(&token);
+        }
         if let Some(count) = self.kinds.get_mut(&waiter.kind) {
             *count -= 1;
             if *count == 0 {

@@ -1,0 +1,95 @@
+//! Probes: commands that block until a key has something, and change nothing. A blocking command with keys in several shards has
+//! one at each of them. Clients never call them.
+//!
+//! A probe carries a token of its client. The leader reserves an element for the token when the probe returns, so that one
+//! element wakes one client, until the client releases it or probes again.
+
+use keyspace::{Keyspace, Kind};
+
+use super::Wait;
+use crate::streams::blocking as streams;
+use crate::{Command, CommandId, Flags, Handler, Reply, Spec, WriteContext};
+
+const FLAGS: Flags = Flags::WRITE.with(Flags::BLOCKING).with(Flags::FAST);
+
+/// Blocks until one of its keys exists. Its first argument is the number of the [`Kind`] to wait for as a byte, the token, and for
+/// a release one more byte.
+pub static READY: Command = Command {
+    id: CommandId(437),
+    spec: Spec {
+        name: "ready",
+        arity: -3,
+        flags: FLAGS,
+        ..Spec::EMPTY
+    },
+    handler: Handler::Write(|keyspace, args, context| {
+        let exists = |key: &&[u8]| keyspace.entry(context.db, key).is_some();
+        answer(args[2..].iter().any(exists))
+    }),
+};
+
+/// Blocks as XREADGROUP does. It has that command's name and arguments, with the token as the consumer.
+pub static READY_IN_GROUP: Command = Command {
+    id: CommandId(440),
+    spec: Spec {
+        name: "xreadgroup",
+        arity: -7,
+        flags: FLAGS,
+        ..Spec::EMPTY
+    },
+    handler: Handler::Write(ready_in_group),
+};
+
+fn ready_in_group(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+) -> Reply<'static> {
+    let (Some(wait), Some(group)) = (Wait::of(&READY_IN_GROUP, args), streams::group(args)) else {
+        return Reply::Null;
+    };
+    let (db, min_idle) = (context.db, streams::min_idle(args));
+    let may_claim = |key: &[u8], min_idle: u64| {
+        let idle = Wait::idle_in_group(keyspace, db, key, group, context.stamp, 1);
+        idle.first().is_some_and(|idle| *idle >= min_idle)
+    };
+    answer(args[wait.keys].iter().any(|key| {
+        streams::has_news(keyspace, db, args, key)
+            || min_idle.is_some_and(|min_idle| may_claim(key, min_idle))
+    }))
+}
+
+fn answer(is_ready: bool) -> Reply<'static> {
+    if is_ready { Reply::Ok } else { Reply::Null }
+}
+
+/// What a call of [`READY`] or [`READY_IN_GROUP`] says of its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Probe {
+    /// The same for all probes of one blocking command.
+    pub token: u64,
+    /// The client is done. The leader answers this call itself.
+    pub is_release: bool,
+}
+
+impl Probe {
+    /// `None` for another call.
+    pub fn of(command: &Command, args: &[&[u8]]) -> Option<Probe> {
+        let bytes = match command.id {
+            id if id == READY.id => args[1].get(1..)?,
+            id if id == READY_IN_GROUP.id => args[3],
+            _ => return None,
+        };
+        let (token, rest) = bytes.split_first_chunk()?;
+        Some(Probe {
+            token: u64::from_le_bytes(*token),
+            is_release: !rest.is_empty(),
+        })
+    }
+
+    /// The first argument of [`READY`].
+    pub fn argument(self, kind: Kind) -> Vec<u8> {
+        let release: &[u8] = if self.is_release { &[1] } else { &[] };
+        [&[kind as u8][..], &self.token.to_le_bytes(), release].concat()
+    }
+}

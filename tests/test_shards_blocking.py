@@ -1,0 +1,59 @@
+"""Blocking commands over keys of several shards behave as on one shard."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from support.resp import command
+from support.waiting import wait_until
+from test_shards import SHARDS, shard_of
+
+KEYS = ["key:3", "key:4"]
+
+
+@pytest.fixture
+def node(make_node):
+    assert len({shard_of(key) for key in KEYS}) == 2
+    return make_node(**{"cluster.shards": SHARDS}).start()
+
+
+def block(node, connection, count, *words):
+    connection.send(command(*words))
+    client = node.client()
+    wait_until(lambda: client.info("clients")["blocked_clients"] == count, "the client is blocked")
+    # These writes outlast the blocked client's first attempt, so that its probes stand in the queues.
+    for _ in range(10):
+        client.mset({f"{{{key}}}other": 1 for key in KEYS})
+
+
+def test_clients_are_served_in_arrival_order(node):
+    client = node.client()
+    with ExitStack() as stack:
+        workers = [stack.enter_context(node.connect()) for _ in range(6)]
+        for count, worker in enumerate(workers, 1):
+            block(node, worker, count, "BRPOP", *KEYS, 0)
+        for job, worker in enumerate(workers):
+            client.lpush(KEYS[job % 2], job)
+            assert worker.reply() == [KEYS[job % 2].encode(), b"%d" % job]
+
+
+@pytest.mark.parametrize(
+    ("write", "expected"),
+    [
+        ("DEL key:4", "NOGROUP"),
+        ("XGROUP DESTROY key:4 g", "NOGROUP"),
+        ("SET key:4 1", "WRONGTYPE"),
+        ("XCLAIM key:4 g other 0 1-0 IDLE 599800", "1-0"),
+    ],
+)
+def test_a_group_reader_is_woken_without_a_new_entry(node, write, expected):
+    with node.connect() as writer, node.connect() as reader:
+        for key in KEYS:
+            writer.call("XADD", key, "1-0", "a", "b")
+            writer.call("XGROUP", "CREATE", key, "g", 0)
+            writer.call("XREADGROUP", "GROUP", "g", "other", "STREAMS", key, ">")
+        block(
+            node, reader, 1, "XREADGROUP", "GROUP", "g", "c", "BLOCK", 0, "CLAIM", 600_000, "STREAMS", *KEYS, ">", ">"
+        )
+        writer.call(*write.split())
+        assert expected in str(reader.reply())
