@@ -11,7 +11,7 @@ import redis
 from support.node import environment
 from support.waiting import wait_until
 
-COUNT_FOREVER = "while true do redis.call('incr', KEYS[1]) end"
+COUNT = "for i = 1, ARGV[1] do redis.call('incr', KEYS[1]) end"
 
 
 def repeat(client, count, call):
@@ -96,9 +96,10 @@ def test_a_script_ends_at_the_same_point_on_all_replicas_and_in_a_replay(make_cl
     keys = ["a", "b", "c", "d"]  # One in each shard.
     for key in keys:
         with pytest.raises(redis.ResponseError, match=r"more than 100000 steps.*script-max-steps"):
-            client.eval(COUNT_FOREVER, 1, key)
-    counts = [client.get("a")] * len(keys)
-    assert int(counts[0]) > 1000
+            client.eval(COUNT, 1, key, 2000)
+        # This would exceed the budget that is set later.
+        client.eval(COUNT, 1, key, 1000)
+    counts = ["1000"] * len(keys)
     client.config_set("script-max-steps", 50_000)
     wait_for_replicas(cluster, keys, counts)
     for node in cluster.nodes:

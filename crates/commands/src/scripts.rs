@@ -27,7 +27,7 @@ use keyspace::{Digest, Discarded, Keyspace};
 use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
 
 use self::flags::ScriptFlags;
-use self::running::{Access, Caller, Running};
+use self::running::{Access, Caller, Limit, Running, TOO_MANY_MESSAGES};
 use crate::argument::{Outcome, integer, is, owned};
 use crate::cross::Halt;
 use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
@@ -393,19 +393,26 @@ fn interpret(
             // The second attempt gives the reply.
             return Reply::Null;
         };
-        if let Some(halt) = running.finish() {
+        running.finish(running.limit.is_some() || matches!(result, Err(Failure::Time | Failure::Memory)));
+        if let Some(halt) = running.halt {
             interpreter.rest();
             return halt.reply();
         }
         let is_clamped = limits.format >= Format::V2
             && limits.memory_bytes < running.keyspace().limits().script_max_memory;
-        let reply = match result {
-            Ok(value) => reply::of_value(interpreter.heap(), value, running.resp3),
-Err(Failure::Memory) if is_clamped => Reply::error(format_args!(
-                "OOM the script was ended: it needs more than the {} MiB that the nodes have free. Its writes so far \
-                 remain; split the work into several calls, or add memory. script: {}",
-limits.memory_bytes >> 20, name())),
-            Err(failure) => ended(&failure, &name(), limits),
+        let reply = match (result, running.limit) {
+            (_, Some(Limit::NodeMemory)) => out_of_memory("more memory than", &name()),
+            (_, Some(Limit::Messages)) => Reply::error(format_args!(
+                "{TOO_MANY_MESSAGES}. Its writes and messages were rolled back; split the work into several calls. \
+                 script: {}",
+                name()
+            )),
+            (Ok(value), _) => reply::of_value(interpreter.heap(), value, running.resp3),
+            (Err(Failure::Memory), _) if is_clamped => {
+                let need = format!("more than the {} MiB that", limits.memory_bytes >> 20);
+                out_of_memory(&need, &name())
+            }
+            (Err(failure), _) => ended(&failure, &name(), limits),
         };
         interpreter.rest();
         running.report_calls(&reply);
@@ -413,15 +420,22 @@ limits.memory_bytes >> 20, name())),
     })
 }
 
+fn out_of_memory(need: &str, name: &str) -> Reply<'static> {
+    Reply::error(format_args!(
+        "OOM the script was ended: it needs {need} the nodes have free. Its writes were rolled back; split the work \
+         into several calls, or add memory. script: {name}"
+    ))
+}
+
 /// The error for a script or a function that did not come to its end.
 fn ended(failure: &Failure, name: &str, limits: Limits) -> Reply<'static> {
     let at_limit = |need: String, setting: &str| {
-        let remedy = match limits.format {
-            Format::V1 => "upgrade all nodes to raise",
-            Format::V2 => "use CONFIG SET to raise",
+        let (writes, remedy) = match limits.format {
+            Format::V1 => ("so far remain", "upgrade all nodes to raise"),
+            Format::V2 => ("were rolled back", "use CONFIG SET to raise"),
         };
         Reply::error(format_args!(
-            "ERR the script was ended: it needs more than {need}. Its writes so far remain; split the work into \
+            "ERR the script was ended: it needs more than {need}. Its writes {writes}; split the work into \
              several calls, or {remedy} {setting}. script: {name}"
         ))
     };

@@ -68,6 +68,8 @@ fn a_script_pays_for_the_digits_of_a_number() {
     }
     let ended = run(&mut process, &add("1e4900"));
     assert!(ended.contains("the script was ended"), "{ended}");
+    run(&mut process, "INCRBYFLOAT s{1} 1e4900");
+    run(&mut process, "HINCRBYFLOAT h{1} f 1e4900");
     let ended = run(&mut process, &add("1"));
     assert!(ended.contains("the script was ended"), "{ended}");
 }

@@ -12,6 +12,7 @@ mod in_process;
 mod inputs;
 mod payloads;
 mod random_calls;
+mod rollback;
 #[path = "../../rdb/tests/samples/mod.rs"]
 mod samples;
 mod scan;

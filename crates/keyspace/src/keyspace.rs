@@ -15,8 +15,8 @@ use crate::snapshot::Snapshot;
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
 use crate::tables::hasher::{Expected, Hasher};
-use crate::tentative::Undo;
 use crate::types::limits::Limits;
+use crate::undo::Undo;
 use crate::versions::Versions;
 
 /// All slots and databases of a shard; see the crate.
@@ -58,7 +58,7 @@ pub struct Keyspace {
     pub(crate) share: Share,
     pub(crate) imports: Imports,
     pub(crate) locks: Locks,
-    pub(crate) undo: Option<Undo>,
+    pub(crate) undo: Undo,
     /// Not part of the state.
     pub(crate) notices: Notices,
     /// Nor are these.
@@ -141,7 +141,7 @@ impl Keyspace {
             share: Share::default(),
             imports: Imports::default(),
             locks: Locks::default(),
-            undo: None,
+            undo: Undo::default(),
             notices: Notices::default(),
             figures: Figures::default(),
             expected: None,

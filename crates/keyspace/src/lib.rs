@@ -31,6 +31,7 @@ mod snapshot;
 mod tables;
 mod tentative;
 mod types;
+mod undo;
 mod versions;
 mod write;
 

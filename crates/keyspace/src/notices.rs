@@ -204,19 +204,36 @@ pub(crate) struct Notices {
     replaced: Option<(Db, Vec<u8>, Kind)>,
 }
 
-/// How many notices were gathered, and their size.
+/// The state of [`Notices`] at some moment.
 #[derive(Clone, Copy)]
-pub(crate) struct NoticeMark(usize, usize);
+pub(crate) struct NoticeMark {
+    gathered: usize,
+    event_bytes: usize,
+    touched: usize,
+    expired: (u64, u64),
+    has_swapped: bool,
+}
 
 impl Notices {
+    #[inline]
     pub(crate) fn mark(&self) -> NoticeMark {
-        NoticeMark(self.gathered.len(), self.event_bytes)
+        NoticeMark {
+            gathered: self.gathered.len(),
+            event_bytes: self.event_bytes,
+            touched: self.touched.len(),
+            expired: (self.expired, self.expired_fields),
+            has_swapped: self.has_swapped,
+        }
     }
 
     /// Drops the notices since the mark.
     pub(crate) fn rewind(&mut self, mark: NoticeMark) {
-        self.gathered.truncate(mark.0);
-        self.event_bytes = mark.1;
+        self.gathered.truncate(mark.gathered);
+        self.event_bytes = mark.event_bytes;
+        self.touched.truncate(mark.touched);
+        (self.expired, self.expired_fields) = mark.expired;
+        self.has_swapped &= mark.has_swapped;
+        self.replaced = None;
     }
 }
 

@@ -473,6 +473,10 @@ impl Keyspace {
     /// If no snapshot is running.
     pub fn snapshot_step(&mut self, budget_bytes: usize, out: &mut Vec<u8>) -> bool {
         let snapshot = self.snapshot.as_mut().expect("a snapshot is running");
+        if self.undo.is_open() {
+            // A suspended script may hold entries that the snapshot lacks.
+            return false;
+        }
         let complete = snapshot.step(&self.databases, self.hasher, budget_bytes, out);
         self.discarded.append(&mut snapshot.written);
         if !complete {

@@ -42,7 +42,19 @@ pub(crate) struct Versions {
     swapped: [u64; Db::COUNT],
 }
 
+/// The last flush and the last swap of each database.
+pub(crate) struct DatabaseMarks([u64; Db::COUNT], [u64; Db::COUNT]);
+
 impl Versions {
+    pub(crate) fn database_marks(&self) -> DatabaseMarks {
+        DatabaseMarks(self.flushed, self.swapped)
+    }
+
+    /// The flushes and swaps since those marks were rolled back.
+    pub(crate) fn restore_database_marks(&mut self, marks: &DatabaseMarks) {
+        (self.flushed, self.swapped) = (marks.0, marks.1);
+    }
+
     /// The version of a key of that database that changes now.
     pub(crate) fn draw(&mut self, db: Db) -> u32 {
         self.changes += 1;

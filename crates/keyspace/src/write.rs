@@ -11,6 +11,7 @@ use crate::tables::places::Placed;
 use crate::tables::table::Spot;
 use crate::types::object::RUN_FREED_AT_ONCE_BYTES;
 use crate::types::value::{Encoding, Expiry, Kind, WrongKind};
+use crate::undo::edits::Edits;
 
 /// So much that was removed may wait to be dropped elsewhere.
 pub(crate) const DISCARDED_BYTES: usize = 64 << 20;
@@ -81,7 +82,9 @@ impl Keyspace {
         match found {
             Err(spot) => {
                 self.notices.new_key(db, key);
-                database.insert(self.hasher, place, spot, Item::string(&head, value));
+                let item = Item::string(&head, value);
+                self.undo.before_insert(db, place.hash, &item);
+                database.insert(self.hasher, place, spot, item);
             }
             Ok(spot) => {
                 let old = database.item(place, spot).occupied();
@@ -92,6 +95,7 @@ impl Keyspace {
                     let kind = database.item(place, spot).occupied().kind();
                     self.notices.replacing(db, key, kind);
                 }
+                let is_for_undo = self.undo.lacks(db, place.hash, key);
                 let old = database.update(self.hasher, place, spot, |item| {
                     let entry = item.occupied();
                     head.accessed = entry.access().kept(counted, stamp).used(stamp);
@@ -104,7 +108,7 @@ impl Keyspace {
                         && entry.string().is_none_or(|old| {
                             old.len().saturating_sub(value.len()) > RUN_FREED_AT_ONCE_BYTES
                         });
-                    if lacking || freed {
+                    if lacking || freed || is_for_undo {
                         let mut new = Item::string(&head, value);
                         new.set_tag(item.tag());
                         Some(std::mem::replace(item, new))
@@ -113,8 +117,10 @@ impl Keyspace {
                         None
                     }
                 });
-                if let Some(old) = old {
-                    self.keep_or_drop(db, old);
+                match old {
+                    Some(old) if is_for_undo => self.undo.keep(db, place.hash, old),
+                    Some(old) => self.keep_or_drop(db, old),
+                    None => {}
                 }
             }
         }
@@ -136,7 +142,10 @@ impl Keyspace {
         };
         let string = self.database(db).item(place, spot).occupied().string();
         let old_len = string.ok_or(WrongKind)?.len();
-        Ok(self.change(db, place, spot, |item| {
+        Ok(self.change(db, place, spot, |item, edits| {
+            if let Some(edits) = edits {
+                edits.save_bytes(item.occupied(), old_len, tail.len());
+            }
             let string = item.string_mut(old_len + tail.len());
             string[old_len..].copy_from_slice(tail);
             string.len()
@@ -175,7 +184,10 @@ impl Keyspace {
             let spot = self.database(db).find(self.hasher, place, key);
             spot.expect("the key was set just now")
         });
-        Ok(self.change(db, place, spot, |item| {
+        Ok(self.change(db, place, spot, |item, edits| {
+            if let Some(edits) = edits {
+                edits.save_bytes(item.occupied(), offset, bytes.len());
+            }
             let end = offset + bytes.len();
             let string = item.string_mut(end);
             string[offset..end].copy_from_slice(bytes);
@@ -200,7 +212,10 @@ impl Keyspace {
         };
         let string = self.database(db).item(place, spot).occupied().string();
         string.ok_or(WrongKind)?;
-        Ok(Some(self.change(db, place, spot, |item| {
+        Ok(Some(self.change(db, place, spot, |item, edits| {
+            if let Some(edits) = edits {
+                edits.save_whole(item.occupied());
+            }
             change(item.string_mut(0))
         })))
     }
@@ -237,7 +252,7 @@ impl Keyspace {
                 .expires_at()
                 .is_some()
         {
-            self.change(db, place, spot, |item| item.set_expires_at(expires_at));
+            self.change(db, place, spot, |item, _| item.set_expires_at(expires_at));
         }
         true
     }
@@ -261,12 +276,17 @@ impl Keyspace {
         {
             snapshot.keep_copy(db, item.occupied());
         }
+        let (entry, epoch) = (item.occupied(), self.epoch);
+        let former = self.undo.before_rename(db, place.hash, entry, epoch);
         let mut item = item.renamed(to);
         item.occupied().set_epoch(self.epoch);
         item.set_version(self.versions.draw(db));
         // What the other key held is gone before, so it is a new one, as in Redis.
         self.remove(db, to);
         self.replace(db, to, item);
+        if let Some(former) = former {
+            self.undo.after_rename(db, self.hasher.hash(to), to, former);
+        }
         true
     }
 
@@ -299,15 +319,17 @@ impl Keyspace {
     /// what it has yet to write, and frees it bit by bit.
     pub fn flush_db(&mut self, db: Db) -> Discarded {
         let database = std::mem::take(self.database_mut(db));
-        if database.len() > 0 {
+        let had_keys = database.len() > 0;
+        let database = match &mut self.snapshot {
+            _ if self.undo.is_open() => self.undo_flush(db, database),
+            Some(snapshot) => snapshot.set_aside(db, database),
+            None => Some(database),
+        };
+        if had_keys {
             self.versions.note_flush(db);
         }
         // Clients also cache that a key is absent, and Redis has them drop that too.
         self.notice(Class::Flushed, "flushdb", db, b"");
-        let database = match &mut self.snapshot {
-            Some(snapshot) => snapshot.set_aside(db, database),
-            None => Some(database),
-        };
         Discarded {
             _databases: database.into_iter().collect(),
             ..Discarded::default()
@@ -333,6 +355,7 @@ impl Keyspace {
             return;
         }
         let numbers = [one, other].map(|db| usize::from(db.number()));
+        self.undo_swap(numbers);
         self.databases.swap(numbers[0], numbers[1]);
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.note_swap(numbers);
@@ -406,17 +429,18 @@ impl Keyspace {
         self.database(db).find(self.hasher, place, key)
     }
 
-    /// Changes an entry in place, of which a running snapshot gets a copy first if it lacks it.
+    /// Changes an entry in place, of which a running snapshot gets a copy first if it lacks it. If `change` gets edits, it must
+    /// record in them what it does to the value.
     pub(crate) fn change<R>(
         &mut self,
         db: Db,
         place: Place,
         spot: Spot,
-        change: impl FnOnce(&mut Item) -> R,
+        change: impl FnOnce(&mut Item, Option<&mut Edits>) -> R,
     ) -> R {
         let (stamp, version) = (self.stamp, self.versions.draw(db));
-        self.rewrite(db, place, spot, |item| {
-            let result = change(item);
+        self.rewrite(db, place, spot, |item, edits| {
+            let result = change(item, edits);
             item.occupied().touch(stamp);
             item.set_version(version);
             result
@@ -429,9 +453,9 @@ impl Keyspace {
         db: Db,
         place: Place,
         spot: Spot,
-        change: impl FnOnce(&mut Item) -> R,
+        change: impl FnOnce(&mut Item, Option<&mut Edits>) -> R,
     ) -> R {
-        let epoch = self.epoch;
+        let (epoch, hasher, undo) = (self.epoch, self.hasher, &mut self.undo);
         let snapshot = self.snapshot.as_mut();
         let database = &mut self.databases[usize::from(db.number())];
         database.update(self.hasher, place, spot, |item| {
@@ -440,7 +464,17 @@ impl Keyspace {
             {
                 snapshot.keep_copy(db, item.occupied());
             }
-            let result = change(item);
+            let mut edits = match undo.is_open() {
+                true => undo.before_change(db, place.hash, item.occupied(), hasher, epoch),
+                false => None,
+            };
+            let before = edits.as_ref().map_or(0, |edits| edits.size_bytes());
+            let result = change(item, edits.as_deref_mut());
+            if let Some(edits) = edits {
+                edits.compact(item.occupied());
+                let added = edits.size_bytes() - before;
+                undo.count_edits(added);
+            }
             item.occupied().set_epoch(epoch);
             result
         })
@@ -453,6 +487,7 @@ impl Keyspace {
             Some(spot) => self.discard(db, place, spot),
             None => self.notices.new_key(db, key),
         }
+        self.undo.before_insert(db, place.hash, &item);
         let hasher = self.hasher;
         let database = self.database_mut(db);
         let spot = database
@@ -471,11 +506,14 @@ impl Keyspace {
         }
         let version = item.occupied().version();
         self.versions.note_removal(db, place.hash, version);
-        self.keep_or_drop(db, item);
+        match self.undo.is_open() && self.undo.lacks(db, place.hash, item.key()) {
+            true => self.undo.keep(db, place.hash, item),
+            false => self.keep_or_drop(db, item),
+        }
     }
 
     /// Drops an item, unless a running snapshot lacks it.
-    fn keep_or_drop(&mut self, db: Db, item: Item) {
+    pub(crate) fn keep_or_drop(&mut self, db: Db, item: Item) {
         if let Some(snapshot) = &mut self.snapshot
             && snapshot.lacks(item.occupied())
         {

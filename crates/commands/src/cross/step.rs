@@ -67,6 +67,8 @@ pub struct Progress {
     pub script: Vec<u8>,
     /// The step read only keys of its shard that are neither locked nor about to expire. If it is the only one, its reply stands.
     pub is_valid: bool,
+    /// A budget has ended the script: what its earlier steps staged must be dropped before `work` is added.
+    pub is_rolled_back: bool,
     /// The command's reply, or why there is none yet.
     pub outcome: Result<Reply<'static>, Stop>,
 }
@@ -136,6 +138,7 @@ impl<'a> Step<'a> {
             steps: 0,
             script: self.script,
             found_script: Vec::new(),
+            is_rolled_back: false,
         };
         let (mut ops, mut args) = (self.ops, Vec::new());
         while !ops.is_empty() {
@@ -163,7 +166,8 @@ impl<'a> Step<'a> {
                 && keyspace.locks().is_unused(&work.claim())
                 && work.reads.keys().all(is_settled)
         });
-        for number in [time.millis(), context.now.millis(), is_valid.into(), stop] {
+        let flags = u64::from(is_valid) | u64::from(run.is_rolled_back) << 1;
+        for number in [time.millis(), context.now.millis(), flags, stop] {
             varint::put(&mut head, number);
         }
         for (shard, work) in &run.work {
@@ -202,7 +206,7 @@ impl Progress {
             return None;
         };
         let head = &mut &head[..];
-        let (time, now, is_valid) = (time(head)?, time(head)?, number(head)? != 0);
+        let (time, now, flags) = (time(head)?, time(head)?, number(head)?);
         let outcome = match number(head)? {
             0 => Ok(reply),
             1 => Err(Stop::NoScript),
@@ -219,7 +223,8 @@ impl Progress {
             work,
             record: record.into_owned(),
             script: script.into_owned(),
-            is_valid,
+            is_valid: flags & 1 != 0,
+            is_rolled_back: flags & 2 != 0,
             outcome,
         })
     }
@@ -267,6 +272,7 @@ pub(crate) struct Speculation<'k> {
     pub(crate) script: &'k [u8],
     /// See [`Progress::script`].
     pub(crate) found_script: Vec<u8>,
+    is_rolled_back: bool,
 }
 
 impl Speculation<'_> {
@@ -278,6 +284,12 @@ impl Speculation<'_> {
     /// It grows with every call that is not answered from the record.
     pub(crate) fn recorded_bytes(&self) -> usize {
         self.record.len()
+    }
+
+    /// Drops all writes of the command, which has ended.
+    pub(crate) fn roll_back(&mut self) {
+        self.work.values_mut().for_each(Work::roll_back);
+        self.is_rolled_back = true;
     }
 
     /// Runs a command on any keys.

@@ -22,6 +22,16 @@ pub struct Work {
     pub(super) reads_all: bool,
     /// The keys of WATCH.
     pub(super) watched: BTreeMap<(Db, Vec<u8>), Version>,
+    /// Not encoded.
+    savepoint: Savepoint,
+}
+
+/// The commands of a [`Work`] at some moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Savepoint {
+    size_bytes: usize,
+    len: usize,
+    has_writes: bool,
 }
 
 impl Work {
@@ -31,6 +41,21 @@ impl Work {
         self.has_writes |= command.handler.is_write();
         self.len += 1;
         self.len - 1
+    }
+
+    /// Sets the point to which [`Work::roll_back`] returns. At first, that is the start.
+    pub fn set_savepoint(&mut self) {
+        self.savepoint = Savepoint {
+            size_bytes: self.ops.len(),
+            len: self.len,
+            has_writes: self.has_writes,
+        };
+    }
+
+    /// Drops the commands since the savepoint. The reads stay, because the outcome depended on them.
+    pub fn roll_back(&mut self) {
+        self.ops.truncate(self.savepoint.size_bytes);
+        (self.len, self.has_writes) = (self.savepoint.len, self.savepoint.has_writes);
     }
 
     /// Makes the transaction depend on a watched key.

@@ -111,7 +111,7 @@ pub(super) fn run(
         let steps = limits.steps.min((allowance / STEP_COST) as u64);
         let result = start(interpreter, Limits { steps, ..limits }, &mut host);
         let is_exhausted = interpreter.steps_left() == 0 || matches!(result, Err(Failure::Time));
-        if is_exhausted && running.halt.is_none() {
+        if is_exhausted && running.halt.is_none() && running.limit.is_none() {
             attempt.suspended = Some(Box::new((running.suspend(), limits)));
             return None;
         }

@@ -1,5 +1,7 @@
 //! A script that is running: what becomes of its commands.
 
+use std::cell::Cell;
+
 use base::{Db, Format};
 use keyspace::{Discarded, Keyspace};
 use script::{Error, Heap, Host, Value};
@@ -58,7 +60,20 @@ pub(super) struct Running<'k> {
     pub(super) is_over_allowance: bool,
     /// Why the last call ended the script.
     pub(super) halt: Option<Halt>,
+    /// The limit at which the last call ended the script.
+    pub(super) limit: Option<Limit>,
+    /// In a speculation, set if the script's staged writes must be dropped.
+    pub(super) rolled_back: Option<&'k Cell<bool>>,
     counts: Counts,
+}
+
+/// A budget that a call can exceed. The interpreter enforces the others.
+#[derive(Clone, Copy)]
+pub(super) enum Limit {
+    /// The hard ceiling of the shard's data.
+    NodeMemory,
+    /// The size of its messages.
+    Messages,
 }
 
 /// The fields of [`Running`] that executed calls change.
@@ -183,6 +198,7 @@ pub(super) const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 /// What a script would make of it, each replica would make of another answer.
 const OF_EACH_NODE: &str = "ERR key access statistics differ between replicas, so only a read-only script can use OBJECT IDLETIME or OBJECT FREQ";
+pub(super) const TOO_MANY_MESSAGES: &str = "ERR a script can publish at most 32 MiB";
 const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 
 /// What a command takes beside the data that it looks at, in steps of a script.
@@ -214,6 +230,8 @@ impl<'k> Running<'k> {
             allowance: None,
             is_over_allowance: false,
             halt: None,
+            limit: None,
+            rolled_back: None,
             counts: Counts::default(),
         }
     }
@@ -221,20 +239,36 @@ impl<'k> Running<'k> {
     /// To be called before each attempt.
     pub(super) fn begin(&mut self) {
         if let Access::Write(keyspace) = &mut self.access
-            && may_halt(keyspace)
+            && keyspace.format() > Format::V1
         {
             keyspace.begin_undo();
         }
     }
 
-    /// To be called when the script has ended. Rolls it back if it has halted.
-    pub(super) fn finish(&mut self) -> Option<Halt> {
-        match (&mut self.access, self.halt) {
-            (Access::Write(keyspace), Some(_)) => keyspace.roll_back(),
-            (Access::Write(keyspace), None) => keyspace.keep_changes(),
-            _ => {}
+    /// To be called when the script has ended. From format 2 on, rolls it back if it has halted or `is_over_budget`.
+    pub(super) fn finish(&mut self, is_over_budget: bool) {
+        let discarded = match &mut self.access {
+            Access::Write(keyspace) if is_over_budget || self.halt.is_some() => {
+                keyspace.roll_back()
+            }
+            Access::Write(keyspace) => keyspace.keep_changes(),
+            _ => None,
+        };
+        if let Some(discarded) = discarded {
+            self.discarded.get_or_insert_default().join(discarded);
         }
-        self.halt
+        if let Some(rolled_back) = self.rolled_back {
+            rolled_back.set(is_over_budget && self.halt.is_none());
+        }
+    }
+
+    /// Makes the current call end the script: none can catch running out of steps. Returns the call's error.
+    fn end_at(&mut self, limit: Limit, steps: &mut u64) -> String {
+        (self.limit, *steps) = (Some(limit), u64::MAX);
+        match limit {
+            Limit::NodeMemory => OOM.into(),
+            Limit::Messages => TOO_MANY_MESSAGES.into(),
+        }
     }
 
     pub(super) fn suspend(&mut self) -> Progress {
@@ -341,11 +375,13 @@ impl<'k> Running<'k> {
         let context = self.context;
         self.reply = match &mut self.access {
             Access::Write(keyspace) => {
-                if command.handler.is_write() && may_halt(keyspace) {
-                    cross::keys_of(spec, context.db, args)
-                        .for_each(|(db, key)| keyspace.save_for_undo(db, key));
-                }
                 let Applied { reply, discarded } = apply_if_full(keyspace, command, args, context);
+                // Redis never refuses a script for memory after its first write, so no script expects to go on.
+                let is_refused =
+                    self.has_written && reply.is_error() && reply == eviction::NO_MEMORY;
+                if is_refused || keyspace.is_undo_full() {
+                    return Err(self.end_at(Limit::NodeMemory, steps));
+                }
                 self.has_written |= command.handler.is_write();
                 // Later flushes are freed here, or a loop of them would keep everything that it ever wrote.
                 if self.discarded.is_none() {
@@ -483,6 +519,7 @@ impl<'k> Running<'k> {
             ("publish" | "spublish", [channel, text])
                 if matches!(self.access, Access::Remote(..)) && !self.flags.no_writes =>
             {
+                self.count_message(channel, text, steps)?;
                 return self.run_remote(
                     &cross::PUBLISH,
                     &[b"announce", spec.name.as_bytes(), channel, text],
@@ -490,7 +527,7 @@ impl<'k> Running<'k> {
                 );
             }
             ("publish" | "spublish", [channel, text]) => {
-                self.publish(spec.name == "spublish", channel, text)?
+                self.publish(spec.name == "spublish", channel, text, steps)?
             }
             _ => return Err(WRONG_NUMBER.into()),
         };
@@ -519,17 +556,30 @@ impl<'k> Running<'k> {
         sharded: bool,
         channel: &[u8],
         text: &[u8],
+        steps: &mut u64,
     ) -> Result<Reply<'static>, String> {
-        let keyspace = match &mut self.access {
-            Access::Write(keyspace) if !self.flags.no_writes => keyspace,
-            _ => return Err(READ_ONLY.into()),
-        };
-        self.published_bytes += channel.len() + text.len() + NOTE_BYTES;
-        if self.published_bytes > NOTED_BYTES {
-            return Err("ERR a script can publish at most 32 MiB".into());
+        if !matches!(self.access, Access::Write(_)) || self.flags.no_writes {
+            return Err(READ_ONLY.into());
         }
-        keyspace.publish(sharded, channel, text);
+        self.count_message(channel, text, steps)?;
+        if let Access::Write(keyspace) = &mut self.access {
+            keyspace.publish(sharded, channel, text);
+        }
         Ok(Reply::Integer(0))
+    }
+
+    fn count_message(
+        &mut self,
+        channel: &[u8],
+        text: &[u8],
+        steps: &mut u64,
+    ) -> Result<(), String> {
+        self.published_bytes += channel.len() + text.len() + NOTE_BYTES;
+        match self.keyspace().format() {
+            _ if self.published_bytes <= NOTED_BYTES => Ok(()),
+            Format::V1 => Err(TOO_MANY_MESSAGES.into()),
+            Format::V2 => Err(self.end_at(Limit::Messages, steps)),
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Scripts whose keys are in several shards, run as a [`Speculation`].
 
+use std::cell::Cell;
+
 use base::Db;
 use keyspace::Keyspace;
 
@@ -55,7 +57,7 @@ pub(crate) fn speculate(
     if is_new && check(sha1(&text), &text, true).is_ok() {
         run.stage_unrecorded(first, &CACHE, db, &[b"cache", &text]);
     }
-    let mut stop = None;
+    let (mut stop, rolled_back) = (None, Cell::new(false));
     let mut remote = |command: &'static Command, db, args: &[&[u8]]| {
         let (before, recorded) = (run.steps, run.recorded_bytes());
         let reply = match command.id == PUBLISH.id {
@@ -71,7 +73,7 @@ pub(crate) fn speculate(
     };
     let access = Access::Remote(base, &mut remote);
     let running = |flags| {
-        Running::new(
+        let mut running = Running::new(
             access,
             context,
             if is_read {
@@ -80,12 +82,21 @@ pub(crate) fn speculate(
                 flags
             },
             caller,
-        )
+        );
+        running.rolled_back = Some(&rolled_back);
+        running
     };
     let reply = match is_function {
         true => functions::speculate(base, args, is_read, context.seed, running),
         false => evaluate(base, &text, args, is_read, context.seed, running),
     };
+    if rolled_back.get() {
+        run.roll_back();
+        // As on one shard, the script stays cached.
+        if !is_function && !is_read {
+            run.stage_unrecorded(first, &CACHE, db, &[b"cache", &text]);
+        }
+    }
     stop.map_or(Ok(reply.unwrap_or_else(|refusal| refusal)), Err)
 }
 

@@ -171,6 +171,9 @@ impl Plan {
         let mut progress = Progress::of(reply).map_err(Failure::Error)?;
         self.until = self.until.max(progress.now).max(progress.time);
         self.steps = (self.steps.0 + 1, progress.is_valid);
+        if progress.is_rolled_back {
+            self.work.values_mut().for_each(Work::roll_back);
+        }
         for (shard, work) in std::mem::take(&mut progress.work) {
             self.work.entry(shard).or_default().extend(work);
         }
@@ -188,6 +191,7 @@ impl Plan {
         if name.eq_ignore_ascii_case(b"eval") {
             self.scripts.push(named.to_vec());
         }
+        self.work.values_mut().for_each(Work::set_savepoint);
         for _ in 0..STEPS_MAX {
             let reply = send(
                 context.host,

@@ -81,9 +81,10 @@ impl Keyspace {
         self.is_over_budget = false;
     }
 
-    /// The bytes left below the hard ceiling.
+    /// The bytes left below the hard ceiling. The undo log of a running script counts as used.
     pub fn memory_headroom(&self) -> usize {
-        self.budget.hard_bytes.saturating_sub(self.data_bytes())
+        let used = self.data_bytes() + self.undo.counted_bytes();
+        self.budget.hard_bytes.saturating_sub(used)
     }
 
     /// Prepares for a command that is expected to add `growth_bytes`: evicts as the budget requires, and decides

@@ -15,6 +15,7 @@ use crate::types::limits::Limits;
 use crate::types::object::Object;
 use crate::types::packed::{self, COUNT_BYTES, Packed};
 use crate::types::value::{Encoding, Kind, WrongKind};
+use crate::undo::edits::{Edit, Edits};
 
 /// What becomes of a change to a key that is absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,14 +30,22 @@ pub enum Absent {
 /// shares copies the part that it touches.
 pub(crate) struct ValueMut<'a> {
     item: &'a mut Item,
+    /// Set if the undo log needs each change to the parts.
+    edits: Option<&'a mut Edits>,
     pub(crate) limits: &'a Limits,
     pub(crate) hasher: Hasher,
 }
 
 impl<'a> ValueMut<'a> {
-    pub(crate) fn new(item: &'a mut Item, limits: &'a Limits, hasher: Hasher) -> ValueMut<'a> {
+    pub(crate) fn new(
+        item: &'a mut Item,
+        edits: Option<&'a mut Edits>,
+        limits: &'a Limits,
+        hasher: Hasher,
+    ) -> ValueMut<'a> {
         ValueMut {
             item,
+            edits,
             limits,
             hasher,
         }
@@ -68,9 +77,47 @@ impl<'a> ValueMut<'a> {
         self.item.occupied().object()
     }
 
-    /// The same for change.
+    /// The same for change. The caller first saves what it changes, with [`ValueMut::save`] or one of its variants.
     pub(crate) fn object_mut(&mut self) -> Option<&mut Object> {
         self.item.object_mut()
+    }
+
+    /// The same with the edits, for a caller that records them itself.
+    pub(crate) fn object_and_edits(&mut self) -> (Option<&mut Object>, Option<&mut Edits>) {
+        (self.item.object_mut(), self.edits.as_deref_mut())
+    }
+
+    /// Records a change to the parts, if the undo log needs it.
+    #[inline]
+    pub(crate) fn save(&mut self, edit: impl FnOnce(&Object) -> Edit) {
+        if let Some(edits) = &mut self.edits
+            && !edits.has_whole()
+            && let Some(object) = self.item.occupied().object()
+        {
+            edits.push(edit(object));
+        }
+    }
+
+    /// Saves an element of a hash or set that is about to change.
+    #[inline]
+    pub(crate) fn save_member(&mut self, key: &[u8]) {
+        let hasher = self.hasher;
+        self.save(|object| {
+            let Object::Members(members) = object else {
+                unreachable!("a large hash or set is a table")
+            };
+            match members.get(hasher, key) {
+                Some(member) => Edit::Member(member.clone()),
+                None => Edit::NoMember(key.into()),
+            }
+        });
+    }
+
+    /// Saves the whole value, before a change that no edit describes.
+    pub(crate) fn save_whole(&mut self) {
+        if let Some(edits) = &mut self.edits {
+            edits.save_whole(self.item.occupied());
+        }
     }
 
     /// Puts elements, encoded, in the place of a range of a packed collection: `removed` elements stand there,
@@ -91,11 +138,13 @@ impl<'a> ValueMut<'a> {
 
     /// Puts a run in the place of the value.
     pub(crate) fn set_run(&mut self, encoding: Encoding, run: &[u8]) {
+        self.save_whole();
         self.item.set_packed(encoding, run);
     }
 
     /// Puts an object in the place of the value.
     pub(crate) fn set_object(&mut self, encoding: Encoding, object: Object) {
+        self.save_whole();
         self.item.set_object(encoding, object);
     }
 }
@@ -163,17 +212,14 @@ impl Keyspace {
                 // The change below draws its version.
                 let item = self.empty_collection(key, kind, None);
                 self.notices.new_key(db, key);
+                self.undo.before_insert(db, place.hash, &item);
                 let hasher = self.hasher;
                 self.database_mut(db).insert(hasher, place, gap, item)
             }
         };
         let (limits, hasher) = (self.limits, self.hasher);
-        let (result, is_empty) = self.change(db, place, spot, |item| {
-            let result = change(ValueMut {
-                item,
-                limits: &limits,
-                hasher,
-            });
+        let (result, is_empty) = self.change(db, place, spot, |item, edits| {
+            let result = change(ValueMut::new(item, edits, &limits, hasher));
             (result, is_empty(item.occupied()))
         });
         if is_empty {
@@ -206,11 +252,7 @@ impl Keyspace {
         build: impl FnOnce(ValueMut<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut item = self.empty_collection(key, kind, expires_at);
-        let built = build(ValueMut {
-            item: &mut item,
-            limits: &self.limits,
-            hasher: self.hasher,
-        });
+        let built = build(ValueMut::new(&mut item, None, &self.limits, self.hasher));
         if built.is_err() || is_empty(item.occupied()) {
             self.drop_item(item);
             built?;

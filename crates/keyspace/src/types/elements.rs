@@ -25,6 +25,20 @@ pub(crate) struct Elements {
     run_bytes: usize,
 }
 
+/// Some consecutive parts of a list, as they were before a change to none but them.
+pub(crate) struct Window {
+    /// The number of parts before and after them.
+    before: usize,
+    after: usize,
+    parts: Vec<Part>,
+}
+
+impl Window {
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.parts.iter().map(|part| part.run().len()).sum()
+    }
+}
+
 /// A list of so many parts is one of many.
 const MANY_PARTS: usize = 16;
 
@@ -79,6 +93,48 @@ impl Elements {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes + size_class(self.parts.capacity() * size_of::<Part>())
+    }
+
+    pub(crate) fn parts_len(&self) -> usize {
+        self.parts.len()
+    }
+
+    /// The parts of the elements from `first` to `last`, and the neighbours that a change to them may split or join.
+    pub(crate) fn window(&self, first: usize, last: usize) -> Window {
+        let part_of = |index| match index < self.len {
+            true => self.locate(index).0,
+            false => self.parts.len(),
+        };
+        let before = part_of(first).saturating_sub(2);
+        let end = self.parts.len().min(part_of(last) + 3);
+        Window {
+            before,
+            after: self.parts.len() - end,
+            parts: self.parts.range(before..end).cloned().collect(),
+        }
+    }
+
+    /// Puts the parts of a window in the place of what has become of them.
+    pub(crate) fn restore(&mut self, window: Window) {
+        let count = self.parts.len() - window.before - window.after;
+        // At the front, each part takes constant time.
+        self.parts.rotate_left(window.before);
+        (0..count).for_each(|_| drop(self.take(0)));
+        for part in window.parts.into_iter().rev() {
+            self.put(0, part);
+        }
+        self.parts.rotate_right(window.before);
+    }
+
+    /// Reverts [`Elements::pop`] of an element that `was_alone` in its part or not.
+    pub(crate) fn put_back(&mut self, end: End, element: &[u8], was_alone: bool) {
+        let element = Encoded::of(element);
+        match (end, was_alone) {
+            (End::Head, true) => self.put(0, Part::of_one(&element)),
+            (End::Tail, true) => self.put(self.parts.len(), Part::of_one(&element)),
+            (End::Head, false) => self.add_at(0, end, &element),
+            (End::Tail, false) => self.add_at(self.parts.len() - 1, end, &element),
+        }
     }
 
     /// The only part, if there is but one.

@@ -15,6 +15,7 @@ use crate::types::object::Object;
 use crate::types::packed::{Element, Encoded, Packed};
 use crate::types::part::PartLimit;
 use crate::types::value::{Encoding, Kind, WrongKind};
+use crate::undo::edits::Edit;
 
 /// One end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,6 +192,7 @@ impl ListMut<'_> {
             for element in elements {
                 list.push(end, &Encoded::of(element), limit);
             }
+            self.0.save(|_| Edit::Pushed(end, elements.len()));
             return;
         }
         let encoded = || elements.iter().map(|element| Encoded::of(element));
@@ -212,7 +214,14 @@ impl ListMut<'_> {
     /// Takes the element at an end.
     pub fn pop(&mut self, end: End) -> Option<Vec<u8>> {
         let popped = match self.parts_mut() {
-            Some(list) => list.pop(end),
+            Some(list) => {
+                let parts = list.parts_len();
+                let element = list.pop(end)?;
+                let was_alone = list.parts_len() < parts;
+                self.0
+                    .save(|_| Edit::Popped(end, element[..].into(), was_alone));
+                Some(element)
+            }
             None => {
                 let packed = self.0.packed();
                 if packed.len() == 0 {
@@ -239,6 +248,7 @@ impl ListMut<'_> {
     pub fn set(&mut self, index: usize, element: &[u8]) {
         let limit = self.make_room(End::Tail, &[element]);
         let element = Encoded::of(element);
+        self.save_parts(index, index);
         if let Some(list) = self.parts_mut() {
             list.set(index, &element, limit);
         } else {
@@ -259,6 +269,7 @@ impl ListMut<'_> {
     pub fn insert(&mut self, index: usize, element: &[u8]) {
         let limit = self.make_room(End::Tail, &[element]);
         let element = Encoded::of(element);
+        self.save_parts(index, index);
         if let Some(list) = self.parts_mut() {
             list.insert(index, &element, limit);
             return;
@@ -284,6 +295,7 @@ impl ListMut<'_> {
             return;
         }
         let limit = PartLimit::of(self.0.limits);
+        self.save_parts(range.start, range.end - 1);
         if let Some(list) = self.parts_mut() {
             list.remove(range, limit);
         } else {
@@ -303,6 +315,8 @@ impl ListMut<'_> {
     pub fn remove_equal(&mut self, sought: &[u8], from: End, most: usize) -> usize {
         let limit = PartLimit::of(self.0.limits);
         let sought = Encoded::of(sought);
+        // It may join any two parts.
+        self.0.save_whole();
         let removed = if let Some(list) = self.parts_mut() {
             list.remove_equal(&sought, from, most, limit)
         } else {
@@ -316,6 +330,14 @@ impl ListMut<'_> {
         };
         self.settle();
         removed
+    }
+
+    /// Saves the parts that a change of the elements from `first` to `last` may touch.
+    fn save_parts(&mut self, first: usize, last: usize) {
+        self.0.save(|object| match object {
+            Object::List(list) => Edit::Parts(Box::new(list.window(first, last))),
+            _ => unreachable!("a large list has parts"),
+        });
     }
 
     fn parts_mut(&mut self) -> Option<&mut Elements> {

@@ -218,6 +218,7 @@ impl SetMut<'_> {
             self.unpack(packed.len() + 1);
         }
         let hasher = self.0.hasher;
+        self.0.save_member(member);
         match self.0.object_mut() {
             // One that is there already stays as it is: what is shared is not copied for nothing.
             Some(Object::Members(members)) => {
@@ -278,6 +279,7 @@ impl SetMut<'_> {
     /// Removes a member; false when it is absent.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         let hasher = self.0.hasher;
+        self.0.save_member(member);
         match self.0.encoding() {
             Encoding::Intset => {
                 let numbers = Intset::new(self.0.run().expect("a set of numbers is a run"));

@@ -18,6 +18,7 @@ use crate::types::object::Object;
 use crate::types::packed::{Element, Encoded, Packed, number_of};
 use crate::types::ranking::{Ranked, Ranking, compare};
 use crate::types::value::{Encoding, Kind, WrongKind};
+use crate::undo::edits::Edit;
 
 /// A sorted set, to be read. It is never empty.
 #[derive(Clone, Copy)]
@@ -31,6 +32,9 @@ enum Form<'k> {
     Packed(Packed<'k>),
     Ranking(&'k Ranking),
 }
+
+/// Before more members than this are removed, the undo log may save the whole set instead of each.
+const MANY_RANKS: usize = 64;
 
 /// Up to this all whole numbers are doubles.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
@@ -333,10 +337,12 @@ impl SortedSetMut<'_> {
             self.unpack();
         }
         let hasher = self.0.hasher;
-        match self.0.object_mut() {
+        let old = match self.0.object_mut() {
             Some(Object::SortedSet(ranking)) => ranking.set(hasher, member, score),
             _ => unreachable!("what is not packed is a ranking"),
-        }
+        };
+        self.0.save(|_| Edit::Score(member.into(), old));
+        old
     }
 
     /// Puts a member that is absent into a packed set.
@@ -357,7 +363,9 @@ impl SortedSetMut<'_> {
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let hasher = self.0.hasher;
         if let Some(Object::SortedSet(ranking)) = self.0.object_mut() {
-            return ranking.remove(hasher, member);
+            let old = ranking.remove(hasher, member)?;
+            self.0.save(|_| Edit::Score(member.into(), Some(old)));
+            return Some(old);
         }
         let packed = self.0.packed();
         let at = packed.find(&Encoded::of(member), 2)?;
@@ -376,7 +384,15 @@ impl SortedSetMut<'_> {
             return;
         }
         let hasher = self.0.hasher;
-        if let Some(Object::SortedSet(ranking)) = self.0.object_mut() {
+        if ranks.len() > MANY_RANKS.max(self.len() / 8) {
+            self.0.save_whole();
+        }
+        if let (Some(Object::SortedSet(ranking)), edits) = self.0.object_and_edits() {
+            if let Some(edits) = edits.filter(|edits| !edits.has_whole()) {
+                for Ranked { score, scored } in ranking.order().range(ranks.clone()) {
+                    edits.push(Edit::Score(scored.member().into(), Some(*score)));
+                }
+            }
             ranking.remove_ranks(hasher, ranks);
             return;
         }

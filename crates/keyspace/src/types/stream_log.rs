@@ -21,8 +21,8 @@ pub use group::{Consumer, Group, Pending};
 pub use id::StreamId;
 use idmp::Producers;
 pub use idmp::{Idmp, IdmpRecord, IdmpTracked};
-use node::Node;
 pub use node::{Fields, StreamEntry};
+use node::{Node, NodeEnd};
 
 /// See the module.
 #[derive(Clone, Default)]
@@ -41,6 +41,15 @@ pub(crate) struct Log {
     bytes: usize,
     /// The content of nodes and groups.
     data_bytes: usize,
+}
+
+/// What [`Log::append`] changes.
+pub(crate) struct Tail {
+    len: usize,
+    last_id: StreamId,
+    entries_added: u64,
+    nodes: usize,
+    last_node: Option<NodeEnd>,
 }
 
 /// What a stream counts.
@@ -228,6 +237,34 @@ impl Log {
         self.len += 1;
         self.last_id = id;
         self.entries_added = self.entries_added.saturating_add(1);
+    }
+
+    /// Where the stream ends now.
+    pub(crate) fn tail(&self) -> Tail {
+        let nodes = self.nodes.len();
+        Tail {
+            len: self.len,
+            last_id: self.last_id,
+            entries_added: self.entries_added,
+            nodes,
+            last_node: nodes.checked_sub(1).map(|last| self.nodes.get(last).end()),
+        }
+    }
+
+    /// Reverts the appends since it ended there. Nothing else may have changed.
+    pub(crate) fn truncate(&mut self, tail: &Tail) {
+        while self.nodes.len() > tail.nodes {
+            self.take_node(self.nodes.len() - 1);
+        }
+        if let Some(end) = tail.last_node {
+            self.change_node(tail.nodes - 1, |node| node.truncate(end));
+        }
+        (self.len, self.last_id, self.entries_added) = (tail.len, tail.last_id, tail.entries_added);
+    }
+
+    /// Whether there is a deduplication record, even an expired one.
+    pub(crate) fn has_producers(&self) -> bool {
+        self.producers.is_some()
     }
 
     /// Deletes an entry; false if there is none of that id.

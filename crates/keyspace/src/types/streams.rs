@@ -11,6 +11,7 @@ use crate::types::stream_log::{
     Counters, Group, Idmp, IdmpRecord, IdmpTracked, Log, StreamEntry, StreamId, Trim, TrimWork,
 };
 use crate::types::value::{Encoding, Kind, WrongKind};
+use crate::undo::edits::{Edit, Edits};
 
 /// A stream, to be read. It may have no entries.
 #[derive(Clone, Copy)]
@@ -139,6 +140,7 @@ impl<'k> Stream<'k> {
 /// A stream that is being changed; see [`Keyspace::change_stream`].
 pub struct StreamMut<'a> {
     log: &'a mut Log,
+    edits: Option<&'a mut Edits>,
     limits: &'a Limits,
 }
 
@@ -150,10 +152,18 @@ impl<'a> StreamMut<'a> {
             value.set_object(Encoding::Stream, Object::Stream(log));
         }
         let limits = value.limits;
-        match value.object_mut() {
-            Some(Object::Stream(log)) => StreamMut { log, limits },
+        match value.object_and_edits() {
+            (Some(Object::Stream(log)), edits) => StreamMut { log, edits, limits },
             _ => unreachable!("a stream is an object of its own"),
         }
+    }
+
+    /// The stream, for any change but an append. The undo log gets a copy first, which takes constant time.
+    fn log_mut(&mut self) -> &mut Log {
+        if let Some(edits) = self.edits.take().filter(|edits| !edits.has_whole()) {
+            edits.save_copy(Object::Stream(Box::new(self.log.clone())));
+        }
+        self.log
     }
 
     /// The same, to be read.
@@ -166,22 +176,28 @@ impl<'a> StreamMut<'a> {
     /// # Panics
     /// If the id is not greater than the last one, or there is no field.
     pub fn append(&mut self, id: StreamId, fields: &[&[u8]]) {
+        if let Some(edits) = self.edits.as_mut().filter(|edits| edits.is_empty()) {
+            edits.push(Edit::Appended(Box::new(self.log.tail())));
+        }
         self.log.append(self.limits, id, fields);
     }
 
     /// Deletes an entry; false if there is none of that id.
     pub fn delete(&mut self, id: StreamId) -> bool {
-        self.log.delete(id)
+        self.log_mut().delete(id)
     }
 
     /// Removes one entry as trimming does: the greatest deleted id stays. False if there is none of that id.
     pub fn trim_entry(&mut self, id: StreamId) -> bool {
-        self.log.trim_entry(id)
+        self.log_mut().trim_entry(id)
     }
 
     /// Removes entries from the first on; how many.
     pub fn trim(&mut self, to: Trim, work: TrimWork) -> usize {
-        self.log.trim(to, work)
+        match self.edits.is_none() || self.log.would_trim(to, work) {
+            true => self.log_mut().trim(to, work),
+            false => 0,
+        }
     }
 
     /// Sets the last id, and how many entries were added and which is the greatest deleted id where these are told. Ids that are
@@ -196,7 +212,8 @@ impl<'a> StreamMut<'a> {
         max_deleted_id: Option<StreamId>,
     ) {
         assert!(self.read().last_entry() <= Some(id), "ids ascend");
-        self.log.set_last_id(id, entries_added, max_deleted_id);
+        self.log_mut()
+            .set_last_id(id, entries_added, max_deleted_id);
     }
 
     /// Makes a consumer group that has read up to an id; false if there is one of that name.
@@ -206,12 +223,12 @@ impl<'a> StreamMut<'a> {
         last_id: StreamId,
         entries_read: Option<u64>,
     ) -> bool {
-        self.log.make_group(name, last_id, entries_read)
+        self.log_mut().make_group(name, last_id, entries_read)
     }
 
     /// Removes a consumer group; false if there is none of that name.
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
-        self.log.remove_group(name)
+        self.log_mut().remove_group(name)
     }
 
     /// Changes the consumer group of that name; none if there is none.
@@ -220,7 +237,7 @@ impl<'a> StreamMut<'a> {
         name: &[u8],
         change: impl FnOnce(&mut Group) -> R,
     ) -> Option<R> {
-        self.log.change_group(name, change)
+        self.log_mut().change_group(name, change)
     }
 
     /// Sets the deduplication settings and counters. A change of the settings drops all records. Not for format 1.
@@ -228,23 +245,25 @@ impl<'a> StreamMut<'a> {
     /// # Panics
     /// Unless [`Idmp::is_valid`].
     pub fn set_idmp(&mut self, idmp: Idmp) {
-        self.log.set_idmp(idmp);
+        self.log_mut().set_idmp(idmp);
     }
 
     /// Appends a deduplication record, and drops the producer's oldest if it has too many. The counters stay.
     /// False if the producer has a record of that iid, even an expired one. Not for format 1.
     pub fn record_idmp(&mut self, producer: &[u8], iid: &[u8], id: StreamId) -> bool {
-        self.log.record_idmp(producer, iid, id)
+        self.log_mut().record_idmp(producer, iid, id)
     }
 
     /// Drops a producer's record of that iid, if it has one, and all its earlier records.
     pub fn forget_idmp(&mut self, producer: &[u8], iid: &[u8]) {
-        self.log.forget_idmp(producer, iid);
+        self.log_mut().forget_idmp(producer, iid);
     }
 
     /// Frees all expired records of one producer, and a bounded number of the others'.
     pub fn expire_idmp(&mut self, producer: Option<&[u8]>, now: Timestamp) {
-        self.log.expire_idmp(producer, now);
+        if self.log.has_producers() {
+            self.log_mut().expire_idmp(producer, now);
+        }
     }
 }
 

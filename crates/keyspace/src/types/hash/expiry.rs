@@ -151,11 +151,11 @@ impl Keyspace {
     ) -> R {
         let (limits, hasher, stamp) = (self.limits, self.hasher, self.stamp);
         let expired = self.field_names();
-        self.rewrite(db, place, spot, |item| {
+        self.rewrite(db, place, spot, |item, edits| {
             if let Some(version) = version {
                 item.set_version(version);
             }
-            let value = ValueMut::new(item, &limits, hasher);
+            let value = ValueMut::new(item, edits, &limits, hasher);
             change(&mut HashMut::new(value, stamp, expired))
         })
     }

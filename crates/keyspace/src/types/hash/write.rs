@@ -81,6 +81,7 @@ impl<'a> HashMut<'a> {
         }
         let (hasher, stamp) = (self.value.hasher, self.stamp);
         let has_triples = self.value.entry().may_have_field_expiry();
+        self.value.save_member(field);
         let old = match self.value.object_mut() {
             Some(Object::Members(members)) => {
                 let old = members.set(hasher, field, value, |old| expiry.applied_to(old, stamp));
@@ -109,6 +110,7 @@ impl<'a> HashMut<'a> {
             self.scheduled += 1;
         }
         let hasher = self.value.hasher;
+        self.value.save_member(field);
         if let Some(Object::Members(members)) = self.value.object_mut() {
             members.set_expiry(hasher, field, expires_at);
         } else if self.value.entry().may_have_field_expiry() {
@@ -122,6 +124,7 @@ impl<'a> HashMut<'a> {
     /// Removes a field; false when it is absent.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         let hasher = self.value.hasher;
+        self.value.save_member(field);
         if let Some(Object::Members(members)) = self.value.object_mut() {
             let old = members.remove(hasher, field);
             return self.was_live(field, old.map(|member| member.expires_at()));
@@ -146,6 +149,7 @@ impl<'a> HashMut<'a> {
     pub(super) fn sweep(&mut self, limit: usize) {
         let count = self.read().expired_len().min(limit);
         let hasher = self.value.hasher;
+        self.value.save_whole();
         if let Some(Object::Members(members)) = self.value.object_mut() {
             (0..count).for_each(|_| self.expired.push(members.remove_earliest(hasher).key()));
         } else if count > 0 {
@@ -224,6 +228,7 @@ impl<'a> HashMut<'a> {
         if self.value.entry().may_have_field_expiry() {
             return;
         }
+        self.value.save_whole();
         if let Some(Object::Members(members)) = self.value.object_mut() {
             let members = Object::Members(std::mem::take(members).with_expiries());
             return self.value.set_object(Encoding::HashtableEx, members);

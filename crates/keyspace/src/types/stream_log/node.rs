@@ -56,6 +56,15 @@ pub(crate) struct Node {
     bytes: Arc<Vec<u8>>,
 }
 
+/// What [`Node::push`] changes.
+#[derive(Clone, Copy)]
+pub(super) struct NodeEnd {
+    last: StreamId,
+    live: u32,
+    weight: u32,
+    len: usize,
+}
+
 impl Keyed for Node {
     type Key = StreamId;
 
@@ -247,6 +256,22 @@ impl Node {
         self.weight = self
             .weight
             .saturating_add(u32::try_from(weight).unwrap_or(u32::MAX));
+    }
+
+    /// Where the node ends now.
+    pub(super) fn end(&self) -> NodeEnd {
+        NodeEnd {
+            last: self.last,
+            live: self.live,
+            weight: self.weight,
+            len: self.bytes.len(),
+        }
+    }
+
+    /// Reverts the pushes since it ended there.
+    pub(super) fn truncate(&mut self, end: NodeEnd) {
+        (self.last, self.live, self.weight) = (end.last, end.live, end.weight);
+        Arc::make_mut(&mut self.bytes).truncate(end.len);
     }
 
     /// The memory beside the node's place in the tree.
