@@ -27,8 +27,10 @@ const NEXT_LOOK: Duration = Duration::from_millis(10);
 /// A snapshot that waited for the keyspace takes one more step for each such time that it waited. With a single step between two
 /// long scripts it would never finish.
 const WAIT_PER_STEP: Duration = Duration::from_millis(4);
-/// The most additional steps in a row: 8 MiB.
+/// The most additional steps in a row.
 const EXTRA_STEPS: u128 = 128;
+/// They also end at this much output, because a step takes a large string whole.
+const EXTRA_BYTES: usize = 8 << 20;
 
 /// Why a requested snapshot was not taken.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -203,7 +205,9 @@ impl<D: Disk> Snapshotter<D> {
         let id = making.id();
         let step = driver.with_keyspace(id.shard, |keyspace, waited| {
             let extra = waited.as_micros() / WAIT_PER_STEP.as_micros();
-            let mut steps = (0..=extra.min(EXTRA_STEPS)).map(|_| making.step(keyspace));
+            let mut steps = (0..=extra.min(EXTRA_STEPS)).map_while(|_| {
+                (making.buffered_bytes() < EXTRA_BYTES).then(|| making.step(keyspace))
+            });
             steps.find(|step| *step != Step::More).unwrap_or(Step::More)
         });
         let written = match step {

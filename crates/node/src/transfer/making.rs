@@ -69,6 +69,11 @@ impl<D: Disk> Making<D> {
         self.id
     }
 
+    /// The size of what was taken and is not written yet.
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
     /// Takes a part of the state: a matter of much less than a millisecond.
     pub fn step(&mut self, keyspace: &mut Keyspace) -> Step {
         if self.complete {
