@@ -82,7 +82,7 @@ impl Sweep {
         join_all(
             self.overdue
                 .iter()
-                .map(|(id, shards)| resolve(host, *id, shards, true)),
+                .map(|(id, shards)| resolve(host, *id, shards)),
         )
         .await;
         // A participant was prepared before the decision, so if it does not hold the transaction now, it has committed.
@@ -118,9 +118,9 @@ impl Sweep {
 
 /// Asks the home for the outcome, which aborts an undecided transaction, and passes it on to these participants.
 ///
-/// With `yields`, a commit first waits briefly for the coordinator's own. The coordinator may only be slow, and it cannot answer
+/// A commit first waits briefly for the coordinator's own. The coordinator may only be slow, and it cannot answer
 /// its client without the replies to that commit.
-pub(super) async fn resolve(host: &impl Host, id: TransactionId, shards: &[ShardId], yields: bool) {
+async fn resolve(host: &impl Host, id: TransactionId, shards: &[ShardId]) {
     let (command, argument) =
         match ask(host, id.home, &RESOLVE, &protocol::ids_argument([id])).await {
             Ok(Reply::Integer(time)) => (
@@ -137,7 +137,7 @@ pub(super) async fn resolve(host: &impl Host, id: TransactionId, shards: &[Shard
             .map(|shard| (*shard, request(command, argument)));
         send_all(host, requests.collect())
     };
-    if yields && command.id == COMMIT.id {
+    if command.id == COMMIT.id {
         to_others(&AWAIT, &protocol::await_argument(id, false)).await;
     }
     to_others(command, &argument).await;

@@ -9,14 +9,14 @@ use base::{ShardId, Timestamp};
 use commands::Reply;
 use commands::cross::Work;
 use commands::cross::protocol::{
-    self, COMMIT, DECIDE, LOCK, PREPARE, Proposal, RELEASE, Terms, VALIDATE, Vote,
+    self, COMMIT, DECIDE, HOLDING, LOCK, PREPARE, Proposal, RELEASE, RESOLVE, Terms, VALIDATE, Vote,
 };
 use commands::transaction::EXEC;
 use keyspace::{Claim, TransactionId};
 use shard::Refusal;
 
 use super::plan::{Failure, Plan};
-use super::{Call, Context, recovery, request, send, send_all};
+use super::{Call, Context, ask, request, send, send_all};
 use crate::{Host, refusals};
 
 /// After this many attempts, the client gets `TRYAGAIN`.
@@ -271,19 +271,17 @@ impl<'t> Transaction<'t> {
             &self.proposal(id, plan, id.home, &others)?,
         ));
         decide.set_hang_up(&context.client().hang_up);
-        let vote = match send(context.host, id.home, decide).await {
-            Err(Refusal::Uncertain) => {
-                // Only the home knows whether the others may be released.
-                self.holding.clear();
-                recovery::resolve(context.host, id, &others, false).await;
-                return Err(failure_of_lost_reply(plan));
+        let time = match send(context.host, id.home, decide).await {
+            Err(Refusal::Uncertain) => self.inquire(context.host, id, &others, plan).await?,
+            outcome => {
+                let vote = Vote::of(outcome?);
+                self.holding.retain(|shard| *shard != id.home);
+                let (time, replies) = self.accept(context, vote)?;
+                plan.replies.insert(id.home, replies);
+                time
             }
-            outcome => Vote::of(outcome?),
         };
-        self.holding.retain(|shard| *shard != id.home);
-        let (time, replies) = self.accept(context, vote)?;
         self.holding.clear();
-        plan.replies.insert(id.home, replies);
         context.written.extend(
             plan.work
                 .iter()
@@ -302,6 +300,31 @@ impl<'t> Transaction<'t> {
             }
         }
         Ok(())
+    }
+
+    /// Finds out what became of a decision whose reply was lost, and returns the time of the commit.
+    async fn inquire(
+        &mut self,
+        host: &impl Host,
+        id: TransactionId,
+        others: &[ShardId],
+        plan: &Plan,
+    ) -> Result<Timestamp, Failure> {
+        match ask(host, id.home, &RESOLVE, &protocol::ids_argument([id])).await {
+            Ok(Reply::Integer(time)) => return Ok(Timestamp::from_millis(time.cast_unsigned())),
+            // The home also answers so for a commit that it has dropped, but it drops none that a participant still holds.
+            Ok(Reply::Null) => {
+                if let Some(other) = others.first()
+                    && let Ok(Reply::Bulk(held)) = ask(host, *other, &HOLDING, &[]).await
+                    && protocol::ids(&held).any(|held| held == id)
+                {
+                    return Err(Failure::Conflict);
+                }
+            }
+            // Only the home knows whether the others may be released.
+            _ => self.holding.clear(),
+        }
+        Err(failure_of_lost_reply(plan))
     }
 }
 
