@@ -5,7 +5,9 @@
 //! reasons for known misses.
 //!
 //! - [`tcl`], [`pytest`]: run one file of a suite and parse its output.
+//! - [`cluster`]: starts Piccolo, and removes hash tags for a run on several shards.
 
+mod cluster;
 mod pytest;
 mod tcl;
 
@@ -15,11 +17,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::ask::Connection;
+use self::cluster::Topology;
 use crate::run::{Cargo, output, program};
 use crate::servers::{Fsync, Recipe, Server};
 use crate::tools::{Tools, suites};
@@ -46,6 +48,7 @@ pub(crate) struct Options {
     jobs: Option<usize>,
     /// None: it is built.
     binary: Option<PathBuf>,
+    topology: Topology,
 }
 
 impl Options {
@@ -72,6 +75,14 @@ impl Options {
                 "--jobs" => match value()?.parse() {
                     Ok(jobs @ 1..=64) => options.jobs = Some(jobs),
                     _ => return Err("--jobs is an integer from 1 to 64".to_owned()),
+                },
+                "--nodes" => match value()?.parse() {
+                    Ok(nodes @ 1..=9) => options.topology.nodes = nodes,
+                    _ => return Err("--nodes is an integer from 1 to 9".to_owned()),
+                },
+                "--shards" => match value()?.parse() {
+                    Ok(shards @ 1..=1024) => options.topology.shards = shards,
+                    _ => return Err("--shards is an integer from 1 to 1024".to_owned()),
                 },
                 "--binary" => options.binary = Some(value()?.into()),
                 other => return Err(format!("`{other}` is no option of it")),
@@ -128,6 +139,7 @@ struct Suite {
 struct Servers {
     redis: PathBuf,
     piccolo: PathBuf,
+    topology: Topology,
     scratch: PathBuf,
 }
 
@@ -153,6 +165,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
                 .with_context(|| format!("there is no binary {}", path.display()))?,
             None => built(&workspace)?,
         },
+        topology: options.topology,
         scratch: workspace.target.clone(),
     };
     let version = output(program(&servers.redis).arg("--version"))?;
@@ -165,6 +178,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     let mut suites = Vec::new();
     if is_wanted("redis") {
         let (home, version) = suites::of_redis(&workspace)?;
+        let home = options.topology.adapt(home)?;
         suites.push(Suite {
             title: format!("The suite of Redis {version}"),
             // A target is a share of the whole suite.
@@ -176,6 +190,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     }
     if is_wanted("redis-py") {
         let (python, home) = suites::of_redis_py(&workspace)?;
+        let home = options.topology.adapt(home)?;
         suites.push(Suite {
             title: format!("The suite of redis-py {}", suites::REDIS_PY),
             target: None,
@@ -325,14 +340,12 @@ impl Suite {
             return Ok(Comparison { redis, piccolo });
         }
         eprintln!("running {file}");
+        let start = Instant::now();
         let piccolo = self.run_to_the_end(file, &servers.scratch, |folder| {
-            let recipe = Recipe::piccolo(&servers.piccolo, folder, Fsync::Never)?;
-            let server = recipe.with_arguments("--set http.enabled=false").start(0)?;
-            // The suites start endless scripts, which only the budget ends. One test needs 10^8 steps.
-            Connection::open(server.port, PATIENCE)?
-                .ask("CONFIG SET script-max-steps 110000000")?;
-            Ok(server)
+            servers.topology.start(&servers.piccolo, &folder)
         })?;
+        let missed = redis.passed.difference(&piccolo.passed).count();
+        eprintln!("{file}: {missed} missed, {} s", start.elapsed().as_secs());
         Ok(Comparison { redis, piccolo })
     }
 
@@ -346,7 +359,9 @@ impl Suite {
             });
         }
         let results = self.run_to_the_end(file, &servers.scratch, |folder| {
-            Recipe::redis(&servers.redis, folder, Fsync::Never).start(0)
+            Ok(vec![
+                Recipe::redis(&servers.redis, folder, Fsync::Never).start(0)?,
+            ])
         })?;
         if results.interruption.is_none() {
             fs::create_dir_all(&self.baseline)?;
@@ -361,12 +376,12 @@ impl Suite {
         &self,
         file: &str,
         scratch: &Path,
-        start: impl Fn(PathBuf) -> Result<Server>,
+        start: impl Fn(PathBuf) -> Result<Vec<Server>>,
     ) -> Result<Results> {
         without_culprits(|skipped| {
             let folder = tempfile::tempdir_in(scratch)?;
-            let server = start(folder.path().join("server"))?;
-            (self.run)(file, server.port, skipped)
+            let nodes = start(folder.path().join("server"))?;
+            (self.run)(file, nodes[0].port, skipped)
         })
     }
 }
@@ -438,6 +453,9 @@ mod tests {
         assert_eq!(options.jobs, Some(3));
         assert!(Options::parse(&["--suite", "valkey"]).is_err());
         assert!(Options::parse(&["--jobs", "0"]).is_err());
+        let options = Options::parse(&["--nodes", "5", "--shards", "16"]).unwrap();
+        assert_eq!((options.topology.nodes, options.topology.shards), (5, 16));
+        assert!(Options::parse(&["--nodes", "0"]).is_err());
     }
 
     fn passing(tests: std::ops::Range<usize>) -> Results {

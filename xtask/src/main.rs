@@ -58,6 +58,8 @@ cargo xtask COMMAND
              --jobs N         files that run at a time [default: the number of cores]
              --only WORD      selects the files whose names contain WORD
              --binary PATH    uses this binary instead of building a release
+             --nodes N        runs against the first of N nodes [default: 1]
+             --shards N       with more than one, removes the hash tags from the suites' keys [default: 1]
   check-history FILE...
            checks client histories for linearizability; the file format is described in
            crates/sim/src/history_file.rs

@@ -84,10 +84,45 @@ impl Recipe {
     pub(crate) fn piccolo(program: &Path, folder: PathBuf, fsync: Fsync) -> Result<Recipe> {
         // It names the folder of the node, so it stays the same through restarts.
         let peer_port = free_port()?;
+        Ok(Recipe::node(
+            program,
+            folder,
+            fsync,
+            peer_port,
+            &[peer_port],
+        ))
+    }
+
+    /// The nodes of a Piccolo cluster, each in a directory under `folder`.
+    pub(crate) fn piccolo_nodes(
+        program: &Path,
+        folder: &Path,
+        fsync: Fsync,
+        nodes: u32,
+    ) -> Result<Vec<Recipe>> {
+        let peers = (0..nodes)
+            .map(|_| free_port())
+            .collect::<Result<Vec<_>>>()?;
+        let node =
+            |port: &u16| Recipe::node(program, folder.join(port.to_string()), fsync, *port, &peers);
+        Ok(peers.iter().map(node).collect())
+    }
+
+    fn node(
+        program: &Path,
+        folder: PathBuf,
+        fsync: Fsync,
+        peer_port: u16,
+        peers: &[u16],
+    ) -> Recipe {
+        let hosts: Vec<String> = peers
+            .iter()
+            .map(|port| format!("127.0.0.1:{port}"))
+            .collect();
         let settings = [
             "discovery.bind_host=127.0.0.1".to_owned(),
             format!("discovery.bind_port={peer_port}"),
-            format!("discovery.hosts=[\"127.0.0.1:{peer_port}\"]"),
+            format!("discovery.hosts={hosts:?}"),
             "redis.bind_host=127.0.0.1".to_owned(),
             "node.data_dir=data".to_owned(),
             format!("storage.fsync={}", fsync.name()),
@@ -96,13 +131,13 @@ impl Recipe {
         for setting in settings {
             arguments.extend(["--set".to_owned(), setting]);
         }
-        Ok(Recipe {
+        Recipe {
             name: "piccolo",
             program: program.to_owned(),
             folder,
             arguments,
             port_arguments: words(&["--set", "redis.bind_port="]),
-        })
+        }
     }
 
     /// The same with more arguments, separated by spaces.
