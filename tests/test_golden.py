@@ -28,6 +28,6 @@ def test_golden_scripts_in_the_other_protocol(make_cluster, make_redis, tool):
     play(tool("PICCOLO_PLAYER"), make_cluster(3).start(), "--like", f"127.0.0.1:{redis.port}")
 
 
-def test_golden_scripts_on_16_shards(make_cluster, tool):
+def test_golden_scripts_on_five_nodes_with_16_shards(make_cluster, tool):
     """The scripts use no hash tags, so nearly every command with several keys spans shards."""
-    play(tool("PICCOLO_PLAYER"), make_cluster(3, **{"cluster.shards": 16}).start())
+    play(tool("PICCOLO_PLAYER"), make_cluster(5, **{"cluster.shards": 16}).start())

@@ -46,6 +46,8 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report, size: Size) -> Res
     if built {
         let (variable, value) = size.variable();
         let mut cargo = Cargo::new(workspace).with(variable, value);
+        let binary = workspace.target.join("debug/piccolo");
+        cargo = cargo.with("PICCOLO_BIN", binary.display().to_string());
         for (variable, path) in tools.variables() {
             cargo = cargo.with(variable, path.display().to_string());
         }

@@ -1,18 +1,21 @@
 //! Random calls, one by one, on a keyspace in this process and on a real Redis: the same replies. The latest format is
-//! compared with Redis 8.8, and format 1 with Redis 7.0.
+//! compared with Redis 8.8, and format 1 with Redis 7.0. The same calls also go to a real [`cluster`] with 16 shards.
 //!
 //! `PICCOLO_CALLS` sets how many steps there are for each version of the protocol, `PICCOLO_SEED`
 //! where they begin. They come in rounds that begin with nothing. Where replies differ, the shortest steps that show it are told,
 //! as a golden script with the replies of Redis.
 
 mod allowed;
+mod cluster;
 mod steps;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::SystemTime;
 
 use allowed::{called, definite, ends_round};
 use base::{Format, Timestamp};
+use cluster::Cluster;
 use golden::Value;
 use golden::socket::Client;
 use steps::{Call, Step, Thresholds, round};
@@ -22,6 +25,8 @@ use crate::redis::Redis;
 
 /// Deep enough for large values, short enough to be made shorter.
 const ROUND: usize = 5000;
+/// The same for a cluster, where each call takes round trips.
+const CLUSTER_ROUND: usize = 1000;
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
@@ -60,11 +65,111 @@ struct Difference {
     redis: Value,
 }
 
-/// A real Redis and a keyspace in this process.
+/// What is compared with Redis.
+#[derive(Clone, Copy)]
+enum Subject {
+    InProcess,
+    /// A node of a cluster, which gets so many steps in one pipeline.
+    Node(SocketAddr, usize),
+}
+
+/// A [`Subject`] during a round.
+enum Ours {
+    InProcess(Box<InProcess>),
+    Node(Client),
+}
+
+impl Ours {
+    fn call(&mut self, call: &Call) -> Value {
+        match self {
+            Ours::InProcess(ours) => ours.call(call),
+            Ours::Node(client) => client.call(call).unwrap(),
+        }
+    }
+
+    /// As [`replies_of`].
+    fn replies(&mut self, steps: &[Step]) -> Vec<Vec<Value>> {
+        let ours = match self {
+            Ours::InProcess(ours) => ours,
+            Ours::Node(client) => return replies_of(client, steps),
+        };
+        ours.now = wall_clock();
+        let replies = steps.iter().map(|step| {
+            ours.keyspace.sweep(usize::MAX);
+            match step {
+                Step::Call(call) => vec![ours.call(call)],
+                Step::Transaction(queued) => ours.exec(queued),
+                Step::Exchange(_) => Vec::new(),
+            }
+        });
+        replies.collect()
+    }
+}
+
+/// Sends the steps as one pipeline, and returns the replies to the calls of each. It leaves exchanges out.
+fn replies_of(server: &mut Client, steps: &[Step]) -> Vec<Vec<Value>> {
+    let mut calls = Vec::new();
+    for step in steps {
+        match step {
+            Step::Call(call) => calls.push(call.clone()),
+            Step::Transaction(queued) => {
+                calls.push(vec![b"MULTI".to_vec()]);
+                calls.extend_from_slice(queued);
+                calls.push(vec![b"EXEC".to_vec()]);
+            }
+            Step::Exchange(_) => {}
+        }
+    }
+    let replies = server.pipeline(&calls);
+    let replies = replies.unwrap_or_else(|error| panic!("{error}, after\n{}", script(steps)));
+    let mut replies = replies.into_iter();
+    let of_step = |step: &Step| match step {
+        Step::Call(_) => vec![replies.next().unwrap()],
+        Step::Transaction(queued) => match replies.nth(1 + queued.len()).unwrap() {
+            Value::Array(replies) => replies,
+            refusal => vec![refusal; queued.len()],
+        },
+        Step::Exchange(_) => Vec::new(),
+    };
+    steps.iter().map(of_step).collect()
+}
+
+/// A connection to an emptied server with these thresholds.
+fn emptied(server: SocketAddr, protocol: u8, thresholds: &Thresholds) -> Client {
+    let ok = Value::Simple("OK".to_owned());
+    let mut client = Client::connect(server).unwrap();
+    assert_eq!(client.call(&["FLUSHALL"]).unwrap(), ok);
+    client.hello(protocol).unwrap();
+    let mut call = vec!["CONFIG", "SET"];
+    call.extend(thresholds.iter().flat_map(|&(name, value)| [name, value]));
+    assert_eq!(client.call(&call).unwrap(), ok);
+    client
+}
+
+/// An empty keyspace that keeps values as the Redis of that format does.
+fn in_process(format: Format, protocol: u8, thresholds: &Thresholds) -> InProcess {
+    let mut ours = InProcess::new(wall_clock());
+    ours.protocol = protocol;
+    ours.keyspace.set_format(format);
+    for (name, value) in thresholds {
+        let change = (*name, Some(value.as_bytes()));
+        ours.keyspace.change_settings(&[change]).unwrap();
+    }
+    if format == Format::V1 {
+        // Redis 7.0 packs no sets of strings.
+        let sets = ("set-max-listpack-entries", Some(&b"0"[..]));
+        ours.keyspace.change_settings(&[sets]).unwrap();
+    }
+    ours
+}
+
+/// A real Redis and Piccolo.
 struct Both {
     redis: Client,
     format: Format,
-    ours: InProcess,
+    ours: Ours,
+    /// How many steps are sent at once.
+    batch: usize,
     thresholds: Thresholds,
     /// How many calls were answered alike.
     compared: usize,
@@ -82,29 +187,20 @@ fn format_of(redis: &Redis) -> Format {
 
 impl Both {
     /// Both empty.
-    fn new(redis: &Redis, protocol: u8, thresholds: &Thresholds) -> Both {
-        let mut client = Client::connect(redis.address).unwrap();
-        client.call(&["FLUSHALL"]).unwrap();
-        client.hello(protocol).unwrap();
-        let mut ours = InProcess::new(wall_clock());
-        ours.protocol = protocol;
+    fn new(redis: &Redis, subject: Subject, protocol: u8, thresholds: &Thresholds) -> Both {
         let format = format_of(redis);
-        ours.keyspace.set_format(format);
-        for (name, value) in thresholds {
-            let done = client.call(&["CONFIG", "SET", name, value]).unwrap();
-            assert_eq!(done, Value::Simple("OK".to_owned()), "{name}");
-            let change = (*name, Some(value.as_bytes()));
-            ours.keyspace.change_settings(&[change]).unwrap();
-        }
-        if format == Format::V1 {
-            // Redis 7.0 packs no sets of strings.
-            let sets = ("set-max-listpack-entries", Some(&b"0"[..]));
-            ours.keyspace.change_settings(&[sets]).unwrap();
-        }
+        let (ours, batch) = match subject {
+            Subject::InProcess => (
+                Ours::InProcess(Box::new(in_process(format, protocol, thresholds))),
+                100,
+            ),
+            Subject::Node(node, batch) => (Ours::Node(emptied(node, protocol, thresholds)), batch),
+        };
         Both {
-            redis: client,
+            redis: emptied(redis.address, protocol, thresholds),
             format,
             ours,
+            batch,
             thresholds: thresholds.clone(),
             compared: 0,
             is_over: false,
@@ -114,7 +210,7 @@ impl Both {
     /// Does all steps up to the first one that shows a difference.
     fn run(&mut self, steps: &[Step]) -> Option<Difference> {
         let mut done = 0;
-        for steps in steps.chunks(100) {
+        for steps in steps.chunks(self.batch) {
             // What is exchanged is there once Redis has answered all before it.
             for steps in steps.split_inclusive(|step| matches!(step, Step::Exchange(_))) {
                 if let Some(difference) = self.run_at_once(steps) {
@@ -132,33 +228,13 @@ impl Both {
 
     /// Does steps of which none but the last one is an exchange.
     fn run_at_once(&mut self, steps: &[Step]) -> Option<Difference> {
-        let mut calls = Vec::new();
-        for step in steps {
-            match step {
-                Step::Call(call) => calls.push(call.clone()),
-                Step::Transaction(queued) => {
-                    calls.push(vec![b"MULTI".to_vec()]);
-                    calls.extend_from_slice(queued);
-                    calls.push(vec![b"EXEC".to_vec()]);
-                }
-                Step::Exchange(_) => {}
-            }
-        }
-        let mut replies = self.redis.pipeline(&calls).unwrap().into_iter();
-        self.ours.now = wall_clock();
-        for (at, step) in steps.iter().enumerate() {
-            self.ours.keyspace.sweep(usize::MAX);
+        let replies = replies_of(&mut self.redis, steps)
+            .into_iter()
+            .zip(self.ours.replies(steps));
+        for (at, (step, (redis, ours))) in steps.iter().zip(replies).enumerate() {
             let (calls, ours, redis) = match step {
-                Step::Call(call) => {
-                    let redis = replies.next().unwrap();
-                    (vec![call.clone()], vec![self.ours.call(call)], vec![redis])
-                }
-                Step::Transaction(queued) => {
-                    let Some(Value::Array(redis)) = replies.nth(1 + queued.len()) else {
-                        panic!("Redis refuses {queued:?}");
-                    };
-                    (queued.clone(), self.ours.exec(queued), redis)
-                }
+                Step::Call(call) => (vec![call.clone()], ours, redis),
+                Step::Transaction(queued) => (queued.clone(), ours, redis),
                 Step::Exchange(key) => self.exchange(key),
             };
             assert_eq!(ours.len(), redis.len());
@@ -277,9 +353,16 @@ fn name(call: &[Vec<u8>]) -> Vec<u8> {
 type Differences = BTreeMap<Vec<u8>, String>;
 
 /// Does a round, and tells how many calls were answered alike.
-fn compare(redis: &Redis, protocol: u8, seed: u64, calls: usize, found: &mut Differences) -> usize {
+fn compare(
+    redis: &Redis,
+    subject: Subject,
+    protocol: u8,
+    seed: u64,
+    calls: usize,
+    found: &mut Differences,
+) -> usize {
     let (thresholds, mut steps) = round(format_of(redis), seed, calls);
-    let run = |steps: &[Step]| Both::new(redis, protocol, &thresholds).run(steps);
+    let run = |steps: &[Step]| Both::new(redis, subject, protocol, &thresholds).run(steps);
     loop {
         // What is known to differ hides nothing else.
         steps.retain(|step| match step {
@@ -289,7 +372,7 @@ fn compare(redis: &Redis, protocol: u8, seed: u64, calls: usize, found: &mut Dif
                 .iter()
                 .any(|name| found.contains_key(*name)),
         });
-        let mut both = Both::new(redis, protocol, &thresholds);
+        let mut both = Both::new(redis, subject, protocol, &thresholds);
         let Some(difference) = both.run(&steps) else {
             return both.compared;
         };
@@ -305,6 +388,8 @@ fn compare(redis: &Redis, protocol: u8, seed: u64, calls: usize, found: &mut Dif
             script(&shortest),
             show(&call),
         );
+        // A long run shows it before its end.
+        println!("{text}");
         found.insert(of, text);
     }
 }
@@ -323,13 +408,52 @@ fn random_calls_are_answered_as_redis_8_answers_them() {
     compare_all(&redis);
 }
 
+#[test]
+fn random_calls_on_five_nodes_with_16_shards_are_answered_as_redis_8_answers_them() {
+    let Some(redis) = Redis::start_8() else {
+        return;
+    };
+    let Some(cluster) = Cluster::start() else {
+        return;
+    };
+    // Each node takes its turn, and each protocol has rounds of lone calls and rounds of pipelines.
+    let subject = |seed: u64, protocol: u8| {
+        let turn = (seed % 1000) as usize + usize::from(protocol);
+        Subject::Node(
+            cluster.addresses[turn % cluster.addresses.len()],
+            [1, 20][turn % 2],
+        )
+    };
+    compare_rounds(
+        &redis,
+        subject,
+        setting("PICCOLO_CALLS", 2000),
+        CLUSTER_ROUND,
+    );
+}
+
 fn compare_all(redis: &Redis) {
-    let (calls, seed) = (setting("PICCOLO_CALLS", 10_000), setting("PICCOLO_SEED", 1));
+    compare_rounds(
+        redis,
+        |_, _| Subject::InProcess,
+        setting("PICCOLO_CALLS", 10_000),
+        ROUND,
+    );
+}
+
+fn compare_rounds(redis: &Redis, subject: impl Fn(u64, u8) -> Subject, calls: u64, round: usize) {
     let (mut found, mut compared) = (Differences::new(), 0);
-    for (first, seed) in (0..calls).step_by(ROUND).zip(seed..) {
+    for (first, seed) in (0..calls).step_by(round).zip(setting("PICCOLO_SEED", 1)..) {
         for protocol in [2, 3] {
-            let calls = ROUND.min((calls - first) as usize);
-            compared += compare(redis, protocol, seed, calls, &mut found);
+            let calls = round.min((calls - first) as usize);
+            compared += compare(
+                redis,
+                subject(seed, protocol),
+                protocol,
+                seed,
+                calls,
+                &mut found,
+            );
         }
     }
     println!("{compared} calls were answered alike");
