@@ -40,10 +40,12 @@ def run_all(count, work):
 
 def test_transfers_of_every_kind_keep_the_total_and_all_clients_progress(cluster):
     cluster.nodes[0].client().mset(dict.fromkeys(KEYS, 100))
+    completed = [0] * 64
 
     def work(number):
         client, rng = cluster.nodes[number % 3].client(socket_timeout=120), random.Random(number)
-        for _ in range(4):
+        # No client stops before the slowest one has progressed, so that the keys stay hot.
+        while min(completed) < 4:
             one, other = rng.sample(range(len(KEYS)), 2)
             match number % 4:
                 case 0:
@@ -54,6 +56,7 @@ def test_transfers_of_every_kind_keep_the_total_and_all_clients_progress(cluster
                     assert sum(map(int, client.mget(KEYS))) == 1000
                 case 3:
                     client.incrby(KEYS[one], 0)
+            completed[number] += 1
 
     run_all(64, work)
     assert sum(map(int, cluster.nodes[1].client().mget(KEYS))) == 1000

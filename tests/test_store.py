@@ -256,6 +256,16 @@ def test_redis_cli(node, tool):
     assert "Biggest string" in cli("--bigkeys")
 
 
+def test_the_default_run_of_redis_benchmark_on_16_shards(make_node, tool):
+    program, node = tool("PICCOLO_REDIS_BENCHMARK"), make_node(cluster__shards=16).start()
+    # With -r, the keys of MSET are in several shards.
+    for more in [[], ["-t", "mset", "-r", "1000"]]:
+        words = ["-p", str(node.redis_address[1]), "-n", "200", "--csv", *more]
+        result = subprocess.run([program, *words], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120)
+        assert (result.returncode, result.stderr) == (0, "")
+        assert '"MSET' in result.stdout, result.stdout
+
+
 def test_redis_benchmark(node, tool):
     program = tool("PICCOLO_REDIS_BENCHMARK")
     words = ["-p", str(node.redis_address[1]), "-t", "get,set,incr,mset", "-P", "16", "-n", "20000", "--csv"]

@@ -10,6 +10,7 @@ mod golden;
 mod holes;
 mod in_process;
 mod inputs;
+mod move_cost;
 mod payloads;
 mod random_calls;
 mod rollback;
