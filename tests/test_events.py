@@ -1,4 +1,4 @@
-"""Client-side caching and keyspace events on nodes that lack a replica of some shards."""
+"""Client-side caching, keyspace events and the calls of scripts on nodes that lack a replica of some shards."""
 
 from contextlib import ExitStack
 
@@ -7,6 +7,7 @@ from redis.cache import CacheConfig
 
 from support.cluster import shard_of as shard_status
 from support.cluster import voters
+from support.resp import command
 from support.waiting import wait_until
 from test_shards import SHARDS, shard_of
 
@@ -65,6 +66,14 @@ def test_every_shards_events_reach_a_node(cluster, connect):
     assert reader.call("PING") == invalidation(far)
     assert reader.reply() == "PONG"
 
+    # The reply to a blocked command precedes the invalidation that it causes.
+    source, target = f"{{{far}}}source", f"{{{far}}}target"
+    reader.call("LLEN", target)
+    reader.send(command("BLMOVE", source, target, "LEFT", "LEFT", 0))
+    wait_until(lambda: node.client().info("clients")["blocked_clients"] == 1, "the client is blocked")
+    writer.call("RPUSH", source, "job")
+    assert [reader.reply(), reader.reply()] == [b"job", invalidation(target)]
+
     # A script's reads count, not its declared keys.
     for name in ["EVAL", "EVAL_RO"]:
         reader.call(name, "return redis.call('GET', ARGV[1])", 1, other, far)
@@ -100,6 +109,31 @@ def test_every_shards_events_reach_a_node(cluster, connect):
             events.setdefault(channel.decode().split(":", 1)[1], []).append(text)
         assert events == {key: [b"hset", b"hset|1:f", b"del"] for key in KEYS.values()}
         assert subscriber.call("PING") == "PONG"
+
+
+def test_the_calls_of_scripts_are_shown_and_counted_once(cluster, connect):
+    node = cluster.nodes[0]
+    far, other = (KEYS[shard] for shard in foreign_shards(cluster, node)[:2])
+    monitors, client = [connect(each) for each in cluster.nodes], connect(node)
+    assert all(monitor.call("MONITOR") == "OK" for monitor in monitors)
+    script = "for _, key in ipairs(ARGV) do redis.call('incr', key); redis.pcall('lpop', key) end"
+    for keys in [[far], [far, other, far]]:
+        client.call("EVAL", script, 1, far, *keys)
+        expected = [f'"{name}" "{key}"' for key in keys for name in ["incr", "lpop"]]
+        for monitor in monitors:
+            lines = [monitor.reply() for _ in range(1 + len(expected))]
+            assert [line.split(" lua] ")[1] for line in lines if " lua] " in line] == expected
+    client.call("ECHO", "end")
+    assert all(monitor.reply().endswith('"ECHO" "end"') for monitor in monitors)
+
+    def total(section, name, field):
+        own, *others = (each.client().info(section).get(name, {}).get(field, 0) for each in cluster.nodes)
+        assert not any(others)
+        return own
+
+    assert [total("commandstats", "cmdstat_incr", field) for field in ["calls", "rejected_calls"]] == [4, 0]
+    assert total("commandstats", "cmdstat_lpop", "failed_calls") == 4
+    assert total("errorstats", "errorstat_WRONGTYPE", "count") == 4
 
 
 def test_no_cache_stays_stale_when_a_leader_is_killed(cluster, connect):

@@ -85,6 +85,7 @@ pub use scripts::attempt::{SuspendedScript, attempt_script};
 pub use scripts::guarded::guard_of;
 pub use scripts::no_writes::declares_no_writes;
 pub use scripts::observer::{Observing, ScriptEvent, ScriptObserver};
+pub use scripts::trace::Traced;
 pub use spec::{
     Argument, ArgumentKind, Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec,
     unknown_command,

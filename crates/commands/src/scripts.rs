@@ -16,6 +16,7 @@ mod running;
 mod server_commands;
 mod speculation;
 mod steps;
+pub(crate) mod trace;
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -389,7 +390,6 @@ fn interpret(
     INTERPRETER.with_borrow_mut(|interpreter| {
         let Some((result, limits)) = attempt::run(interpreter, running, start) else {
             interpreter.rest();
-            running.report_calls(&Reply::Null);
             // The second attempt gives the reply.
             return Reply::Null;
         };

@@ -48,7 +48,6 @@ use shard::{Effects, Job, JobDone, Mark, Origin, Refusal, Request, Response, Sha
 use wal::WalError;
 
 use crate::transfer::Wanted;
-use crate::wire::Feed;
 use events::{Subscribers, Subscription};
 use guests::{Guests, is_guest};
 use hand_over::HandOver;
@@ -493,7 +492,10 @@ impl Turn {
             } => {
                 let limit = self.limit_bytes;
                 let origin = Origin { node: from, id };
-                match self.guests.admit(origin, last_term, commands, limit) {
+                match self
+                    .guests
+                    .admit(origin, last_term, commands, limit, self.config.format)
+                {
                     Ok(request) => {
                         if has_waited {
                             self.guests.note_waited(request.ticket);
@@ -732,10 +734,8 @@ impl Turn {
 
     /// The replica is done with a request of another node.
     fn answer_guest(&mut self, response: &Response, out: &mut Outputs) {
-        if let Some((Origin { node, id }, reads)) = self.guests.reads(response.ticket) {
-            let keys = reads.take();
-            if keys.as_ref().is_none_or(|keys| !keys.is_empty()) {
-                let message = Feed::Reads { id, keys };
+        if let Some((Origin { node, id }, scripts)) = self.guests.scripts(response.ticket) {
+            for message in scripts.take(id) {
                 out.outbox.put_feed(node, self.config.shard, &message);
             }
         }

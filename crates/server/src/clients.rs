@@ -297,6 +297,11 @@ impl Client {
         }
     }
 
+    /// Resolves [`Client::pushed`] again, for messages that were not taken.
+    pub(crate) fn keep_pushes(&self) {
+        self.pushed.notify_one();
+    }
+
     /// Resolves [`Client::pushed`] without a message.
     pub(crate) fn wake_if_referred(&self) {
         if self.is_referred.load(Ordering::Relaxed) {

@@ -12,7 +12,7 @@ use commands::Reply;
 use coordinator::Pool;
 use coordinator::acl::Users;
 use coordinator::message::{self, Message};
-use keyspace::Keyspace;
+use keyspace::{Keyspace, ScriptCalls};
 use resp::Limits;
 use runtime::{Core, Store, SystemClock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -176,6 +176,8 @@ pub(crate) struct Shared {
     pub(crate) key_events: Arc<KeyEvents>,
     placement: Placement,
     stats: Vec<Arc<Stats>>,
+    /// The calls of this node's scripts that were forwarded or ran as transactions. Keyspaces count those of the others.
+    pub(crate) script_calls: Mutex<ScriptCalls>,
     /// What had been counted when `CONFIG RESETSTAT` was last called.
     stats_reset: Mutex<Totals>,
     /// Of commands, of bytes that come in, and of bytes that go out.
@@ -235,6 +237,7 @@ impl Server {
             sentinel,
             placement: Placement::new(store.cores()),
             stats,
+            script_calls: Mutex::default(),
             stats_reset: Mutex::default(),
             rates: Mutex::new([rate; 3]),
             memory_peak: AtomicU64::new(0),
@@ -467,6 +470,8 @@ impl Shared {
             let calls = keyspace.script_calls.lock();
             totals.add_script_calls(&calls.unwrap_or_else(PoisonError::into_inner));
         }
+        let calls = self.script_calls.lock();
+        totals.add_script_calls(&calls.unwrap_or_else(PoisonError::into_inner));
         totals
     }
 

@@ -642,6 +642,7 @@ impl Session {
         let mut _observing = None;
         if command.spec.categories.contains(Categories::SCRIPTING) {
             self.observe_scripts();
+            self.state.caller.shows_calls = taking.monitored;
             _observing = self
                 .state
                 .caller

@@ -82,6 +82,10 @@ pub struct Caller {
     pub marks_writes: Option<u64>,
     /// It tracks the keys that its scripts read.
     pub tracks: bool,
+    /// A client monitors the calls of its scripts.
+    pub shows_calls: bool,
+    /// Set by [`Commands::decode`] if one of the commands may run a script.
+    pub may_run_scripts: bool,
 }
 
 /// In encoded commands, this byte comes before the caller.
@@ -357,6 +361,8 @@ impl Commands {
                 grows |= may_grow(command, &args);
                 amplifies |= growth::is_predicted(command);
                 serves |= may_serve(&command.spec);
+                caller.may_run_scripts |= commands::cross::runs_script(&command.spec)
+                    || command.id == commands::transaction::EXEC.id;
                 count += 1;
             }
             if count != order.iter().filter(|&&found| found == access).count() {

@@ -51,6 +51,8 @@ pub struct Step<'a> {
     pub record: &'a [u8],
     /// The script that an EVALSHA names, once it is known.
     pub script: &'a [u8],
+    /// A client monitors the calls of scripts.
+    pub shows_calls: bool,
 }
 
 /// The result of a step.
@@ -65,6 +67,8 @@ pub struct Progress {
     pub record: Vec<u8>,
     /// The script that an EVALSHA names, if the step looked it up.
     pub script: Vec<u8>,
+    /// The [trace](crate::Traced) of a script that this step has finished.
+    pub trace: Vec<u8>,
     /// The step read only keys of its shard that are neither locked nor about to expire. If it is the only one, its reply stands.
     pub is_valid: bool,
     /// A budget has ended the script: what its earlier steps staged must be dropped before `work` is added.
@@ -92,12 +96,13 @@ impl Work {
 }
 
 impl<'a> Step<'a> {
-    /// The time or 0, `not_before` and the seed as varints, then the other fields behind their lengths.
+    /// The time or 0, `not_before`, the seed and `shows_calls` as varints, then the other fields behind their lengths.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         varint::put(&mut out, self.time.map_or(0, Timestamp::millis));
         varint::put(&mut out, self.not_before.millis());
         varint::put(&mut out, self.seed);
+        varint::put(&mut out, self.shows_calls.into());
         for part in [self.ops, self.call, self.record, self.script] {
             varint::put_bytes(&mut out, part);
         }
@@ -110,6 +115,7 @@ impl<'a> Step<'a> {
             Timestamp::from_millis(number(&mut bytes)?),
             number(&mut bytes)?,
         );
+        let shows_calls = number(&mut bytes)? != 0;
         let mut part = || varint::take_bytes(&mut bytes).ok();
         Some(Step {
             time,
@@ -119,6 +125,7 @@ impl<'a> Step<'a> {
             call: part()?,
             record: part()?,
             script: part()?,
+            shows_calls,
         })
     }
 
@@ -139,6 +146,8 @@ impl<'a> Step<'a> {
             script: self.script,
             found_script: Vec::new(),
             is_rolled_back: false,
+            shows_calls: self.shows_calls,
+            trace: Vec::new(),
         };
         let (mut ops, mut args) = (self.ops, Vec::new());
         while !ops.is_empty() {
@@ -178,6 +187,7 @@ impl<'a> Step<'a> {
             owned(head),
             owned(run.record),
             owned(run.found_script),
+            owned(run.trace),
             outcome.unwrap_or(Reply::Null),
         ]))
     }
@@ -200,8 +210,9 @@ impl Progress {
             Reply::Bulk(head),
             Reply::Bulk(record),
             Reply::Bulk(script),
+            Reply::Bulk(trace),
             reply,
-        ] = <[_; 4]>::try_from(parts).ok()?
+        ] = <[_; 5]>::try_from(parts).ok()?
         else {
             return None;
         };
@@ -225,6 +236,7 @@ impl Progress {
             script: script.into_owned(),
             is_valid: flags & 1 != 0,
             is_rolled_back: flags & 2 != 0,
+            trace: trace.into_owned(),
             outcome,
         })
     }
@@ -273,6 +285,10 @@ pub(crate) struct Speculation<'k> {
     /// See [`Progress::script`].
     pub(crate) found_script: Vec<u8>,
     is_rolled_back: bool,
+    /// See [`Step::shows_calls`].
+    pub(crate) shows_calls: bool,
+    /// See [`Progress::trace`].
+    pub(crate) trace: Vec<u8>,
 }
 
 impl Speculation<'_> {

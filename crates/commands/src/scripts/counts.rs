@@ -1,8 +1,8 @@
 //! Counts the calls of one script, for `INFO commandstats` and `errorstats`. Nothing here affects a result.
 
-use std::sync::PoisonError;
+use std::sync::{Mutex, PoisonError};
 
-use keyspace::{CallCounts, Keyspace};
+use keyspace::{CallCounts, ScriptCalls};
 
 use crate::Reply;
 
@@ -50,8 +50,13 @@ impl Counts {
         });
     }
 
-    /// Adds the counts to those of the keyspace. An error that became the script's `reply` is counted by the session.
-    pub(super) fn report(mut self, reply: &Reply<'_>, keyspace: &Keyspace) {
+    /// The number of calls that were executed.
+    pub(super) fn executed(&self) -> u64 {
+        self.commands.iter().map(|(_, counts)| counts.calls).sum()
+    }
+
+    /// Adds the counts to `all`. An error that became the script's `reply` is counted by the session.
+    pub(super) fn report(mut self, reply: &Reply<'_>, all: &Mutex<ScriptCalls>) {
         if self.commands.is_empty() && self.errors.is_empty() {
             return;
         }
@@ -60,8 +65,7 @@ impl Counts {
         {
             self.errors[at].1 -= 1;
         }
-        let all = keyspace.script_calls().lock();
-        let mut all = all.unwrap_or_else(PoisonError::into_inner);
+        let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, counts) in self.commands {
             let total = all.commands.entry(name).or_default();
             total.calls += counts.calls;

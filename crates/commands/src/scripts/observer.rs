@@ -1,10 +1,16 @@
 //! Reports the calls of a script to the connection that sent it, for its statistics and for client-side caching.
 //!
-//! Only the node of that connection has an observer. Nothing that a script does depends on one.
+//! On another node, a remote observer collects them for that connection. Nothing that a script does depends on one.
 
 use std::cell::RefCell;
 use std::fmt;
 use std::sync::Arc;
+
+use keyspace::Keyspace;
+
+use super::counts::Counts;
+use super::trace::Trace;
+use crate::Reply;
 
 thread_local! {
     static CURRENT: RefCell<Option<ScriptObserver>> = const { RefCell::new(None) };
@@ -19,13 +25,20 @@ pub enum ScriptEvent<'e> {
     Forwarded,
     /// The same, but that node reports the keys that their scripts read.
     Delegated,
+    /// A script has ended on this node after this many calls.
+    Finished(u64),
+    /// A speculated or forwarded script has taken effect. The bytes are for [`Traced::all`](crate::Traced::all).
+    Committed(&'e [u8]),
     /// Scripts have read these keys on another node; `None` if there are too many to list.
     Read(Option<&'e [&'e [u8]]>),
 }
 
 /// A callback of one connection. Any thread may call it while it holds a keyspace, so it must be short.
 #[derive(Clone)]
-pub struct ScriptObserver(Arc<dyn Fn(ScriptEvent<'_>) + Send + Sync>);
+pub struct ScriptObserver {
+    observe: Arc<dyn Fn(ScriptEvent<'_>) + Send + Sync>,
+    is_remote: bool,
+}
 
 /// The scripts of this thread are observed until this is dropped.
 #[must_use]
@@ -34,7 +47,19 @@ pub struct Observing(());
 impl ScriptObserver {
     /// Wraps the callback.
     pub fn new(observe: impl Fn(ScriptEvent<'_>) + Send + Sync + 'static) -> ScriptObserver {
-        ScriptObserver(Arc::new(observe))
+        ScriptObserver {
+            observe: Arc::new(observe),
+            is_remote: false,
+        }
+    }
+
+    /// Makes it stand in for a connection of another node: it gets the counts of calls, which this node does not keep then.
+    #[must_use]
+    pub fn remote(self) -> ScriptObserver {
+        ScriptObserver {
+            is_remote: true,
+            ..self
+        }
     }
 
     /// Observes the scripts that this thread runs from now on.
@@ -45,7 +70,7 @@ impl ScriptObserver {
 
     /// Calls the callback.
     pub fn report(&self, event: ScriptEvent<'_>) {
-        self.0(event);
+        (self.observe)(event);
     }
 }
 
@@ -65,7 +90,24 @@ impl Drop for Observing {
 pub(super) fn called(args: &[&[u8]]) {
     CURRENT.with_borrow(|observer| {
         if let Some(observer) = observer {
-            observer.0(ScriptEvent::Called(args));
+            observer.report(ScriptEvent::Called(args));
+        }
+    });
+}
+
+/// Counts the calls of a script that has ended with `reply`: in the keyspace, or on its client's node.
+pub(super) fn finished(counts: Counts, reply: &Reply<'_>, keyspace: &Keyspace) {
+    CURRENT.with_borrow(|observer| match observer {
+        Some(observer) if observer.is_remote => {
+            let trace = Trace::new(false);
+            counts.report(reply, &trace.counts);
+            observer.report(ScriptEvent::Committed(&trace.encode()));
+        }
+        _ => {
+            if let Some(observer) = observer {
+                observer.report(ScriptEvent::Finished(counts.executed()));
+            }
+            counts.report(reply, keyspace.script_calls());
         }
     });
 }

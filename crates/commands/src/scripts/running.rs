@@ -9,6 +9,7 @@ use script::{Error, Heap, Host, Value};
 use super::counts::Counts;
 use super::flags::ScriptFlags;
 use super::steps::Charge;
+use super::trace::Trace;
 use super::{reply, server_commands};
 use crate::argument::{STRING_BYTES_MAX, is};
 use crate::cross::{self, Halt};
@@ -64,6 +65,8 @@ pub(super) struct Running<'k> {
     pub(super) limit: Option<Limit>,
     /// In a speculation, set if the script's staged writes must be dropped.
     pub(super) rolled_back: Option<&'k Cell<bool>>,
+    /// In a speculation, it gets the calls and their counts.
+    pub(super) trace: Option<&'k Trace>,
     counts: Counts,
 }
 
@@ -82,6 +85,7 @@ pub(super) struct Progress {
     has_written: bool,
     published_bytes: usize,
     shown_bytes: usize,
+    counts: Counts,
     discarded: Option<Discarded>,
 }
 
@@ -232,6 +236,7 @@ impl<'k> Running<'k> {
             halt: None,
             limit: None,
             rolled_back: None,
+            trace: None,
             counts: Counts::default(),
         }
     }
@@ -277,6 +282,7 @@ impl<'k> Running<'k> {
             has_written: self.has_written,
             published_bytes: self.published_bytes,
             shown_bytes: self.shown_bytes,
+            counts: std::mem::take(&mut self.counts),
             discarded: self.discarded.take(),
         }
     }
@@ -287,6 +293,7 @@ impl<'k> Running<'k> {
             has_written: self.has_written,
             published_bytes: self.published_bytes,
             shown_bytes: self.shown_bytes,
+            counts: self.counts,
             discarded: self.discarded,
         } = progress;
     }
@@ -302,11 +309,13 @@ impl<'k> Running<'k> {
         }
     }
 
-    /// Adds the calls so far to the statistics, unless another replica answers the client. `reply` is the script's.
+    /// Adds the calls to the statistics, unless another replica answers the client. `reply` is the script's.
     pub(super) fn report_calls(&mut self, reply: &Reply<'_>) {
         let counts = std::mem::take(&mut self.counts);
-        if matches!(self.access, Access::Read(_)) || self.keyspace().answers_clients() {
-            counts.report(reply, self.keyspace());
+        if let Some(trace) = self.trace {
+            counts.report(reply, &trace.counts);
+        } else if matches!(self.access, Access::Read(_)) || self.keyspace().answers_clients() {
+            super::observer::finished(counts, reply, self.keyspace());
         }
     }
 
@@ -354,6 +363,7 @@ impl<'k> Running<'k> {
             ));
         }
         if let Access::Remote(..) = self.access {
+            self.note_call(args);
             return self.run_remote(command, args, steps);
         }
         let has_room = self.flags.allow_oom || self.has_written;
@@ -539,6 +549,9 @@ impl<'k> Running<'k> {
     #[inline]
     fn note_call(&mut self, args: &[&[u8]]) {
         self.counts.note_executed();
+        if let Some(trace) = self.trace {
+            return trace.call(self.context.db, args, NOTED_BYTES);
+        }
         super::observer::called(args);
         if let Access::Write(keyspace) = &mut self.access
             && keyspace.wants_calls()

@@ -7,6 +7,7 @@ use keyspace::Keyspace;
 
 use super::flags::ScriptFlags;
 use super::running::{Access, Caller, Running};
+use super::trace::Trace;
 use super::{NOT_FOR_READS, Run, cached, check, functions, guarded, run_script, sha1, split_args};
 use crate::cross::step::{Speculation, Stop};
 use crate::cross::{self, CACHE, PUBLISH};
@@ -58,6 +59,7 @@ pub(crate) fn speculate(
         run.stage_unrecorded(first, &CACHE, db, &[b"cache", &text]);
     }
     let (mut stop, rolled_back) = (None, Cell::new(false));
+    let trace = Trace::new(run.shows_calls);
     let mut remote = |command: &'static Command, db, args: &[&[u8]]| {
         let (before, recorded) = (run.steps, run.recorded_bytes());
         let reply = match command.id == PUBLISH.id {
@@ -84,6 +86,7 @@ pub(crate) fn speculate(
             caller,
         );
         running.rolled_back = Some(&rolled_back);
+        running.trace = Some(&trace);
         running
     };
     let reply = match is_function {
@@ -96,6 +99,9 @@ pub(crate) fn speculate(
         if !is_function && !is_read {
             run.stage_unrecorded(first, &CACHE, db, &[b"cache", &text]);
         }
+    }
+    if stop.is_none() {
+        run.trace = trace.encode();
     }
     stop.map_or(Ok(reply.unwrap_or_else(|refusal| refusal)), Err)
 }

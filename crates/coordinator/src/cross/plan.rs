@@ -70,6 +70,8 @@ pub(super) struct Plan {
     steps: (usize, bool),
     /// The scripts of EVAL and SCRIPT LOAD calls, for an EVALSHA later in the transaction.
     scripts: Vec<Vec<u8>>,
+    /// The traces of its scripts, one after another.
+    pub(super) trace: Vec<u8>,
 }
 
 impl Plan {
@@ -158,6 +160,7 @@ impl Plan {
             call,
             record,
             script,
+            shows_calls: context.client().caller.shows_calls,
         };
         let mut commands = context.request(&STEP, &step.encode());
         commands.set_caller(&context.client().caller);
@@ -203,6 +206,7 @@ impl Plan {
             self.time = Some(progress.time);
             record.extend(progress.record);
             script.extend(progress.script);
+            self.trace.extend(progress.trace);
             match progress.outcome {
                 Ok(reply) => return Ok(reply),
                 Err(_) if record.len() > BYTES_MAX => return Err(Failure::Error(TOO_LARGE)),

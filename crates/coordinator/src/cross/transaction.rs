@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use base::{ShardId, Timestamp};
-use commands::Reply;
 use commands::cross::Work;
 use commands::cross::protocol::{
     self, COMMIT, DECIDE, HOLDING, LOCK, PREPARE, Proposal, RELEASE, RESOLVE, Terms, VALIDATE, Vote,
 };
 use commands::transaction::EXEC;
+use commands::{Reply, ScriptEvent};
 use keyspace::{Claim, TransactionId};
 use shard::Refusal;
 
@@ -140,6 +140,11 @@ impl<'t> Transaction<'t> {
             }
         }
         voted?;
+        if !plan.trace.is_empty()
+            && let Some(observer) = &context.client().caller.scripts
+        {
+            observer.report(ScriptEvent::Committed(&plan.trace));
+        }
         let lost = failure_of_lost_reply(&plan);
         plan.into_replies().ok_or(lost)
     }

@@ -9,16 +9,17 @@
 //! - If a change may have been missed, or the shard has been silent for a while, client-side caches are flushed.
 //! - The events of a forwarded write are delivered before its reply, unless the replica here lags by more than a heartbeat.
 
-mod script_reads;
+mod script_report;
 mod subscribers;
 mod subscription;
 
 use std::time::Duration;
 
 use base::{Format, NodeId};
+use commands::ScriptEvent;
 use shard::Shard;
 
-pub(super) use self::script_reads::ScriptReads;
+pub(super) use self::script_report::ScriptReport;
 pub(super) use self::subscribers::Subscribers;
 use self::subscription::Source;
 pub(super) use self::subscription::Subscription;
@@ -76,7 +77,12 @@ impl Turn {
             Feed::Events { .. } => {}
             Feed::Reads { id, keys } => {
                 if let Some(observer) = self.routes.observer_of(id) {
-                    script_reads::report(keys.as_deref(), observer);
+                    script_report::report_reads(keys.as_deref(), observer);
+                }
+            }
+            Feed::Counts { id, trace } => {
+                if let Some(observer) = self.routes.observer_of(id) {
+                    observer.report(ScriptEvent::Committed(&trace));
                 }
             }
         }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::NodeId;
+use base::{Format, NodeId};
 use shard::{Caller, Commands, Origin, Refusal, Request, Ticket};
 
-use super::events::ScriptReads;
+use super::events::ScriptReport;
 
 /// The tickets of guests have this bit, those of sessions here do not.
 const GUEST: u64 = 1 << 63;
@@ -27,8 +27,8 @@ struct Guest {
     bytes: usize,
     /// See [`FromPeer::Forward`](crate::FromPeer::Forward).
     has_waited: bool,
-    /// Present if its client tracks the keys that scripts read.
-    reads: Option<ScriptReads>,
+    /// Present if it may run scripts.
+    scripts: Option<ScriptReport>,
 }
 
 /// Whether a ticket is one of a guest.
@@ -44,6 +44,7 @@ impl Guests {
         last_term: u64,
         mut commands: Commands,
         limit: usize,
+        format: Format,
     ) -> Result<Request, Refusal> {
         if self.bytes > limit {
             return Err(Refusal::Busy);
@@ -52,9 +53,10 @@ impl Guests {
         self.bytes += bytes;
         self.last += 1;
         let caller = commands.caller();
-        let reads = caller.tracks.then(ScriptReads::default);
+        let is_observed = caller.tracks || caller.may_run_scripts && format > Format::V1;
+        let scripts = is_observed.then(ScriptReport::default);
         let caller = Caller {
-            scripts: reads.as_ref().map(ScriptReads::observer),
+            scripts: scripts.as_ref().map(|all| all.observer(caller.tracks)),
             // Clients of different nodes can have the same id.
             marks_writes: caller.marks_writes.map(|id| id ^ origin.node.0),
             ..Caller::default()
@@ -65,7 +67,7 @@ impl Guests {
             last_term,
             bytes,
             has_waited: false,
-            reads,
+            scripts,
         };
         self.by_ticket.insert(self.last, guest);
         let ticket = Ticket(GUEST | self.last);
@@ -94,10 +96,10 @@ impl Guests {
         guest.filter(|_| is_guest(ticket))
     }
 
-    /// What the scripts of a forwarded request have read, if its client tracks that.
-    pub(super) fn reads(&self, ticket: Ticket) -> Option<(Origin, &ScriptReads)> {
+    /// What the scripts of a forwarded request have done.
+    pub(super) fn scripts(&self, ticket: Ticket) -> Option<(Origin, &ScriptReport)> {
         let guest = self.get(ticket)?;
-        Some((guest.origin, guest.reads.as_ref()?))
+        Some((guest.origin, guest.scripts.as_ref()?))
     }
 
     /// Where a guest came from.

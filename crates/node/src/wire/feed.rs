@@ -58,6 +58,13 @@ pub enum Feed {
         /// Each key behind its length; `None` if there are too many.
         keys: Option<Vec<u8>>,
     },
+    /// 5: how often the scripts of a forwarded request have called each command. Its outcome follows.
+    Counts {
+        /// The id of the request.
+        id: u64,
+        /// For [`commands::Traced::all`].
+        trace: Vec<u8>,
+    },
 }
 
 impl Feed {
@@ -75,6 +82,7 @@ impl Feed {
                 keys: Some(keys),
             } => (3, &[*id], keys),
             Feed::Reads { id, keys: None } => (4, &[*id], &[]),
+            Feed::Counts { id, trace } => (5, &[*id], trace),
         };
         out.push(kind);
         numbers.iter().for_each(|number| varint::put(out, *number));
@@ -98,6 +106,10 @@ impl Feed {
             3 | 4 => Feed::Reads {
                 id: first,
                 keys: (*kind == 3).then(|| bytes.to_vec()),
+            },
+            5 => Feed::Counts {
+                id: first,
+                trace: bytes.to_vec(),
             },
             _ => return None,
         })

@@ -23,6 +23,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// While a batch is in flight and further input waits, the socket is checked this often for a hang-up.
 const HANG_UP_POLL: Duration = Duration::from_millis(10);
 
+/// An invalidation for a blocked client waits this long for the reply, which it must follow if one entry caused both.
+const REPLY_FIRST: Duration = Duration::from_millis(50);
+
 const UNBLOCKED: Reply<'static> = Reply::Error(std::borrow::Cow::Borrowed(
     "UNBLOCKED client unblocked via CLIENT UNBLOCK",
 ));
@@ -122,6 +125,13 @@ impl Serving<'_, '_, '_> {
                 Event::Pushes => {
                     if session.must_rediscover() {
                         client.unblock(false);
+                    }
+                    if session.tracked.is_some()
+                        && let Ok(value) =
+                            Box::pin(tokio::time::timeout(REPLY_FIRST, &mut waiting)).await
+                    {
+                        client.keep_pushes();
+                        return Ok(Some(value));
                     }
                     let mut output = Vec::new();
                     client.take_pushes(&mut output);

@@ -2,10 +2,13 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use commands::{Flags, ScriptEvent, ScriptObserver};
+use commands::{Flags, ScriptEvent, ScriptObserver, Traced};
 
 use super::Session;
 use super::showing::called;
+use crate::clients::Client;
+use crate::server::Shared;
+use crate::session_commands;
 
 /// The declared keys of the scripts that a tracking client waits for; `None` if their reads are not to be tracked.
 #[derive(Default)]
@@ -34,25 +37,27 @@ impl Session {
         self.scripts.get_or_insert_with(|| {
             let scripts = Arc::<TrackedScripts>::default();
             let (client, tracked) = (Arc::clone(&self.client), Arc::clone(&scripts));
-            let tracking = Arc::clone(&self.shared.tracking);
-            let clients = Arc::clone(&self.shared.clients);
-            let limit_bytes = self.shared.config.pubsub_limit_bytes;
+            let shared = Arc::clone(&self.shared);
             self.state.caller.scripts = Some(ScriptObserver::new(move |event| {
-                if let ScriptEvent::Called(_) = event {
-                    client.counters.commands.add(1);
+                match event {
+                    ScriptEvent::Finished(calls) => client.counters.commands.add(calls as usize),
+                    ScriptEvent::Committed(trace) => report(trace, &client, &shared),
+                    _ => {}
                 }
+                let tracking = &shared.tracking;
                 if !client.is_reading() {
                     return;
                 }
                 match (event, &mut *tracked.lock()) {
-                    (_, None) => {}
+                    (_, None) | (ScriptEvent::Finished(_) | ScriptEvent::Committed(_), _) => {}
                     (ScriptEvent::Forwarded, Some(declared)) => {
                         tracking.note(&client, declared.iter().map(Vec::as_slice));
                         declared.clear();
                     }
                     (ScriptEvent::Delegated, Some(_)) => tracking.record_changes(&client, true),
                     (ScriptEvent::Read(keys), Some(_)) => {
-                        tracking.note_late(&client, keys, &clients, limit_bytes);
+                        let limit_bytes = shared.config.pubsub_limit_bytes;
+                        tracking.note_late(&client, keys, &shared.clients, limit_bytes);
                     }
                     (ScriptEvent::Called(args), Some(_)) => {
                         if let Some(spec) = called(args)
@@ -65,5 +70,49 @@ impl Session {
             }));
             scripts
         })
+    }
+}
+
+/// Counts the calls of a script that was forwarded or ran as a transaction, and shows them to the monitors of all nodes.
+fn report(trace: &[u8], client: &Client, shared: &Shared) {
+    let totals = || {
+        let totals = shared.script_calls.lock();
+        totals.unwrap_or_else(PoisonError::into_inner)
+    };
+    for record in Traced::all(trace) {
+        match record {
+            Traced::Call(db, args) => shared.monitors.show(
+                &args,
+                (&"lua", db, shared.now()),
+                shared.config.output_limit_bytes,
+                Some(shared.store()),
+            ),
+            Traced::Command(name, counts) => {
+                client.counters.commands.add(counts.calls as usize);
+                let Some(name) = static_name(name) else {
+                    continue;
+                };
+                let mut totals = totals();
+                let total = totals.commands.entry(name).or_default();
+                total.calls += counts.calls;
+                total.failed += counts.failed;
+                total.rejected += counts.rejected;
+            }
+            Traced::Error(prefix, count) => {
+                *totals().errors.entry(prefix.to_owned()).or_default() += count;
+            }
+        }
+    }
+}
+
+/// The same name from the command table; `name` is that of a command, or `command|subcommand`.
+fn static_name(name: &str) -> Option<&'static str> {
+    let mut words = name.split('|').map(str::as_bytes);
+    let first = words.next()?;
+    let data = commands::by_name(first).map(|command| &command.spec);
+    let spec = data.or_else(|| session_commands::by_name(first).map(|command| &command.spec))?;
+    match words.next() {
+        Some(subcommand) => Some(spec.subcommand(subcommand)?.name),
+        None => Some(spec.name),
     }
 }

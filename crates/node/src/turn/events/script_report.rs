@@ -1,0 +1,78 @@
+//! Tells the client's node what a forwarded script has done: the keys that it read, for tracking, and the counts of its calls.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use base::varint;
+use commands::{Flags, ScriptEvent, ScriptObserver};
+
+use crate::wire::Feed;
+
+/// With more bytes of keys, the client's cache is flushed instead. Further counts are dropped.
+const BYTES_MAX: usize = 1 << 20;
+
+/// What the scripts of one request have done.
+#[derive(Clone, Debug, Default)]
+pub(in crate::turn) struct ScriptReport(Arc<Mutex<Collected>>);
+
+#[derive(Debug, Default)]
+struct Collected {
+    keys: Vec<u8>,
+    trace: Vec<u8>,
+}
+
+impl ScriptReport {
+    /// Collects the counts, and the keys too if the client `tracks` them.
+    pub(in crate::turn) fn observer(&self, tracks: bool) -> ScriptObserver {
+        let report = self.clone();
+        let observer = ScriptObserver::new(move |event| match event {
+            ScriptEvent::Called(args) if tracks => report.note_keys(args),
+            ScriptEvent::Committed(trace) => {
+                let mut collected = report.lock();
+                if collected.trace.len() <= BYTES_MAX {
+                    collected.trace.extend_from_slice(trace);
+                }
+            }
+            _ => {}
+        });
+        observer.remote()
+    }
+
+    fn note_keys(&self, args: &[&[u8]]) {
+        if let Some(command) = commands::by_name(args[0])
+            && let Ok(spec) = command.spec.check(args)
+            && spec.flags.contains(Flags::READONLY)
+        {
+            let mut collected = self.lock();
+            for (at, _) in spec.keys_of(args) {
+                if collected.keys.len() <= BYTES_MAX {
+                    varint::put_bytes(&mut collected.keys, args[at]);
+                }
+            }
+        }
+    }
+
+    /// The messages for the request with this id.
+    pub(in crate::turn) fn take(&self, id: u64) -> Vec<Feed> {
+        let Collected { keys, trace } = std::mem::take(&mut *self.lock());
+        let mut messages = Vec::new();
+        if !keys.is_empty() {
+            let keys = (keys.len() <= BYTES_MAX).then_some(keys);
+            messages.push(Feed::Reads { id, keys });
+        }
+        if !trace.is_empty() {
+            messages.push(Feed::Counts { id, trace });
+        }
+        messages
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Collected> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Hands the keys to the connection that sent the script.
+pub(super) fn report_reads(keys: Option<&[u8]>, observer: &ScriptObserver) {
+    let keys: Option<Vec<&[u8]>> =
+        keys.map(|mut bytes| std::iter::from_fn(|| varint::take_bytes(&mut bytes).ok()).collect());
+    observer.report(ScriptEvent::Read(keys.as_deref()));
+}
