@@ -1,5 +1,6 @@
 # Three nodes on one machine; see docs/deployment.md.
 # No node is healthy before all three have met, so they must not depend on each other.
+# On machines in different zones, add `--set, node.zone=NAME` to each command.
 name: piccolo
 
 x-node: &node

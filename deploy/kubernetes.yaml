@@ -54,6 +54,11 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: piccolo}
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
@@ -69,6 +74,10 @@ spec:
             - name: PICCOLO_NODE_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # Empty, and ignored, unless Kubernetes copies the machine's label to the pod.
+            - name: PICCOLO_NODE_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
             # Leave this list unchanged when scaling up.
             - name: PICCOLO_DISCOVERY_HOSTS
               value: >-

@@ -129,7 +129,8 @@ class StatefulSet:
         for variable in self.container["env"]:
             match variable:
                 case {"valueFrom": {"fieldRef": {"fieldPath": field}}}:
-                    value = {"metadata.name": name, "metadata.namespace": "shop"}[field]
+                    zone = {"metadata.labels['topology.kubernetes.io/zone']": f"zone-{name[-1]}"}
+                    value = {"metadata.name": name, "metadata.namespace": "shop", **zone}[field]
                 case {"valueFrom": {"secretKeyRef": {"key": key}}}:
                     value = {"password": PASSWORD, "cluster-secret": SECRET}[key]
                 case _:

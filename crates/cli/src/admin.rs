@@ -8,6 +8,7 @@
 
 mod health;
 pub(crate) mod interrupt;
+mod replicas;
 mod status;
 mod table;
 mod verify;
@@ -22,6 +23,7 @@ use resp::Value;
 use crate::connection_args::ConnectionArgs;
 use crate::control::{self, Control, Target};
 pub use health::health;
+pub use replicas::{ReplicasArgs, replicas};
 pub use verify::verify;
 
 /// How a command ended that did not fail.

@@ -73,11 +73,12 @@ const STATUS: &str = r#"{
     "cluster": {"id": "00c0ffee", "state": "degraded", "forming": "who is missing", "epoch": 7},
     "nodes": [
         {"id": "a1", "name": "left", "address": "127.0.0.1:19919", "redis": "127.0.0.1:6379", "alive": true, "shards_led": 2,
+         "zone": "east", "data_bytes": 3072,
          "disk_free_bytes": 1073741824, "disk_total_bytes": 4294967296, "memory_bytes": 1572864, "version": "0.1.0", "state": "member"},
         {"id": "b2", "name": "right", "address": "127.0.0.1:19920", "alive": false, "round_trip_us": 250, "state": "draining"}
     ],
     "shards": [
-        {"shard": 0, "leader": "a1", "leader_name": "left", "term": 3, "commit": 120, "applied": 119,
+        {"shard": 0, "leader": "a1", "leader_name": "left", "term": 3, "commit": 120, "applied": 119, "data_bytes": 2048,
          "voters": [{"node": "a1", "name": "left", "lag": 0, "alive": true}, {"node": "b2", "name": "right", "lag": 20, "alive": false}],
          "learners": [{"node": "c3", "name": null, "lag": 100, "alive": true}]},
         {"shard": 1, "leader": null, "members_from": "plan", "voters": [{"node": "a1", "name": "left"}], "learners": []}
@@ -97,12 +98,12 @@ fn a_status_is_shown_as_tables() {
     assert_eq!(lines[0].join(" "), "cluster 00c0ffee: degraded");
     assert_eq!(lines[1].join(" "), "who is missing");
     for line in [
-        "node id state alive rtt leads memory disk free version peer address client address",
-        "left a1 member yes - 2 1.5 MiB 1.0 GiB (25 %) 0.1.0 127.0.0.1:19919 127.0.0.1:6379",
-        "right b2 draining NO 250 µs - - - - 127.0.0.1:19920 -",
-        "shard leader term commit applied voters learners",
-        "0 left 3 120 119 left, right (down) c3 (100 behind)",
-        "1 NONE - - - left (planned) -",
+        "node id zone state alive rtt leads data memory disk free version peer address client address",
+        "left a1 east member yes - 2 3.0 KiB 1.5 MiB 1.0 GiB (25 %) 0.1.0 127.0.0.1:19919 127.0.0.1:6379",
+        "right b2 - draining NO 250 µs - - - - - 127.0.0.1:19920 -",
+        "shard leader term commit applied data voters learners",
+        "0 left 3 120 119 2.0 KiB left, right (down) c3 (100 behind)",
+        "1 NONE - - - - left (planned) -",
     ] {
         assert!(
             lines.iter().any(|words| words.join(" ") == line),

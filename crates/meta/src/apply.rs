@@ -6,7 +6,7 @@ use base::{NodeId, ReplicaId, ShardId};
 
 use crate::{
     Change, ClusterMap, Founder, NODES_MAX, NodeEntry, NodeState, Outcome, Placement, REMOVED_MAX,
-    Rejected, Role,
+    REPLICAS_MAX, Rejected, Role,
 };
 
 /// The most bytes of a name, an address or a version.
@@ -28,6 +28,7 @@ impl ClusterMap {
                 redis,
                 version,
                 formats,
+                zone,
             } => self.join(&Founder {
                 node: *node,
                 incarnation: *incarnation,
@@ -37,6 +38,7 @@ impl ClusterMap {
                 redis: redis.clone(),
                 version: version.clone(),
                 formats: *formats,
+                zone: zone.clone(),
             })?,
             Change::SetState { node, state } => self.set_state(*node, *state)?,
             Change::Remove { node } => self.remove(*node)?,
@@ -51,6 +53,7 @@ impl ClusterMap {
                 role,
             } => self.place(*shard, *replica, *role)?,
             Change::Unplace { shard, replica } => self.unplace(*shard, *replica)?,
+            Change::SetReplicas { replicas } => self.set_replicas(*replicas)?,
         };
         self.epoch += u64::from(changed);
         Ok(Outcome::Done)
@@ -68,18 +71,19 @@ impl ClusterMap {
                 used: self.formats,
             });
         }
+        let mut entry = self.entry_for(joining);
         let texts = [
             ("name", &joining.name),
             ("address", &joining.address),
             ("address for clients", &joining.redis),
             ("version", &joining.version),
         ];
-        for (field, text) in texts {
+        let zone = entry.zone.as_ref().map(|zone| ("zone", zone));
+        for (field, text) in texts.into_iter().chain(zone) {
             if text.len() > TEXT_MAX_BYTES || text.chars().any(char::is_control) {
                 return Err(Rejected::Unprintable { node, field });
             }
         }
-        let mut entry = NodeEntry::from(joining);
         if let Some(known) = self.nodes.get(&node) {
             if joining.incarnation < known.incarnation {
                 return Err(Rejected::OldIncarnation {
@@ -98,6 +102,16 @@ impl ClusterMap {
         let changed = self.nodes.get(&node) != Some(&entry);
         self.nodes.insert(node, entry);
         Ok(self.raise_formats() || changed)
+    }
+
+    fn set_replicas(&mut self, replicas: u32) -> Result<bool, Rejected> {
+        if replicas.is_multiple_of(2) || replicas > REPLICAS_MAX {
+            return Err(Rejected::InvalidReplicas(replicas));
+        }
+        if replicas != self.replicas && !self.has_format_2() {
+            return Err(Rejected::ReplicasNeedFormat2);
+        }
+        Ok(std::mem::replace(&mut self.replicas, replicas) != replicas)
     }
 
     fn set_state(&mut self, node: NodeId, state: NodeState) -> Result<bool, Rejected> {

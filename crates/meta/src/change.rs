@@ -6,13 +6,14 @@ use base::field::{
 use base::{Incarnation, Lineage, NodeId, ReplicaId, ShardId};
 use thiserror::Error;
 
-use crate::{Founder, NODES_MAX, NodeState, REMOVED_MAX, Role};
+use crate::zones::{put_zone, read_zone};
+use crate::{Founder, NODES_MAX, NodeState, REMOVED_MAX, REPLICAS_MAX, Role};
 
 /// A change to the map. It is proposed to shard 0 and applied with
 /// [`ClusterMap::apply`](crate::ClusterMap::apply) once it is committed.
 ///
 /// # Layout
-/// Version 1.0: kind u8 (1 to 6 in the order of the variants), then a record of the fields in their
+/// Version 1.0: kind u8 (from 1, in the order of the variants), then a record of the fields in their
 /// order. An unknown kind cannot be passed over, as maps would differ: it is an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -34,6 +35,8 @@ pub enum Change {
         version: String,
         /// The newest formats that it reads.
         formats: u32,
+        /// Its zone, written as an empty text if it has none. Format 1 nodes neither write nor read it.
+        zone: Option<String>,
     },
     /// A node is to be used for something else.
     SetState {
@@ -69,6 +72,11 @@ pub enum Change {
         shard: ShardId,
         /// The replica.
         replica: ReplicaId,
+    },
+    /// Shards should have another number of voters. Needs format 2.
+    SetReplicas {
+        /// The replication factor.
+        replicas: u32,
     },
 }
 
@@ -188,6 +196,12 @@ pub enum Rejected {
         "node {0} is draining or leaving and accepts no replicas; undrain it or choose another node"
     )]
     NotMember(NodeId),
+    /// The replication factor is even, or too high.
+    #[error("invalid replication factor {0}: expected an odd number from 1 to {REPLICAS_MAX}")]
+    InvalidReplicas(u32),
+    /// Format 1 nodes cannot apply the change.
+    #[error("changing the replication factor needs format 2; upgrade all nodes first")]
+    ReplicasNeedFormat2,
 }
 
 const VERSION: (u16, u16) = (1, 0);
@@ -205,6 +219,7 @@ impl Change {
             redis: founder.redis,
             version: founder.version,
             formats: founder.formats,
+            zone: founder.zone,
         }
     }
 
@@ -218,6 +233,7 @@ impl Change {
                 Change::Allocate { .. } => 4,
                 Change::Place { .. } => 5,
                 Change::Unplace { .. } => 6,
+                Change::SetReplicas { .. } => 7,
             });
             put_record(out, |out| self.put(out));
         });
@@ -234,6 +250,7 @@ impl Change {
                 redis,
                 version,
                 formats,
+                zone,
             } => {
                 put_u64(out, node.0);
                 put_u64(out, incarnation.0);
@@ -242,6 +259,7 @@ impl Change {
                     put_text(out, text);
                 }
                 put_u32(out, *formats);
+                put_zone(out, zone.as_deref());
             }
             Change::SetState { node, state } => {
                 put_u64(out, node.0);
@@ -265,6 +283,7 @@ impl Change {
                 put_u32(out, shard.0);
                 put_u64(out, replica.0);
             }
+            Change::SetReplicas { replicas } => put_u32(out, *replicas),
         }
     }
 
@@ -301,6 +320,7 @@ impl Change {
                 redis: fields.text("address for clients")?,
                 version: fields.text("version")?,
                 formats: fields.u32("formats")?,
+                zone: read_zone(fields)?,
             },
             2 => Change::SetState {
                 node: node(fields)?,
@@ -321,6 +341,9 @@ impl Change {
             6 => Change::Unplace {
                 shard: shard(fields)?,
                 replica: replica(fields)?,
+            },
+            7 => Change::SetReplicas {
+                replicas: fields.u32("replication factor")?,
             },
             found => return Err(DecodeError::Kind { what: WHAT, found }),
         })

@@ -13,6 +13,8 @@ use crate::{Member, Membership, Role};
 
 /// The most shards that a cluster may have.
 pub const SHARDS_MAX: u32 = 1024;
+/// The highest replication factor.
+pub const REPLICAS_MAX: u32 = 7;
 /// The most nodes that a cluster may have.
 pub const NODES_MAX: usize = 1024;
 /// The most removed nodes that the map remembers; beyond it no further one can be removed.
@@ -85,6 +87,8 @@ pub struct NodeEntry {
     pub version: String,
     /// The newest formats that it reads, as its version numbers them.
     pub formats: u32,
+    /// The nodes of one zone may fail together. Always `None` in format 1.
+    pub zone: Option<String>,
     /// What it is used for.
     pub state: NodeState,
 }
@@ -128,6 +132,8 @@ pub struct Founder {
     pub version: String,
     /// The newest formats that it reads.
     pub formats: u32,
+    /// Its `node.zone`.
+    pub zone: Option<String>,
 }
 
 /// No node, or not exactly one, is meant by a name.
@@ -155,7 +161,8 @@ impl ClusterMap {
     /// The map of a cluster that begins with these nodes.
     ///
     /// Each shard gets the [`wanted_voters`] for so many founders; shard by shard they begin one founder
-    /// further in the order of their ids, so that all have about as many. Replica ids count from 1.
+    /// further in the order of their ids, so that all have about as many. With zones, each voter goes to
+    /// the zone with the fewest so far, and there to the founder with the fewest replicas. Replica ids count from 1.
     ///
     /// # Panics
     /// Without founders, with one twice, without `replicas`, or if `shards` is not in
@@ -170,13 +177,6 @@ impl ClusterMap {
         assert!((1..=SHARDS_MAX).contains(&shards), "{shards} shards");
         assert!(replicas >= 1, "a shard without replicas");
         assert!(!founders.is_empty(), "a cluster without initial members");
-        let nodes: BTreeMap<NodeId, NodeEntry> = founders
-            .iter()
-            .map(|founder| (founder.node, NodeEntry::from(founder)))
-            .collect();
-        assert_eq!(nodes.len(), founders.len(), "duplicate initial member");
-        let sorted: Vec<NodeId> = nodes.keys().copied().collect();
-        let voters = wanted_voters(replicas, sorted.len());
         let mut map = ClusterMap {
             cluster,
             epoch: 1,
@@ -184,26 +184,73 @@ impl ClusterMap {
             replicas,
             hash_seed,
             next_replica: 1,
-            formats: least_formats(&nodes),
-            nodes,
+            formats: founders
+                .iter()
+                .map(|it| it.formats)
+                .min()
+                .unwrap_or_default(),
+            nodes: BTreeMap::new(),
             removed: BTreeMap::new(),
             placements: BTreeMap::new(),
             settings: Settings::default(),
             founded_at: None,
         };
-        for shard in map.shard_ids() {
-            let placed = (0..voters)
-                .map(|rank| {
-                    let placement = Placement {
-                        node: sorted[(shard.0 as usize + rank) % sorted.len()],
-                        role: Role::Voter,
-                    };
-                    (map.allocate_id(), placement)
-                })
-                .collect();
-            map.placements.insert(shard, placed);
+        for founder in founders {
+            let before = map.nodes.insert(founder.node, map.entry_for(founder));
+            assert!(before.is_none(), "duplicate initial member");
         }
+        map.place_first_voters();
         map
+    }
+
+    fn place_first_voters(&mut self) {
+        let sorted: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let has_zones = self.nodes.values().any(|entry| entry.zone.is_some());
+        let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+        for shard in self.shard_ids() {
+            let mut others = sorted.clone();
+            others.rotate_left(shard.0 as usize % sorted.len());
+            let mut placed: BTreeMap<ReplicaId, Placement> = BTreeMap::new();
+            for _ in 0..self.wanted_voters() {
+                let best = (0..others.len()).min_by_key(|&at| {
+                    let taken = placed.values().map(|placement| placement.node);
+                    let count = counts.get(&others[at]).filter(|_| has_zones);
+                    (self.zone_peers(others[at], taken), count)
+                });
+                let node = others.remove(best.expect("there is a node for each voter"));
+                *counts.entry(node).or_default() += 1;
+                let role = Role::Voter;
+                placed.insert(self.allocate_id(), Placement { node, role });
+            }
+            self.placements.insert(shard, placed);
+        }
+    }
+
+    /// What the map records of a new member. Format 1 has no zones: its nodes would drop them, and maps would differ.
+    pub fn entry_for(&self, founder: &Founder) -> NodeEntry {
+        NodeEntry {
+            incarnation: founder.incarnation,
+            mark: founder.lineage.mark,
+            name: founder.name.clone(),
+            address: founder.address.clone(),
+            redis: founder.redis.clone(),
+            version: founder.version.clone(),
+            formats: founder.formats,
+            zone: founder.zone.clone().filter(|_| self.has_format_2()),
+            state: NodeState::Member,
+        }
+    }
+
+    /// Whether the map has all that it can record of this start of the node.
+    pub fn is_up_to_date_on(&self, founder: &Founder) -> bool {
+        self.nodes.get(&founder.node).is_some_and(|entry| {
+            let state = entry.state;
+            *entry
+                == NodeEntry {
+                    state,
+                    ..self.entry_for(founder)
+                }
+        })
     }
 
     /// The settings of the cluster are others now.
@@ -215,6 +262,10 @@ impl ClusterMap {
     /// The format that leaders write: the newest that all nodes, and this version, support.
     pub fn format(&self) -> Format {
         Format::from_number(self.formats).unwrap_or(Format::LATEST)
+    }
+
+    pub(crate) fn has_format_2(&self) -> bool {
+        self.formats >= u32::from(Format::V2.number())
     }
 
     /// Raises the formats in use to what all nodes read by now.
@@ -328,21 +379,6 @@ fn least_formats(nodes: &BTreeMap<NodeId, NodeEntry>) -> u32 {
         .map(|entry| entry.formats)
         .min()
         .unwrap_or_default()
-}
-
-impl From<&Founder> for NodeEntry {
-    fn from(founder: &Founder) -> NodeEntry {
-        NodeEntry {
-            incarnation: founder.incarnation,
-            mark: founder.lineage.mark,
-            name: founder.name.clone(),
-            address: founder.address.clone(),
-            redis: founder.redis.clone(),
-            version: founder.version.clone(),
-            formats: founder.formats,
-            state: NodeState::Member,
-        }
-    }
 }
 
 /// How many voters a shard should have: the largest odd number that `replicas` and the nodes allow, as

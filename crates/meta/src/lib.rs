@@ -13,13 +13,16 @@ mod map_encoding;
 mod membership;
 mod plan;
 mod status;
+mod zones;
 
 pub use base::field::DecodeError;
 pub use change::{Change, Outcome, Rejected};
 pub use cluster_map::{
     ClusterMap, FindNodeError, Founder, NODES_MAX, NodeEntry, NodeState, Placement, REMOVED_MAX,
-    SHARDS_MAX, Settings, wanted_voters,
+    REPLICAS_MAX, SHARDS_MAX, Settings, wanted_voters,
 };
 pub use membership::{Member, Membership, Role};
-pub use plan::{Move, Observed, ObservedShard, PlanConfig, Step, plan, shards_awaiting};
+pub use plan::{
+    Move, Observed, ObservedShard, PlanConfig, Step, plan, shards_awaiting, shards_without_memory,
+};
 pub use status::{NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};

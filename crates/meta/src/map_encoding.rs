@@ -7,6 +7,7 @@ use base::field::{
 };
 use base::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId, Timestamp};
 
+use crate::zones::{put_zone, read_zone};
 use crate::{ClusterMap, NodeEntry, NodeState, Placement, Role, SHARDS_MAX, Settings};
 
 const VERSION: (u16, u16) = (1, 1);
@@ -17,7 +18,8 @@ const WHAT: &str = "cluster map";
 ///
 /// ```text
 /// cluster u64, epoch u64, shards u32, replicas u32, hash seed u64, next replica u64, formats u32
-/// list of nodes:      node u64, incarnation u64, mark u64, name, address, redis, version: texts, formats u32, state u8
+/// list of nodes:      node u64, incarnation u64, mark u64, name, address, redis, version: texts, formats u32, state u8,
+///                     zone: a text, empty without one; format 1 nodes leave it out
 /// list of removed:    node u64, incarnation u64
 /// list of shards:     list of placements: replica u64, node u64, role u8
 /// settings:           record of version u64 and their bytes
@@ -155,6 +157,7 @@ impl NodeEntry {
             put_text(out, &self.version);
             put_u32(out, self.formats);
             self.state.put(out);
+            put_zone(out, self.zone.as_deref());
         });
     }
 
@@ -169,6 +172,7 @@ impl NodeEntry {
             version: fields.text("version")?,
             formats: fields.u32("formats")?,
             state: NodeState::read(&mut fields)?,
+            zone: read_zone(&mut fields)?,
         })
     }
 }

@@ -25,10 +25,13 @@
 //! - Nodes that were silent for a short time keep what they have, unless another node has taken their address or name.
 //! - A shard with one voter for lack of a third node keeps a learner on the second: its standby.
 //! - Nodes with little room on their disks get no further replicas, and those whose disks refuse writes no leaderships.
+//! - A shard's voters are spread over the zones first, and nodes are evened out by bytes within that constraint.
+//! - No node gets a voter that would not fit its memory.
 //!
 //! It leaves out: how steps are carried out, and what is known about nodes beyond their being alive.
 
 mod leaders;
+mod load;
 mod readiness;
 mod shard_step;
 mod targets;
@@ -60,6 +63,12 @@ pub struct Observed {
     pub refusing: BTreeSet<NodeId>,
     /// Replicas whose state differs from the majority's. They are removed, and so replaced by new ones.
     pub quarantined: BTreeSet<ReplicaId>,
+    /// The size of each shard's data; a shard that is not here counts as empty.
+    pub shard_bytes: BTreeMap<ShardId, u64>,
+    /// The bytes of memory that each node's process may hold, where known.
+    pub memory_limits: BTreeMap<NodeId, u64>,
+    /// The bytes of data at which each node's memory guard refuses writes, where known.
+    pub memory_guards: BTreeMap<NodeId, u64>,
 }
 
 /// A shard, as its leader sees it.
@@ -184,9 +193,12 @@ impl Step {
             | Step::Promote { shard, .. }
             | Step::RemoveReplica { shard, .. }
             | Step::Lead { shard, .. } => Some(*shard),
-            Step::Change(Change::Join { .. } | Change::SetState { .. } | Change::Remove { .. }) => {
-                None
-            }
+            Step::Change(
+                Change::Join { .. }
+                | Change::SetState { .. }
+                | Change::Remove { .. }
+                | Change::SetReplicas { .. },
+            ) => None,
         }
     }
 }
@@ -194,7 +206,8 @@ impl Step {
 /// What should happen next; nothing if all is where it belongs or cannot be moved now.
 pub fn plan(map: &ClusterMap, observed: &Observed, config: &PlanConfig) -> Vec<Step> {
     let view = View::new(map, observed, config);
-    let mut targets = Targets::choose(&view);
+    let mut targets = Targets::required(&view);
+    targets.improve(&view);
     let mut leaders = Leaders::count(&view);
     let mut steps: Vec<Step> = map
         .shard_ids()
@@ -204,6 +217,19 @@ pub fn plan(map: &ClusterMap, observed: &Observed, config: &PlanConfig) -> Vec<S
     steps.extend(leaders.spread(&view, &targets, &busy));
     steps.extend(departures(&view));
     steps
+}
+
+/// The shards that need a further replica, or a replacement for one, for which no node has the memory.
+pub fn shards_without_memory(
+    map: &ClusterMap,
+    observed: &Observed,
+    config: &PlanConfig,
+) -> Vec<ShardId> {
+    let targets = Targets::required(&View::new(map, observed, config));
+    let shards = map.shard_ids();
+    shards
+        .filter(|&shard| targets.of(shard).lacks_memory)
+        .collect()
 }
 
 /// Nodes that wanted to leave and of which nothing is left. As long as any shard is not observed, its

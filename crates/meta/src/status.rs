@@ -36,7 +36,7 @@ pub struct NodeStatus {
 /// A record: shard u32, replica u64, flags u8 (1 leads, 2 a leader is known, 4 with membership, 8 a change
 /// is pending, 16 quarantined, 32 with a digest, 64 forked), leader u64, term u64, last u64, commit u64, applied u64, the membership as a record (empty
 /// without one), then the list of progress: replica u64, matched u64, active u8; then the digest, if
-/// there is one: begin u64, end u64, value u64.
+/// there is one: begin u64, end u64, value u64; then, except from format 1 nodes, the size of the data u64.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
     /// The shard.
@@ -67,6 +67,8 @@ pub struct ReplicaStatus {
     pub quarantined: bool,
     /// Whether it is a learner that stopped following because its leader has lost committed entries.
     pub forked: bool,
+    /// The size of its keys and values; 0 from a format 1 node.
+    pub data_bytes: u64,
 }
 
 /// One replica's result of a consistency check.
@@ -227,6 +229,7 @@ impl ReplicaStatus {
             put_u64(out, digest.end);
             put_u64(out, digest.value);
         }
+        put_u64(out, self.data_bytes);
     }
 
     fn read(fields: &mut Fields<'_>) -> Result<ReplicaStatus, DecodeError> {
@@ -249,6 +252,7 @@ impl ReplicaStatus {
             digest: None,
             quarantined: flags & QUARANTINED != 0,
             forked: flags & FORKED != 0,
+            data_bytes: 0,
         };
         let membership = fields.record("membership of a shard")?;
         if flags & HAS_MEMBERSHIP != 0 {
@@ -268,6 +272,9 @@ impl ReplicaStatus {
                 end: fields.u64("last index of a digest")?,
                 value: fields.u64("digest")?,
             });
+        }
+        if !fields.rest().is_empty() {
+            status.data_bytes = fields.u64("size of the data")?;
         }
         Ok(status)
     }

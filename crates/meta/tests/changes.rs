@@ -16,6 +16,7 @@ fn founder(node: u64) -> Founder {
         redis: format!("host{node}:6379"),
         version: "0.1.0".into(),
         formats: 1,
+        zone: None,
     }
 }
 

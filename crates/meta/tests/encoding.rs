@@ -42,6 +42,7 @@ fn founder() -> impl Strategy<Value = Founder> {
         node,
         incarnation: Incarnation(incarnation),
         lineage: Lineage::default(),
+        zone: texts.0.get(..1).map(str::to_owned),
         name: texts.0,
         address: texts.1,
         redis: texts.2,
@@ -55,6 +56,7 @@ fn change() -> impl Strategy<Value = Change> {
         founder().prop_map(Change::join),
         (node(), state()).prop_map(|(node, state)| Change::SetState { node, state }),
         node().prop_map(|node| Change::Remove { node }),
+        (0..9u32).prop_map(|replicas| Change::SetReplicas { replicas }),
         (shard(), node()).prop_map(|(shard, node)| Change::Allocate { shard, node }),
         (shard(), replica(), role()).prop_map(|(shard, replica, role)| Change::Place {
             shard,
@@ -140,6 +142,7 @@ fn replica_status() -> impl Strategy<Value = ReplicaStatus> {
         }),
         quarantined: leader.is_none(),
         forked: !flags.1,
+        data_bytes: !indices.0,
         shard: ShardId(0),
         replica: ReplicaId(1),
         leads: flags.0,
@@ -416,6 +419,7 @@ fn a_replica_that_was_never_given_out_is_refused() {
         redis: String::new(),
         version: String::new(),
         formats: 1,
+        zone: None,
     };
     let mut map = ClusterMap::founding(ClusterId(1), &[founder], 1, 3, 0);
     map.next_replica = 1;

@@ -76,6 +76,7 @@ mod input;
 mod join;
 mod message;
 mod peers;
+mod placement;
 mod proposal;
 mod readiness;
 mod report;

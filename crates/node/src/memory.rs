@@ -134,6 +134,17 @@ impl NodeMemory {
     }
 }
 
+/// The memory guard of a node with that process limit, for replicated shards.
+pub(crate) fn guard_bytes(process_bytes: u64, shards: u32) -> Option<u64> {
+    let capacity = Capacity {
+        process_bytes: usize::try_from(process_bytes).ok()?,
+        spare_bytes: 0,
+        shards: shards as usize,
+        replicas: 3,
+    };
+    Some(Limits::new(0, Some(capacity))?.soft_bytes as u64)
+}
+
 impl Limits {
     /// `None` if there is no limit. A `maxmemory` below the process limit overrides the guard.
     pub(crate) fn new(maxmemory: usize, capacity: Option<Capacity>) -> Option<Limits> {

@@ -268,6 +268,7 @@ impl Turn {
             digest: shard.digest(),
             quarantined: shard.is_quarantined(),
             forked: shard.has_forked(),
+            data_bytes: self.memory.data_bytes as u64,
         })
     }
 

@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use cli::admin::{NodeArgs, NodeToAsk, ShardArgs, StatusArgs};
+use cli::admin::{NodeArgs, NodeToAsk, ReplicasArgs, ShardArgs, StatusArgs};
 use cli::bench::BenchArgs;
 use cli::export::ExportArgs;
 use cli::import::ImportArgs;
@@ -43,6 +43,8 @@ pub(crate) enum Command {
     Node(NodeArgs),
     /// Move a shard's replica, or transfer its leadership
     Shard(ShardArgs),
+    /// Change the replication factor, and wait until every shard has it
+    Replicas(ReplicasArgs),
     /// Import or follow a Redis or Valkey server, or import its RDB or AOF files
     Import(ImportArgs),
     /// Export the cluster to an RDB file, for backup or migration to Redis
@@ -120,7 +122,8 @@ Signals:
 Environment:
   PICCOLO_<SECTION>_<KEY>
                     a configuration key, such as PICCOLO_REDIS_BIND_PORT=7000; overrides the file
-  PICCOLO_PASSWORD  password for `status`, `verify`, `node`, `shard`, `import` and `export`
+  PICCOLO_PASSWORD  password for `status`, `verify`, `node`, `shard`, `replicas`, `import`
+                    and `export`
   REDISCLI_AUTH     password for the source of `import`, if its URL has none
   RUST_LOG          log filter that overrides log.level, such as RUST_LOG=info,peer=debug
   NO_COLOR          if set, disables colours in the log

@@ -55,6 +55,8 @@ pub(crate) struct Config {
 pub(crate) struct Node {
     /// `None` stands for [`Config::node_name`]'s default.
     pub(crate) name: Option<String>,
+    /// The nodes of one zone may fail together.
+    pub(crate) zone: Option<String>,
     /// Holds a folder for each node that was started here; relative to the working directory.
     pub(crate) data_dir: PathBuf,
     /// Fail on a port that is in use, instead of trying the next one.
@@ -181,7 +183,7 @@ pub(crate) struct Cluster {
     /// Takes effect when the cluster is founded, and never again.
     #[serde(deserialize_with = "values::count")]
     pub(crate) shards: u32,
-    /// The copies of each shard that are wanted; odd.
+    /// The replication factor at bootstrap; odd.
     #[serde(deserialize_with = "values::count")]
     pub(crate) replicas: u32,
     #[serde(rename = "heartbeat_ms", deserialize_with = "values::millis")]
@@ -266,6 +268,7 @@ impl Default for Node {
     fn default() -> Node {
         Node {
             name: None,
+            zone: None,
             data_dir: PathBuf::from("piccolo-data"),
             strict_ports: false,
         }

@@ -83,6 +83,7 @@ fn admin_command(request: AdminRequest) -> AdminCommand {
         AdminRequest::NodeRemove(node) => AdminCommand::NodeRemove(node),
         AdminRequest::NodeDrain(node) => AdminCommand::NodeDrain(node),
         AdminRequest::NodeUndrain(node) => AdminCommand::NodeUndrain(node),
+        AdminRequest::Replicas(count) => AdminCommand::Replicas(count),
         AdminRequest::ShardMove { shard, from, to } => AdminCommand::ShardMove {
             shard: base::ShardId(shard),
             from,

@@ -42,6 +42,7 @@ fn main() -> ExitCode {
         Some(Command::Health(node)) => ask(admin::health(&node)),
         Some(Command::Verify(node)) => ask(admin::verify(&node)),
         Some(Command::Node(arguments)) => ask(admin::node(&arguments)),
+        Some(Command::Replicas(arguments)) => ask(admin::replicas(&arguments)),
         Some(Command::Shard(arguments)) => ask(admin::shard(&arguments)),
         Some(Command::Export(arguments)) => transfer(cli::export::export(&arguments)),
         Some(Command::Import(arguments)) => transfer(cli::import::import(&arguments)),

@@ -344,6 +344,7 @@ fn control_config(
             redis: config.advertise_redis(redis, &advertised),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             formats: runtime::FORMATS,
+            zone: config.node.zone.clone(),
         },
         hosts: config
             .discovery

@@ -88,7 +88,10 @@ impl Warnings {
             warnings.push("this node rejected its new TLS files and still uses the previous ones; see its log");
         }
         let mut status: serde_json::Value = serde_json::from_str(status).expect("a status is JSON");
-        status["warnings"] = warnings.into();
+        let of_cluster = status["warnings"].take();
+        let of_cluster = of_cluster.as_array().into_iter().flatten();
+        let of_cluster = of_cluster.filter_map(serde_json::Value::as_str);
+        status["warnings"] = warnings.into_iter().chain(of_cluster).collect();
         status.to_string()
     }
 }

@@ -33,6 +33,8 @@ pub enum AdminRequest {
         /// The node that is to lead.
         node: String,
     },
+    /// Change the replication factor.
+    Replicas(u32),
 }
 
 /// What came of it: text in JSON, or a refusal that starts with a word in capitals, such as `ERR`.

@@ -14,7 +14,7 @@ pub struct Machines(pub u16);
 impl Machines {
     /// Whether it is among them.
     pub fn has(self, machine: Machine) -> bool {
-        self.0 >> machine.0 & 1 == 1
+        self.0.unbounded_shr(machine.0.into()) & 1 == 1
     }
 }
 
@@ -277,6 +277,11 @@ pub enum Fault {
         /// Where.
         machine: Machine,
     },
+    /// An operator changes the replication factor.
+    Replicas {
+        /// The new one.
+        replicas: u32,
+    },
     /// An operator has a node removed for ever.
     Remove {
         /// The node.
@@ -307,6 +312,7 @@ impl Fault {
             | Fault::Move { .. }
             | Fault::Configure { .. }
             | Fault::Join { .. }
+            | Fault::Replicas { .. }
             | Fault::Remove { .. } => Duration::ZERO,
         }
     }

@@ -34,6 +34,9 @@ pub struct Plan {
     pub shards: u32,
     /// How many voters a shard should have.
     pub replicas: u32,
+    /// Machines are dealt out to this many zones in turn; 0 for none.
+    #[serde(default)]
+    pub zones: u8,
     /// Whether reads are served under a lease.
     pub lease: bool,
     /// Whether every read that a shard is asked for takes long.
@@ -126,6 +129,7 @@ impl Plan {
             machines,
             shards,
             replicas,
+            zones: 0,
             lease: chance.per_mille(850),
             long_reads,
             apply_allowance: apply_allowance(seed).filter(|_| !long_reads),

@@ -67,6 +67,10 @@ pub struct Settings {
     pub shards: u32,
     /// How many voters they should have.
     pub replicas: u32,
+    /// See [`Plan::zones`](crate::plan::Plan::zones).
+    pub zones: u8,
+    /// The time between consistency checks of a shard.
+    pub verify_interval: Duration,
     /// The founders.
     pub hosts: Vec<peer::HostAddr>,
     /// The fsync modes and the limits of backpressure.

@@ -162,6 +162,8 @@ impl World {
             has_transactions: !plan.work.is_empty(),
             shards: plan.shards,
             replicas: plan.replicas,
+            zones: plan.zones,
+            verify_interval: Duration::from_secs(5),
             storage: plan.storage,
             hosts: (0..plan.founders)
                 .map(|number| address(Machine(number)))

@@ -20,6 +20,7 @@ fn holds(seed: u64, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
         machines: 3,
         shards: 3,
         replicas: 3,
+        zones: 0,
         lease: true,
         long_reads: faults.is_empty() && seed.is_multiple_of(2),
         apply_allowance: None,

@@ -8,11 +8,13 @@ import { decode } from './text.js';
  * The fields of PICCOLO STATUS that are shown.
  * @typedef {{ id: string, name: string, address: string, redis?: string, version?: string, state: string | null,
  *   alive: boolean, round_trip_us?: number, replicas?: number, shards_led?: number, memory_bytes?: number,
- *   disk_free_bytes?: number, disk_total_bytes?: number, refuses_writes?: boolean }} Member
+ *   disk_free_bytes?: number, disk_total_bytes?: number, refuses_writes?: boolean, zone?: string | null,
+ *   data_bytes?: number }} Member
  * @typedef {{ node: string, name: string | null, alive: boolean, lag: number | null, quarantined: boolean | null,
  *   forked: boolean | null }} Replica
  * @typedef {{ shard: number, leader: string | null, leader_name: string | null, term: number | null,
  *   commit: number | null, members_from: string, voters: Replica[], learners: Replica[],
+ *   data_bytes?: number, critical_zone?: string | null,
  *   last_check: { result: string, age_seconds: number } | null }} Shard
  * @typedef {{ cluster: { id: string | null, state: keyof typeof STATES, forming: string | null }, node: string,
  *   nodes: Member[], shards: Shard[], conflicts: { message: string, advice: string }[], warnings?: string[] }} Status

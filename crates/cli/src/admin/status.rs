@@ -34,6 +34,8 @@ pub(super) struct Cluster {
 pub(super) struct Node {
     pub(super) id: String,
     pub(super) name: String,
+    pub(super) zone: Option<String>,
+    pub(super) data_bytes: Option<u64>,
     /// Where other nodes reach it, and where clients do.
     pub(super) address: Option<String>,
     pub(super) redis: Option<String>,
@@ -61,6 +63,7 @@ pub(super) struct Shard {
     pub(super) term: Option<u64>,
     pub(super) commit: Option<u64>,
     pub(super) applied: Option<u64>,
+    pub(super) data_bytes: Option<u64>,
     /// Voters and learners are those that there should be: nobody leads who could tell which there are.
     pub(super) is_planned: bool,
     pub(super) voters: Vec<Replica>,
@@ -103,6 +106,7 @@ impl Status {
             term: value["term"].as_u64(),
             commit: value["commit"].as_u64(),
             applied: value["applied"].as_u64(),
+            data_bytes: value["data_bytes"].as_u64(),
             is_planned: value["members_from"] == "plan",
             voters: list(&value["voters"]).map(replica).collect(),
             learners: list(&value["learners"]).map(replica).collect(),
@@ -133,6 +137,8 @@ impl Node {
         Node {
             id: word(&value["id"]).unwrap_or_else(unknown),
             name: word(&value["name"]).unwrap_or_else(unknown),
+            zone: word(&value["zone"]),
+            data_bytes: value["data_bytes"].as_u64(),
             address: word(&value["address"]),
             redis: word(&value["redis"]),
             alive: value["alive"].as_bool(),

@@ -55,10 +55,12 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
         let mut nodes = Table::new(&[
             "node",
             "id",
+            "zone",
             "state",
             "alive",
             "rtt",
             "leads",
+            "data",
             "memory",
             "disk free",
             "version",
@@ -73,7 +75,7 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     if !status.shards.is_empty() {
         writeln!(out)?;
         let mut shards = Table::new(&[
-            "shard", "leader", "term", "commit", "applied", "voters", "learners",
+            "shard", "leader", "term", "commit", "applied", "data", "voters", "learners",
         ]);
         for shard in &status.shards {
             shards.add(shard_cells(shard));
@@ -130,10 +132,12 @@ fn node_cells(node: &Node) -> Vec<String> {
     vec![
         node.name.clone(),
         node.id.clone(),
+        known(node.zone.clone()),
         known(node.state.clone()),
         known(alive),
         known(node.round_trip.map(time)),
         known(node.shards_led),
+        known(node.data_bytes.map(size)),
         known(node.memory_bytes.map(size)),
         known(disk),
         known(node.version.clone()),
@@ -153,6 +157,7 @@ fn shard_cells(shard: &Shard) -> Vec<String> {
         known(shard.term),
         known(shard.commit),
         known(shard.applied),
+        known(shard.data_bytes.map(size)),
         voters,
         replicas(&shard.learners),
     ]

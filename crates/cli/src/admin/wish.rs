@@ -22,7 +22,7 @@ const LEADERLESS_RETRIES: u32 = 3;
 /// What becomes of a wish when nobody repeats it.
 fn afterwards(words: &[&str]) -> &'static str {
     match words {
-        ["NODE", ..] => {
+        ["NODE" | "REPLICAS", ..] => {
             "the operation continues in the background; `piccolo status` shows its progress"
         }
         _ => {
@@ -94,6 +94,7 @@ fn told(answer: &Value, words: &[&str], done: bool) -> String {
             "shard {shard} is still led by {}; transferring leadership to {node}",
             answer["leader_name"].as_str().unwrap_or("another node")
         ),
+        (["REPLICAS", count], _) => super::replicas::describe(answer, count, done),
         _ => "in progress".to_owned(),
     }
 }

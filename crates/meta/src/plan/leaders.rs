@@ -120,13 +120,19 @@ impl Leaders {
 
     /// The shortest chain from a node with many leaderships to one with at least two fewer.
     fn chain(&self, view: &View<'_>, edges: &[Edge]) -> Option<Vec<Edge>> {
+        let fewest = edges.iter().map(|edge| self.of(edge.to)).min()?;
+        let mut by_source: BTreeMap<NodeId, Vec<&Edge>> = BTreeMap::new();
+        for edge in edges {
+            by_source.entry(edge.from).or_default().push(edge);
+        }
         let mut most: Vec<NodeId> = view.serving().collect();
+        most.retain(|&node| self.of(node) >= fewest + 2);
         most.sort_by_key(|&node| (Reverse(self.of(node)), node));
         most.into_iter()
-            .find_map(|from| self.chain_from(from, edges))
+            .find_map(|from| self.chain_from(from, &by_source))
     }
 
-    fn chain_from(&self, from: NodeId, edges: &[Edge]) -> Option<Vec<Edge>> {
+    fn chain_from(&self, from: NodeId, edges: &BTreeMap<NodeId, Vec<&Edge>>) -> Option<Vec<Edge>> {
         let mut reached_by: BTreeMap<NodeId, &Edge> = BTreeMap::new();
         let mut queue = VecDeque::from([from]);
         while let Some(node) = queue.pop_front() {
@@ -139,7 +145,7 @@ impl Leaders {
                 }
                 return Some(chain);
             }
-            for edge in edges.iter().filter(|edge| edge.from == node) {
+            for &edge in edges.get(&node).into_iter().flatten() {
                 if edge.to != from && !reached_by.contains_key(&edge.to) {
                     reached_by.insert(edge.to, edge);
                     queue.push_back(edge.to);

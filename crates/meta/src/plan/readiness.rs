@@ -17,7 +17,7 @@ pub fn shards_awaiting(
     config: &PlanConfig,
 ) -> Vec<ShardId> {
     let view = View::new(map, observed, config);
-    let targets = Targets::choose(&view);
+    let targets = Targets::required(&view);
     map.shard_ids()
         .filter(|&shard| {
             let seen = view.shard(shard);

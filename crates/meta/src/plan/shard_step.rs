@@ -1,5 +1,7 @@
 //! The one step that brings a shard nearer to the voters that it should have.
 
+use std::cmp::Reverse;
+
 use base::{NodeId, ShardId};
 
 use super::leaders::Leaders;
@@ -129,7 +131,7 @@ fn exchange(
         .membership
         .voters()
         .partition(|voter| target.nodes.contains(&voter.node));
-    let ready: Vec<&Member> = seen
+    let mut ready: Vec<&Member> = seen
         .membership
         .learners()
         .filter(|learner| target.nodes.contains(&learner.node) && view.is_healthy(seen, learner))
@@ -144,15 +146,28 @@ fn exchange(
     {
         return Some(remove(shard, voter));
     }
+    let is_leader = |voter: &&Member| voter.replica == seen.leader;
+    // An even number of voters may not survive the loss of a zone, so the handover comes before that state, not in it.
+    let may_lead = |voter: &&Member| {
+        view.is_healthy(seen, voter) && view.serves(voter.node) && !view.refuses_writes(voter.node)
+    };
+    if is_replaceable
+        && view.map.zone(seen.leader_node).is_some()
+        && live.iter().any(is_leader)
+        && staying.iter().any(may_lead)
+    {
+        return leaders.hand_over(view, targets, shard, seen);
+    }
+    let mut voting: Vec<NodeId> = seen.membership.voters().map(|voter| voter.node).collect();
     if voters > target.wanted {
-        let is_leader = |voter: &&Member| voter.replica == seen.leader;
         // One that leaves, or is silent right now, may not be there much longer.
         let is_to_be_kept = |voter: &&Member| {
             view.state(voter.node) == Some(NodeState::Member) && view.is_heard(voter.node)
         };
-        let voter = live
-            .iter()
-            .min_by_key(|voter| (is_leader(voter), is_to_be_kept(voter)));
+        let voter = live.iter().min_by_key(|voter| {
+            let peers = view.map.zone_peers(voter.node, voting.iter().copied());
+            (is_leader(voter), is_to_be_kept(voter), Reverse(peers))
+        });
         if let Some(voter) = voter.filter(|voter| leaves_majority(view, seen, voter)) {
             return match is_leader(voter) {
                 true => leaders.hand_over(view, targets, shard, seen),
@@ -164,7 +179,22 @@ fn exchange(
         return None;
     }
     let together = promotions(view, seen, voters, target.wanted, &live)?;
-    let chosen = ready.get(..together)?;
+    let was_safe = view.map.critical_zone(&voting).is_none();
+    let mut chosen = Vec::new();
+    for _ in 0..together {
+        let peers = |&at: &usize| view.map.zone_peers(ready[at].node, voting.iter().copied());
+        let learner = ready.remove((0..ready.len()).min_by_key(peers)?);
+        voting.push(learner.node);
+        chosen.push(learner);
+    }
+    // On the way from three voters to seven, the first two that are ready may be of one zone.
+    if was_safe
+        && together == 2
+        && voting.len() < target.wanted
+        && view.map.critical_zone(&voting).is_some()
+    {
+        return None;
+    }
     let unplaced = chosen.iter().find(|learner| {
         let placement = view.placement(shard, learner.replica);
         placement.is_some_and(|placement| placement.role == Role::Learner)

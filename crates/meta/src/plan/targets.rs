@@ -1,22 +1,26 @@
 //! Which nodes should have a voter of which shard.
 //!
 //! The choice begins with what is there, replicas on their way included, and changes as little as it can.
-//! So a move that has begun is chosen again by the next call, and each new one makes the spread more even
-//! than before: that is why it comes to an end.
+//! So a move that has begun is chosen again by the next call. Each new one either spreads a shard over more zones, or
+//! keeps its zones as they are and lowers the sum of the nodes' squared weights: that is why it comes to an end.
+//!
+//! A zone that is down counts like any nodes that are down. After `down_after` its voters are rebuilt in the other zones, as
+//! far as their nodes stay below the memory guard. They move back when the zone returns.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Format, NodeId, ShardId};
 
+use super::load::Load;
 use super::view::View;
 use crate::{NodeState, Role, wanted_voters};
 
 /// For each shard the nodes that should have its voters.
 pub(super) struct Targets {
     shards: BTreeMap<ShardId, Target>,
-    /// How many shards should have a voter on each node.
-    load: BTreeMap<NodeId, usize>,
+    /// The shards that should have a voter on each node, summed up.
+    load: BTreeMap<NodeId, Load>,
     /// How many more replicas each node may begin to catch up with.
     free: BTreeMap<NodeId, usize>,
 }
@@ -31,12 +35,27 @@ pub(super) struct Target {
     reluctant: BTreeSet<NodeId>,
     /// The node that keeps a non-voting copy beside a sole voter.
     pub(super) standby: Option<NodeId>,
+    /// Whether it would get a voter on another node, if one had the memory.
+    pub(super) lacks_memory: bool,
+    /// One replica.
+    size: Load,
 }
 
 impl Target {
     /// The nodes that should have a replica, voting or not.
     pub(super) fn holders(&self) -> impl Iterator<Item = NodeId> {
         self.nodes.iter().copied().chain(self.standby)
+    }
+
+    /// How many of its other nodes are in the zone of that one.
+    fn zone_peers(&self, view: &View<'_>, node: NodeId) -> usize {
+        view.map.zone_peers(node, self.nodes.iter().copied())
+    }
+
+    /// Whether moving the voter leaves the shard spread over zones at least as well.
+    fn keeps_zones(&self, view: &View<'_>, from: NodeId, to: NodeId) -> bool {
+        let others = self.nodes.iter().copied().filter(|&node| node != from);
+        view.map.zone_peers(to, others) <= self.zone_peers(view, from)
     }
 
     /// A format 1 balancer removes such a learner, so there is none while one may lead.
@@ -63,16 +82,17 @@ impl Target {
 }
 
 impl Targets {
-    pub(super) fn choose(view: &View<'_>) -> Targets {
+    /// The targets that give each shard the voters it needs, without optional moves.
+    pub(super) fn required(view: &View<'_>) -> Targets {
         let mut targets = Targets {
             shards: BTreeMap::new(),
-            load: view.map.nodes.keys().map(|&node| (node, 0)).collect(),
+            load: BTreeMap::new(),
             free: free_places(view),
         };
         for shard in view.map.shard_ids() {
             let target = holders(view, shard);
             for node in &target.nodes {
-                targets.add_load(*node);
+                targets.load.entry(*node).or_default().add(target.size);
             }
             targets.shards.insert(shard, target);
         }
@@ -83,7 +103,6 @@ impl Targets {
             targets.fill(view, shard);
             targets.target(shard).choose_standby(view, shard);
         }
-        targets.even_out(view);
         targets
     }
 
@@ -109,7 +128,7 @@ impl Targets {
         }
     }
 
-    /// The node that can best be done without: the one with the most to carry, and of several one whose
+    /// The node that can best be done without: in the zone with the most of them, the one with the most to carry, and of several one whose
     /// replica does not vote yet, or does not lead. But while there are too many voters a dead one goes,
     /// whatever it carries: it only makes the majority larger. A sole voter never trades places with its standby.
     fn superfluous(&self, view: &View<'_>, shard: ShardId) -> Option<NodeId> {
@@ -126,7 +145,8 @@ impl Targets {
             (
                 dead_first && is_voter(node) && !view.is_live(node),
                 target.wants_standby(view) && !is_voter(node),
-                self.load[&node],
+                target.zone_peers(view, node),
+                self.load(node).weight,
                 !is_voter(node),
                 seen.is_none_or(|seen| seen.leader_node != node),
                 node,
@@ -134,32 +154,65 @@ impl Targets {
         })
     }
 
-    /// Adds the nodes with the least to carry until there are as many as wanted.
+    /// Adds nodes until there are as many as wanted, or as many as memory allows.
     fn fill(&mut self, view: &View<'_>, shard: ShardId) {
+        let mut added = Vec::new();
         while self.of(shard).nodes.len() < self.of(shard).wanted {
             let target = self.of(shard);
             let may =
                 |node: &NodeId| !target.nodes.contains(node) && !target.reluctant.contains(node);
             let wished = view.wish(shard).map(|wish| wish.to).filter(may);
-            let chosen = wished.or_else(|| {
-                let candidates = view.serving().filter(|&node| view.takes_replicas(node));
-                let candidates = candidates.filter(may);
-                candidates.min_by_key(|node| (self.load[node], *node))
-            });
-            let kept = || {
-                let others = target.reluctant.difference(&target.nodes).copied();
-                others.min_by_key(|&node| (!view.is_live(node), node))
+            let candidates = || receivers(view).filter(may);
+            let others = target.reluctant.difference(&target.nodes).copied();
+            let kept = others
+                .min_by_key(|&node| (!view.is_live(node), target.zone_peers(view, node), node));
+            // Standing in for a zone that may return is not worth refusing writes for.
+            let fits = |&node: &NodeId| {
+                let bytes = self.load(node).bytes + target.size.bytes;
+                let peers = |node| target.zone_peers(view, node);
+                match kept.is_some_and(|kept| peers(node) > peers(kept)) {
+                    true => view.fits_guard(node, bytes),
+                    false => view.fits_memory(node, bytes),
+                }
             };
-            let Some(node) = chosen.or_else(kept) else {
-                return;
-            };
+            let chosen =
+                wished.or_else(|| self.best_receiver(view, target, candidates().filter(fits)));
+            let lacks_memory = chosen.is_none() && candidates().next().is_some();
+            self.target(shard).lacks_memory |= lacks_memory;
+            let Some(node) = chosen.or(kept) else { break };
             self.add(shard, node);
+            added.push(node);
+        }
+        let target = self.target(shard);
+        if target.lacks_memory {
+            // Aim at an odd number that can be reached, but give up no voter.
+            let voters = view
+                .shard(shard)
+                .map_or(target.wanted, |seen| seen.membership.voters().count());
+            let possible = wanted_voters(view.map.replicas, target.nodes.len());
+            target.wanted = target.wanted.min(possible.max(voters));
+            while self.of(shard).nodes.len() > self.of(shard).wanted
+                && let Some(node) = added.pop()
+            {
+                self.remove(shard, node);
+            }
+            self.shrink(view, shard);
         }
     }
 
-    /// Moves voters of shards in which nothing else is going on from the nodes with the most to those
-    /// with the least, as long as that evens out the spread.
-    fn even_out(&mut self, view: &View<'_>) {
+    /// In the zone with the fewest of the shard's voters, the node with the least to carry.
+    fn best_receiver(
+        &self,
+        view: &View<'_>,
+        target: &Target,
+        candidates: impl Iterator<Item = NodeId>,
+    ) -> Option<NodeId> {
+        candidates.min_by_key(|&node| (target.zone_peers(view, node), self.load(node).weight, node))
+    }
+
+    /// Moves voters of shards in which nothing else is going on: to zones that have fewer of them, and then from the nodes
+    /// with the most to those with the least, as long as that evens out the spread.
+    pub(super) fn improve(&mut self, view: &View<'_>) {
         let mut settled: BTreeSet<ShardId> = view
             .map
             .shard_ids()
@@ -167,12 +220,39 @@ impl Targets {
             .collect();
         // No more moves than can begin now: what the others should be is better decided later.
         let mut free = self.free.clone();
+        settled.retain(|&shard| {
+            let Some((from, to)) = self.zone_move(view, shard) else {
+                return true;
+            };
+            if let Some(free) = free.get_mut(&to).filter(|free| **free > 0) {
+                *free -= 1;
+                self.remove(shard, from);
+                self.add(shard, to);
+            }
+            false
+        });
         while let Some((shard, from, to)) = self.evening_move(view, &settled, &free) {
             self.remove(shard, from);
             self.add(shard, to);
             free.entry(to).and_modify(|free| *free -= 1);
             settled.remove(&shard);
         }
+    }
+
+    /// A move to a zone that has at least two voters fewer than the source's.
+    fn zone_move(&self, view: &View<'_>, shard: ShardId) -> Option<(NodeId, NodeId)> {
+        let target = self.of(shard);
+        let from = self.superfluous(view, shard)?;
+        let peers = target.zone_peers(view, from);
+        if peers == 0 {
+            return None;
+        }
+        let candidates = receivers(view).filter(|&node| {
+            !target.nodes.contains(&node)
+                && target.zone_peers(view, node) < peers
+                && view.fits_memory(node, self.load(node).bytes + target.size.bytes)
+        });
+        Some((from, self.best_receiver(view, target, candidates)?))
     }
 
     fn evening_move(
@@ -182,31 +262,49 @@ impl Targets {
         free: &BTreeMap<NodeId, usize>,
     ) -> Option<(ShardId, NodeId, NodeId)> {
         let mut most: Vec<NodeId> = view.serving().collect();
-        most.sort_by_key(|node| (Reverse(self.load[node]), *node));
-        let mut least: Vec<NodeId> = view
-            .serving()
-            .filter(|&node| view.takes_replicas(node))
+        most.sort_by_key(|&node| (Reverse(self.load(node).weight), node));
+        let mut least: Vec<NodeId> = receivers(view)
             .filter(|node| free.get(node).is_some_and(|&free| free > 0))
             .collect();
-        least.sort_by_key(|node| (self.load[node], *node));
-        let pairs = most
-            .iter()
-            .flat_map(|&from| least.iter().map(move |&to| (from, to)))
-            .filter(|(from, to)| self.load[from] >= self.load[to] + 2);
-        for (from, to) in pairs {
-            let movable = settled.iter().copied().filter(|&shard| {
-                let nodes = &self.of(shard).nodes;
-                nodes.contains(&from) && !nodes.contains(&to)
-            });
-            let leads = |&shard: &ShardId| {
+        least.sort_by_key(|&node| (self.load(node).weight, node));
+        let lightest = self.load(*least.first()?);
+        most.retain(|&from| self.load(from).outweighs(lightest));
+        most.into_iter().find_map(|from| {
+            let on_source = settled.iter().copied();
+            let on_source: Vec<ShardId> = on_source
+                .filter(|&shard| self.of(shard).nodes.contains(&from))
+                .collect();
+            least
+                .iter()
+                .find_map(|&to| Some((self.best_shard(view, &on_source, from, to)?, from, to)))
+        })
+    }
+
+    /// The shard whose move evens out the two nodes best; of several, one that the source does not lead.
+    fn best_shard(
+        &self,
+        view: &View<'_>,
+        shards: &[ShardId],
+        from: NodeId,
+        to: NodeId,
+    ) -> Option<ShardId> {
+        let (source, receiver) = (self.load(from), self.load(to));
+        if !source.outweighs(receiver) {
+            return None;
+        }
+        let movable = shards.iter().filter_map(|&shard| {
+            let target = self.of(shard);
+            let gain = source.gain(receiver, target.size)?;
+            let may = !target.nodes.contains(&to)
+                && target.keeps_zones(view, from, to)
+                && view.fits_guard(to, receiver.bytes + target.size.bytes);
+            let leads = || {
                 view.shard(shard)
                     .is_some_and(|seen| seen.leader_node == from)
             };
-            if let Some(shard) = movable.min_by_key(|shard| (leads(shard), *shard)) {
-                return Some((shard, from, to));
-            }
-        }
-        None
+            may.then(|| (Reverse(gain), leads(), shard))
+        });
+        movable.min().map(|(_, _, shard)| shard)
     }
 
     /// Whether the shard has exactly the voters that it should have, all healthy, and nothing under way.
@@ -235,19 +333,27 @@ impl Targets {
             .expect("every shard of the map has a target")
     }
 
-    fn add(&mut self, shard: ShardId, node: NodeId) {
-        self.target(shard).nodes.insert(node);
-        self.add_load(node);
+    fn load(&self, node: NodeId) -> Load {
+        self.load.get(&node).copied().unwrap_or_default()
     }
 
-    fn add_load(&mut self, node: NodeId) {
-        *self.load.entry(node).or_default() += 1;
+    fn add(&mut self, shard: ShardId, node: NodeId) {
+        self.target(shard).nodes.insert(node);
+        let size = self.of(shard).size;
+        self.load.entry(node).or_default().add(size);
     }
 
     fn remove(&mut self, shard: ShardId, node: NodeId) {
         self.target(shard).nodes.remove(&node);
-        *self.load.entry(node).or_default() -= 1;
+        let size = self.of(shard).size;
+        self.load.entry(node).or_default().remove(size);
     }
+}
+
+/// The nodes that may get a further replica now, memory aside.
+fn receivers(view: &View<'_>) -> impl Iterator<Item = NodeId> {
+    let nodes = view.map.nodes.keys().copied();
+    nodes.filter(|&node| view.takes_replicas(node))
 }
 
 /// The nodes that have a replica of the shard, or will have one, and how many voters they and those that
@@ -288,9 +394,8 @@ fn holders(view: &View<'_>, shard: ShardId) -> Target {
             reluctant.insert(member.node);
         }
     }
-    let possible: BTreeSet<NodeId> = view
-        .serving()
-        .filter(|&node| view.takes_replicas(node))
+    let possible: BTreeSet<NodeId> = receivers(view)
+        .take(view.map.replicas as usize)
         .chain(nodes.iter().copied())
         .chain(reluctant.iter().copied())
         .collect();
@@ -306,6 +411,8 @@ fn holders(view: &View<'_>, shard: ShardId) -> Target {
         nodes,
         reluctant,
         standby: None,
+        lacks_memory: false,
+        size: Load::of_shard(view, shard),
     }
 }
 

@@ -76,7 +76,24 @@ impl<'a> View<'a> {
         self.observed.refusing.contains(&node)
     }
 
-    /// Those nodes.
+    /// The size of the shard's data; 0 if unknown.
+    pub(super) fn shard_bytes(&self, shard: ShardId) -> u64 {
+        self.observed.shard_bytes.get(&shard).copied().unwrap_or(0)
+    }
+
+    /// Whether the node's process can hold that much data, with an eighth to spare for overhead.
+    pub(super) fn fits_memory(&self, node: NodeId, bytes: u64) -> bool {
+        let limit = self.observed.memory_limits.get(&node);
+        limit.is_none_or(|limit| bytes <= limit / 8 * 7)
+    }
+
+    /// Whether the node still accepts writes with that much data, likewise.
+    pub(super) fn fits_guard(&self, node: NodeId, bytes: u64) -> bool {
+        let guard = self.observed.memory_guards.get(&node);
+        guard.is_none_or(|guard| bytes <= guard / 8 * 7) && self.fits_memory(node, bytes)
+    }
+
+    /// The nodes that [serve](Self::serves).
     pub(super) fn serving(&self) -> impl Iterator<Item = NodeId> {
         let nodes = self.map.nodes.keys().copied();
         nodes.filter(|&node| self.serves(node))

@@ -3,4 +3,5 @@
 
 mod chaos;
 mod model;
+mod placement;
 mod scenarios;

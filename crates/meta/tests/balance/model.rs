@@ -33,6 +33,9 @@ pub(crate) struct Model {
     /// Nodes with little room on their disks, and with none.
     pub(crate) nearly_full: BTreeSet<NodeId>,
     pub(crate) refusing: BTreeSet<NodeId>,
+    pub(crate) shard_bytes: BTreeMap<ShardId, u64>,
+    pub(crate) memory_limits: BTreeMap<NodeId, u64>,
+    pub(crate) memory_guards: BTreeMap<NodeId, u64>,
 }
 
 pub(crate) struct Shard {
@@ -55,6 +58,7 @@ pub(crate) fn founder(node: u64) -> Founder {
         redis: format!("host{node}:6379"),
         version: "0.1.0".into(),
         formats: 2,
+        zone: None,
     }
 }
 
@@ -62,7 +66,11 @@ impl Model {
     /// A cluster founded by the nodes 1 to `founders`.
     pub(crate) fn founded(founders: u64, shards: u32, replicas: u32, seed: u64) -> Model {
         let founders: Vec<Founder> = (1..=founders).map(founder).collect();
-        let map = ClusterMap::founding(ClusterId(1), &founders, shards, replicas, 7);
+        Model::of(&founders, shards, replicas, seed)
+    }
+
+    pub(crate) fn of(founders: &[Founder], shards: u32, replicas: u32, seed: u64) -> Model {
+        let map = ClusterMap::founding(ClusterId(1), founders, shards, replicas, 7);
         let shards = map.shard_ids().map(|shard| {
             let state = Shard {
                 membership: map.membership_at_founding(shard),
@@ -88,6 +96,9 @@ impl Model {
             random: Rng::new(seed),
             nearly_full: BTreeSet::new(),
             refusing: BTreeSet::new(),
+            shard_bytes: BTreeMap::new(),
+            memory_limits: BTreeMap::new(),
+            memory_guards: BTreeMap::new(),
         }
     }
 
@@ -97,8 +108,12 @@ impl Model {
     }
 
     pub(crate) fn join(&mut self, node: u64) {
-        self.map.apply(&Change::join(founder(node))).unwrap();
-        self.dead_since.insert(NodeId(node), None);
+        self.join_as(founder(node));
+    }
+
+    pub(crate) fn join_as(&mut self, founder: Founder) {
+        self.dead_since.insert(founder.node, None);
+        self.map.apply(&Change::join(founder)).unwrap();
     }
 
     pub(crate) fn set_state(&mut self, node: u64, state: NodeState) -> Result<Outcome, Rejected> {
@@ -150,6 +165,9 @@ impl Model {
             shards: self.observed.clone(),
             nearly_full: self.nearly_full.clone(),
             refusing: self.refusing.clone(),
+            shard_bytes: self.shard_bytes.clone(),
+            memory_limits: self.memory_limits.clone(),
+            memory_guards: self.memory_guards.clone(),
         }
     }
 

@@ -9,6 +9,7 @@
 //! | `NodeUndrain` | `node`, `name`, `state` |
 //! | `ShardMove` | `shard`, `from`, `to`, `step`: what is under way, for people |
 //! | `ShardLead` | `shard`, `leader`, `leader_name`, `wanted` |
+//! | `Replicas` | `replicas`, `voters`: per shard with the present nodes, `remaining_shards` |
 //! | `Verify` | `after`: the log indexes to ask again with; `shards`: the finished checks |
 //!
 //! A refusal begins with a code word: `ERR` (it is wrong as it is), `CLUSTERDOWN` or `TRYAGAIN` (it may be
@@ -66,6 +67,8 @@ pub enum AdminCommand {
         /// The node.
         node: String,
     },
+    /// The replication factor changes.
+    Replicas(u32),
 }
 
 /// Commands that were passed on to the leader of shard 0.
@@ -85,6 +88,8 @@ impl Control {
     ) {
         let answer = if command == AdminCommand::Status {
             Ok(self.report().to_string())
+        } else if let Some(refusal) = self.refuse_replicas(&command) {
+            Err(refusal)
         } else if self.cluster.is_none() {
             let reason = self.forming.as_deref().unwrap_or("it has just started");
             Err(format!("CLUSTERDOWN this node has no cluster: {reason}"))
@@ -229,6 +234,7 @@ impl Control {
                 let node = find(&map, &node)?;
                 self.lead_shard(&map, shard, node, actions)?
             }
+            AdminCommand::Replicas(replicas) => self.set_replicas(&map, replicas, now, actions)?,
         };
         Ok(answer.to_string())
     }

@@ -139,6 +139,9 @@ impl Control {
                 .replicas()
                 .filter_map(|(_, status)| status.quarantined.then_some(status.replica))
                 .collect(),
+            shard_bytes: self.shard_bytes(),
+            memory_limits: self.memory_limits().collect(),
+            memory_guards: self.memory_guards(),
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{ClusterId, Incarnation, NodeId};
-use meta::{Change, ClusterMap, Founder, NODES_MAX, NodeEntry, Rejected};
+use meta::{Change, ClusterMap, Founder, NODES_MAX, Rejected};
 
 use super::action::Action;
 use super::balance::Purpose;
@@ -67,8 +67,9 @@ impl Control {
     /// Whether the map has of this node what it says of itself, with this start of it.
     pub(super) fn is_noted(&self) -> bool {
         let local = &self.config.local;
-        let known = self.map.as_ref().and_then(|map| map.nodes.get(&local.node));
-        known.is_some_and(|entry| is_entry_of(entry, local))
+        self.map
+            .as_ref()
+            .is_some_and(|map| map.is_up_to_date_on(local))
     }
 
     /// A member whose entry in the map is not what it says of itself has it brought up to date.
@@ -107,11 +108,7 @@ impl Control {
             let why = "the contacted node has no cluster map yet".into();
             return self.refuse_join(from, start, false, why, actions);
         };
-        let is_known = map
-            .nodes
-            .get(&node)
-            .is_some_and(|entry| is_entry_of(entry, &founder));
-        if is_known {
+        if map.is_up_to_date_on(&founder) {
             if node == from {
                 let joined = Message::Joined(map.clone());
                 self.send(from, &joined, actions);
@@ -271,8 +268,7 @@ impl Control {
         let peers = &self.peers;
         let mut welcomed = Vec::new();
         self.joining.waiting.retain(|&node, founder| {
-            let entry = map.nodes.get(&node);
-            let is_in = entry.is_some_and(|entry| is_entry_of(entry, founder));
+            let is_in = map.is_up_to_date_on(founder);
             if is_in {
                 welcomed.push(node);
             }
@@ -284,15 +280,6 @@ impl Control {
             }
         }
     }
-}
-
-/// Whether the map has of the node what it says of itself.
-fn is_entry_of(entry: &NodeEntry, founder: &Founder) -> bool {
-    *entry
-        == NodeEntry {
-            state: entry.state,
-            ..NodeEntry::from(founder)
-        }
 }
 
 fn is_forever(rejected: &Rejected) -> bool {

@@ -252,6 +252,7 @@ fn put_founder(out: &mut Vec<u8>, founder: &Founder) {
             put_text(out, text);
         }
         put_u32(out, founder.formats);
+        put_text(out, founder.zone.as_deref().unwrap_or_default());
     });
 }
 
@@ -266,6 +267,11 @@ fn read_founder(fields: &mut Fields<'_>) -> Result<Founder, DecodeError> {
         redis: read_text(&mut fields, NAME_MAX_BYTES, "address for clients")?,
         version: read_text(&mut fields, NAME_MAX_BYTES, "version")?,
         formats: fields.u32("formats")?,
+        // Format 1 nodes send none.
+        zone: match fields.rest() {
+            [] => None,
+            _ => Some(read_text(&mut fields, NAME_MAX_BYTES, "zone")?).filter(|it| !it.is_empty()),
+        },
     })
 }
 
@@ -375,6 +381,10 @@ fn put_command(out: &mut Vec<u8>, command: &AdminCommand) {
             put_u32(out, shard.0);
             put_text(out, node);
         }
+        AdminCommand::Replicas(replicas) => {
+            out.push(6);
+            put_u32(out, *replicas);
+        }
     }
 }
 
@@ -394,6 +404,7 @@ fn read_command(fields: &mut Fields<'_>) -> Result<AdminCommand, DecodeError> {
             shard: ShardId(fields.u32("shard")?),
             node: node(fields)?,
         },
+        6 => AdminCommand::Replicas(fields.u32("replication factor")?),
         found => {
             return Err(DecodeError::Kind {
                 what: "command",

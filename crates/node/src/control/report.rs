@@ -3,12 +3,12 @@
 //! ```text
 //! {"cluster": {"id", "state", "forming", "epoch", "shards", "replicas", "format"},
 //!  "node": id of the node that tells, "ready": whether it has caught up since its start,
-//!  "conflicts": [{"this": side, "other": side, "addresses", "message", "advice"}],
+//!  "warnings": [text], "conflicts": [{"this": side, "other": side, "addresses", "message", "advice"}],
 //!  "nodes": [{"id", "name", "address", "redis", "version", "format", "incarnation", "state", "alive",
-//!             "round_trip_us", "replicas", "shards_led",
+//!             "zone", "round_trip_us", "replicas", "data_bytes", "shards_led",
 //!             "disk_free_bytes", "disk_total_bytes", "memory_bytes", "refuses_writes"}],
 //!  "shards": [{"shard", "leader", "leader_name", "term", "last", "commit", "applied", "change_pending",
-//!              "members_from", "voters": [replica], "learners": [replica], "last_check", "last_mismatch"}]}
+//!              "data_bytes", "critical_zone", "members_from", "voters": [replica], "learners": [replica], "last_check", "last_mismatch"}]}
 //! side: {"id", "age_seconds", "keys", "keys_complete"}
 //! replica: {"replica", "node", "name", "alive", "applied", "lag", "quarantined", "forked", "stuck"}
 //! ```
@@ -26,9 +26,10 @@ use super::Control;
 impl Control {
     pub(super) fn report(&self) -> Value {
         let map = self.map.as_ref();
+        let sizes = self.shard_bytes();
         let shards = map.map_or_else(Vec::new, |map| {
             map.shard_ids()
-                .map(|shard| self.report_shard(map, shard))
+                .map(|shard| self.report_shard(map, shard, sizes.get(&shard).copied()))
                 .collect()
         });
         json!({
@@ -43,6 +44,7 @@ impl Control {
             },
             "node": self.node().to_string(),
             "ready": self.readiness.is_ready,
+            "warnings": self.placement_warnings(),
             "conflicts": self.conflicts.report(),
             "nodes": self.report_nodes(),
             "shards": shards,
@@ -70,6 +72,7 @@ impl Control {
                 json!({
                     "id": node.to_string(),
                     "name": entry.name,
+                    "zone": entry.zone,
                     "address": entry.address,
                     "redis": entry.redis,
                     "version": entry.version,
@@ -82,6 +85,10 @@ impl Control {
                         .shard_ids()
                         .filter(|&shard| map.placed_on(shard, node).is_some())
                         .count(),
+                    "data_bytes": status.filter(|_| entry.formats > 1).map(|status| {
+                        let sizes = status.replicas.iter().map(|replica| replica.data_bytes);
+                        sizes.fold(0, u64::saturating_add)
+                    }),
                     "shards_led": led,
                     "disk_free_bytes": status.map(|status| status.disk_free_bytes),
                     "disk_total_bytes": status.map(|status| status.disk_total_bytes),
@@ -98,6 +105,7 @@ impl Control {
         let this = json!({
             "id": local.node.to_string(),
             "name": local.name,
+            "zone": local.zone,
             "address": local.address,
             "redis": local.redis,
             "version": local.version,
@@ -124,7 +132,7 @@ impl Control {
         u64::try_from(round_trip.as_micros()).ok()
     }
 
-    fn report_shard(&self, map: &ClusterMap, shard: ShardId) -> Value {
+    fn report_shard(&self, map: &ClusterMap, shard: ShardId, data_bytes: Option<u64>) -> Value {
         let leading = self.leading(shard).map(|(_, leading)| leading);
         let leader = self.leaders.get(&shard).map(|leader| leader.node);
         let placed = || {
@@ -156,6 +164,8 @@ impl Control {
             "commit": leading.map(|leading| leading.commit),
             "applied": leading.map(|leading| leading.applied),
             "change_pending": leading.map(|leading| leading.change_pending),
+            "data_bytes": data_bytes,
+            "critical_zone": self.critical_zone(map, shard),
             "members_from": match leading.is_some() {
                 true => "leader",
                 false => "plan",

@@ -36,6 +36,8 @@ pub(super) struct Memory {
     capacity: Option<Capacity>,
     /// This shard's part of [`NodeMemory::used_bytes`], and the applied index at which it was measured.
     published: (usize, u64),
+    /// [`Keyspace::data_bytes`] as of the last tick.
+    pub(super) data_bytes: usize,
     /// The last eviction entry.
     eviction: EntryId,
     /// The bytes that it frees. Other shards count them as free, so that they do not evict for the same excess.
@@ -54,6 +56,7 @@ impl Memory {
             node,
             capacity: None,
             published: (0, 0),
+            data_bytes: 0,
             eviction: (0, 0),
             eviction_bytes: 0,
             writes: 0,
@@ -165,6 +168,9 @@ impl Turn {
             memory.capacity = memory
                 .node
                 .capacity(members.iter().map(|member| member.node));
+        }
+        if tick {
+            memory.data_bytes = outside.read_keyspace(Keyspace::data_bytes);
         }
         let is_done = |entry| shard.is_none_or(|shard| is_done(shard, entry));
         if is_done(memory.eviction) {

@@ -37,6 +37,7 @@ pub(crate) fn map(founders: u64, shards: u32) -> ClusterMap {
             redis: format!("10.0.0.{node}:6379"),
             version: "0.1.0".into(),
             formats: 1,
+            zone: None,
         })
         .collect();
     ClusterMap::founding(ClusterId(5), &founders, shards, 3, 99)

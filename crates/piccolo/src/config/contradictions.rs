@@ -58,6 +58,9 @@ fn node(config: &Config, found: &mut Found) {
     if let Some(text) = &config.node.name {
         name(found, "node.name", text);
     }
+    if let Some(text) = &config.node.zone {
+        name(found, "node.zone", text);
+    }
     if config.node.data_dir.as_os_str().is_empty() {
         found.add(
             &["node.data_dir"],
@@ -445,6 +448,8 @@ mod tests {
         for (text, key) in [
             ("node.name = ''", "node.name"),
             ("node.name = 'a,b'", "node.name"),
+            ("node.zone = ''", "node.zone"),
+            ("node.zone = 'a b'", "node.zone"),
             ("node.data_dir = ''", "node.data_dir"),
             ("discovery.hosts = []", "discovery.hosts"),
             ("discovery.hosts = ['a:1', 'A:1']", "discovery.hosts"),

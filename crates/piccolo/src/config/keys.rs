@@ -6,6 +6,7 @@ use super::spelling::Kind;
 /// Every key outside `[settings]`, in the order of the fields of `Config`.
 pub(super) const KEYS: &[(&str, Kind)] = &[
     ("node.name", Kind::Text),
+    ("node.zone", Kind::Text),
     ("node.data_dir", Kind::Path),
     ("node.strict_ports", Kind::Bool),
     ("discovery.hosts", Kind::Peers),
@@ -67,6 +68,8 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("requirepass", "redis.password"),
     ("protected_mode", "redis.password"),
     ("dir", "node.data_dir"),
+    ("availability_zone", "node.zone"),
+    ("rack", "node.zone"),
     ("dbfilename", "node.data_dir"),
     ("appendonly", "storage.fsync"),
     ("appendfsync", "storage.fsync"),

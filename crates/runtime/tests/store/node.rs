@@ -58,6 +58,7 @@ fn map(shards: u32, hash_seed: u64) -> ClusterMap {
         redis: "127.0.0.1:6379".into(),
         version: "0.1.0".into(),
         formats: 1,
+        zone: None,
     };
     ClusterMap::founding(ClusterId(7), &[founder], shards, 3, hash_seed)
 }

@@ -105,6 +105,16 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     },
     SessionCommand {
         spec: Spec {
+            name: "piccolo|replicas",
+            arity: 3,
+            summary: "Changes the replication factor, and returns the progress as JSON.",
+            syntax: "count",
+            ..SUBCOMMAND
+        },
+        run: replicas,
+    },
+    SessionCommand {
+        spec: Spec {
             name: "piccolo|shard",
             arity: -5,
             summary: "Moves a shard's replica to another node, or transfers its leadership.",
@@ -168,6 +178,13 @@ fn shard(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
     match request() {
         Ok(request) => ask(session, request),
         Err(refusal) => refusal,
+    }
+}
+
+fn replicas(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    match number(args[2]) {
+        Ok(count) => ask(session, AdminRequest::Replicas(count)),
+        Err(_) => refusal("ERR invalid replication factor: expected an odd number from 1 to 7"),
     }
 }
 

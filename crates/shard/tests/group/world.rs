@@ -72,6 +72,7 @@ pub(crate) fn founding_map(nodes: u64) -> ClusterMap {
             redis: format!("127.0.0.1:{}", 1000 + node),
             version: "0".into(),
             formats: 1,
+            zone: None,
         })
         .collect();
     ClusterMap::founding(ClusterId(9), &founders, 1, nodes as u32, 5)

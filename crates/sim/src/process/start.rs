@@ -153,12 +153,17 @@ impl Process {
                 redis: format!("m{}:6379", home.machine.0),
                 version: "sim".into(),
                 formats: newer::formats(is_newer || scene.newer.0 == 0),
+                zone: home
+                    .machine
+                    .0
+                    .checked_rem(settings.zones)
+                    .map(|zone| format!("z{zone}")),
             },
             hosts: settings.hosts.iter().map(ToString::to_string).collect(),
             shards: settings.shards,
             replicas: settings.replicas,
             down_after: settings.down_after,
-            verify_interval: Duration::from_secs(5),
+            verify_interval: settings.verify_interval,
             election: settings.election,
             listens_first: match home.disk {
                 0 => Duration::ZERO,

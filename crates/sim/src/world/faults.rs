@@ -124,6 +124,7 @@ impl World {
             Fault::Lead { .. }
             | Fault::Move { .. }
             | Fault::Drain { .. }
+            | Fault::Replicas { .. }
             | Fault::Remove { .. } => {
                 self.wishes.insert(number, now + WISH_LASTS);
                 self.wish(number);
@@ -381,6 +382,7 @@ impl World {
                 _ => None,
             },
             Fault::Drain { machine, .. } => name(machine).map(AdminCommand::NodeDrain),
+            Fault::Replicas { replicas } => Some(AdminCommand::Replicas(replicas)),
             Fault::Remove { machine } => name(machine).map(AdminCommand::NodeRemove),
             _ => None,
         };

@@ -36,9 +36,11 @@ export function nodesCard({ nodes, node: own }) {
   return card('Nodes', plural(nodes.length, 'node'), table(nodes, 'No nodes.', [
     ['Name', (node) => h('div', 'row', h('b', { title: node.id }, node.name), node.id === own && badge('this node'))],
     ['Status', stateBadge],
+    ['Zone', (node) => node.zone ?? h('span', 'muted', 'none')],
     ['Client address', (node) => node.redis, 'mono'],
     ['Leaders', (node) => integer(node.shards_led), 'right'],
     ['Replicas', (node) => integer(node.replicas), 'right'],
+    ['Data', (node) => bytes(node.data_bytes), 'right'],
     ['Round trip', (node) => latency(node.round_trip_us && node.round_trip_us / 1e6), 'right'],
     ['Memory', (node) => bytes(node.memory_bytes), 'right'],
     ['Disk', disk],

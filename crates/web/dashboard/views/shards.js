@@ -3,7 +3,7 @@
 import { administer, byName, hasLeader, status } from '../cluster.js';
 import { ask } from '../dialog.js';
 import { badge, button, card, h, patch, select, table } from '../dom.js';
-import { duration, integer, plural } from '../format.js';
+import { bytes, duration, integer, plural } from '../format.js';
 
 /** @import { Replica, Shard } from '../cluster.js' */
 
@@ -22,7 +22,7 @@ export function replicaBadges(shard) {
   return h('div', 'replicas', ...[...shard.voters, ...shard.learners].sort(byName).map((replica) => {
     const [detail, kind] = replicaState(shard, replica);
     return h('span', `badge ${kind}`, h('b', '', replica.name ?? replica.node), detail);
-  }));
+  }), shard.critical_zone && badge(`depends on zone ${shard.critical_zone}`, 'warn'));
 }
 
 /** @param {Shard} shard */
@@ -53,6 +53,7 @@ export function shards() {
       ['Shard', (shard) => h('b', '', String(shard.shard))],
       ['Leader', (shard) => (hasLeader(shard) ? shard.leader_name : badge('none', 'dot bad'))],
       ['Replicas', replicaBadges],
+      ['Data', (shard) => bytes(shard.data_bytes), 'right'],
       ['Term', (shard) => integer(shard.term), 'right'],
       ['Commit index', (shard) => integer(shard.commit), 'right'],
       ['Consistency check', lastCheck],

@@ -18,6 +18,7 @@ fn founder() -> Founder {
         redis: "a:2".into(),
         version: "1.2".into(),
         formats: 3,
+        zone: Some("east".into()),
     }
 }
 
@@ -54,6 +55,7 @@ fn all() -> Vec<Message> {
     let commands = [
         AdminCommand::NodeRemove(node()),
         AdminCommand::NodeDrain(node()),
+        AdminCommand::Replicas(5),
         AdminCommand::NodeUndrain(node()),
         AdminCommand::ShardMove {
             shard,

@@ -159,6 +159,7 @@ impl Network {
             redis: format!("host-{at}:6379"),
             version: "1.2.3".into(),
             formats: 1,
+            zone: None,
         }
     }
 

@@ -23,6 +23,7 @@ fn founder(node: u64) -> Founder {
         redis: format!("host-{node}:2"),
         version: "1".into(),
         formats: 1,
+        zone: None,
     }
 }
 
@@ -41,6 +42,7 @@ fn status(replicas: &[(u32, u64)]) -> NodeStatus {
                 digest: None,
                 quarantined: false,
                 forked: false,
+                data_bytes: 0,
                 shard: ShardId(shard),
                 replica: ReplicaId(replica),
                 leads: false,

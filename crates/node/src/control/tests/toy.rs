@@ -161,6 +161,7 @@ impl Toy {
             digest: None,
             quarantined: false,
             forked: false,
+            data_bytes: 0,
             shard,
             replica,
             leads,

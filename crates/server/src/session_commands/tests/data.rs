@@ -41,6 +41,7 @@ impl DataNode {
             redis: "127.0.0.1:6379".into(),
             version: "1.2.3".into(),
             formats: 1,
+            zone: None,
         };
         let map = ClusterMap::founding(ClusterId(0xdef), &[founder], shards, 3, 1);
         Store::found(&dirs, 1 << 20, &map, NodeId(1)).unwrap();

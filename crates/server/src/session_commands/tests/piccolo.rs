@@ -37,6 +37,7 @@ fn wishes_reach_the_owner_in_their_place() {
     for (line, request) in [
         ("piccolo status", "Status"),
         ("PICCOLO NODE REMOVE a", "NodeRemove(\"a\")"),
+        ("PICCOLO REPLICAS 5", "Replicas(5)"),
         ("PICCOLO NODE drain a", "NodeDrain(\"a\")"),
         ("PICCOLO NODE UNDRAIN a", "NodeUndrain(\"a\")"),
         (

@@ -1,0 +1,234 @@
+//! The balancer's inputs on sizes and memory, warnings about where replicas are, and changes of the replication factor.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base::{Format, NodeId, ShardId};
+use meta::{Change, ClusterMap, NodeState, PlanConfig, Role, shards_without_memory};
+use serde_json::{Value, json};
+
+use super::Control;
+use super::action::Action;
+use super::admin::AdminCommand;
+use super::balance::Purpose;
+
+/// A warning names at most this many shards or nodes.
+const LISTED_MAX: usize = 8;
+
+impl Control {
+    /// The size of each shard, from the replica that has applied the most.
+    ///
+    /// Empty in format 1: its nodes report no sizes, and their balancer would undo moves that were made by size.
+    pub(super) fn shard_bytes(&self) -> BTreeMap<ShardId, u64> {
+        let map = self.map.as_ref();
+        if map.is_none_or(|map| map.format() < Format::V2) {
+            return BTreeMap::new();
+        }
+        let mut newest: BTreeMap<ShardId, (u64, u64)> = BTreeMap::new();
+        for (_, replica) in self.replicas() {
+            let known = newest.entry(replica.shard).or_default();
+            *known = (*known).max((replica.applied, replica.data_bytes));
+        }
+        let sizes = newest.into_iter();
+        sizes.map(|(shard, (_, bytes))| (shard, bytes)).collect()
+    }
+
+    /// The process limits of the live nodes that know theirs.
+    pub(super) fn memory_limits(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.statuses()
+            .map(|(node, status)| (node, status.memory_limit_bytes))
+            .filter(|(_, limit)| *limit > 0)
+    }
+
+    pub(super) fn memory_guards(&self) -> BTreeMap<NodeId, u64> {
+        let shards = self.map.as_ref().map_or(1, |map| map.shards);
+        self.memory_limits()
+            .filter_map(|(node, limit)| Some((node, crate::memory::guard_bytes(limit, shards)?)))
+            .collect()
+    }
+
+    /// A zone whose loss would leave the shard without a majority.
+    pub(super) fn critical_zone<'m>(&self, map: &'m ClusterMap, shard: ShardId) -> Option<&'m str> {
+        let leading = self.leading(shard);
+        let voters: Vec<NodeId> = match leading.and_then(|(_, it)| it.membership.as_ref()) {
+            Some(membership) => membership.voters().map(|voter| voter.node).collect(),
+            None => placed_voters(map, shard).collect(),
+        };
+        map.critical_zone(&voters)
+    }
+
+    pub(super) fn placement_warnings(&self) -> Vec<String> {
+        let Some(map) = &self.map else {
+            return Vec::new();
+        };
+        let mut warnings = Vec::new();
+        if self.config.local.zone.is_some() && map.format() < Format::V2 {
+            warnings
+                .push("node.zone has no effect until all nodes are upgraded to format 2".into());
+        }
+        let mut by_zone: BTreeMap<&str, Vec<ShardId>> = BTreeMap::new();
+        for shard in map.shard_ids() {
+            if let Some(zone) = self.critical_zone(map, shard) {
+                by_zone.entry(zone).or_default().push(shard);
+            }
+        }
+        for (zone, shards) in by_zone {
+            warnings.push(format!(
+                "losing zone {zone} would leave {} without a majority; surviving that takes running nodes in three \
+                 zones and a replication factor of at least 3",
+                name_shards(&shards)
+            ));
+        }
+        let without_zone = map.nodes.values().filter(|entry| entry.zone.is_none());
+        let names: Vec<&str> = without_zone.map(|entry| entry.name.as_str()).collect();
+        if (1..map.nodes.len()).contains(&names.len()) {
+            warnings.push(format!(
+                "node.zone is not set on {}; each such node counts as a zone of its own",
+                listed(&names)
+            ));
+        }
+        let short = self.short_of_memory(map);
+        if !short.is_empty() {
+            warnings.push(format!(
+                "no node has the memory for another replica of {}; add nodes or memory",
+                name_shards(&short)
+            ));
+        }
+        warnings
+    }
+
+    fn short_of_memory(&self, map: &ClusterMap) -> Vec<ShardId> {
+        let config = PlanConfig::new(self.config.down_after);
+        shards_without_memory(map, &self.observed(self.now), &config)
+    }
+
+    /// Refuses what the map rejects before it is forwarded: a format 1 leader would not answer.
+    pub(super) fn refuse_replicas(&self, command: &AdminCommand) -> Option<String> {
+        let &AdminCommand::Replicas(replicas) = command else {
+            return None;
+        };
+        let map = self.map.as_ref()?;
+        if map.format() < Format::V2 {
+            return Some(format!("ERR {}", meta::Rejected::ReplicasNeedFormat2));
+        }
+        with_replicas(map, replicas).err()
+    }
+
+    /// Answers [`AdminCommand::Replicas`]. Only the factor is recorded: the balancer adds or removes the voters.
+    pub(super) fn set_replicas(
+        &mut self,
+        map: &ClusterMap,
+        replicas: u32,
+        now: Duration,
+        actions: &mut Vec<Action>,
+    ) -> Result<Value, String> {
+        let changed = with_replicas(map, replicas)?;
+        if replicas > map.replicas {
+            self.check_capacity(&changed)?;
+        }
+        if replicas != map.replicas
+            && self.change(
+                Change::SetReplicas { replicas },
+                Purpose::Plan,
+                now,
+                actions,
+            )
+        {
+            let text = format!(
+                "changing the replication factor from {} to {replicas}",
+                map.replicas
+            );
+            self.log(false, text, actions);
+        }
+        let voters = changed.wanted_voters();
+        let has_arrived = |shard: ShardId| {
+            let leading = self.leading(shard).filter(|(_, it)| !it.change_pending);
+            let membership = leading.and_then(|(_, it)| it.membership.as_ref());
+            membership.is_some_and(|it| it.voters().count() == voters)
+                && placed_voters(map, shard).count() == voters
+        };
+        let remaining = map.shard_ids().filter(|&shard| !has_arrived(shard)).count();
+        Ok(json!({
+            "done": replicas == map.replicas && remaining == 0,
+            "replicas": replicas,
+            "voters": voters,
+            "remaining_shards": remaining,
+        }))
+    }
+
+    /// Whether the nodes can hold the replicas of a map with a higher replication factor.
+    fn check_capacity(&self, map: &ClusterMap) -> Result<(), String> {
+        let replicas = map.replicas;
+        let takes_replicas = |node: NodeId| {
+            let status = self.status_of(node);
+            map.nodes[&node].state == NodeState::Member
+                && status.is_some_and(|it| !it.is_nearly_full() && !it.refuses_writes)
+        };
+        let usable = map
+            .nodes
+            .keys()
+            .filter(|&&node| takes_replicas(node))
+            .count();
+        let is_new = |&node: &NodeId| self.is_up(node) && self.status_of(node).is_none();
+        if usable < replicas as usize && map.nodes.keys().any(is_new) {
+            return Err(
+                "TRYAGAIN a node has not reported its status yet; nothing was changed".into(),
+            );
+        }
+        if usable < replicas as usize {
+            return Err(format!(
+                "ERR a replication factor of {replicas} needs {replicas} nodes that are up, not draining and not low \
+                 on disk space, but the cluster has {usable}; add nodes first; nothing was changed"
+            ));
+        }
+        let short = self.short_of_memory(map);
+        if short.is_empty() {
+            return Ok(());
+        }
+        let data = self
+            .shard_bytes()
+            .into_values()
+            .fold(0, u64::saturating_add);
+        let limits = self.memory_limits().map(|(_, limit)| limit);
+        Err(format!(
+            "ERR no node has the memory for another replica of {}: one copy of the data takes {} MiB, and the nodes \
+             have {} MiB together; add nodes or memory first; nothing was changed",
+            name_shards(&short),
+            data >> 20,
+            limits.fold(0, u64::saturating_add) >> 20
+        ))
+    }
+}
+
+fn with_replicas(map: &ClusterMap, replicas: u32) -> Result<ClusterMap, String> {
+    let mut changed = map.clone();
+    match changed.apply(&Change::SetReplicas { replicas }) {
+        Ok(_) => Ok(changed),
+        Err(rejected) => Err(format!("ERR {rejected}")),
+    }
+}
+
+fn placed_voters(map: &ClusterMap, shard: ShardId) -> impl Iterator<Item = NodeId> {
+    let placements = map.placements_of(shard).map(|(_, placement)| placement);
+    placements
+        .filter(|it| it.role == Role::Voter)
+        .map(|it| it.node)
+}
+
+fn name_shards(shards: &[ShardId]) -> String {
+    let numbers: Vec<u32> = shards.iter().map(|shard| shard.0).collect();
+    let noun = if shards.len() == 1 { "shard" } else { "shards" };
+    format!("{noun} {}", listed(&numbers))
+}
+
+fn listed(items: &[impl ToString]) -> String {
+    let first: Vec<String> = items
+        .iter()
+        .take(LISTED_MAX)
+        .map(ToString::to_string)
+        .collect();
+    match items.len() - first.len() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
