@@ -52,7 +52,8 @@
 //!
 //! # The map
 //!
-//! Shard 0 has it. Nodes tell each other its epoch with their status; whoever has a newer one sends it. What
+//! Shard 0 has it. Nodes tell each other its epoch with their status; the leader of shard 0 sends a newer one at once,
+//! and any other node does if that has not helped. What
 //! it lists for this node as a learner and is not there is created; what is there and was taken off it is
 //! destroyed. A voter is never created: it would have forgotten its votes.
 //!
@@ -178,6 +179,8 @@ pub struct Control {
     state_is_stale: bool,
     /// The balancer's next step need not wait for its second: the map or the voters of a shard have changed.
     balance_is_due: bool,
+    /// Statuses have arrived that the next tick evaluates.
+    refresh_is_due: bool,
     /// What was told last of [`Action::Voters`].
     voters: usize,
 }
@@ -236,6 +239,7 @@ impl Control {
             state: None,
             state_is_stale: true,
             balance_is_due: false,
+            refresh_is_due: false,
             voters: 0,
             config,
         })
@@ -272,6 +276,7 @@ impl Control {
             }
             ControlInput::Message { from, bytes } => self.heard(from, &bytes, now, actions),
             ControlInput::Clusters { own, foreign } => self.update_conflicts(own, foreign, actions),
+            ControlInput::Tick if self.refresh_is_due => self.refresh_leaders(actions),
             ControlInput::Tick => {}
             ControlInput::Map(map) => {
                 self.map_is_current |= map.epoch >= self.epoch();

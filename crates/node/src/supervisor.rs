@@ -217,8 +217,11 @@ Holds::default()
     }
 
     /// Whether a [`ControlInput::Status`] is due before this tick: each second, and when a shard's leader or its numbers of
-    /// voters or of caught-up learners have changed.
-    pub fn is_status_due(&mut self, now: Duration, summaries: Vec<ShardSummary>) -> bool {
+    /// voters or of caught-up learners have changed. A status says nothing of shards without a replica here, so those do not count.
+    pub fn is_status_due(&mut self, now: Duration, mut summaries: Vec<ShardSummary>) -> bool {
+        for (shard, (leader, ..)) in (0..).map(ShardId).zip(&mut summaries) {
+            *leader = leader.filter(|_| self.control.has_replica(shard));
+        }
         let is_due = self.has_shards && (now >= self.next_status || summaries != self.summaries);
         if is_due {
             (self.next_status, self.summaries) = (now + STATUS_EVERY, summaries);

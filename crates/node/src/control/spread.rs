@@ -171,13 +171,14 @@ impl Control {
     /// Sends the map to members that are not known to have it.
     fn push_map(&self, actions: &mut Vec<Action>) {
         let Some(map) = &self.map else { return };
-        let message = Message::Map(map.clone());
-        for (node, peer) in self.peers.of_cluster(map.cluster) {
-            let known = peer.status.as_ref().map_or(0, |status| status.epoch);
-            if known < map.epoch {
-                self.send(node, &message, actions);
-            }
-        }
+        let peers = self.peers.of_cluster(map.cluster);
+        let behind =
+            peers.filter(|(_, peer)| peer.status.as_ref().is_none_or(|it| it.epoch < map.epoch));
+        send_to_all(
+            behind.map(|(node, _)| node),
+            &Message::Map(map.clone()),
+            actions,
+        );
     }
 
     /// Makes this node's replicas those of the map. Only what its turns have told to be there is known,
@@ -229,10 +230,8 @@ impl Control {
             .iter()
             .map(|replica| (replica.shard, replica.replica))
             .collect();
-        let message = Message::Status(status.clone());
-        for (node, _) in self.peers.of_cluster(cluster) {
-            self.send(node, &message, actions);
-        }
+        let peers = self.peers.of_cluster(cluster).map(|(node, _)| node);
+        send_to_all(peers, &Message::Status(status.clone()), actions);
         self.balance_is_due |= has_other_voters(self.own.as_ref(), &status);
         if has_forked(&status) && !self.own.as_ref().is_some_and(has_forked) {
             let text = "this node's non-voting copy has writes that the voter has lost, and no longer follows it; \
@@ -260,20 +259,37 @@ impl Control {
         status: NodeStatus,
         actions: &mut Vec<Action>,
     ) {
-        let epoch = status.epoch;
-        if let Some(peer) = self.peers.get_mut(from) {
-            self.balance_is_due |= has_other_voters(peer.status.as_ref(), &status);
-            peer.status = Some(status);
-        }
+        let (epoch, own_epoch) = (status.epoch, self.epoch());
+        let Some(peer) = self.peers.get_mut(from) else {
+            return;
+        };
+        let before = peer.status.as_ref();
+        self.balance_is_due |= has_other_voters(before, &status);
+        let is_routine = before.is_some_and(|before| has_only_advanced(before, &status));
+        // The leader of shard 0 sends each new map to everyone. If all others did so too, one change would cost a map per pair
+        // of nodes, so they step in only for a node that is still behind one status later.
+        let has_missed_map = before.is_none() || epoch < peer.epoch_at_status;
+        (peer.status, peer.epoch_at_status) = (Some(status), own_epoch);
         if let Some(map) = &self.map {
-            if epoch < map.epoch {
+            if epoch < map.epoch && (has_missed_map || self.leads_meta()) {
                 self.send(from, &Message::Map(map.clone()), actions);
             } else if epoch == map.epoch && !self.map_is_current {
                 self.map_is_current = true;
                 self.reconcile(actions);
             }
         }
-        self.refresh_leaders(actions);
+        // A refresh visits every replica of the cluster, which is too much for each status of each node.
+        if is_routine {
+            self.refresh_is_due = true;
+        } else {
+            self.refresh_leaders(actions);
+        }
+    }
+
+    /// Whether this node has a replica of the shard, or has ordered one.
+    pub(crate) fn has_replica(&self, shard: ShardId) -> bool {
+        let replicas = (shard, ReplicaId(0))..=(shard, ReplicaId(u64::MAX));
+        self.local.range(replicas).next().is_some()
     }
 
     /// The statuses that count: this node's and those of members that are alive.
@@ -314,6 +330,7 @@ impl Control {
 
     /// Works out who leads, and tells the turns what has changed.
     pub(super) fn refresh_leaders(&mut self, actions: &mut Vec<Action>) {
+        self.refresh_is_due = false;
         let Some(map) = &self.map else { return };
         let mut leaders: BTreeMap<ShardId, Leader> = BTreeMap::new();
         for (node, status) in self.replicas() {
@@ -452,6 +469,31 @@ impl Control {
     }
 }
 
+fn send_to_all(nodes: impl Iterator<Item = NodeId>, message: &Message, actions: &mut Vec<Action>) {
+    let bytes = message.encode();
+    actions.extend(nodes.map(|to| Action::Send {
+        to,
+        bytes: bytes.clone(),
+    }));
+}
+
+/// Whether two statuses of a node differ in nothing but log positions and sizes.
+fn has_only_advanced(before: &NodeStatus, now: &NodeStatus) -> bool {
+    fn facts(it: &ReplicaStatus) -> impl PartialEq {
+        let flags = (it.leads, it.change_pending, it.quarantined, it.forked);
+        let members = (it.membership.as_ref(), it.caught_up_learners());
+        (
+            it.shard, it.replica, it.leader, it.term, it.digest, flags, members,
+        )
+    }
+    before.refuses_writes == now.refuses_writes
+        && before
+            .replicas
+            .iter()
+            .map(facts)
+            .eq(now.replicas.iter().map(facts))
+}
+
 fn has_forked(status: &NodeStatus) -> bool {
     status.replicas.iter().any(|replica| replica.forked)
 }
@@ -470,8 +512,9 @@ pub(super) fn has_other_voters(before: Option<&NodeStatus>, now: &NodeStatus) ->
     };
     let before = before.into_iter().flat_map(|status| &status.replicas);
     before.into_iter().any(|before| {
-        let mut now = now.replicas.iter();
-        let now = now.find(|now| now.shard == before.shard).and_then(voters);
+        let at = now.replicas.partition_point(|now| now.shard < before.shard);
+        let now = now.replicas.get(at).filter(|now| now.shard == before.shard);
+        let now = now.and_then(voters);
         now.is_some() && voters(before).is_some_and(|before| Some(before) != now)
     })
 }

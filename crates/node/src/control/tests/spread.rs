@@ -237,6 +237,25 @@ fn who_has_an_older_map_is_sent_the_newer_one_and_an_older_one_is_not_taken() {
 }
 
 #[test]
+fn a_follower_sends_a_new_map_only_to_a_node_that_stays_behind() {
+    let mut member = Member::new(1, true);
+    let mut theirs = status(&[]);
+    theirs.epoch = member.map.epoch;
+    let is_sent_map = |member: &mut Member| {
+        member.actions.clear();
+        let (from, bytes) = (NodeId(1), Message::Status(theirs.clone()).encode());
+        member.hear(ControlInput::Message { from, bytes });
+        let bytes = Message::Map(member.map.clone()).encode();
+        member.actions.contains(&Action::Send { to: from, bytes })
+    };
+    assert!(!is_sent_map(&mut member));
+    member.allocate();
+    member.hear_map();
+    assert!(!is_sent_map(&mut member), "the leader's copy is in flight");
+    assert!(is_sent_map(&mut member));
+}
+
+#[test]
 fn strangers_tell_nothing() {
     let mut member = Member::new(1, true);
     member.hear(ControlInput::Greeted(PeerInfo {
