@@ -46,6 +46,7 @@ cargo xtask COMMAND
              --trace          prints the trace of the first seed
              --save FILE      writes the shortest failing plan to FILE
              --plan FILE      runs a stored plan and prints its trace
+             --scale N:S,...  forms and rebalances clusters of N nodes and S shards, and prints their traffic
              --planted BUG    injects a bug from crates/sim/src/planted.rs; a failure is expected
   chaos    injects faults into real clusters under load; network partitions need root
              --minutes N      duration of each scenario [default: 10]

@@ -18,10 +18,12 @@ use sim::plan::{Plan, file};
 use sim::planted::Planted;
 use sim::run::run;
 use sim::shrink::shrink;
+use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
 sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
+sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
   --seeds N     number of seeds [default: 1000]
   --seed S      first seed [default: 1]
@@ -32,6 +34,8 @@ sim --plan FILE [--planted BUG]
   --trace       prints the trace of the first seed
   --save FILE   writes the shortest failing plan to FILE
   --plan FILE   runs a stored plan and prints its trace
+  --scale SIZES forms and rebalances a cluster of each size without faults, and prints its traffic;
+                3 to 255 nodes, 1 to 1024 shards
   --keep-going  continues after a failure, without shrinking it";
 
 /// How many runs the search for the shortest trace may take.
@@ -48,6 +52,7 @@ struct Options {
     keep_going: bool,
     plan: Option<PathBuf>,
     save: Option<PathBuf>,
+    scale: Vec<(u8, u32)>,
 }
 
 impl Options {
@@ -71,6 +76,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         keep_going: false,
         plan: None,
         save: None,
+        scale: Vec::new(),
     };
     let mut arguments = arguments.iter();
     let mut seeds = None;
@@ -89,6 +95,10 @@ fn parse(arguments: &[String]) -> Option<Options> {
                 options.planted = Some(found?);
             }
             "--plan" => options.plan = Some(arguments.next()?.into()),
+            "--scale" => {
+                let sizes = arguments.next()?.split(',').map(parse_size);
+                options.scale = sizes.collect::<Option<_>>()?;
+            }
             "--save" => options.save = Some(arguments.next()?.into()),
             "--transactions" => options.transactions = true,
             "--trace" => options.trace = true,
@@ -102,6 +112,27 @@ fn parse(arguments: &[String]) -> Option<Options> {
         options.seeds
     });
     Some(options)
+}
+
+fn parse_size(text: &str) -> Option<(u8, u32)> {
+    let (nodes, shards) = text.split_once(':')?;
+    let (nodes, shards) = (nodes.parse().ok()?, shards.parse().ok()?);
+    (nodes >= 3 && (1..=meta::SHARDS_MAX).contains(&shards)).then_some((nodes, shards))
+}
+
+fn run_scale(options: &Options) -> ExitCode {
+    println!("{}", ScaleReport::HEAD);
+    for &(nodes, shards) in &options.scale {
+        match scale::run(nodes, shards, options.first) {
+            Ok(report) => println!("{report}"),
+            Err(violation) => {
+                println!("{nodes} nodes and {shards} shards: {violation}");
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    println!("{:.0} CPU seconds", cpu_seconds());
+    ExitCode::SUCCESS
 }
 
 /// What all threads have found so far.
@@ -135,6 +166,9 @@ fn main() -> ExitCode {
                 ExitCode::from(2)
             }
         };
+    }
+    if !options.scale.is_empty() {
+        return run_scale(&options);
     }
     if options.trace {
         return trace(&options.plan_of(options.first), options.planted);

@@ -64,9 +64,49 @@ pub struct Delay {
     pub most: Duration,
 }
 
+/// What all nodes have sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Heartbeats, votes, pings, statuses and maps, with their answers.
+    pub periodic: u64,
+    /// All other messages: forwarded requests, log entries and snapshots, with their answers.
+    pub data: u64,
+    /// The bytes of all messages and their frames.
+    pub bytes: u64,
+    /// The bytes of statuses, maps and the balancer's orders.
+    pub control_bytes: u64,
+}
+
+impl Traffic {
+    /// What was sent after `before`.
+    pub fn since(self, before: Traffic) -> Traffic {
+        Traffic {
+            periodic: self.periodic - before.periodic,
+            data: self.data - before.data,
+            bytes: self.bytes - before.bytes,
+            control_bytes: self.control_bytes - before.control_bytes,
+        }
+    }
+
+    /// Counts a message that a node hands to its connections.
+    pub(crate) fn count(&mut self, message: &node::wire::Parcel) {
+        // The kind of the first item follows the version.
+        let is_control = message.payload.get(1) == Some(&(node::wire::Kind::Control as u8));
+        if is_control {
+            self.control_bytes += message.payload.len() as u64;
+        }
+        match is_control || message.is_urgent {
+            true => self.periodic += 1,
+            false => self.data += 1,
+        }
+    }
+}
+
 /// All links and connections.
 #[derive(Debug)]
 pub struct Network {
+    /// Since the start.
+    pub traffic: Traffic,
     chance: Rng,
     delay: Delay,
     links: BTreeMap<(Machine, Machine), Link>,
@@ -104,6 +144,7 @@ impl Network {
     /// Without connections, all links open.
     pub fn new(chance: Rng, delay: Delay) -> Network {
         Network {
+            traffic: Traffic::default(),
             chance,
             delay,
             links: BTreeMap::new(),

@@ -10,6 +10,7 @@ mod faults;
 mod health;
 mod lives;
 mod pipelines;
+pub mod scale;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -111,6 +111,7 @@ impl Driver for SimDriver<'_> {
     }
 
     fn send(&mut self, parcel: Parcel) -> bool {
+        self.scene.network.traffic.count(&parcel);
         self.survives(Effect::Sent) && self.process.peers.send(parcel)
     }
 

@@ -477,9 +477,11 @@ fn flush(wire: &mut Wire, scene: &mut Scene) {
     if wire.is_newer {
         said = newer::frames(&said);
     }
+    scene.network.traffic.periodic += u64::from(!said.is_empty());
     wire.outbox.push_control(&said);
     while !wire.outbox.is_empty() {
         let bytes = wire.outbox.take(usize::MAX);
+        scene.network.traffic.bytes += bytes.len() as u64;
         let now = scene.now();
         let due = scene.network.send(now, wire.end, Parcel::Bytes(bytes));
         scene.look_at(due);

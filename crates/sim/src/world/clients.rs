@@ -53,6 +53,19 @@ impl Clients {
         }
     }
 
+    /// Plans further requests, of clients that are done.
+    pub(super) fn add(
+        &mut self,
+        requests: impl Iterator<Item = PlannedRequest>,
+        scene: &mut Scene,
+    ) {
+        for request in requests {
+            let client = self.clients.entry(request.client).or_default();
+            client.planned.push_back(request);
+        }
+        self.begin(scene);
+    }
+
     /// Whether all have asked for everything and know what became of it.
     pub(super) fn are_done(&self) -> bool {
         self.clients
