@@ -6,7 +6,7 @@
 //! output is Markdown, a row as soon as it is measured; what goes on is told on standard error. A target that is
 //! missed is a result, not a failure.
 //!
-//! - [`speed`], [`memory`], [`restart`], [`cluster`], [`failover`], [`snapshots`], [`types`], [`growth`], [`tls`]: the comparisons.
+//! - [`speed`], [`memory`], [`restart`], [`cluster`], [`shards`], [`failover`], [`snapshots`], [`types`], [`growth`], [`tls`]: the comparisons.
 //! - [`load`]: the load generator. [`crate::servers`]: starting and ending servers. [`bare`]: one that does nothing, to tell
 //!   what is within reach.
 //! - [`machine`]: what the figures depend on. [`table`]: medians and cells.
@@ -19,6 +19,7 @@ mod load;
 mod machine;
 mod memory;
 mod restart;
+mod shards;
 mod snapshots;
 mod speed;
 mod table;
@@ -47,6 +48,8 @@ pub(crate) struct Options {
     keys: Option<u64>,
     /// None: it is built.
     binary: Option<PathBuf>,
+    /// Another build, for [`shards`] to compare with.
+    baseline: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +58,7 @@ enum Subject {
     Memory,
     Restart,
     Cluster,
+    Shards,
     Failover,
     Snapshots,
     Types,
@@ -74,6 +78,7 @@ impl Options {
             seconds: 3.0,
             keys: None,
             binary: None,
+            baseline: None,
         };
         let mut arguments = arguments.iter();
         while let Some(name) = arguments.next() {
@@ -90,6 +95,7 @@ impl Options {
                         "memory" => Subject::Memory,
                         "restart" => Subject::Restart,
                         "cluster" => Subject::Cluster,
+                        "shards" => Subject::Shards,
                         "failover" => Subject::Failover,
                         "snapshots" => Subject::Snapshots,
                         "types" => Subject::Types,
@@ -97,7 +103,7 @@ impl Options {
                         "tls" => Subject::Tls,
                         other => {
                             return Err(format!(
-                                "--only is speed, memory, restart, cluster, failover, snapshots, types, growth or tls, not `{other}`"
+                                "--only is speed, memory, restart, cluster, shards, failover, snapshots, types, growth or tls, not `{other}`"
                             ));
                         }
                     });
@@ -111,6 +117,7 @@ impl Options {
                 }
                 "--keys" => options.keys = Some(number(name, value()?, |keys| *keys > 0)?),
                 "--binary" => options.binary = Some(value()?.into()),
+                "--baseline" => options.baseline = Some(value()?.into()),
                 other => return Err(format!("`{other}` is no option of it")),
             }
         }
@@ -168,7 +175,13 @@ impl Bench<'_> {
 pub(crate) fn run(options: &Options) -> Result<()> {
     let workspace = Workspace::load()?;
     let redis = match options.only {
-        Some(Subject::Cluster | Subject::Failover | Subject::Snapshots | Subject::Tls) => None,
+        Some(
+            Subject::Cluster
+            | Subject::Shards
+            | Subject::Failover
+            | Subject::Snapshots
+            | Subject::Tls,
+        ) => None,
         _ => Some(Tools::redis_server(&workspace).context("redis-server is not to be had")?),
     };
     let piccolo = match &options.binary {
@@ -196,6 +209,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         (Subject::Memory, memory::run),
         (Subject::Restart, restart::run),
         (Subject::Cluster, cluster::run),
+        (Subject::Shards, shards::run),
         (Subject::Failover, failover::run),
         (Subject::Snapshots, snapshots::run),
         (Subject::Types, types::run),
@@ -252,6 +266,7 @@ mod tests {
             seconds: 0.5,
             keys: Some(10),
             binary: Some("a/b".into()),
+            baseline: None,
         };
         assert_eq!(options, Ok(expected));
         let options = Options::parse(&[]).unwrap();

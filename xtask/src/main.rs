@@ -65,11 +65,12 @@ cargo xtask COMMAND
            checks client histories for linearizability; the file format is described in
            crates/sim/src/history_file.rs
   bench    Piccolo against Redis and etcd, as tables for docs/benchmarks.md; takes 20 minutes on an idle machine
-             --only WHAT      speed, memory, restart, cluster, failover, snapshots, types, growth or tls
+             --only WHAT      speed, memory, restart, cluster, shards, failover, snapshots, types, growth or tls
              --rounds N       rounds per comparison; the median is reported [default: 5]
              --seconds S      duration of a throughput round [default: 3]
              --keys N         number of keys [default: 1000000; memory, restart, snapshots: 5000000;
                               cluster: 20000]
+             --baseline PATH  shards: also compares with this other build
              --binary PATH    uses this binary instead of building a release
 
 A check or a test that could not run is reported as SKIPPED, by name. The last line is:

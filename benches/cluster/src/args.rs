@@ -5,7 +5,16 @@
 pub(crate) enum Op {
     Put,
     Get,
+    /// A transaction that writes two keys.
+    Transaction,
+    /// The same with one hash tag for both keys.
+    TaggedTransaction,
+    /// [`PIPELINE`] writes at once, which count as one operation. Only for RESP.
+    Pipeline,
 }
+
+/// The number of writes in an [`Op::Pipeline`].
+pub(crate) const PIPELINE: usize = 16;
 
 /// Whom to talk to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +42,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) const USAGE: &str = "\
-cluster-bench --protocol resp|etcd --op put|get --address HOST:PORT [--address ...]
+cluster-bench --protocol resp|etcd --op put|get|txn|tagged-txn|pipeline --address HOST:PORT [--address ...]
   --clients N       how many, each with one operation under way [default: 64]
   --connections N   etcd: HTTP/2 connections to each address [default: 1]
   --keys N          how many keys to choose from [default: 20000]
@@ -83,7 +92,10 @@ impl Args {
                     args.op = match value()?.as_str() {
                         "put" => Op::Put,
                         "get" => Op::Get,
-                        other => return Err(format!("--op is put or get, not `{other}`")),
+                        "txn" => Op::Transaction,
+                        "tagged-txn" => Op::TaggedTransaction,
+                        "pipeline" => Op::Pipeline,
+                        other => return Err(format!("--op does not know `{other}`")),
                     };
                 }
                 "--address" => args.addresses.push(value()?.clone()),
@@ -101,6 +113,9 @@ impl Args {
         }
         if args.addresses.is_empty() {
             return Err("no --address was given".to_owned());
+        }
+        if (args.protocol, args.op) == (Protocol::Etcd, Op::Pipeline) {
+            return Err("--op pipeline needs --protocol resp".to_owned());
         }
         if args.clients == 0 || args.connections == 0 || args.keys == 0 {
             return Err("--clients, --connections and --keys are at least 1".to_owned());

@@ -1,7 +1,7 @@
-//! A client of etcd's v3 API: `Put` and a linearizable `Range`, over gRPC.
+//! A client of etcd's v3 API: `Put`, `Txn` and a linearizable `Range`, over gRPC.
 //!
 //! gRPC is HTTP/2 with a frame of five bytes (a flag of compression, a length) around each protobuf message, and a
-//! status in the trailers. The two messages are written and read by hand here, as etcd's `rpc.proto` and `kv.proto`
+//! status in the trailers. The messages are written and read by hand here, as etcd's `rpc.proto` and `kv.proto`
 //! have them; a generated client would want a protobuf compiler at build time and would cost the machine more.
 
 use anyhow::{Context, Result, bail};
@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 use crate::Answer;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
+const TXN: &str = "/etcdserverpb.KV/Txn";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 /// The longest answer that is taken.
 const MAX_ANSWER_BYTES: usize = 4 << 20;
@@ -42,13 +43,20 @@ impl Client {
     }
 
     pub(crate) async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<Answer> {
-        let mut message = Vec::with_capacity(key.len() + value.len() + 16);
-        bytes_field(&mut message, 1, key);
-        bytes_field(&mut message, 2, value);
-        Ok(match self.call(PUT, &message).await? {
-            Ok(_) => Answer::Done,
-            Err(refused) => Answer::Refused(refused),
-        })
+        let answer = self.call(PUT, &put_request(key, value)).await?;
+        Ok(answer.map_or_else(Answer::Refused, |_| Answer::Done))
+    }
+
+    /// A `TxnRequest` without conditions: each `success` (2) is a `RequestOp` with a `request_put` (2).
+    pub(crate) async fn transaction(&mut self, keys: &[Vec<u8>], value: &[u8]) -> Result<Answer> {
+        let mut message = Vec::new();
+        for key in keys {
+            let mut op = Vec::new();
+            bytes_field(&mut op, 2, &put_request(key, value));
+            bytes_field(&mut message, 2, &op);
+        }
+        let answer = self.call(TXN, &message).await?;
+        Ok(answer.map_or_else(Answer::Refused, |_| Answer::Done))
     }
 
     /// Linearizable: `serializable` is left out, which is false.
@@ -102,6 +110,13 @@ impl Client {
         }
         Ok(Ok(unframed(answer.freeze())?))
     }
+}
+
+fn put_request(key: &[u8], value: &[u8]) -> Vec<u8> {
+    let mut message = Vec::with_capacity(key.len() + value.len() + 16);
+    bytes_field(&mut message, 1, key);
+    bytes_field(&mut message, 2, value);
+    message
 }
 
 /// What `grpc-status` says; none for 0, which is well.

@@ -35,6 +35,13 @@ impl Keys {
     }
 }
 
+/// Gives both keys the last four digits of the first as their hash tag, after their first byte.
+pub(crate) fn share_tag(one: &mut [u8], other: &mut [u8]) {
+    let tag = [b"{", &one[one.len() - 4..], b"}"].concat();
+    one[1..7].copy_from_slice(&tag);
+    other[1..7].copy_from_slice(&tag);
+}
+
 pub(crate) fn value(size: usize) -> Vec<u8> {
     (0..size).map(|index| b'a' + (index % 26) as u8).collect()
 }

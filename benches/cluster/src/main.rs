@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use tokio::task::{JoinSet, LocalSet};
 
-use crate::args::{Args, Op, Protocol};
+use crate::args::{Args, Op, PIPELINE, Protocol};
 use crate::keys::{Keys, Random};
 use crate::tally::Tally;
 
@@ -81,10 +81,15 @@ impl Client {
         }
     }
 
-    async fn get(&mut self, key: &[u8]) -> Result<Answer> {
-        match self {
-            Client::Resp(client) => client.get(key).await,
-            Client::Etcd(client) => client.get(key).await,
+    async fn run(&mut self, op: Op, keys: &[Vec<u8>], value: &[u8]) -> Result<Answer> {
+        match (self, op) {
+            (client, Op::Put) => client.put(&keys[0], value).await,
+            (Client::Resp(client), Op::Get) => client.get(&keys[0]).await,
+            (Client::Etcd(client), Op::Get) => client.get(&keys[0]).await,
+            (Client::Resp(client), Op::Pipeline) => client.pipeline(keys, value).await,
+            (Client::Etcd(_), Op::Pipeline) => bail!("etcd has no pipelines"),
+            (Client::Resp(client), _) => client.transaction(keys, value).await,
+            (Client::Etcd(client), _) => client.transaction(keys, value).await,
         }
     }
 }
@@ -179,16 +184,25 @@ async fn load(
     tally: &RefCell<Tally>,
     stop: &Cell<bool>,
 ) -> Result<()> {
-    let mut key = keys.first();
+    let count = match op {
+        Op::Put | Op::Get => 1,
+        Op::Transaction | Op::TaggedTransaction => 2,
+        Op::Pipeline => PIPELINE,
+    };
+    let mut chosen = vec![keys.first(); count];
     while !stop.get() {
-        keys.write(random.below(keys.count()), &mut key);
-        let start = Instant::now();
-        let operation = async {
-            match op {
-                Op::Put => client.put(&key, value).await,
-                Op::Get => client.get(&key).await,
+        for key in &mut chosen {
+            keys.write(random.below(keys.count()), key);
+        }
+        if let [one, other] = &mut chosen[..] {
+            // etcd refuses a transaction that names a key twice.
+            other[0] = b'l';
+            if op == Op::TaggedTransaction {
+                keys::share_tag(one, other);
             }
-        };
+        }
+        let start = Instant::now();
+        let operation = client.run(op, &chosen, value);
         let answer = tokio::time::timeout(PATIENCE, operation)
             .await
             .with_context(|| format!("no answer within {} s", PATIENCE.as_secs()))??;

@@ -1,4 +1,4 @@
-//! A client that speaks RESP2: `SET` and `GET`, one at a time.
+//! A client that speaks RESP2: `SET` and `GET`, transactions and pipelines, one at a time.
 
 use anyhow::{Result, bail};
 use bytes::{Buf, BytesMut};
@@ -28,15 +28,28 @@ impl Client {
     }
 
     pub(crate) async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<Answer> {
-        self.call(&[b"SET", key, value]).await
+        self.push(&[b"SET", key, value]);
+        self.send(1).await
     }
 
     pub(crate) async fn get(&mut self, key: &[u8]) -> Result<Answer> {
-        self.call(&[b"GET", key]).await
+        self.push(&[b"GET", key]);
+        self.send(1).await
     }
 
-    async fn call(&mut self, words: &[&[u8]]) -> Result<Answer> {
-        self.request.clear();
+    pub(crate) async fn pipeline(&mut self, keys: &[Vec<u8>], value: &[u8]) -> Result<Answer> {
+        keys.iter().for_each(|key| self.push(&[b"SET", key, value]));
+        self.send(keys.len()).await
+    }
+
+    pub(crate) async fn transaction(&mut self, keys: &[Vec<u8>], value: &[u8]) -> Result<Answer> {
+        self.push(&[b"MULTI"]);
+        keys.iter().for_each(|key| self.push(&[b"SET", key, value]));
+        self.push(&[b"EXEC"]);
+        self.send(2 + 2 * keys.len()).await
+    }
+
+    fn push(&mut self, words: &[&[u8]]) {
         self.request
             .extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
         for word in words {
@@ -45,14 +58,23 @@ impl Client {
             self.request.extend_from_slice(word);
             self.request.extend_from_slice(b"\r\n");
         }
+    }
+
+    /// Sends the commands and reads so many replies, counting an array's header and each element. A refusal that is not the
+    /// last reply ends the run, because the number of the others is unknown then.
+    async fn send(&mut self, mut replies: usize) -> Result<Answer> {
         self.stream.write_all(&self.request).await?;
+        self.request.clear();
         loop {
-            if let Some((answer, length)) = decode(&self.received)? {
+            while let Some((answer, length)) = decode(&self.received)? {
                 self.received.advance(length);
-                if !self.received.is_empty() {
-                    bail!("it answered more than it was asked");
+                replies -= 1;
+                match answer {
+                    _ if replies == 0 && self.received.is_empty() => return Ok(answer),
+                    _ if replies == 0 => bail!("it answered more than it was asked"),
+                    Answer::Refused(refusal) => bail!("it refused a command: {refusal}"),
+                    _ => {}
                 }
-                return Ok(answer);
             }
             if self.received.len() > MAX_REPLY_BYTES {
                 bail!("a reply longer than {MAX_REPLY_BYTES} bytes");
@@ -64,7 +86,7 @@ impl Client {
     }
 }
 
-/// A simple string, an error or a bulk string, and its length; none while it is not complete.
+/// A simple string, an error, a bulk string or an array's header, and its length; none while it is not complete.
 fn decode(bytes: &[u8]) -> Result<Option<(Answer, usize)>> {
     let Some(end) = bytes.windows(2).position(|pair| pair == b"\r\n") else {
         return Ok(None);
@@ -72,7 +94,7 @@ fn decode(bytes: &[u8]) -> Result<Option<(Answer, usize)>> {
     let line = String::from_utf8_lossy(&bytes[..end]);
     let length = end + 2;
     Ok(match line.split_at_checked(1) {
-        Some(("+", _)) => Some((Answer::Done, length)),
+        Some(("+" | "*", _)) => Some((Answer::Done, length)),
         Some(("-", text)) => Some((Answer::Refused(text.to_owned()), length)),
         Some(("$", "-1")) => Some((Answer::Missing, length)),
         Some(("$", size)) => {

@@ -92,7 +92,7 @@ pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
 }
 
 /// The load generator, built.
-fn generator(workspace: &Workspace) -> Result<PathBuf> {
+pub(super) fn generator(workspace: &Workspace) -> Result<PathBuf> {
     let manifest = workspace.root.join("benches/cluster/Cargo.toml");
     let target = workspace.target.join("cluster-bench");
     let (manifest, target_dir) = (manifest.display().to_string(), target.display().to_string());
@@ -141,7 +141,7 @@ fn compare(
 }
 
 /// One run of the generator. One in which operations were refused, or found nothing, says nothing.
-fn drive(
+pub(super) fn drive(
     bench: &Bench<'_>,
     generator: &Path,
     cluster: &Cluster,

@@ -87,7 +87,7 @@ impl Cluster {
     ///
     /// # Errors
     /// It does not form a cluster in time; with the ends of its logs.
-    pub(super) fn etcd(folder: &Path) -> Result<Cluster> {
+    pub(in crate::bench) fn etcd(folder: &Path) -> Result<Cluster> {
         let ports = ports()?;
         let members: Vec<String> = ports
             .iter()
