@@ -29,6 +29,8 @@ const TRANSFER_SCRIPT: &str = "if (redis.call('get',KEYS[1]) or 0)-ARGV[1]<0+ARG
     redis.call('decrby',KEYS[1],ARGV[1]) return redis.call('incrby',KEYS[2],ARGV[1])";
 /// The error of [`Via::FailingScript`].
 const FAILURE: &str = "ERR on purpose";
+/// The setting that the error of [`Via::GreedyScript`] names.
+const BUDGET: &str = "script-max-memory";
 
 /// A client starts this once the time has come and its previous work has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +56,12 @@ pub enum Work {
     Reset(Bank, i64),
     /// Reads all accounts with MGET.
     Audit(Bank),
+    /// Resets [`Bank::Expiring`] to that amount, and gives all accounts a TTL of so many ms.
+    Expire(i64, u64),
+    /// Swaps the databases of [`Bank::Remote`].
+    SwapDatabases,
+    /// Empties a database of [`Bank::Remote`].
+    Flush(u8),
     /// Adds a token to a key.
     Mint(Pool, u8, u64),
     /// Moves a token with LMOVE or SMOVE. A set gives up the token named here, if it has it.
@@ -91,6 +99,8 @@ pub enum Via {
     UndeclaredScript,
     /// In a script that then raises an error, which keeps its writes.
     FailingScript,
+    /// In a script that then exceeds its memory budget, which undoes its writes.
+    GreedyScript,
 }
 
 /// Accounts whose total is zero.
@@ -100,6 +110,10 @@ pub enum Bank {
     Open,
     /// Transfers are scripts that refuse to overdraw an account.
     Guarded,
+    /// There are no transfers, and all accounts expire together.
+    Expiring,
+    /// As `Open`, in database 1 or 2, which are swapped and flushed.
+    Remote(u8),
 }
 
 /// Keys among which tokens move.
@@ -115,6 +129,16 @@ pub enum Pool {
 
 fn key(kind: impl std::fmt::Debug, number: u8) -> String {
     format!("{PREFIX}{kind:?}:{number}")
+}
+
+impl Bank {
+    /// Both remote banks have the same keys.
+    fn kind(self) -> Bank {
+        match self {
+            Bank::Remote(_) => Bank::Remote(0),
+            bank => bank,
+        }
+    }
 }
 
 fn list(number: u8) -> String {
@@ -139,6 +163,7 @@ fn lists_script(via: Via, ops: &[(u8, Option<u64>)]) -> String {
     let (declared, end) = match via {
         Via::UndeclaredScript => (1, "return r".into()),
         Via::FailingScript => (ops.len(), format!("error({{err='{FAILURE}'}})")),
+        Via::GreedyScript => (ops.len(), "return string.rep('x',2e9)".into()),
         _ => (ops.len(), "return r".into()),
     };
     let mut text = format!("eval|{LISTS_SCRIPT} {end}|{declared}");
@@ -156,7 +181,7 @@ impl Work {
     /// The commands to send once all earlier ones have these replies; none at the end.
     pub fn next_commands(&self, replies: &[Reply<'_>]) -> Vec<Words> {
         let text = match (self, replies) {
-            (_, []) => self.first_commands(),
+            (_, []) => self.select() + &self.first_commands(),
             _ if replies.iter().any(Reply::is_error) => String::new(),
             (Work::Lists(Via::Watch, ops), _) => {
                 let appends: Vec<_> = ops.iter().filter(|(_, value)| value.is_some()).collect();
@@ -177,6 +202,16 @@ impl Work {
             .collect()
     }
 
+    fn select(&self) -> String {
+        match *self {
+            Work::Transfer(Bank::Remote(db), ..)
+            | Work::Reset(Bank::Remote(db), _)
+            | Work::Audit(Bank::Remote(db))
+            | Work::Flush(db) => format!("select|{db};"),
+            _ => String::new(),
+        }
+    }
+
     fn first_commands(&self) -> String {
         let bare = |_| String::new();
         match *self {
@@ -193,20 +228,30 @@ impl Work {
             }
             Work::Lists(via, ref ops) => lists_script(via, ops),
             Work::Transfer(bank, from, to, amount) => {
-                let (from, to) = (key(bank, from), key(bank, to));
+                let (from, to) = (key(bank.kind(), from), key(bank.kind(), to));
                 match bank {
-                    Bank::Open => format!("multi;decrby|{from}|{amount};incrby|{to}|{amount};exec"),
                     Bank::Guarded => {
                         format!("eval|{TRANSFER_SCRIPT}|2|{from}|{to}|{amount}|{FLOOR}")
                     }
+                    _ => format!("multi;decrby|{from}|{amount};incrby|{to}|{amount};exec"),
                 }
             }
-            Work::Reset(bank, 0) => format!("del{}", all(bank, bare)),
+            Work::Reset(bank, 0) => format!("del{}", all(bank.kind(), bare)),
             Work::Reset(bank, amount) => {
                 let balance = |number| format!("|{}", [amount, -amount][usize::from(number % 2)]);
-                format!("mset{}", all(bank, balance))
+                format!("mset{}", all(bank.kind(), balance))
             }
-            Work::Audit(bank) => format!("mget{}", all(bank, bare)),
+            Work::Audit(bank) => format!("mget{}", all(bank.kind(), bare)),
+            Work::Expire(amount, ttl_ms) => {
+                let reset = Work::Reset(Bank::Expiring, amount).first_commands();
+                let expire = |number| format!("pexpire|{}|{ttl_ms};", key(Bank::Expiring, number));
+                format!(
+                    "multi;{reset};{}exec",
+                    (0..WIDTH).map(expire).collect::<String>()
+                )
+            }
+            Work::SwapDatabases => "swapdb|1|2".into(),
+            Work::Flush(_) => "flushdb".into(),
             Work::Mint(pool @ Pool::Sets, to, token) => format!("sadd|{}|{token}", key(pool, to)),
             Work::Mint(pool, to, token) => format!("rpush|{}|{token}", key(pool, to)),
             Work::Move(pool, from, to, token) => {

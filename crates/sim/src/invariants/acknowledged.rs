@@ -35,7 +35,9 @@ pub(super) fn check(
         // The multi-key workload is checked by its replies alone.
         let has_prefix =
             |arg: &Vec<u8>| arg.windows(PREFIX.len()).any(|at| at == PREFIX.as_bytes());
-        if !is_pipelined && !args.iter().any(has_prefix) {
+        let is_multi_key =
+            args.iter().any(has_prefix) || matches!(&args[0][..], b"swapdb" | b"flushdb");
+        if !is_pipelined && !is_multi_key {
             *counts.entry((*shard, args.clone())).or_default() += 1;
         }
     }

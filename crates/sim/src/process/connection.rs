@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use base::Db;
 use commands::Reply;
 use coordinator::acl::{Catalog, Users};
 use coordinator::{Batch, Hold, Pool, Round, Session, Taken};
@@ -126,6 +127,11 @@ impl Connection {
                     b"multi" => round.multi(session),
                     b"exec" => round.exec(session).0,
                     b"watch" => round.watch(session, &args),
+                    // Only ever a connection's first command, with one digit.
+                    b"select" => {
+                        session.db = Db::new(args[1][0] - b'0').expect("the database exists");
+                        Taken::Reply(Reply::Ok)
+                    }
                     name => {
                         let command = commands::by_name(name).expect("clients send known commands");
                         let checked = command

@@ -37,6 +37,9 @@ pub fn generate(plan: &Plan) -> Vec<PlannedWork> {
         Generator::queues,
     ];
     mix.extend(others.into_iter().filter(|_| rng.per_mille(500)));
+    let rare = [Generator::expiry, Generator::databases, Generator::budgets];
+    let mut rare_rng = Rng::of(plan.seed, 63);
+    mix.extend(rare.into_iter().filter(|_| rare_rng.per_mille(250)));
     let clients = FIRST_CLIENT..FIRST_CLIENT + 2 + rng.below(4) as u32;
     let mut planned = Vec::new();
     let mut add = |at, client, work, rng: &mut Rng| {
@@ -124,6 +127,32 @@ impl Generator {
             4 => Work::Reset(bank, amount),
             5 => Work::Reset(bank, 0),
             _ => Work::Audit(bank),
+        }
+    }
+
+    fn budgets(&mut self) -> Work {
+        match self.lists() {
+            Work::Lists(_, ops) if self.rng.per_mille(500) => Work::Lists(Via::GreedyScript, ops),
+            work => work,
+        }
+    }
+
+    fn expiry(&mut self) -> Work {
+        let ttl_ms = *self.rng.pick(&[5, 50, 500]);
+        match self.rng.per_mille(300) {
+            true => Work::Expire(self.value().cast_signed(), 1 + self.rng.below(ttl_ms)),
+            false => Work::Audit(Bank::Expiring),
+        }
+    }
+
+    fn databases(&mut self) -> Work {
+        let db = *self.rng.pick(&[1, 2]);
+        let (from, to) = self.two_keys();
+        match self.rng.below(10) {
+            0..=3 => Work::Transfer(Bank::Remote(db), from, to, self.value().cast_signed()),
+            4 => Work::SwapDatabases,
+            5 => Work::Flush(db),
+            _ => Work::Audit(Bank::Remote(db)),
         }
     }
 

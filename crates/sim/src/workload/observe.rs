@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use commands::Reply;
 
-use super::{Bank, FAILURE, FLOOR, Pool, Via, Work, list};
+use super::{BUDGET, Bank, FAILURE, FLOOR, Pool, Via, Work, list};
 use crate::op::Failure;
 use crate::serializability::{Op, Outcome, Transaction};
 
@@ -114,11 +114,15 @@ impl Dialog {
         if via == Via::Pipeline || via == Via::Watch && self.sent == 1 + ops.len() {
             return Some(transactions);
         }
-        let (outcome, reply) = self.result(self.sent - 1);
+        let (mut outcome, reply) = self.result(self.sent - 1);
         let replies = match (via, reply) {
             (_, None) => &[][..],
             (Via::FailingScript, Some(Reply::Error(text))) if text.starts_with(FAILURE) => &[],
-            (Via::FailingScript, _) => return None,
+            (Via::GreedyScript, Some(Reply::Error(text))) if text.contains(BUDGET) => {
+                outcome = Outcome::Aborted;
+                &[]
+            }
+            (Via::FailingScript | Via::GreedyScript, _) => return None,
             (_, Some(Reply::Array(replies))) if replies.len() == atomic.len() => replies,
             _ => return None,
         };
