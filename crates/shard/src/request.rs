@@ -90,6 +90,8 @@ pub struct Caller {
 
 /// In encoded commands, this byte comes before the caller.
 const CALLER: u8 = 3;
+/// In encoded commands, this byte ends the order if a blocking command must not block.
+const AT_ONCE: u8 = 4;
 
 /// A run of commands.
 ///
@@ -105,6 +107,8 @@ pub struct Commands {
     pub(crate) order: Vec<Access>,
     /// See [`Commands::waits`].
     waits: bool,
+    /// A blocking command was added with [`Commands::push_at_once`].
+    is_at_once: bool,
     /// Whether a write may make the data grow.
     grows: bool,
     /// Whether [`Commands::growth_bytes`] has anything to predict.
@@ -152,7 +156,7 @@ impl Commands {
     /// Adds a command that does what it can at once, and does not wait.
     pub fn push_at_once(&mut self, command: &Command, db: Db, args: &[&[u8]]) {
         self.push(command, db, args);
-        self.waits = false;
+        self.is_at_once |= std::mem::take(&mut self.waits);
     }
 
     /// Puts a [`GUARD`] before the commands, if a write follows another command; returns whether it did.
@@ -293,7 +297,7 @@ impl Commands {
         self.encode_calls(out);
     }
 
-    /// The same for format 2. If the caller wants to learn anything, there follow a 3, [`Caller::tracks`] as a byte, and
+    /// The same for format 2. A 4 follows if a blocking command must not block. If the caller wants to learn anything, there follow a 3, [`Caller::tracks`] as a byte, and
     /// [`Caller::marks_writes`] or 0 as 8 bytes.
     pub fn encode_with_caller(&self, out: &mut Vec<u8>) {
         let caller = &self.caller;
@@ -302,6 +306,9 @@ impl Commands {
             observer.report(ScriptEvent::Delegated);
         }
         self.encode_calls(out);
+        if self.is_at_once {
+            out.push(AT_ONCE);
+        }
         if observer.is_some() || caller.marks_writes.is_some() {
             out.extend([CALLER, observer.is_some().into()]);
             out.extend(caller.marks_writes.unwrap_or(0).to_le_bytes());
@@ -338,6 +345,8 @@ impl Commands {
             caller.marks_writes = Some(u64::from_le_bytes(id)).filter(|id| *id != 0);
             bytes = &bytes[..at];
         }
+        let is_at_once = bytes.ends_with(&[AT_ONCE]);
+        bytes = &bytes[..bytes.len() - usize::from(is_at_once)];
         let order: Vec<Access> = bytes
             .iter()
             .map(|&byte| match byte {
@@ -373,7 +382,8 @@ impl Commands {
             writes: writes.to_vec(),
             reads: reads.to_vec(),
             order,
-            waits,
+            waits: waits && !is_at_once,
+            is_at_once,
             grows,
             amplifies,
             may_serve: serves,
@@ -449,7 +459,7 @@ impl Commands {
         self.amplifies = false;
         self.order.clear();
         self.order.shrink_to(KEPT_BYTES);
-        self.waits = false;
+        (self.waits, self.is_at_once) = (false, false);
         self.may_serve = false;
         self.no_touch = false;
         self.stale = false;
@@ -485,4 +495,30 @@ fn take_part<'b>(bytes: &mut &'b [u8]) -> Result<&'b [u8], CommandsError> {
         .ok_or(CommandsError::Truncated)?;
     *bytes = rest;
     Ok(part)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forwarded_command_blocks_only_if_it_was_meant_to() {
+        let (blpop, args) = (
+            commands::by_name(b"blpop").unwrap(),
+            [&b"blpop"[..], b"queue", b"0"],
+        );
+        let mut blocking = Commands::default();
+        blocking.push(blpop, Db::default(), &args);
+        for (mut commands, waits) in [
+            (blocking, true),
+            (Commands::at_once(blpop, Db::default(), &args), false),
+        ] {
+            for marks_writes in [None, Some(4 << 56)] {
+                commands.caller.marks_writes = marks_writes;
+                let mut bytes = Vec::new();
+                commands.encode_with_caller(&mut bytes);
+                assert_eq!(Commands::decode(&bytes).unwrap().waits(), waits);
+            }
+        }
+    }
 }
