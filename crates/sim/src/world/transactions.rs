@@ -1,6 +1,6 @@
 //! The clients of the [multi-key workload](crate::workload). Each has one connection at a time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use commands::Reply;
@@ -21,6 +21,8 @@ pub(super) struct Transactions {
     /// The work that each client has not begun.
     planned: BTreeMap<u32, VecDeque<usize>>,
     open: BTreeMap<usize, (Machine, Dialog)>,
+    /// The open work that began when its node had to serve it.
+    owed: BTreeSet<usize>,
     history: Vec<Transaction>,
     /// The first work that failed without a fault. An anomaly is reported before it.
     unserved: Option<String>,
@@ -67,6 +69,9 @@ impl World {
             replies: Vec::new(),
             returned: now,
         };
+        if self.must_serve(machine, now) {
+            self.transactions.owed.insert(number);
+        }
         self.transactions.open.insert(number, (machine, dialog));
         self.scene.after(PATIENCE, Event::WorkTimeout(number));
         self.continue_work(number, Vec::new());
@@ -131,11 +136,12 @@ impl World {
                 self.scene.judge(violated(Invariant::Serializability, text));
             }
         }
+        let is_owed = self.transactions.owed.remove(&number);
         if dialog.has_failed() {
             self.scene.note(shown);
             // A stalled apply keeps locks for longer than a transaction waits.
             let is_stalled = dialog.called < self.settings.apply_stall.end;
-            if self.must_serve(machine, dialog.called) && !is_stalled {
+            if is_owed && self.must_serve(machine, dialog.called) && !is_stalled {
                 self.transactions.unserved.get_or_insert_with(shown);
             }
         }
