@@ -10,6 +10,7 @@
 
 mod flows;
 mod halt;
+pub mod mark;
 mod ops;
 mod overlay;
 pub mod protocol;
@@ -40,7 +41,7 @@ pub(crate) fn is_internal(spec: &Spec) -> bool {
 }
 
 fn internal() -> impl Iterator<Item = &'static Command> {
-    [&GUARD, &step::STEP, &SOURCE]
+    [&GUARD, &step::STEP, &SOURCE, &mark::MARK]
         .into_iter()
         .chain(protocol::COMMANDS)
 }

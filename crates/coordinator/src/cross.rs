@@ -3,9 +3,11 @@
 //! - `pipeline` runs a connection's commands in their order, and waits when one meets a lock.
 //! - `transaction` runs commands that span shards atomically, through a `plan`.
 //! - `blocking` waits for keys of several shards.
+//! - `cut` reads all shards at one moment.
 //! - `recovery` finishes the transactions of coordinators that have died.
 
 pub(crate) mod blocking;
+mod cut;
 mod pipeline;
 mod plan;
 mod recovery;
@@ -19,6 +21,7 @@ use commands::{Command, Reply};
 use keyspace::TransactionId;
 use shard::{Caller, Commands, HangUp, Refusal};
 
+pub use cut::Cut;
 pub(crate) use pipeline::Pipeline;
 pub use recovery::Recovery;
 
@@ -144,6 +147,7 @@ impl<H: Host> Context<'_, H> {
         id: TransactionId,
         or_granted: bool,
     ) -> Result<Timestamp, Refusal> {
+        let _timer = self.host.time_lock_wait();
         while self.waits < WAITS_MAX {
             match ask(
                 self.host,

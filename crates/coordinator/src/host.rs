@@ -57,6 +57,24 @@ pub trait Replicas {
     fn random(&self) -> u64;
 }
 
+/// What happened to a request across shards, for metrics. No decision depends on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// A transaction committed, or a read-only one was validated.
+    Completed {
+        /// The number of its commands.
+        commands: usize,
+        /// The number of its shards; 1 for a command that only queued for a lock.
+        shards: usize,
+    },
+    /// An attempt of a transaction met a conflict.
+    Conflict,
+    /// Recovery found a transaction that outlived its timeout, and commits or aborts it.
+    Recovered,
+    /// A [`Cut`](crate::Cut) locks all shards.
+    WritesPaused,
+}
+
 /// Carries requests to shards and messages to other nodes.
 pub trait Host {
     /// Runs the commands at the shard's leader.
@@ -82,6 +100,12 @@ pub trait Host {
 
     /// Merges what a shard has reported into this node's slot map.
     fn adopt_slots(&self, slots: &SlotMap);
+
+    /// Counts the event, if this host keeps metrics.
+    fn note(&self, _event: Event) {}
+
+    /// Measures a wait for locks until the result is dropped, if this host keeps metrics.
+    fn time_lock_wait(&self) -> impl Sized {}
 }
 
 /// Runs one internal command. `args` lacks its name. A refusal becomes an error reply.

@@ -28,9 +28,9 @@ pub mod settings;
 mod transaction;
 
 pub use batch::{Batch, Pool};
-pub use cross::Recovery;
+pub use cross::{Cut, Recovery};
 pub use fence::{Fence, Hold};
-pub use host::{Freshness, Host, Replicas, View};
+pub use host::{Event, Freshness, Host, Replicas, View};
 pub use round::{Round, Taken};
 pub use session::{Replies, Session};
 pub use transaction::LocalCall;

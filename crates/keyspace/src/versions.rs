@@ -185,6 +185,11 @@ fn take_u64(bytes: &mut &[u8]) -> Result<u64, &'static str> {
 }
 
 impl Keyspace {
+    /// The number of changes so far. Every write counts, except one that only removes keys.
+    pub fn changes(&self) -> u64 {
+        self.versions.changes
+    }
+
     /// How a key stands at `now`.
     pub fn version(&self, db: Db, key: &[u8], now: Timestamp) -> Version {
         match self.get(db, key, now) {

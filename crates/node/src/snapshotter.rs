@@ -1,7 +1,8 @@
-//! The background task that takes a node's snapshots, one at a time.
+//! The background task that writes a node's snapshots, one at a time.
 //!
 //! It works in rounds. [`Snapshotter::plan`] picks the shards of a round: those that were asked for, those that failed
 //! before, or else the one that [`SnapshotPolicy`] names. The driver then calls [`Snapshotter::step`] until it is idle.
+//! [`Snapshotter::begin`] adds a snapshot of this very moment to the round; it is written when its turn comes.
 //! A snapshot is written, made durable and marked in the log, in that order; only then are older ones deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use base::ShardId;
 use shard::{Shard, SnapshotMeta};
 use thiserror::Error;
 use tracing::{info, warn};
-use wal::{Body, Disk, Record, SnapshotError, SnapshotId, Snapshots, WalError};
+use wal::{Body, Disk, Record, SnapshotError, SnapshotId, SnapshotReader, Snapshots, WalError};
 
 use crate::dispatch::Storage;
 use crate::transfer::{Making, Step};
@@ -61,8 +62,19 @@ enum Stage<D: Disk> {
     Planned {
         reuse: bool,
     },
+    /// Begun, but needless if this file of the same state is intact.
+    Checking(Making<D>, SnapshotReader<D>),
     Writing(Making<D>),
     Durable(SnapshotId, SnapshotMeta, u64),
+}
+
+impl<D: Disk> Stage<D> {
+    fn into_making(self) -> Option<Making<D>> {
+        match self {
+            Stage::Checking(making, _) | Stage::Writing(making) => Some(making),
+            Stage::Planned { .. } | Stage::Durable(..) => None,
+        }
+    }
 }
 
 enum Failure {
@@ -120,6 +132,51 @@ impl<D: Disk> Snapshotter<D> {
         }
     }
 
+    /// The log index of the shard's snapshot, if one has begun and is not done.
+    pub fn begun_at(&self, shard: ShardId) -> Option<u64> {
+        match self.round.get(&shard)? {
+            Stage::Planned { .. } => None,
+            Stage::Checking(making, _) | Stage::Writing(making) => Some(making.id().index),
+            Stage::Durable(id, ..) => Some(id.index),
+        }
+    }
+
+    /// Begins a snapshot of the replica's present state at once, in place of the shard's snapshot in this round. Returns its
+    /// log index.
+    ///
+    /// # Errors
+    /// [`SnapshotFailure::NoReplica`].
+    pub fn begin(
+        &mut self,
+        shard: ShardId,
+        now: Duration,
+        driver: &mut impl Storage<Disk = D>,
+    ) -> Result<u64, SnapshotFailure> {
+        let before = self.round.remove(&shard);
+        let reuse = !matches!(before, Some(Stage::Planned { reuse: false }));
+        let making = driver.between_turns(shard, |replica, keyspace| {
+            keyspace.abandon_snapshot();
+            Making::begin(replica.filter(|replica| replica.applied() > 0)?, keyspace)
+        });
+        if let Some(before) = before {
+            // Whoever waits for it must get an outcome even if no snapshot has begun.
+            self.round.insert(shard, Stage::Planned { reuse });
+            if let Some(Err(error)) = before.into_making().map(|making| making.abandon(None)) {
+                warn!(%error, "cannot remove an unfinished snapshot");
+            }
+        }
+        let making = making.ok_or(SnapshotFailure::NoReplica)?;
+        driver.reset_replay_cost(shard);
+        self.began = now;
+        let id = making.id();
+        let stage = match self.snapshots.read(id) {
+            Ok(file) if reuse => Stage::Checking(making, file),
+            _ => Stage::Writing(making),
+        };
+        self.round.insert(shard, stage);
+        Ok(id.index)
+    }
+
     fn due_by_policy(&self, driver: &mut impl Storage) -> Option<ShardId> {
         let pin = driver.with_wal(|wal| wal.pinned());
         let by_size = self.policy.due_by_size(pin, driver.is_disk_full());
@@ -155,6 +212,15 @@ impl<D: Disk> Snapshotter<D> {
                 driver.reset_replay_cost(shard);
                 making.map(Stage::Writing).ok_or(Failure::Void)
             }
+            Stage::Checking(making, mut file) => match file.next_chunk() {
+                Ok(Some(_)) => Ok(Stage::Checking(making, file)),
+                Ok(None) => {
+                    let id = making.id();
+                    abandon(making, driver);
+                    return SnapshotStep::Done(shard, Ok(id));
+                }
+                Err(_) => Ok(Stage::Writing(making)),
+            },
             Stage::Writing(making) => self.write(making, driver),
             Stage::Durable(id, meta, bytes) => match self.mark(id, meta, bytes, driver) {
                 Ok(()) => {
@@ -174,9 +240,9 @@ impl<D: Disk> Snapshotter<D> {
         }
     }
 
-    /// Gives up the snapshot in progress.
-    pub fn stop(mut self, driver: &mut impl Storage) {
-        if let Some((_, Stage::Writing(making))) = self.round.pop_first() {
+    /// Gives up the snapshots in progress.
+    pub fn stop(self, driver: &mut impl Storage) {
+        for making in self.round.into_values().filter_map(Stage::into_making) {
             abandon(making, driver);
         }
     }

@@ -1,15 +1,17 @@
-//! Captures every shard at one log index, for a backup through this node (docs/adr/0021-backups.md).
+//! Captures all shards at one moment, for a backup through this node (docs/adr/0021-backups.md).
 //!
-//! 1. The shard's leader confirms its leadership with a read and reports its applied index: the read index. It covers
-//!    every write that was acknowledged before.
-//! 2. A replica that has applied that index takes an ordinary snapshot and keeps the file open. This is the local
-//!    replica if possible, otherwise the leader.
-//! 3. The caller reads that file chunk by chunk, at its own pace.
+//! 1. Each shard gets a source: the local replica if possible, otherwise the leader. It catches up, and finishes the snapshots of
+//!    other captures.
+//! 2. Within a [`Cut`](coordinator::Cut), each leader confirms its leadership with a read and reports its applied index: the read
+//!    index. The source applies that index and begins an ordinary copy-on-write snapshot. Only this step may pause writes.
+//! 3. The sources write their snapshots and keep the files open.
+//! 4. The caller reads the files chunk by chunk, at its own pace.
 //!
-//! This file is the calling side, and blocks. `service` answers, for this node and for others alike.
+//! This file and `sources` are the calling side, and block. `service` answers, for this node and for others alike.
 
 pub(crate) mod message;
 mod service;
+mod sources;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -17,14 +19,13 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use base::{Clock, Format, NodeId, ShardId};
+use base::{Clock, NodeId, ShardId};
 use node::wire::{Kind, Outbox};
 use shard::{SnapshotMeta, SnapshotMetaError};
 use thiserror::Error;
 use wal::{RealDisk, SnapshotReader};
 
 use self::message::{Body, Message};
-pub(crate) use self::service::Request;
 use crate::clock::SystemClock;
 use crate::store::Store;
 
@@ -35,10 +36,7 @@ const CHUNK_BYTES: u64 = SnapshotReader::<RealDisk>::CHUNK_BYTES as u64;
 /// A reader that seeks back by less than so many chunks does not fetch them again.
 const CACHED_CHUNKS: usize = 4;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 const KEEPALIVE: Duration = Duration::from_secs(1);
-/// How many nodes are asked for a read index, while the leader changes.
-const REDIRECTS_MAX: usize = 5;
 
 /// Why the shards were not captured.
 #[derive(Debug, Error)]
@@ -66,7 +64,7 @@ struct State {
     last_id: u64,
     /// By the node that was asked, and the request's id.
     pending: BTreeMap<(NodeId, u64), Sender<Body>>,
-    /// By the node that asked, and the id of its [`Body::Open`].
+    /// By the node that asked, and the id of its [`Body::Begin`].
     files: BTreeMap<(NodeId, u64), service::OpenFile>,
 }
 
@@ -88,70 +86,6 @@ impl Captures {
 }
 
 impl Store {
-    /// Snapshots of all shards, in order. Each includes every write that was acknowledged before this call. Blocks, so it
-    /// must not run on a core. `keepalive` is called about once a second or more often; false cancels.
-    ///
-    /// # Errors
-    /// [`CaptureError`].
-    pub fn capture(
-        &self,
-        keepalive: &dyn Fn() -> bool,
-    ) -> Result<Vec<CapturedShard<'_>>, CaptureError> {
-        if self.shards() == 0 {
-            return Err(CaptureError::Unavailable(self.why_not()));
-        }
-        if self.format() < Format::V2 {
-            return Err(CaptureError::OldFormat);
-        }
-        let mut opening = Vec::new();
-        for (shard, status) in (0..).map(ShardId).zip(self.statuses()) {
-            let (leader, index) = self.capture_index(shard, keepalive)?;
-            let node = match status.applied {
-                0 => leader,
-                _ => self.config().node,
-            };
-            opening.push((
-                Call::start(self, node, shard, Body::Open { index }),
-                leader,
-                index,
-            ));
-        }
-        let opened = opening.into_iter().map(|(call, leader, index)| {
-            let (node, shard) = (call.node, call.shard);
-            match CapturedShard::open(call, keepalive) {
-                Err(CaptureError::Unavailable(_) | CaptureError::Disk(_)) if node != leader => {
-                    CapturedShard::open(
-                        Call::start(self, leader, shard, Body::Open { index }),
-                        keepalive,
-                    )
-                }
-                opened => opened,
-            }
-        });
-        opened.collect()
-    }
-
-    /// The shard's leader, and a read index.
-    fn capture_index(
-        &self,
-        shard: ShardId,
-        keepalive: &dyn Fn() -> bool,
-    ) -> Result<(NodeId, u64), CaptureError> {
-        let mut node = self.config().node;
-        for _ in 0..REDIRECTS_MAX {
-            let call = Call::start(self, node, shard, Body::ReadIndex);
-            match call.reply(REPLY_TIMEOUT, keepalive)? {
-                Body::Index(index) => return Ok((node, index)),
-                Body::Redirect(leader) => node = leader,
-                _ => return Err(call.unavailable("unexpected reply")),
-            }
-        }
-        Err(CaptureError::Unavailable(format!(
-            "the leader of shard {} keeps changing",
-            shard.0
-        )))
-    }
-
     /// Whether the message was queued.
     fn send_capture(&self, to: NodeId, message: Message) -> bool {
         if to == self.config().node {
@@ -164,7 +98,7 @@ impl Store {
     }
 }
 
-/// A request. Dropping it closes the file that it opened, if any.
+/// A request. Dropping it closes the snapshot that it began, if any.
 struct Call<'s> {
     store: &'s Store,
     node: NodeId,
@@ -183,7 +117,7 @@ impl<'s> Call<'s> {
         state.last_id = id;
         state.pending.insert((node, id), sender);
         drop(state);
-        let opens = matches!(body, Body::Open { .. });
+        let opens = matches!(body, Body::Begin { .. });
         if !store.send_capture(node, Message { id, shard, body }) {
             store.captures.lock().pending.remove(&(node, id));
         }
@@ -256,19 +190,13 @@ pub struct CapturedShard<'s> {
 }
 
 impl<'s> CapturedShard<'s> {
-    fn open(
-        file: Call<'s>,
-        keepalive: &dyn Fn() -> bool,
-    ) -> Result<CapturedShard<'s>, CaptureError> {
-        let Body::Index(index) = file.reply(SNAPSHOT_TIMEOUT, keepalive)? else {
-            return Err(file.unavailable("unexpected reply"));
-        };
-        Ok(CapturedShard {
+    fn new(file: Call<'s>, index: u64) -> CapturedShard<'s> {
+        CapturedShard {
             file,
             index,
             position: 0,
             cache: VecDeque::new(),
-        })
+        }
     }
 
     /// The shard.

@@ -159,9 +159,7 @@ impl Core {
                     Message::Turn(shard) if !due.contains(&shard) => due.push(shard),
                     Message::Turn(_) => {}
                     Message::Purge(purge) => purge.run(),
-                    Message::Capture(request) => {
-                        tokio::task::spawn_local(request.answer(Rc::clone(&self)));
-                    }
+                    Message::Spawn(task) => (task.0)(Rc::clone(&self)),
                 }
             }
             for shard in due.drain(..) {

@@ -1,9 +1,12 @@
 //! How threads hand things to a core.
 
+use std::rc::Rc;
 use std::sync::Mutex;
 
 use shard::Response;
 use tokio::sync::Notify;
+
+use crate::{Core, Store};
 
 /// What a core is told.
 #[derive(Debug)]
@@ -14,8 +17,27 @@ pub(crate) enum Message {
     Turn(usize),
     /// The core is to return its free memory.
     Purge(crate::purge::Purge),
-    /// A request about the snapshots of a backup.
-    Capture(Box<crate::capture::Request>),
+    /// The core is to start a task.
+    Spawn(Task),
+}
+
+/// Spawns a future on the core that calls it.
+pub(crate) struct Task(pub(crate) Box<dyn FnOnce(Rc<Core>) + Send>);
+
+impl std::fmt::Debug for Task {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Task")
+    }
+}
+
+impl Store {
+    /// Starts a task on the first core, from any thread. Tasks start in the order of the calls.
+    pub(crate) fn spawn_on_core(&self, task: impl AsyncFnOnce(&Core) + Send + 'static) {
+        let spawn = move |core: Rc<Core>| {
+            tokio::task::spawn_local(async move { task(&core).await });
+        };
+        self.mailbox(0).post(Message::Spawn(Task(Box::new(spawn))));
+    }
 }
 
 /// One core's queue of messages. Whoever puts one into an empty queue wakes the core, once.

@@ -15,6 +15,7 @@ use tracing::error;
 use wal::{RealDisk, Snapshots};
 
 use crate::clock::SystemClock;
+use crate::driver::StoreDriver;
 use crate::saves::DurableSnapshot;
 use crate::store::Store;
 use crate::transfers::{Job, TransferQueue};
@@ -24,6 +25,19 @@ const PAUSE_MOST: Duration = Duration::from_millis(2);
 
 /// A caller of [`Store::snapshot`](crate::Store::snapshot).
 type Waiter = oneshot::Sender<Result<DurableSnapshot, SnapshotFailure>>;
+
+/// Resolves when a snapshot is durable. While it exists, no other snapshot replaces that one.
+pub(crate) type Pin = oneshot::Receiver<Result<DurableSnapshot, SnapshotFailure>>;
+
+/// The log index of a snapshot that has begun; `None` if an earlier one is pinned.
+type Begun = Result<Option<(u64, Pin)>, SnapshotFailure>;
+
+/// A caller of [`SnapshotThreads::begin`].
+struct Beginning {
+    shard: ShardId,
+    index: u64,
+    begun: oneshot::Sender<Begun>,
+}
 
 /// The two threads.
 pub(crate) struct SnapshotThreads {
@@ -45,6 +59,9 @@ struct DemandState {
     shards: BTreeSet<ShardId>,
     /// At most one for each client.
     waiters: BTreeMap<ShardId, Vec<Waiter>>,
+    beginnings: Vec<Beginning>,
+    /// The other ends of the [`Pin`]s.
+    pins: BTreeMap<ShardId, Vec<Waiter>>,
     stopping: bool,
 }
 
@@ -53,6 +70,8 @@ impl Demands {
         let mut state = lock(&self.state);
         state.stopping = true;
         state.waiters.clear();
+        state.beginnings.clear();
+        state.pins.clear();
         self.changed.notify_one();
     }
 
@@ -60,11 +79,53 @@ impl Demands {
         lock(&self.state).stopping
     }
 
+    fn is_pinned(&self, shard: ShardId) -> bool {
+        let state = lock(&self.state);
+        let mut pins = state.pins.get(&shard).into_iter().flatten();
+        pins.any(|pin| !pin.is_closed())
+    }
+
+    /// Answers the callers of [`SnapshotThreads::begin`].
+    fn begin_snapshots(
+        &self,
+        snapshotter: &mut Snapshotter<RealDisk>,
+        driver: &mut StoreDriver<'_>,
+    ) {
+        let beginnings = std::mem::take(&mut lock(&self.state).beginnings);
+        for Beginning {
+            shard,
+            index,
+            begun,
+        } in beginnings
+        {
+            let at = match snapshotter.begun_at(shard) {
+                Some(at) if at >= index => Ok(Some(at)),
+                Some(_) if self.is_pinned(shard) => Ok(None),
+                _ => snapshotter
+                    .begin(shard, SystemClock.monotonic(), driver)
+                    .map(Some),
+            };
+            let pinned = |at| {
+                let (waiter, pin) = oneshot::channel();
+                let mut state = lock(&self.state);
+                let pins = state.pins.entry(shard).or_default();
+                pins.retain(|pin| !pin.is_closed());
+                pins.push(waiter);
+                (at, pin)
+            };
+            // The caller may have gone.
+            drop(begun.send(at.map(|at| at.map(pinned))));
+        }
+    }
+
     /// Waits for a demand, or until that has passed; none once all is to stop.
     fn wait(&self, timeout: Duration) -> Option<BTreeSet<ShardId>> {
         let state = lock(&self.state);
         let idle = |state: &mut DemandState| {
-            state.shards.is_empty() && state.waiters.is_empty() && !state.stopping
+            state.shards.is_empty()
+                && state.waiters.is_empty()
+                && state.beginnings.is_empty()
+                && !state.stopping
         };
         let waited = self.changed.wait_timeout_while(state, timeout, idle);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -109,6 +170,27 @@ impl SnapshotThreads {
         done
     }
 
+    /// Begins a snapshot of the replica's present state at once, unless one is in progress that covers `index`.
+    pub(crate) async fn begin(&self, shard: ShardId, index: u64) -> Begun {
+        let (begun, outcome) = oneshot::channel();
+        let beginning = Beginning {
+            shard,
+            index,
+            begun,
+        };
+        match &mut *lock(&self.demands.state) {
+            state if state.stopping => return Err(SnapshotFailure::Stopping),
+            state => state.beginnings.push(beginning),
+        }
+        self.demands.changed.notify_one();
+        outcome.await.unwrap_or(Err(SnapshotFailure::Stopping))
+    }
+
+    /// Whether a snapshot of the shard is in progress that [`SnapshotThreads::begin`] may not replace.
+    pub(crate) fn is_pinned(&self, shard: ShardId) -> bool {
+        self.demands.is_pinned(shard)
+    }
+
     /// A new snapshot of the shard is needed.
     pub(crate) fn want(&self, shard: ShardId) {
         lock(&self.demands.state).shards.insert(shard);
@@ -142,6 +224,7 @@ fn run(
     };
     let mut writing_since = None;
     while !demands.is_stopping() {
+        demands.begin_snapshots(&mut snapshotter, driver);
         let began = SystemClock.monotonic();
         match snapshotter.step(began, driver) {
             SnapshotStep::Idle(wait) => {
@@ -162,7 +245,8 @@ fn run(
                     .map(|since| SystemClock.monotonic() - since);
                 crate::METRICS.note_snapshot(outcome.as_ref().err(), took);
                 running.note_snapshot(shard, &outcome);
-                for waiter in waiters.remove(&shard).unwrap_or_default() {
+                let pins = lock(&demands.state).pins.remove(&shard);
+                for waiter in waiters.remove(&shard).into_iter().chain(pins).flatten() {
                     // The caller may have gone.
                     drop(waiter.send(outcome.clone().and_then(open)));
                 }

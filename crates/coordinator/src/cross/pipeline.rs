@@ -30,7 +30,7 @@ enum Scope {
     Split,
     /// As a transaction of its own.
     Transaction,
-    /// On each of its shards independently: WATCH, reads of the whole keyspace, and the script cache.
+    /// On each of its shards, without a transaction: WATCH, reads of the whole keyspace, and the script cache.
     Each,
 }
 
@@ -308,6 +308,9 @@ async fn on_each<H: Host>(
         context.client().attach(&mut commands);
         commands
     };
+    if call.command.spec.name == "keys" && !context.client().stale {
+        return super::cut::keys(context, call).await;
+    }
     if call.command.spec.split == Split::ByCursor {
         let mut scan = Scan::new(&call.args, &context.slots);
         loop {

@@ -10,7 +10,7 @@ use keyspace::TransactionId;
 
 use super::{ask, request, send_all};
 use crate::host::join_all;
-use crate::{Freshness, Host, Replicas};
+use crate::{Event, Freshness, Host, Replicas};
 
 /// Watches the shards that this node leads.
 #[derive(Default)]
@@ -130,6 +130,7 @@ async fn resolve(host: &impl Host, id: TransactionId, shards: &[ShardId]) {
             Ok(Reply::Null) => (&RELEASE, protocol::ids_argument([id])),
             _ => return,
         };
+    host.note(Event::Recovered);
     let others = shards.iter().filter(|shard| **shard != id.home);
     let to_others = |command, argument: &[u8]| {
         let requests = others

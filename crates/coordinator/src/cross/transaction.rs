@@ -17,7 +17,7 @@ use shard::Refusal;
 
 use super::plan::{Failure, Plan};
 use super::{Call, Context, ask, request, send, send_all};
-use crate::{Host, refusals};
+use crate::{Event, Host, refusals};
 
 /// After this many attempts, the client gets `TRYAGAIN`.
 const ATTEMPTS_MAX: u32 = 32;
@@ -99,6 +99,9 @@ impl<'t> Transaction<'t> {
             epoch: *context.epoch,
         };
         let outcome = self.commit(context, &mut id).await;
+        if let Err(Failure::Conflict) = outcome {
+            context.host.note(Event::Conflict);
+        }
         // No decision was asked for, or it was a definite no.
         let held = std::mem::take(&mut self.holding).into_iter();
         send_all(
@@ -145,6 +148,8 @@ impl<'t> Transaction<'t> {
         {
             observer.report(ScriptEvent::Committed(&plan.trace));
         }
+        let (commands, shards) = (self.calls.len(), plan.work.len());
+        context.host.note(Event::Completed { commands, shards });
         let lost = failure_of_lost_reply(&plan);
         plan.into_replies().ok_or(lost)
     }

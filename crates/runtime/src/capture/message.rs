@@ -16,29 +16,38 @@ pub(crate) struct Message {
 pub(crate) enum Body {
     /// Answered by `Index` at the leader, by `Redirect` elsewhere.
     ReadIndex,
-    /// Opens a snapshot at or after that index. Answered by `Index`.
-    Open {
+    /// Answered by `Index` once the replica has applied that index and writes no snapshot for another capture.
+    Ready {
         index: u64,
     },
-    /// `file` is the id of an `Open`. Answered by `Chunk`, which is empty past the end.
+    /// Begins a snapshot at or after that index. Answered by `Index`, or by `Occupied` if another capture came first.
+    Begin {
+        index: u64,
+    },
+    /// `file` is the id of a `Begin`. Answered by `Index` once the snapshot is written.
+    Open {
+        file: u64,
+    },
+    /// Follows `Open`. Answered by `Chunk`, which is empty past the end.
     Read {
         file: u64,
         chunk: u64,
     },
-    /// Has the id of an `Open`. Not answered.
+    /// Has the id of a `Begin`. Not answered.
     Close,
     Index(u64),
     Redirect(NodeId),
     Chunk(Vec<u8>),
     Unavailable(String),
     Disk(String),
+    Occupied,
 }
 
 impl Message {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let (kind, first, second, bytes): (u8, u64, u64, &[u8]) = match &self.body {
             Body::ReadIndex => (1, 0, 0, &[]),
-            Body::Open { index } => (2, *index, 0, &[]),
+            Body::Open { file } => (2, *file, 0, &[]),
             Body::Read { file, chunk } => (3, *file, *chunk, &[]),
             Body::Close => (4, 0, 0, &[]),
             Body::Index(index) => (5, *index, 0, &[]),
@@ -46,6 +55,9 @@ impl Message {
             Body::Chunk(bytes) => (7, 0, 0, bytes),
             Body::Unavailable(reason) => (8, 0, 0, reason.as_bytes()),
             Body::Disk(reason) => (9, 0, 0, reason.as_bytes()),
+            Body::Ready { index } => (10, *index, 0, &[]),
+            Body::Begin { index } => (11, *index, 0, &[]),
+            Body::Occupied => (12, 0, 0, &[]),
         };
         out.push(kind);
         out.extend(self.id.to_le_bytes());
@@ -63,7 +75,7 @@ impl Message {
         let text = || String::from_utf8_lossy(bytes).into_owned();
         let body = match kind {
             1 => Body::ReadIndex,
-            2 => Body::Open { index: first },
+            2 => Body::Open { file: first },
             3 => Body::Read {
                 file: first,
                 chunk: second,
@@ -74,6 +86,9 @@ impl Message {
             7 => Body::Chunk(bytes.to_vec()),
             8 => Body::Unavailable(text()),
             9 => Body::Disk(text()),
+            10 => Body::Ready { index: first },
+            11 => Body::Begin { index: first },
+            12 => Body::Occupied,
             _ => return None,
         };
         let shard = ShardId(u32::from_le_bytes(shard));
@@ -98,6 +113,6 @@ mod tests {
                 known += 1;
             }
         }
-        assert_eq!(known, 9);
+        assert_eq!(known, 12);
     }
 }

@@ -1,6 +1,5 @@
 //! Answers the requests of a capture, each in a task on the first core.
 
-use std::rc::Rc;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -12,19 +11,33 @@ use wal::{RealDisk, SnapshotReader};
 use super::CAPTURES_MAX;
 use super::message::{Body, Message};
 use crate::cell::Cell;
-use crate::{Core, SnapshotFailure, Store, mailbox};
+use crate::snapshots::Pin;
+use crate::{Core, SnapshotFailure, Store};
 
-/// How often a replica that lags behind the read index is checked.
-const POLL: Duration = Duration::from_millis(5);
+/// How often a replica that lags behind the read index is checked. Writes may be paused meanwhile.
+const LAG_POLL: Duration = Duration::from_millis(1);
+/// How often a replica that writes the snapshot of another capture is checked.
+const PIN_POLL: Duration = Duration::from_millis(20);
 
-/// Empty until the snapshot is complete.
-pub(super) type OpenFile = Arc<OnceLock<Mutex<SnapshotReader<RealDisk>>>>;
+const CLOSED: &str = "the snapshot was closed when the connection was lost";
+const LAGS: &str = "the replica lags behind its leader";
 
-/// A request of this node or another.
-#[derive(Debug)]
-pub(crate) struct Request {
-    from: NodeId,
-    message: Message,
+pub(super) type OpenFile = Arc<Snapshot>;
+
+/// The snapshot of a capture.
+#[derive(Default)]
+pub(super) struct Snapshot {
+    /// From [`Body::Begin`] until [`Body::Open`].
+    pin: Mutex<Option<Pin>>,
+    /// From then on.
+    reader: OnceLock<Mutex<SnapshotReader<RealDisk>>>,
+}
+
+impl Snapshot {
+    fn replace_pin(&self, pin: Option<Pin>) -> Option<Pin> {
+        let mut kept = self.pin.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut kept, pin)
+    }
 }
 
 impl Store {
@@ -40,7 +53,7 @@ impl Store {
         let (mut state, key) = (self.captures.lock(), (from, message.id));
         match message.body {
             // Registered at once, so that a close or a lost connection cannot overtake it.
-            Body::Open { .. } => {
+            Body::Begin { .. } => {
                 let mut open = state.files.range((from, 0)..=(from, u64::MAX));
                 // Only closes that were lost can lead to this many.
                 if let Some((&oldest, _)) = open.nth_back(CAPTURES_MAX * self.shards()) {
@@ -48,7 +61,11 @@ impl Store {
                 }
                 state.files.insert(key, OpenFile::default());
             }
-            Body::ReadIndex | Body::Read { .. } | Body::Close => {}
+            Body::ReadIndex
+            | Body::Ready { .. }
+            | Body::Open { .. }
+            | Body::Read { .. }
+            | Body::Close => {}
             reply => {
                 if let Some(caller) = state.pending.remove(&key) {
                     caller.send(reply).ok();
@@ -57,39 +74,41 @@ impl Store {
             }
         }
         drop(state);
-        let request = Box::new(Request { from, message });
-        self.mailbox(0).post(mailbox::Message::Capture(request));
+        self.spawn_on_core(async move |core| answer(core, from, message).await);
     }
 }
 
-impl Request {
-    pub(crate) async fn answer(self, core: Rc<Core>) {
-        let (from, Message { id, shard, body }) = (self.from, self.message);
-        let store = core.store();
-        let body = match (body, store.cell_of(shard)) {
-            (Body::Close, _) => {
-                let file = store.captures.lock().files.remove(&(from, id));
-                // Closing a file that was deleted meanwhile frees its blocks, which takes time.
-                tokio::task::spawn_blocking(move || drop(file));
+async fn answer(core: &Core, from: NodeId, Message { id, shard, body }: Message) {
+    let store = core.store();
+    let body = match (body, store.cell_of(shard)) {
+        (Body::Close, _) => {
+            let file = store.captures.lock().files.remove(&(from, id));
+            // At once, because the next attempt of the same capture must be able to replace the snapshot.
+            drop(file.as_ref().and_then(|file| file.replace_pin(None)));
+            // Closing a file that was deleted meanwhile frees its blocks, which takes time.
+            tokio::task::spawn_blocking(move || drop(file));
+            return;
+        }
+        (Body::ReadIndex, Some(cell)) => read_index(core, cell).await,
+        (Body::Ready { index }, Some(cell)) => ready(store, cell, index).await,
+        (Body::Begin { index }, Some(cell)) => {
+            let Some(file) = store.captures.file(from, id) else {
                 return;
-            }
-            (Body::ReadIndex, Some(cell)) => read_index(&core, cell).await,
-            (Body::Open { index }, Some(cell)) => {
-                let Some(file) = store.captures.file(from, id) else {
-                    return;
-                };
-                open(store, cell, index, &file).await
-            }
-            (Body::Read { file, chunk }, _) => {
-                let file = store.captures.file(from, file);
-                let read = tokio::task::spawn_blocking(move || read(file, chunk));
-                read.await
-                    .unwrap_or_else(|_| Body::Unavailable("the node is stopping".into()))
-            }
-            _ => Body::Unavailable(store.why_not()),
-        };
-        store.send_capture(from, Message { id, shard, body });
-    }
+            };
+            begin(store, cell, index, &file).await
+        }
+        (Body::Open { file }, Some(cell)) => {
+            open(cell, &store.captures.file(from, file).unwrap_or_default()).await
+        }
+        (Body::Read { file, chunk }, _) => {
+            let file = store.captures.file(from, file);
+            let read = tokio::task::spawn_blocking(move || read(file, chunk));
+            read.await
+                .unwrap_or_else(|_| Body::Unavailable("the node is stopping".into()))
+        }
+        _ => Body::Unavailable(store.why_not()),
+    };
+    store.send_capture(from, Message { id, shard, body });
 }
 
 /// A linearizable read that begins and ends in one term of this node's leadership was served here. The applied index
@@ -112,21 +131,56 @@ async fn read_index(core: &Core, cell: &Cell) -> Body {
     }
 }
 
-async fn open(store: &Store, cell: &Cell, index: u64, file: &OpenFile) -> Body {
-    let lags = || Body::Unavailable("the replica lags behind its leader".into());
+/// Whether the replica applies the index in time.
+async fn catches_up(store: &Store, cell: &Cell, index: u64) -> bool {
     let started = Instant::now();
     while cell.status().applied < index {
         if started.elapsed() > store.config().patience {
-            return lags();
+            return false;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(LAG_POLL).await;
     }
-    match store.snapshot(cell.shard()).await {
-        _ if cell.status().quarantined => Body::Unavailable("the replica has diverged".into()),
+    true
+}
+
+async fn ready(store: &Store, cell: &Cell, index: u64) -> Body {
+    let threads = store.traffic.snapshots();
+    while threads.is_some_and(|threads| threads.is_pinned(cell.shard())) {
+        tokio::time::sleep(PIN_POLL).await;
+    }
+    match catches_up(store, cell, index).await {
+        true => Body::Index(index),
+        false => Body::Unavailable(LAGS.into()),
+    }
+}
+
+async fn begin(store: &Store, cell: &Cell, index: u64, file: &Snapshot) -> Body {
+    let Some(threads) = store.traffic.snapshots() else {
+        return Body::Unavailable(store.why_not());
+    };
+    if !catches_up(store, cell, index).await {
+        return Body::Unavailable(LAGS.into());
+    }
+    match threads.begin(cell.shard(), index).await {
         // The replica was replaced meanwhile.
-        Ok(snapshot) if snapshot.id.index < index => lags(),
+        Ok(Some((at, _))) if at < index => Body::Unavailable(LAGS.into()),
+        Ok(Some((at, pin))) => {
+            file.replace_pin(Some(pin));
+            Body::Index(at)
+        }
+        Ok(None) => Body::Occupied,
+        Err(failure) => Body::Unavailable(failure.to_string()),
+    }
+}
+
+async fn open(cell: &Cell, file: &Snapshot) -> Body {
+    let Some(pin) = file.replace_pin(None) else {
+        return Body::Unavailable(CLOSED.into());
+    };
+    match pin.await.unwrap_or(Err(SnapshotFailure::Stopping)) {
+        _ if cell.status().quarantined => Body::Unavailable("the replica has diverged".into()),
         Ok(snapshot) => {
-            file.get_or_init(|| Mutex::new(snapshot.reader));
+            file.reader.get_or_init(|| Mutex::new(snapshot.reader));
             Body::Index(snapshot.id.index)
         }
         Err(SnapshotFailure::Disk(reason)) => Body::Disk(reason),
@@ -137,8 +191,8 @@ async fn open(store: &Store, cell: &Cell, index: u64, file: &OpenFile) -> Body {
 /// Blocks.
 pub(super) fn read(file: Option<OpenFile>, chunk: u64) -> Body {
     let file = file.unwrap_or_default();
-    let Some(reader) = file.get() else {
-        return Body::Unavailable("the snapshot was closed when the connection was lost".into());
+    let Some(reader) = file.reader.get() else {
+        return Body::Unavailable(CLOSED.into());
     };
     let mut reader = reader.lock().unwrap_or_else(PoisonError::into_inner);
     if chunk >= reader.chunks() {

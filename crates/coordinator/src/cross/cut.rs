@@ -1,0 +1,280 @@
+//! Reads all shards at one moment of the serial order, for `KEYS` and for exports. See ADR 21.
+//!
+//! An attempt takes a [`Mark`] of each shard, lets the caller read, and takes the marks again. It *holds* if the shards own all
+//! slots, and each shard either was locked throughout, or has not changed and has no prepared transaction. Every shard then had
+//! the state that was read at any moment between the two rounds of marks.
+//!
+//! The first attempt takes no lock, so it writes to no log. Later ones take a shared lock on each whole shard, as a transaction
+//! that never commits. Locks only make success likely: the marks decide, so a lock may be refused or lost at any time.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use base::{Rng, ShardId, Slot, SlotRange, Timestamp};
+use commands::Reply;
+use commands::cross::mark::{MARK, Mark};
+use commands::cross::protocol::{self, AWAIT, LOCK, RELEASE, Vote};
+use commands::cross::step::{Progress, STEP, Step};
+use commands::split::Gather;
+use keyspace::{Claim, Mode, TransactionId};
+use shard::Refusal;
+
+use super::{Call, Context, ask, request, send_all};
+use crate::host::META;
+use crate::{Event, Host, refusals};
+
+/// The first attempt, and those with locks.
+const ATTEMPTS_MAX: u32 = 7;
+/// How long the locks outlive a dead reader. The time doubles when a live one has lost them.
+const TIMEOUT: Duration = Duration::from_millis(1500);
+/// `KEYS` reads under its locks, so it may need as long as any transaction.
+const KEYS_TIMEOUT_MAX: Duration = Duration::from_secs(48);
+/// How often an attempt waits for its locks in vain, 500 ms each time, before it releases those that it has.
+const WAITS_MAX: u32 = 3;
+/// So many shards are asked for their locks at once.
+const WINDOW: usize = 32;
+
+/// The attempts to read all shards at one moment. Call [`Cut::begin`], read each of [`Cut::shards`] linearizably, and call
+/// [`Cut::end`]; repeat that until the attempt holds.
+#[derive(Debug)]
+pub struct Cut {
+    shards: Vec<ShardId>,
+    rng: Rng,
+    attempts: u32,
+    timeout: Duration,
+    timeout_max: Duration,
+    id: TransactionId,
+    /// The shards on which the attempt may hold or await a lock.
+    holding: Vec<ShardId>,
+    /// The marks before the read.
+    before: Vec<Mark>,
+    /// The error once no attempt is left.
+    refusal: Refusal,
+}
+
+impl Cut {
+    /// No lock is held for longer than `timeout_max`.
+    pub fn new(host: &impl Host, seed: u64, timeout_max: Duration) -> Cut {
+        Cut {
+            shards: shards_of_store(host),
+            rng: Rng::new(seed),
+            attempts: 0,
+            timeout: TIMEOUT.min(timeout_max),
+            timeout_max,
+            id: TransactionId {
+                nonce: 0,
+                home: META,
+                epoch: 0,
+            },
+            holding: Vec::new(),
+            before: Vec::new(),
+            refusal: Refusal::Busy,
+        }
+    }
+
+    /// The shards to read, in ascending order from shard 0. [`Cut::begin`] updates them, because slots move.
+    pub fn shards(&self) -> &[ShardId] {
+        &self.shards
+    }
+
+    /// Starts the next attempt, and returns the time by which the read must judge expiry. Writes may wait from now until
+    /// [`Cut::end`], which must follow even if the read fails.
+    ///
+    /// # Errors
+    /// A shard has no leader, or no attempt is left. No lock is held then.
+    pub async fn begin(&mut self, host: &impl Host) -> Result<Timestamp, Refusal> {
+        while self.attempts < ATTEMPTS_MAX {
+            self.attempts += 1;
+            (self.id.nonce, self.shards) = (self.rng.draw(), shards_of_store(host));
+            let marks = match self.attempts {
+                1 => self.marks(host).await,
+                _ => self.lock_and_mark(host).await,
+            };
+            match marks {
+                Ok(marks) if self.holds(&marks, &marks) => {
+                    let time = marks.iter().map(|mark| mark.now).max();
+                    self.before = marks;
+                    return Ok(time.unwrap_or_default());
+                }
+                marks => self.finish(host, marks).await?,
+            };
+        }
+        Err(self.refusal)
+    }
+
+    /// Releases the locks. Returns whether the attempt holds; otherwise what was read must be discarded.
+    ///
+    /// # Errors
+    /// A shard has no leader.
+    pub async fn end(&mut self, host: &impl Host) -> Result<bool, Refusal> {
+        let marks = self.marks(host).await;
+        let after = self.finish(host, marks).await?;
+        let mut pairs = self.before.iter().zip(&after);
+        if pairs.any(|(before, after)| before.is_locked && !after.is_locked) {
+            self.timeout = self.timeout_max.min(2 * self.timeout);
+        }
+        Ok(self.holds(&self.before, &after))
+    }
+
+    /// Ends an attempt, and learns from its last marks.
+    async fn finish(
+        &mut self,
+        host: &impl Host,
+        marks: Result<Vec<Mark>, Refusal>,
+    ) -> Result<Vec<Mark>, Refusal> {
+        let held = std::mem::take(&mut self.holding);
+        self.release(host, &held).await;
+        let marks = match marks {
+            // The shard may have been removed.
+            Err(_) if shards_of_store(host) != self.shards => return Ok(Vec::new()),
+            marks => marks?,
+        };
+        self.id.epoch = marks[0].epoch;
+        if !self.is_whole(&marks) {
+            marks.iter().for_each(|mark| host.adopt_slots(&mark.slots));
+        }
+        Ok(marks)
+    }
+
+    /// See the module.
+    fn holds(&self, before: &[Mark], after: &[Mark]) -> bool {
+        let stood_still = |(before, after): (&Mark, &Mark)| {
+            // The read of a single shard sees one moment anyway.
+            let kept_keys = self.shards.len() == 1
+                || before.is_locked && after.is_locked
+                || before.version == after.version && !after.has_prepared;
+            kept_keys && before.slots == after.slots
+        };
+        self.is_whole(after) && before.iter().zip(after).all(stood_still)
+    }
+
+    /// Whether the shards own all slots.
+    fn is_whole(&self, marks: &[Mark]) -> bool {
+        let marks = self.shards.iter().zip(marks);
+        let ranges = marks.flat_map(|(shard, mark)| mark.slots.ranges_of(*shard));
+        ranges.map(SlotRange::count).sum::<usize>() == Slot::COUNT
+    }
+
+    async fn marks(&self, host: &impl Host) -> Result<Vec<Mark>, Refusal> {
+        let id = protocol::ids_argument([self.id]);
+        let requests = self
+            .shards
+            .iter()
+            .map(|shard| (*shard, request(&MARK, &id)));
+        let outcomes = send_all(host, requests.collect()).await.into_iter();
+        outcomes
+            .map(|(_, outcome)| {
+                Mark::of(&outcome.map_err(refusals::without_effect)?).ok_or(Refusal::Busy)
+            })
+            .collect()
+    }
+
+    async fn lock_and_mark(&mut self, host: &impl Host) -> Result<Vec<Mark>, Refusal> {
+        host.note(Event::WritesPaused);
+        self.lock(host).await?;
+        self.marks(host).await
+    }
+
+    /// Takes as many of the locks as it can. It asks several shards at once, but like a transaction it never waits at one shard
+    /// while it is queued at a higher one, so there is no deadlock.
+    async fn lock(&mut self, host: &impl Host) -> Result<(), Refusal> {
+        let mut claim = Claim::default();
+        claim.add(None, Mode::Shared);
+        let timeout_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
+        let argument = protocol::lock_argument(self.id, timeout_ms, &claim);
+        let (mut next, mut waits) = (0, 0);
+        while next < self.shards.len() {
+            let end = self.shards.len().min(next + WINDOW);
+            self.holding = self.shards[..end].to_vec();
+            let window = self.shards[next..end].iter();
+            let requests = window.map(|shard| (*shard, request(&LOCK, &argument)));
+            let mut queued = None;
+            for (at, (_, outcome)) in (next..).zip(send_all(host, requests.collect()).await) {
+                match outcome.map(Vote::of) {
+                    Ok(Vote::Conflict) => queued = queued.or(Some(at)),
+                    // It takes no writes either, so its marks can agree without a lock.
+                    Err(Refusal::DiskFull) => self.refusal = Refusal::DiskFull,
+                    Err(Refusal::Unreachable) => return Err(Refusal::Unreachable),
+                    // That request may still take effect. With a second one, a lost lock could come back unnoticed.
+                    Err(Refusal::Uncertain) => return Ok(()),
+                    _ => {}
+                }
+            }
+            next = queued.map_or(end, |at| at + 1);
+            if let Some(at) = queued {
+                let higher = self.holding.split_off(next);
+                self.release(host, &higher).await;
+                let granted = protocol::await_argument(self.id, true);
+                while ask(host, self.shards[at], &AWAIT, &granted).await == Ok(protocol::PENDING) {
+                    waits += 1;
+                    if waits == WAITS_MAX {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Recovery releases a lock whose shard does not answer.
+    async fn release(&self, host: &impl Host, shards: &[ShardId]) {
+        let id = protocol::ids_argument([self.id]);
+        let requests = shards.iter().map(|shard| (*shard, request(&RELEASE, &id)));
+        send_all(host, requests.collect()).await;
+    }
+}
+
+/// The owners of slots as far as this node knows them, and shard 0, which has the settings and libraries.
+fn shards_of_store(host: &impl Host) -> Vec<ShardId> {
+    let routing = host.routing();
+    let owners = routing.ranges().map(|(_, owner)| owner);
+    let shards: BTreeSet<ShardId> = owners.chain([META]).collect();
+    shards.into_iter().collect()
+}
+
+/// `KEYS` outside a transaction.
+pub(super) async fn keys<H: Host>(
+    context: &mut Context<'_, H>,
+    call: &Call<'_>,
+) -> Result<Reply<'static>, Refusal> {
+    let host = context.host;
+    let mut cut = Cut::new(host, context.rng.draw(), KEYS_TIMEOUT_MAX);
+    loop {
+        let time = cut.begin(host).await?;
+        let step = Step {
+            time: Some(time),
+            not_before: time,
+            seed: 0,
+            ops: call.bytes,
+            call: &[],
+            record: &[],
+            script: &[],
+            shows_calls: false,
+        };
+        let (step, shards) = (step.encode(), cut.shards().iter());
+        let requests = shards.map(|shard| (*shard, context.request(&STEP, &step)));
+        let outcomes = send_all(host, requests.collect()).await;
+        if !cut.end(host).await? {
+            continue;
+        }
+        let mut parts = Vec::new();
+        for (_, outcome) in outcomes {
+            let progress = Progress::of(outcome.map_err(refusals::without_effect)?);
+            match progress.map(|progress| progress.outcome) {
+                Ok(Ok(Reply::Array(replies))) => {
+                    parts.extend(replies.into_iter().map(|reply| (Vec::new(), reply)));
+                }
+                Ok(_) => return Err(Refusal::Busy),
+                Err(error) => return Ok(error),
+            }
+        }
+        host.note(Event::Completed {
+            commands: 1,
+            shards: parts.len(),
+        });
+        return Ok(Gather::Append.gather(parts, 0));
+    }
+}
+
+#[cfg(test)]
+mod tests;
