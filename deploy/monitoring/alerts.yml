@@ -119,6 +119,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is close to redis.max_clients."
 
+      - alert: PiccoloSlowLockWaits
+        expr: histogram_quantile(0.9, sum by (job, le) (rate(piccolo_lock_wait_duration_seconds_bucket[5m]))) > 0.5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Clients of {{ $labels.job }} wait long for locks. Look for hot keys, slow scripts and KEYS."
+
+      - alert: PiccoloFrequentTransactionRecoveries
+        expr: sum by (job) (rate(piccolo_transaction_recoveries_total[5m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Transactions of {{ $labels.job }} keep outliving their locks. Look for an overloaded or unstable node."
+
       - alert: PiccoloCertificateExpiring
         expr: piccolo_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels:

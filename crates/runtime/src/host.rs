@@ -1,13 +1,15 @@
 //! A core as the coordinator's interface to its node.
 
 use std::rc::Rc;
+use std::time::Instant;
 
 use base::{Format, ShardId, SlotMap};
 use coordinator::libraries::Repair;
-use coordinator::{Freshness, Host, Recovery, Replicas};
+use coordinator::{Event, Freshness, Host, Recovery, Replicas};
 use keyspace::Settings;
 use shard::{Commands, Response};
 
+use crate::metrics::{self, LockWait};
 use crate::shared_keyspace::KeyspaceGuard;
 use crate::{Core, ReadGuard, SystemClock};
 
@@ -94,6 +96,14 @@ impl Host for Core {
 
     fn adopt_slots(&self, slots: &SlotMap) {
         self.store().known.slots.adopt(slots);
+    }
+
+    fn note(&self, event: Event) {
+        metrics::note_event(event);
+    }
+
+    fn time_lock_wait(&self) -> impl Sized {
+        LockWait(Instant::now())
     }
 }
 

@@ -1,10 +1,13 @@
-//! The process's measurements of consensus and storage. Nothing decides by them.
+//! The process's measurements of consensus, storage and transactions across shards. Nothing decides by them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use base::NodeId;
+use coordinator::Event;
 use node::Turn;
+
+use crate::Store;
 
 /// Counts since the process started.
 pub static METRICS: Metrics = Metrics {
@@ -14,6 +17,8 @@ pub static METRICS: Metrics = Metrics {
     snapshot_failures: AtomicU64::new(0),
     elections: AtomicU64::new(0),
     leader_changes: AtomicU64::new(0),
+    lock_wait: Histogram::new(),
+    cross_shard: [const { AtomicU64::new(0) }; _],
 };
 
 /// See [`METRICS`].
@@ -25,6 +30,110 @@ pub struct Metrics {
     snapshot_failures: AtomicU64,
     elections: AtomicU64,
     leader_changes: AtomicU64,
+    lock_wait: Histogram,
+    /// By [`Counter`].
+    cross_shard: [AtomicU64; Counter::WritePauses as usize + 1],
+}
+
+/// The counters of [`CrossShardStats`].
+#[derive(Clone, Copy)]
+enum Counter {
+    Transactions,
+    Commands,
+    Conflicts,
+    LockWaits,
+    LockWaitMicros,
+    Recoveries,
+    WritePauses,
+}
+
+impl Counter {
+    fn add(self, count: u64) {
+        METRICS.cross_shard[self as usize].fetch_add(count, Ordering::Relaxed);
+    }
+
+    fn read(self) -> u64 {
+        METRICS.cross_shard[self as usize].load(Ordering::Relaxed)
+    }
+}
+
+/// This node's part in transactions across shards. Each value can be summed over the nodes.
+#[derive(Clone, Copy, Debug)]
+pub struct CrossShardStats {
+    /// The transactions that it completed on several shards, including read-only ones.
+    pub transactions: u64,
+    /// The commands in them.
+    pub commands: u64,
+    /// The attempts that met a conflict.
+    pub conflicts: u64,
+    /// The waits of its clients for locks.
+    pub lock_waits: u64,
+    /// Their total duration.
+    pub lock_wait_micros: u64,
+    /// The transactions that it resolved at their home after their timeout.
+    pub recoveries: u64,
+    /// How often an export or `KEYS` locked all shards.
+    pub write_pauses: u64,
+    /// The transactions that hold or await locks now, on each shard that it leads.
+    pub lock_holders: usize,
+    /// The decision records on those shards now.
+    pub decision_records: usize,
+}
+
+impl Store {
+    /// The counters are those since the start or [`Store::reset_cross_shard_stats`].
+    pub fn cross_shard_stats(&self) -> CrossShardStats {
+        let (mut lock_holders, mut decision_records) = (0, 0);
+        for (keyspace, status) in self.keyspace_metrics().zip(self.statuses()) {
+            if status.led {
+                lock_holders += keyspace.lock_holders;
+                decision_records += keyspace.decision_records;
+            }
+        }
+        CrossShardStats {
+            transactions: Counter::Transactions.read(),
+            commands: Counter::Commands.read(),
+            conflicts: Counter::Conflicts.read(),
+            lock_waits: Counter::LockWaits.read(),
+            lock_wait_micros: Counter::LockWaitMicros.read(),
+            recoveries: Counter::Recoveries.read(),
+            write_pauses: Counter::WritePauses.read(),
+            lock_holders,
+            decision_records,
+        }
+    }
+
+    /// `CONFIG RESETSTAT`.
+    pub fn reset_cross_shard_stats(&self) {
+        for counter in &METRICS.cross_shard {
+            counter.store(0, Ordering::Relaxed);
+        }
+    }
+}
+
+pub(crate) fn note_event(event: Event) {
+    match event {
+        Event::Completed { shards: ..2, .. } => {}
+        Event::Completed { commands, .. } => {
+            Counter::Transactions.add(1);
+            Counter::Commands.add(commands as u64);
+        }
+        Event::Conflict => Counter::Conflicts.add(1),
+        Event::Recovered => Counter::Recoveries.add(1),
+        Event::WritesPaused => Counter::WritePauses.add(1),
+    }
+}
+
+/// A wait for locks since that moment, which is recorded when this is dropped.
+pub(crate) struct LockWait(pub(crate) Instant);
+
+impl Drop for LockWait {
+    fn drop(&mut self) {
+        let waited = self.0.elapsed();
+        METRICS.lock_wait.observe(waited);
+        Counter::LockWaits.add(1);
+        Counter::LockWaitMicros.add(waited.as_micros() as u64);
+    }
 }
 
 impl Metrics {
@@ -50,7 +159,7 @@ impl Metrics {
     }
 
     /// Each with its name and description.
-    pub fn histograms(&self) -> [(&'static str, &'static str, &Histogram); 3] {
+    pub fn histograms(&self) -> [(&'static str, &'static str, &Histogram); 4] {
         [
             (
                 "piccolo_wal_fsync_duration_seconds",
@@ -66,6 +175,11 @@ impl Metrics {
                 "piccolo_snapshot_duration_seconds",
                 "Time to write a snapshot.",
                 &self.snapshot,
+            ),
+            (
+                "piccolo_lock_wait_duration_seconds",
+                "Time that a command of this node's clients waited for a lock.",
+                &self.lock_wait,
             ),
         ]
     }

@@ -72,6 +72,10 @@ pub struct KeyspaceMetrics {
     pub script_calls: Arc<std::sync::Mutex<keyspace::ScriptCalls>>,
     /// Whether a snapshot is being written.
     pub snapshot_running: bool,
+    /// The number of transactions that hold or await locks.
+    pub lock_holders: usize,
+    /// The number of commits that another participant may not know yet.
+    pub decision_records: usize,
 }
 
 impl KeyspaceMetrics {
@@ -96,6 +100,8 @@ impl KeyspaceMetrics {
             script_bytes: keyspace.script_bytes(),
             script_calls: Arc::clone(keyspace.script_calls()),
             snapshot_running: keyspace.snapshot_running(),
+            lock_holders: keyspace.locks().holders().len(),
+            decision_records: keyspace.locks().decisions.len(),
         }
     }
 }

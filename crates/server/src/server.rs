@@ -448,6 +448,7 @@ impl Shared {
     pub(crate) fn reset_stats(&self) {
         *self.stats_reset() = self.all_totals();
         self.store.reset_lazy_frees();
+        self.store.reset_cross_shard_stats();
     }
 
     /// Commands a second, and bytes a second that come in and go out, lately.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use commands::Flags;
+use runtime::CrossShardStats;
 
 use crate::server::Server;
 use crate::session_commands::full_info;
@@ -38,6 +39,8 @@ pub struct Load {
     pub clients: usize,
     /// In this node's replicas.
     pub keys: usize,
+    /// Transactions and locks; `None` with a single shard.
+    pub cross_shard: Option<CrossShardStats>,
 }
 
 impl Server {
@@ -81,6 +84,7 @@ impl Server {
                 .keyspace_metrics()
                 .flat_map(|keyspace| keyspace.keys)
                 .sum(),
+            cross_shard: (shared.store().shards() > 1).then(|| shared.store().cross_shard_stats()),
         }
     }
 }

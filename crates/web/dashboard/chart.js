@@ -37,7 +37,7 @@ function runs(samples, field) {
   /** @type {[number, number][][]} */
   const found = [[]];
   for (const { time, [field]: value } of samples) {
-    if (value === null) found.push([]);
+    if (value == null) found.push([]);
     else found[found.length - 1].push([time, value]);
   }
   return found.filter((run) => run.length);

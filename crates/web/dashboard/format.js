@@ -15,6 +15,7 @@ export const integer = orDash((value) => Math.round(value).toLocaleString('en-US
 export const compact = orDash((value) => scaled(value, 1000, ['', 'k', 'M', 'G']));
 export const bytes = orDash((value) => scaled(value, 1024, [' B', ' KiB', ' MiB', ' GiB', ' TiB']));
 export const latency = orDash((seconds) => scaled(seconds * 1e6, 1000, [' µs', ' ms', ' s']));
+export const percent = orDash((value) => `${Number(value.toPrecision(3))} %`);
 export const clock = orDash((millis) => new Date(millis).toLocaleTimeString('en-GB'));
 
 export const duration = orDash((seconds) => {

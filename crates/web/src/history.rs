@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
+use runtime::CrossShardStats;
 use serde::Serialize;
 use server::{Load, Server};
 
@@ -37,6 +38,44 @@ struct Sample {
     resident: Option<u64>,
     clients: usize,
     keys: usize,
+    /// Absent with a single shard.
+    #[serde(flatten)]
+    cross_shard: Option<CrossShard>,
+}
+
+#[derive(Serialize)]
+struct CrossShard {
+    /// The percentage of the reads and writes; null without any.
+    cross_shard: Option<f32>,
+    conflicts: f32,
+    lock_waits: f32,
+    /// The mean; null without waits.
+    lock_wait: Option<f32>,
+    lock_holders: usize,
+    decision_records: usize,
+}
+
+impl CrossShard {
+    fn between(
+        before: CrossShardStats,
+        now: CrossShardStats,
+        commands: u64,
+        elapsed: Duration,
+    ) -> CrossShard {
+        let since =
+            |count: fn(CrossShardStats) -> u64| count(now).saturating_sub(count(before)) as f32;
+        let waits = since(|stats| stats.lock_waits);
+        // A blocking command counts once for each time that it tries.
+        let share = (since(|stats| stats.commands) / commands as f32).min(1.0);
+        CrossShard {
+            cross_shard: (commands > 0).then_some(100.0 * share),
+            conflicts: since(|stats| stats.conflicts) / elapsed.as_secs_f32(),
+            lock_waits: waits / elapsed.as_secs_f32(),
+            lock_wait: (waits > 0.0).then(|| since(|stats| stats.lock_wait_micros) / waits / 1e6),
+            lock_holders: now.lock_holders,
+            decision_records: now.decision_records,
+        }
+    }
 }
 
 impl Sample {
@@ -69,6 +108,12 @@ impl Sample {
             resident: now.resident_bytes,
             clients: now.clients,
             keys: now.keys,
+            cross_shard: before
+                .cross_shard
+                .zip(now.cross_shard)
+                .map(|(before, now)| {
+                    CrossShard::between(before, now, reads.calls() + writes.calls(), elapsed)
+                }),
         }
     }
 }

@@ -53,6 +53,13 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("process_memory_limit", "piccolo_process_memory_limit_bytes", "The memory that the process may use."),
     ("shards", "piccolo_shards", "Shards in the cluster."),
     ("shards_led", "piccolo_shards_led", "Shards that this node leads."),
+    ("cross_shard_transactions", "piccolo_cross_shard_transactions_total", "Transactions that this node completed on several shards."),
+    ("cross_shard_commands", "piccolo_cross_shard_commands_total", "Commands in those transactions."),
+    ("transaction_conflicts", "piccolo_transaction_conflicts_total", "Attempts of transactions that met a conflict and were retried."),
+    ("transaction_recoveries", "piccolo_transaction_recoveries_total", "Transactions resolved after their timeout."),
+    ("lock_holders", "piccolo_lock_holders", "Transactions that hold or await locks, on each shard that this node leads."),
+    ("decision_records", "piccolo_decision_records", "Commits kept for other participants, on the shards that this node leads."),
+    ("write_pauses", "piccolo_write_pauses_total", "Times that an export or KEYS on this node locked all shards."),
 ];
 
 /// The part of a `cmdstat_` field, its divisor, the metric and its help.

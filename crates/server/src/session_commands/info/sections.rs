@@ -240,6 +240,16 @@ pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
     drop(denied);
     fields.put("total_reads_processed", totals.reads);
     fields.put("total_writes_processed", totals.writes);
+    let across = shared.store().cross_shard_stats();
+    fields.put("cross_shard_transactions", across.transactions);
+    fields.put("cross_shard_commands", across.commands);
+    fields.put("transaction_conflicts", across.conflicts);
+    fields.put("transaction_recoveries", across.recoveries);
+    fields.put("lock_waits", across.lock_waits);
+    fields.put("lock_wait_usec", across.lock_wait_micros);
+    fields.put("lock_holders", across.lock_holders);
+    fields.put("decision_records", across.decision_records);
+    fields.put("write_pauses", across.write_pauses);
 }
 
 /// How often each command ran, and how long it took: a write until it was replicated and on disk.
