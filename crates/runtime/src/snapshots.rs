@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base::{Clock, ShardId};
 use node::transfer::Transfers;
@@ -22,6 +22,9 @@ use crate::transfers::{Job, TransferQueue};
 
 /// The longest pause between two steps.
 const PAUSE_MOST: Duration = Duration::from_millis(2);
+/// After [`SnapshotThreads::begin`], nothing is written for this long or until [`SnapshotThreads::resume`]. The next snapshots of
+/// the same cut would wait for the disk while clients' writes are paused, and a cut that fails needs no files.
+const CUT_HOLD: Duration = Duration::from_millis(500);
 
 /// A caller of [`Store::snapshot`](crate::Store::snapshot).
 type Waiter = oneshot::Sender<Result<DurableSnapshot, SnapshotFailure>>;
@@ -62,6 +65,8 @@ struct DemandState {
     beginnings: Vec<Beginning>,
     /// The other ends of the [`Pin`]s.
     pins: BTreeMap<ShardId, Vec<Waiter>>,
+    /// See [`CUT_HOLD`].
+    held_until: Option<Instant>,
     stopping: bool,
 }
 
@@ -108,6 +113,7 @@ impl Demands {
             let pinned = |at| {
                 let (waiter, pin) = oneshot::channel();
                 let mut state = lock(&self.state);
+                state.held_until = Some(Instant::now() + CUT_HOLD);
                 let pins = state.pins.entry(shard).or_default();
                 pins.retain(|pin| !pin.is_closed());
                 pins.push(waiter);
@@ -116,6 +122,20 @@ impl Demands {
             // The caller may have gone.
             drop(begun.send(at.map(|at| at.map(pinned))));
         }
+    }
+
+    /// Whether writing is held back for a cut. If so, waits for the next demand or the end of that.
+    fn waits_for_cut(&self) -> bool {
+        let state = lock(&self.state);
+        let until = state.held_until;
+        let Some(left) = until.and_then(|until| until.checked_duration_since(Instant::now()))
+        else {
+            return false;
+        };
+        if state.beginnings.is_empty() && !state.stopping {
+            drop(self.changed.wait_timeout(state, left));
+        }
+        true
     }
 
     /// Waits for a demand, or until that has passed; none once all is to stop.
@@ -186,6 +206,12 @@ impl SnapshotThreads {
         outcome.await.unwrap_or(Err(SnapshotFailure::Stopping))
     }
 
+    /// The cut is over, so the snapshots that have begun may be written.
+    pub(crate) fn resume(&self) {
+        lock(&self.demands.state).held_until = None;
+        self.demands.changed.notify_one();
+    }
+
     /// Whether a snapshot of the shard is in progress that [`SnapshotThreads::begin`] may not replace.
     pub(crate) fn is_pinned(&self, shard: ShardId) -> bool {
         self.demands.is_pinned(shard)
@@ -225,6 +251,9 @@ fn run(
     let mut writing_since = None;
     while !demands.is_stopping() {
         demands.begin_snapshots(&mut snapshotter, driver);
+        if demands.waits_for_cut() {
+            continue;
+        }
         let began = SystemClock.monotonic();
         match snapshotter.step(began, driver) {
             SnapshotStep::Idle(wait) => {

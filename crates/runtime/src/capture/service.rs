@@ -98,6 +98,9 @@ async fn answer(core: &Core, from: NodeId, Message { id, shard, body }: Message)
             begin(store, cell, index, &file).await
         }
         (Body::Open { file }, Some(cell)) => {
+            if let Some(threads) = store.traffic.snapshots() {
+                threads.resume();
+            }
             open(cell, &store.captures.file(from, file).unwrap_or_default()).await
         }
         (Body::Read { file, chunk }, _) => {
