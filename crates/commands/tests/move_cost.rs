@@ -55,6 +55,7 @@ fn cost_of_lmove(length: usize) -> Cost {
             call: &call,
             record: &record,
             script: &[],
+            shows_calls: false,
         };
         let (keyspace, step) = (&shards[shard.0 as usize].keyspace, step.encode());
         let (args, db) = ([&b"step"[..], &step], Db::default());
