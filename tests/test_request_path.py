@@ -157,6 +157,24 @@ def test_concurrent_loads_leave_one_library_on_all_shards(make_cluster):
         assert first <= version < first + 3
 
 
+def test_loading_a_library_does_not_copy_the_others(make_node):
+    node = make_node(cluster__shards=4, storage__segment_size="1MiB").start()
+
+    def bytes_written():
+        with open(f"/proc/{node.process.pid}/io") as counters:
+            return int(dict(line.split(":") for line in counters)["wchar"])
+
+    with node.connect() as connection:
+        large = "#!lua name=large\nredis.register_function('large', function() return 0 end) --" + "x" * 900_000
+        connection.call("FUNCTION", "LOAD", large)
+        before = bytes_written()
+        for version in range(10):
+            connection.call("FUNCTION", "LOAD", "REPLACE", library(version))
+        assert bytes_written() - before < 10 * len(large)
+        for key in KEYS:
+            assert [connection.call("FCALL", name, 1, key) for name in ["large", "version"]] == [0, 9]
+
+
 def test_a_shard_that_missed_a_library_gets_it_after_restarts(make_cluster):
     cluster, node = split_cluster(make_cluster)
     with node.connect() as connection:

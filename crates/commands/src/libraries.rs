@@ -25,9 +25,12 @@ const fn internal(id: u16, name: &'static str, flags: Flags, handler: Handler) -
     }
 }
 
-/// Raises shard 0's generation above the u64 in its argument, or above 0, and returns the state.
+/// Raises shard 0's generation above the u64 in its argument, or above 0, and returns it as an integer.
 pub static ADVANCE: Command = internal(400, "libraries-advance", Flags::WRITE, writes!(advance));
 /// Replaces all libraries with the state in its argument, if that has a later generation.
+///
+/// Its arguments may instead be two generations as u64, a name and a source. If the shard has the first generation, that library
+/// brings it to the second. The reply is null if the shard is still behind.
 pub static ADOPT: Command = internal(401, "libraries-adopt", Flags::WRITE, writes!(adopt));
 /// Returns the state.
 pub static STATE: Command = internal(
@@ -68,10 +71,23 @@ fn advance(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<
         .map_or(Ok(0), |floor| Fields(floor).u64("floor"))
         .map_err(|_| SYNTAX)?;
     keyspace.raise_libraries_generation(floor);
-    Ok(state(keyspace))
+    Ok(Reply::Integer(
+        keyspace.libraries_generation().cast_signed(),
+    ))
 }
 
 fn adopt(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
+    if let [_, before, after, name, source] = args {
+        let number = |bytes: &[u8]| Fields(bytes).u64("generation").map_err(|_| SYNTAX);
+        let (before, after) = (number(before)?, number(after)?);
+        if keyspace.libraries_generation() == before && before < after {
+            keyspace.adopt_library(after, name, (*source).into());
+        }
+        return Ok(match keyspace.libraries_generation() >= after {
+            true => Reply::Ok,
+            false => Reply::Null,
+        });
+    }
     let decode = |mut fields: Fields<'_>| -> Result<_, DecodeError> {
         let (generation, mut libraries) = (fields.u64("generation")?, BTreeMap::new());
         while !fields.rest().is_empty() {

@@ -532,13 +532,26 @@ impl Part {
 
     /// See [`libraries`].
     async fn change_libraries(&mut self, host: &impl Host, shards: u32) {
+        let (_, _, args) = self.commands.call();
+        let is_load = args[1].eq_ignore_ascii_case(b"load");
+        let source = is_load.then(|| args[args.len() - 1].to_vec());
+        // They return the generations before and after the change.
+        self.commands.prepend(&ADVANCE);
         self.commands
             .push(&ADVANCE, Db::default(), &[ADVANCE.spec.name.as_bytes()]);
         self.submit(host).await;
-        if let Ok([reply, state]) = self.outcome.as_deref_mut()
-            && !libraries::distribute(host, state, (1..shards).map(ShardId)).await
-            && !reply.is_error()
+        let Ok([reply, before, after]) = self.outcome.as_deref_mut() else {
+            return;
+        };
+        std::mem::swap(reply, before);
+        let others = || (1..shards).map(ShardId);
+        if let (Reply::Bulk(name), Some(source), Reply::Integer(before), Reply::Integer(after)) =
+            (&*reply, source, before, after)
+            && libraries::distribute_one(host, [*before, *after], name, &source, others()).await
         {
+            return;
+        }
+        if !libraries::distribute(host, others()).await && !reply.is_error() {
             *reply = refusals::LIBRARIES_PENDING;
             self.is_incomplete = true;
         }

@@ -1,7 +1,8 @@
 //! Keeps function libraries equal on all shards.
 //!
 //! A change runs on shard 0 alone, and the same log entry starts a new generation. Every other shard then adopts the complete
-//! set of that generation, unless it has a later one. So concurrent changes end in shard 0's order everywhere. [`Repair`]
+//! set of that generation, unless it has a later one. So concurrent changes end in shard 0's order everywhere. After FUNCTION
+//! LOAD, a shard that has the previous generation gets only that library. [`Repair`]
 //! finishes the work of a node that died halfway, or that could not reach a shard.
 
 use std::time::Duration;
@@ -14,13 +15,23 @@ use commands::libraries::{ADOPT, ADVANCE, GENERATION, STATE};
 use crate::host::{META, call, join_all};
 use crate::{Freshness, Host, Replicas};
 
-/// Sends shard 0's reply to [`ADVANCE`] or [`STATE`] to those of these shards that lack it. Returns whether all have it.
-pub(crate) async fn distribute(
+/// Sends the library that leads from one generation to another. Returns whether all these shards have the latter.
+pub(crate) async fn distribute_one(
     host: &impl Host,
-    state: &Reply<'_>,
+    generations: [i64; 2],
+    name: &[u8],
+    source: &[u8],
     shards: impl Iterator<Item = ShardId>,
 ) -> bool {
-    let Reply::Bulk(state) = state else {
+    let [before, after] = generations.map(i64::to_le_bytes);
+    let args: [&[u8]; 4] = [&before, &after, name, source];
+    let replies = join_all(shards.map(|shard| call(host, shard, &ADOPT, &args))).await;
+    replies.iter().all(|reply| *reply == Reply::Ok)
+}
+
+/// Sends shard 0's libraries to those of these shards that lack them. Returns whether all have them.
+pub(crate) async fn distribute(host: &impl Host, shards: impl Iterator<Item = ShardId>) -> bool {
+    let Reply::Bulk(state) = &call(host, META, &STATE, &[]).await else {
         return false;
     };
     let wanted = Fields(state).u64("generation").unwrap_or(u64::MAX);
@@ -80,17 +91,16 @@ impl Repair {
             .unwrap_or(0);
         // Libraries of format 1 have no generation and may differ between shards. A shard is ahead if a node that still
         // used format 1 changed it directly, or if shard 0 lost entries in a power failure without `fsync = always`.
-        let state = if highest > current || current == 0 && self.has_libraries {
-            call(host, META, &ADVANCE, &[&highest.to_le_bytes()]).await
+        if highest > current || current == 0 && self.has_libraries {
+            call(host, META, &ADVANCE, &[&highest.to_le_bytes()]).await;
         } else {
             self.generations
                 .retain(|(_, generation)| *generation < current);
             if self.generations.is_empty() {
                 return;
             }
-            call(host, META, &STATE, &[]).await
-        };
+        }
         let shards = self.generations.iter().map(|(shard, _)| *shard);
-        distribute(host, &state, shards.filter(|shard| *shard != META)).await;
+        distribute(host, shards.filter(|shard| *shard != META)).await;
     }
 }

@@ -279,6 +279,19 @@ impl Keyspace {
         }
     }
 
+    /// As [`Keyspace::adopt_libraries`], for the one library in which `generation` differs from the current one.
+    pub fn adopt_library(&mut self, generation: u64, name: &[u8], text: Arc<[u8]>) {
+        let scripts = &mut self.scripts;
+        let added = text.len() + OVERHEAD;
+        let replaced = scripts.libraries.insert(name.to_vec(), text);
+        let removed = replaced.map_or(0, |text| text.len() + OVERHEAD);
+        scripts.bytes = scripts.bytes + added - removed;
+        scripts.library_bytes = scripts.library_bytes + added - removed;
+        scripts.generation = generation;
+        scripts.forget_functions();
+        scripts.make_room(0);
+    }
+
     /// The memory that the cached scripts take, and that the libraries take.
     pub fn script_bytes(&self) -> (usize, usize) {
         let Scripts {

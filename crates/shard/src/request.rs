@@ -159,6 +159,14 @@ impl Commands {
         self.is_at_once |= std::mem::take(&mut self.waits);
     }
 
+    /// Puts a write without arguments before the commands.
+    pub fn prepend(&mut self, command: &Command) {
+        let mut write = Vec::new();
+        commands::log::encode(&mut write, command.id, Db::default(), &[]);
+        self.writes.splice(..0, write);
+        self.order.insert(0, Access::Write);
+    }
+
     /// Puts a [`GUARD`] before the commands, if a write follows another command; returns whether it did.
     pub fn guard(&mut self) -> bool {
         if !self
