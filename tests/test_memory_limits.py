@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import redis
 
+from support.resp import ReplyError
 from support.waiting import wait_until
 
 MIB = 1 << 20
@@ -232,3 +233,13 @@ def test_freed_memory_returns_to_the_system(make_node, purges):
         assert node.memory < before + 30 * MIB
     else:
         wait_until(lambda: node.memory < before + 30 * MIB, "the memory is returned")
+
+
+def test_every_node_refuses_to_queue_a_write_if_even_an_empty_node_is_full(make_cluster):
+    cluster = make_cluster(3, cluster__shards=4).start()
+    for node in cluster.nodes:
+        with node.connect() as connection:
+            connection.call("CONFIG", "SET", "maxmemory", 1)
+            connection.call("MULTI")
+            with pytest.raises(ReplyError, match=r"^OOM"):
+                connection.call("SET", "key", 1)

@@ -487,7 +487,8 @@ impl Shared {
         (used, peak.max(used))
     }
 
-    /// Whether writes that add data are certain to be refused now. Only the leader of all shards can know that.
+    /// Whether writes that add data are certain to be refused now. Only the leader of all shards can know that, unless even
+    /// an empty node is over the limit.
     pub(crate) fn is_over_maxmemory(&self) -> bool {
         let limit = self.settings.number(Number::MaxMemory).unsigned_abs();
         // The peak spares a node that never was at the limit the locks of its keyspaces.
@@ -496,7 +497,8 @@ impl Shared {
             && peak.max(self.memory_at_start()) > limit
             && self.memory_used().0 > limit
             && self.settings.text_of("maxmemory-policy") == "noeviction"
-            && self.store().statuses().iter().all(|shard| shard.led)
+            && (self.memory_at_start() > limit
+                || self.store().statuses().iter().all(|shard| shard.led))
     }
 
     /// What the data takes while there is none.
