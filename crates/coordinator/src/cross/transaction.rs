@@ -298,13 +298,20 @@ impl<'t> Transaction<'t> {
                 .filter(|(_, work)| work.has_writes())
                 .map(|(shard, _)| *shard),
         );
-        let commits = others.iter().map(|shard| {
+        let commit = |shard: &ShardId| {
             let mut commit = request(&COMMIT, &protocol::commit_argument(id, time));
             commit.set_caller(&context.client().caller);
             (*shard, commit)
-        });
+        };
         // A participant that does not answer commits through recovery. Its keys stay locked until then.
-        for (shard, outcome) in send_all(context.host, commits.collect()).await {
+        let mut outcomes = send_all(context.host, others.iter().map(commit).collect()).await;
+        // A commit can be repeated, and returns the replies if the first one was lost with its leader.
+        let lost = outcomes
+            .iter()
+            .filter(|(_, outcome)| matches!(outcome, Err(Refusal::Uncertain)));
+        let again = lost.map(|(shard, _)| commit(shard)).collect();
+        outcomes.extend(send_all(context.host, again).await);
+        for (shard, outcome) in outcomes {
             if let Ok(Reply::Array(replies)) = outcome {
                 plan.replies.insert(shard, replies);
             }
