@@ -34,6 +34,8 @@ const TARGET: f64 = 0.985;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The reasons for known misses.
 const REASONS: &str = "xtask/conformance.txt";
+/// Further reasons, for several nodes or shards.
+const CLUSTER_REASONS: &str = "xtask/conformance-cluster.txt";
 /// How often a file is run at most, if failed tests keep interrupting it.
 const ATTEMPTS: usize = 8;
 
@@ -157,7 +159,11 @@ type Reasons = BTreeMap<(String, String), String>;
 /// A suite or a server is not available.
 pub(crate) fn run(options: &Options) -> Result<bool> {
     let workspace = Workspace::load()?;
-    let reasons = reasons(&fs::read_to_string(workspace.root.join(REASONS))?)?;
+    let mut listed = fs::read_to_string(workspace.root.join(REASONS))?;
+    if options.topology != Topology::default() {
+        listed += &fs::read_to_string(workspace.root.join(CLUSTER_REASONS))?;
+    }
+    let reasons = reasons(&listed)?;
     let servers = Servers {
         redis: Tools::redis_server_8(&workspace)?,
         piccolo: match &options.binary {
@@ -181,8 +187,9 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         let home = options.topology.adapt(home)?;
         suites.push(Suite {
             title: format!("The suite of Redis {version}"),
-            // A target is a share of the whole suite.
-            target: options.only.is_none().then_some(TARGET),
+            // A target is a share of the whole suite, whose tests expect a single server.
+            target: (options.only.is_none() && options.topology == Topology::default())
+                .then_some(TARGET),
             files: tcl::prepare(&home, &servers.redis)?,
             baseline: baseline(&home, tcl::ARGUMENTS),
             run: Box::new(move |file, port, skipped| tcl::run(&home, file, port, skipped)),
@@ -289,7 +296,7 @@ impl Report {
                 };
             }
             for ((_, test), _) in listed().filter(|((_, test), _)| piccolo.passed.contains(test)) {
-                notes += &format!("- {file}: {test}: passed, although {REASONS} lists it\n");
+                notes += &format!("- {file}: {test}: passed, although it is listed as a miss\n");
             }
         }
         table += &row("**together**", report.expected, report.passed);

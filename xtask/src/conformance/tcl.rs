@@ -19,9 +19,9 @@ pub(super) const ARGUMENTS: &[&str] = &[
     "--skiptest",
     "/hinting - no server",
 ];
-/// How long a file may take, and one test.
-const FILE_SECONDS: &str = "1200";
-const TEST_SECONDS: &str = "240";
+/// How long a file may take, and one test. The longest tests load 50,000 scripts into every shard.
+const FILE_SECONDS: &str = "2400";
+const TEST_SECONDS: &str = "600";
 
 /// Gives the suite the redis-cli that came with `server`, and lists all its files.
 pub(super) fn prepare(suite: &Path, server: &Path) -> Result<Vec<String>> {
