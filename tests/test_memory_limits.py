@@ -195,11 +195,11 @@ def test_no_single_request_exhausts_the_memory(make_node):
             transaction.execute_command(*command)
         transaction.execute()
     assert client.dbsize() == 0
-    with pytest.raises(redis.OutOfMemoryError, match="rolled back"):
-        client.eval(f"for i = 1, 200 do redis.call('setbit', i, {OFFSET}, 1) end", 0)
-    assert client.dbsize() == 0
-    wait_until(lambda: accepted(client, bitmaps(48)) == 48, "the script's memory is free again")
+    assert accepted(client, bitmaps(48)) == 48
     assert accepted(client, [("FLUSHALL",), *bitmaps(40)] * 2) == 82
+    with pytest.raises(redis.OutOfMemoryError):
+        client.eval(f"redis.call('flushall') for i = 1, 200 do redis.call('setbit', i, {OFFSET}, 1) end", 0)
+    assert client.dbsize() == 40
     assert peak(node) < PROCESS_LIMIT
 
 

@@ -205,7 +205,11 @@ def test_blocked_clients_get_each_element_once_and_keys_keep_their_priority(clus
         ("BLMOVE key:1 key:2 LEFT LEFT 0", "RPUSH key:1 a", "a"),
         ("BZPOPMIN key:0 key:1 0", "ZADD key:1 1 a", ["key:1", "a", "1"]),
         ("XREAD BLOCK 0 STREAMS key:3 key:4 $ $", "XADD key:4 5-0 a b", [["key:4", [["5-0", ["a", "b"]]]]]),
-        ("XREADGROUP GROUP g c BLOCK 0 STREAMS key:3 key:4 > >", "XADD key:4 5-0 a b", [["key:4", [["5-0", ["a", "b"]]]]]),
+        (
+            "XREADGROUP GROUP g c BLOCK 0 STREAMS key:3 key:4 > >",
+            "XADD key:4 5-0 a b",
+            [["key:4", [["5-0", ["a", "b"]]]]],
+        ),
     ],
 )
 def test_a_blocked_client_is_woken_by_any_of_its_shards(make_node, call, write, expected):
@@ -277,10 +281,3 @@ def test_scripts_can_be_loaded_inside_multi_but_not_libraries(make_node):
     with pytest.raises(redis.ResponseError, match="cannot be changed inside MULTI"):
         client.pipeline().set("a", 1).function_load(library).execute()
     assert client.function_list() == [] and not client.exists("a")
-
-
-def test_a_repeated_destination_is_refused_and_not_dropped(make_node):
-    client = make_node(**{"cluster.shards": SHARDS}).start().client()
-    client.geoadd("g", (1, 1, "member"))
-    with pytest.raises(redis.ResponseError, match="more than once"):
-        client.execute_command("GEORADIUS", "g", 1, 1, 10, "km", "STORE", "a", "STORE", "b")

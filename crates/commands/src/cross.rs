@@ -8,6 +8,7 @@
 //!
 //! Ordinary commands never wait inside a shard. One that meets a lock has no effect and returns a [`Halt`].
 
+mod deferred;
 mod flows;
 mod halt;
 pub mod mark;
@@ -28,7 +29,7 @@ pub use scan::Scan;
 pub use work::Work;
 
 use crate::split::{self, Gather, Part, Route, Split};
-use crate::{Categories, Command, CommandId, Reply, Spec, sort};
+use crate::{Categories, Command, CommandId, Reply, Spec, geo, sort};
 
 /// The internal command of that id.
 pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
@@ -68,7 +69,9 @@ pub fn has_digest(script: &[u8], digits: &[u8]) -> bool {
 
 /// As [`split::route`], in a transaction. `None` if data flows between shards, so that the call needs [`step`].
 pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> Option<Route<'a>> {
-    if runs_script(spec) || spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
+    if runs_script(spec)
+        || geo::with_one_destination(spec, args).is_some()
+        || spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
     {
         return None;
     }
@@ -80,6 +83,15 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> 
             split::by_key(args, 1, slots),
             Gather::InOrder,
         )),
+        // EVAL caches a script at one shard, and EVALSHA finds it at any.
+        Route::Several(parts, _)
+            if spec.name == "script"
+                && ["exists", "show"]
+                    .iter()
+                    .any(|name| crate::argument::is(args[1], name)) =>
+        {
+            Some(Route::Several(parts, Gather::Found))
+        }
         Route::Refused(_) | Route::Walk(_) => None,
         route => Some(route),
     }

@@ -172,3 +172,32 @@ fn geohash<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
 fn geopos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     for_each(keyspace, args, context, &Reply::NullArray, position_reply)
 }
+
+/// A call of GEORADIUS or GEORADIUSBYMEMBER that names several destinations, with only the last one, which is the one that
+/// counts. The key specifications find only the first ones, as in Redis.
+#[inline]
+pub(crate) fn with_one_destination<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+    let (start, mut options) = args.split_at(match spec.name {
+        "georadius" => 6,
+        "georadiusbymember" => 5,
+        _ => return None,
+    });
+    let (mut call, mut destinations) = (start.to_vec(), Vec::new());
+    while let [option, rest @ ..] = options {
+        let is_store =
+            crate::argument::is(option, "STORE") || crate::argument::is(option, "STOREDIST");
+        options = match rest {
+            [key, rest @ ..] if is_store => {
+                destinations.push((call.len(), [*option, *key]));
+                rest
+            }
+            _ => {
+                call.push(option);
+                rest
+            }
+        };
+    }
+    let (at, last) = destinations.pop().filter(|_| !destinations.is_empty())?;
+    call.splice(at..at, last);
+    Some(call)
+}

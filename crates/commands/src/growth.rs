@@ -2,7 +2,7 @@
 //!
 //! Replicas refuse a command whose prediction exceeds the hard ceiling of the entry's [`keyspace::Budget`], so the
 //! predictions are part of format 2. Commands that store a selection (SORT, ZRANGESTORE, GEOSEARCHSTORE) are not
-//! predicted: the size of the source says too little about the result.
+//! predicted, except across shards: the size of the source says too little about the result.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use keyspace::Keyspace;
 
 use crate::argument::{STRING_BYTES_MAX, is, parse_integer};
 use crate::bitmaps::fields;
+use crate::cross::protocol::{self, DECIDE, PREPARE};
 use crate::import::{self, IMPORT};
 use crate::transaction::EXEC;
 use crate::{Command, Flags, cross};
@@ -48,7 +49,7 @@ fn rule(command: &Command) -> Option<Rule> {
 /// Whether [`predict`] can be other than 0 for this command.
 #[inline]
 pub fn is_predicted(command: &Command) -> bool {
-    command.id == EXEC.id || command.id == IMPORT.id || rule(command).is_some()
+    [EXEC.id, IMPORT.id, PREPARE.id, DECIDE.id].contains(&command.id) || rule(command).is_some()
 }
 
 /// The bytes that a call is expected to add; `usize::MAX` if it would make a longer string than the budget allows.
@@ -60,24 +61,111 @@ pub fn predict(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -
     if command.id == IMPORT.id {
         return import::growth(args);
     }
-    let growth = rule(command).and_then(|rule| of_call(keyspace, rule, command, db, args));
+    if command.id == PREPARE.id || command.id == DECIDE.id {
+        return protocol::proposed(args[1]).map_or(0, |commands| of_staged(keyspace, commands));
+    }
+    let growth =
+        rule(command).and_then(|rule| of_call(keyspace, &Sizes::new(), rule, command, db, args));
     growth.map_or(0, |(_, bytes)| bytes)
 }
 
-/// The bytes that encoded commands are expected to add together.
-pub(crate) fn of_transaction(keyspace: &Keyspace, mut commands: &[u8]) -> usize {
+/// What a command may add by storing its arguments.
+fn of_arguments(command: &Command, args: &[&[u8]]) -> usize {
     /// The allowance for storing an argument, beside its bytes.
     const ARGUMENT_BYTES: usize = 24;
+    match command.spec.flags.contains(Flags::DENYOOM) {
+        true => args[1..].iter().map(|arg| arg.len() + ARGUMENT_BYTES).sum(),
+        false => 0,
+    }
+}
+
+/// The expected sizes of the keys that earlier commands of a transaction write.
+type Sizes<'a> = BTreeMap<(Db, &'a [u8]), usize>;
+
+fn size_of_key(keyspace: &Keyspace, sizes: &Sizes<'_>, db: Db, key: &[u8]) -> usize {
+    let stored = || {
+        keyspace
+            .entry(db, key)
+            .map_or(0, |entry| entry.data_bytes())
+    };
+    sizes.get(&(db, key)).copied().unwrap_or_else(stored)
+}
+
+/// For a command that stores a selection, the position of its source.
+fn selects_from(command: &Command) -> Option<usize> {
+    match command.spec.name {
+        "zrangestore" | "geosearchstore" => Some(2),
+        "sort" | "georadius" | "georadiusbymember" => Some(1),
+        _ => None,
+    }
+}
+
+/// The most that the staged commands of a transaction are expected to add at any point.
+///
+/// Nothing may refuse them once they are prepared. So, unlike [`of_transaction`], this follows results that later commands
+/// use as their sources, and takes a selection to be as large as its source.
+pub(crate) fn of_staged(keyspace: &Keyspace, commands: &[u8]) -> usize {
+    let (mut rest, mut args, mut plain, mut amplifies) = (commands, Vec::new(), 0, false);
+    while let Some((command, _)) = cross::decode(&mut rest, &mut args) {
+        plain += of_arguments(command, &args);
+        amplifies |= rule(command).is_some() || selects_from(command).is_some();
+    }
+    if !amplifies {
+        return plain;
+    }
+    let (mut rest, mut sizes, mut added, mut most) = (commands, Sizes::new(), 0_usize, 0);
+    while let Some((command, db)) = cross::decode(&mut rest, &mut args) {
+        let size = |key: &[u8]| size_of_key(keyspace, &sizes, db, key);
+        let mut keys = command.spec.key_positions(&args);
+        let (key, bytes) = match (command.spec.name, rule(command), selects_from(command)) {
+            ("del" | "unlink", ..) => {
+                for key in keys.map(|key| args[key]) {
+                    let freed = size_of_key(keyspace, &sizes, db, key);
+                    sizes.insert((db, key), 0);
+                    added = added.saturating_sub(freed);
+                }
+                continue;
+            }
+            ("rename" | "renamenx", ..) => {
+                let moved = size(args[1]).max(size(args[2]));
+                sizes.insert((db, args[1]), 0);
+                sizes.insert((db, args[2]), moved);
+                continue;
+            }
+            (_, Some(rule), _) => match of_call(keyspace, &sizes, rule, command, db, &args) {
+                Some(growth) => growth,
+                None => continue,
+            },
+            (_, _, Some(source)) => match keys.filter(|key| *key != source).last() {
+                Some(key) => (
+                    args[key],
+                    size(args[source]).saturating_sub(size(args[key])),
+                ),
+                None => continue,
+            },
+            _ => match keys.next() {
+                Some(key) => (args[key], of_arguments(command, &args)),
+                None => continue,
+            },
+        };
+        let grown = size(key).saturating_add(bytes);
+        sizes.insert((db, key), grown);
+        added = added.saturating_add(bytes);
+        if added == usize::MAX {
+            return added;
+        }
+        most = added.max(most);
+    }
+    most.max(plain)
+}
+
+/// The bytes that the commands of an EXEC are expected to add together.
+fn of_transaction(keyspace: &Keyspace, mut commands: &[u8]) -> usize {
     let (mut args, mut plain, mut by_key) = (Vec::new(), 0, BTreeMap::new());
     while let Some((command, db)) = cross::decode(&mut commands, &mut args) {
-        if command.spec.flags.contains(Flags::DENYOOM) {
-            plain += args[1..]
-                .iter()
-                .map(|arg| arg.len() + ARGUMENT_BYTES)
-                .sum::<usize>();
-        }
+        plain += of_arguments(command, &args);
         if let Some(rule) = rule(command)
-            && let Some((key, bytes)) = of_call(keyspace, rule, command, db, &args)
+            && let Some((key, bytes)) = of_call(keyspace, &Sizes::new(), rule, command, db, &args)
         {
             let most = by_key.entry((db, key)).or_insert(0);
             *most = bytes.max(*most);
@@ -89,20 +177,18 @@ pub(crate) fn of_transaction(keyspace: &Keyspace, mut commands: &[u8]) -> usize 
 /// The destination key and its growth; `None` for arguments that the command will reject.
 fn of_call<'a>(
     keyspace: &Keyspace,
+    sizes: &Sizes<'_>,
     rule: Rule,
     command: &Command,
     db: Db,
     args: &[&'a [u8]],
 ) -> Option<(&'a [u8], usize)> {
-    let size = |key: &[u8]| {
-        keyspace
-            .entry(db, key)
-            .map_or(0, |entry| entry.data_bytes())
-    };
+    let size = |key: &[u8]| size_of_key(keyspace, sizes, db, key);
     let number = |arg| usize::try_from(parse_integer(arg)?).ok();
     let extend = |end: &dyn Fn(usize) -> Option<usize>| {
         let entry = keyspace.entry(db, args[1]);
-        let len = entry.map_or(Some(0), |entry| entry.string().map(<[u8]>::len))?;
+        let stored = || entry.map_or(Some(0), |entry| entry.string().map(<[u8]>::len));
+        let len = sizes.get(&(db, args[1])).copied().or_else(stored)?;
         let end = end(len).filter(|&end| end <= STRING_BYTES_MAX)?;
         match end > len.max(keyspace.budget().string_bytes) {
             true => Some((args[1], usize::MAX)),
@@ -118,7 +204,7 @@ fn of_call<'a>(
     };
     let replace = |key: &'a [u8], bytes: usize| Some((key, bytes.saturating_sub(size(key))));
     match rule {
-        Rule::Append => extend(&|len| Some(len + args[2].len())),
+        Rule::Append => extend(&|len| len.checked_add(args[2].len())),
         Rule::SetRange if args[3].is_empty() => None,
         Rule::SetRange => extend(&|_| number(args[2])?.checked_add(args[3].len())),
         Rule::SetBit => extend(&|_| Some(number(args[2])? / 8 + 1)),
@@ -126,7 +212,7 @@ fn of_call<'a>(
         Rule::BitOp => replace(args[2], args[3..].iter().map(|key| size(key)).max()?),
         Rule::Copy if args[3..].iter().any(|arg| is(arg, "DB")) => Some((args[2], size(args[1]))),
         Rule::Copy => replace(args[2], size(args[1])),
-        Rule::Union => replace(args[1], sources()?.sum()),
+        Rule::Union => replace(args[1], sources()?.fold(0, usize::saturating_add)),
         Rule::Intersection => replace(args[1], sources()?.min()?),
         Rule::Difference => replace(args[1], sources()?.next()?),
     }

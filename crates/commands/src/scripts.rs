@@ -357,7 +357,7 @@ fn check(digest: Digest, text: &[u8], is_new: bool) -> Result<ScriptFlags, Reply
 }
 
 /// The budgets of a script that starts now.
-fn limits(keyspace: &Keyspace) -> Limits {
+fn limits(keyspace: &Keyspace, headroom: usize) -> Limits {
     /// Scripts that delete must run on a full node.
     const LEAST_HEAP_BYTES: usize = 64 << 20;
     match keyspace.format() {
@@ -367,7 +367,7 @@ fn limits(keyspace: &Keyspace) -> Limits {
             memory_bytes: keyspace
                 .limits()
                 .script_max_memory
-                .min(keyspace.memory_headroom().max(LEAST_HEAP_BYTES)),
+                .min(headroom.max(LEAST_HEAP_BYTES)),
             format,
         },
     }

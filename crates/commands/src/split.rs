@@ -47,6 +47,8 @@ pub enum Gather {
     AllOk,
     /// What holds in all of them: of arrays of whole numbers the least at each place; anything else is the same everywhere.
     Common,
+    /// What any of them has: of arrays of 0 and 1 the greatest at each place; otherwise a reply that is no error, if there is one.
+    Found,
     /// One that is not null, by chance. It is not weighted: where shards differ much in size, that
     /// of a small one is chosen as often.
     AnyOne,
@@ -166,7 +168,9 @@ pub(crate) fn by_key<'a>(args: &[&'a [u8]], step: usize, slots: &SlotMap) -> Vec
 impl Gather {
     /// One reply of those of the parts, each with the places of [`Part`].
     pub fn gather(self, replies: Vec<(Vec<u32>, Reply<'static>)>, random: u64) -> Reply<'static> {
-        if let Some((_, refusal)) = replies.iter().find(|(_, reply)| reply.is_error()) {
+        if let Some((_, refusal)) = replies.iter().find(|(_, reply)| reply.is_error())
+            && self != Gather::Found
+        {
             return refusal.clone();
         }
         match self {
@@ -205,6 +209,18 @@ impl Gather {
                     (common, _) => common,
                 });
                 common.unwrap_or(Reply::Null)
+            }
+            Gather::Found => {
+                let replies = replies.into_iter().map(|(_, reply)| reply);
+                let found = replies.reduce(|found, reply| match (found, reply) {
+                    (Reply::Array(found), Reply::Array(here)) => {
+                        let either =
+                            |(found, here)| if found == Reply::ZERO { here } else { found };
+                        Reply::Array(found.into_iter().zip(here).map(either).collect())
+                    }
+                    (Reply::Error(_), reply) | (reply, _) => reply,
+                });
+                found.unwrap_or(Reply::Null)
             }
             Gather::AnyOne => {
                 let mut some: Vec<_> = replies

@@ -13,6 +13,7 @@ mod inputs;
 mod move_cost;
 mod payloads;
 mod random_calls;
+mod reservations;
 mod rollback;
 #[path = "../../rdb/tests/samples/mod.rs"]
 mod samples;

@@ -1,5 +1,7 @@
 //! The keyspace and how it is read.
 
+use std::sync::atomic::AtomicUsize;
+
 use base::{Db, Format, Rng, Slot, Timestamp};
 
 use crate::figures::{Figures, Lookups};
@@ -47,6 +49,8 @@ pub struct Keyspace {
     pub(crate) full: bool,
     /// Not part of the state: each entry sets it.
     pub(crate) budget: Budget,
+    /// Not part of the state. See [`Keyspace::set_free_memory`].
+    pub(crate) free_memory: AtomicUsize,
     /// Not part of the state: decided before each command.
     pub(crate) is_over_budget: bool,
     /// Not part of the state: each entry takes it. See [`Keyspace::take_scheduled_fields`].
@@ -133,6 +137,7 @@ impl Keyspace {
             eviction: Eviction::default(),
             full: false,
             budget: Budget::UNLIMITED,
+            free_memory: AtomicUsize::new(usize::MAX),
             is_over_budget: false,
             scheduled_fields: 0,
             evicted: 0,
@@ -372,12 +377,13 @@ impl Keyspace {
     }
 
     /// The memory in use, in bytes, by the allocator's size classes. Not part of the state: it depends on
-    /// how tables and strings came to their size.
+    /// how tables and strings came to their size. It includes what prepared transactions have reserved.
     pub fn memory_used(&self) -> usize {
         let databases = self.databases.iter().chain(&self.leftovers);
         size_of::<Keyspace>()
             + databases.map(Database::memory_used).sum::<usize>()
             + self.scripts.memory_used()
+            + self.locks.reserved_bytes()
             + self
                 .snapshot
                 .as_ref()

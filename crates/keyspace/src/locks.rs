@@ -10,6 +10,9 @@ use base::{ShardId, Timestamp, varint};
 
 use crate::keyspace::Keyspace;
 
+/// The most that a transaction reserves, so that no sum overflows.
+pub const RESERVED_BYTES_MAX: u64 = 1 << 40;
+
 /// Names one attempt of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransactionId {
@@ -135,6 +138,8 @@ pub struct Holder {
     pub claim: Claim,
     /// The commands that its commit runs, in their log encoding.
     pub staged: Arc<[u8]>,
+    /// The data that they are expected to add. Memory limits count it as used.
+    pub reserved_bytes: usize,
 }
 
 /// The record of a commit, kept at the home shard until all other participants have committed too.
@@ -154,6 +159,7 @@ pub struct Locks {
     positions: BTreeMap<TransactionId, u64>,
     by_key: BTreeMap<Vec<u8>, BTreeMap<u64, Mode>>,
     of_all: BTreeMap<u64, Mode>,
+    reserved_bytes: usize,
     /// The decisions that are not forgotten yet.
     pub decisions: BTreeMap<TransactionId, Decision>,
     /// Raised when a transaction is aborted for its coordinator, so that a late request cannot commit it.
@@ -165,6 +171,12 @@ impl Locks {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.holders.is_empty()
+    }
+
+    /// The sum of [`Holder::reserved_bytes`].
+    #[inline]
+    pub fn reserved_bytes(&self) -> usize {
+        self.reserved_bytes
     }
 
     /// The transactions, in order of arrival.
@@ -238,6 +250,7 @@ impl Locks {
             let held = locks.entry(position).or_insert(mode);
             *held = mode.max(*held);
         }
+        self.reserved_bytes += holder.reserved_bytes;
         match self.holders.get_mut(&position) {
             Some(earlier) => {
                 // Not `Claim::extend`, which leaves out keys that the index has.
@@ -247,6 +260,8 @@ impl Locks {
                 }
                 earlier.claim.all = earlier.claim.all.max(holder.claim.all);
                 earlier.staged = holder.staged;
+                self.reserved_bytes -=
+                    std::mem::replace(&mut earlier.reserved_bytes, holder.reserved_bytes);
             }
             None => drop(self.holders.insert(position, holder)),
         }
@@ -257,6 +272,7 @@ impl Locks {
         let position = self.positions.remove(&id)?;
         let holder = self.holders.remove(&position)?;
         self.of_all.remove(&position);
+        self.reserved_bytes -= holder.reserved_bytes;
         for key in holder.claim.keys.keys() {
             let locks = self
                 .by_key
@@ -280,7 +296,7 @@ impl Locks {
     /// | first byte | then |
     /// | --- | --- |
     /// | 0 | the epoch |
-    /// | 1 | a holder: id, `since`, timeout, claim, staged commands |
+    /// | 1 | a holder: id, `since`, timeout, reserved bytes, claim, staged commands |
     /// | 2 | decisions to the end: id, time, the number of shards, the shards |
     pub(crate) fn records(&self) -> Vec<Vec<u8>> {
         let mut records = Vec::new();
@@ -294,6 +310,7 @@ impl Locks {
             holder.id.encode(&mut out);
             varint::put(&mut out, holder.since.millis());
             varint::put(&mut out, holder.timeout_ms);
+            varint::put(&mut out, holder.reserved_bytes as u64);
             holder.claim.encode(&mut out);
             out.extend_from_slice(&holder.staged);
             records.push(out);
@@ -322,6 +339,10 @@ impl Locks {
                 id: TransactionId::decode(bytes)?,
                 since: Timestamp::from_millis(number(bytes)?),
                 timeout_ms: number(bytes)?,
+                reserved_bytes: number(bytes)
+                    .filter(|bytes| *bytes <= RESERVED_BYTES_MAX)?
+                    .try_into()
+                    .ok()?,
                 claim: Claim::decode(bytes)?,
                 staged: std::mem::take(bytes).into(),
             }),
@@ -406,6 +427,7 @@ mod tests {
             timeout_ms: 7,
             claim: claim(locks),
             staged: b"staged"[..].into(),
+            reserved_bytes: 9,
         }
     }
 

@@ -16,7 +16,7 @@ use crate::argument::{is, parse_integer};
 use crate::spec::{Find, KeyFlags};
 use crate::split::Split;
 use crate::table::run_handler;
-use crate::{Command, Reply, WriteContext, by_name, sort};
+use crate::{Command, Reply, WriteContext, by_name, growth, sort};
 
 type Flow = Result<Reply<'static>, Stop>;
 
@@ -118,6 +118,11 @@ impl Call<'_, '_> {
             seed: self.run.seed,
         };
         run_handler(&mut self.scratch, command, args, context).reply
+    }
+
+    fn check_memory(&self, more_bytes: usize) -> Result<(), Stop> {
+        let bytes = self.scratch.data_bytes().saturating_add(more_bytes);
+        self.run.overlay.check_memory(bytes)
     }
 
     /// The call on the scratch keyspace. While that is empty, this checks the arguments and gives the reply for absent keys.
@@ -258,15 +263,11 @@ impl Call<'_, '_> {
             .keys()
             .map(|(_, db, key)| self.scratch.version(*db, key, time))
             .collect();
+        let predicted = growth::predict(&self.scratch, self.command, self.db, args);
+        self.check_memory(predicted)?;
         self.scratch.want_notices(Classes::ALL);
         let reply = self.dry_run();
         let notices = self.scratch.take_notices();
-        let is_named = |key: &Vec<u8>| keys.keys().any(|(_, _, named)| named == key);
-        if !notices.iter().all(|notice| is_named(&notice.key)) {
-            return Ok(Reply::refusal(
-                "ERR the destination is given more than once; nothing was written",
-            ));
-        }
         for ((shard, db, key), version) in keys.keys().zip(versions) {
             let events = notices.iter().filter(|notice| {
                 (notice.db, &notice.key) == (*db, key) && notice.class != Class::New
@@ -344,6 +345,7 @@ impl Call<'_, '_> {
                 *db,
                 &[b"put", key, expires_at.as_bytes(), &payload, encoding]
             ));
+            self.check_memory(0)?;
         }
         Ok(Reply::Ok)
     }

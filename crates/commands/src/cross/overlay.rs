@@ -1,14 +1,16 @@
 //! A shard as a transaction sees it: the real keyspace, under copies of the keys that the transaction has written.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Db, Timestamp};
-use keyspace::Keyspace;
+use keyspace::{Expiry, Keyspace};
 
+use super::deferred::{self, Deferred};
+use super::step::{Pending, Stop, memory_limit};
 use super::{keys_of, spans_keyspace};
 use crate::argument::parse_integer;
 use crate::table::run_handler;
-use crate::{Command, Handler, ReadContext, Reply, WriteContext};
+use crate::{Command, Handler, ReadContext, Reply, WriteContext, growth};
 
 /// Runs commands without changing the shard.
 pub(super) struct Overlay<'k> {
@@ -18,6 +20,10 @@ pub(super) struct Overlay<'k> {
     scratch: Option<Box<Keyspace>>,
     /// The keys for which only the scratch keyspace counts.
     copied: BTreeSet<(Db, Vec<u8>)>,
+    /// Those of them whose value is not copied yet.
+    deferred: BTreeMap<(Db, Vec<u8>), Deferred<'k>>,
+    /// The memory of the copied strings, and what the writes have added.
+    bytes: usize,
     /// The database of the base that lies under each one; none after a flush.
     under: Vec<Option<Db>>,
 }
@@ -29,6 +35,8 @@ impl<'k> Overlay<'k> {
             time,
             scratch: None,
             copied: BTreeSet::new(),
+            deferred: BTreeMap::new(),
+            bytes: 0,
             under: Db::all().map(Some).collect(),
         }
     }
@@ -41,43 +49,156 @@ impl<'k> Overlay<'k> {
         self.copied.contains(&(db, key.to_vec()))
     }
 
+    /// Checks that the speculation may take this much more memory.
+    pub(super) fn check_memory(&self, bytes: usize) -> Result<(), Stop> {
+        match self.bytes.saturating_add(bytes) <= memory_limit(self.base) {
+            true => Ok(()),
+            false => Err(Stop::NoMemory),
+        }
+    }
+
+    fn scratch(&mut self) -> &mut Keyspace {
+        self.scratch
+            .get_or_insert_with(|| Box::new(self.base.scratch(self.time)))
+    }
+
     /// Runs a command of one shard.
     pub(super) fn run(
         &mut self,
         command: &'static Command,
         args: &[&[u8]],
         context: WriteContext,
-    ) -> Reply<'static> {
+    ) -> Result<Reply<'static>, Stop> {
         let (db, spec) = (context.db, &command.spec);
+        if spans_keyspace(spec) && !matches!(spec.name, "dbsize" | "keys" | "randomkey") {
+            while let Some((key, value)) = self.deferred.pop_first() {
+                self.copy_deferred(&key, value)?;
+            }
+        }
         if let Handler::Read(_) = command.handler {
             if spans_keyspace(spec) && self.scratch.is_some() {
-                return self.read_all(command, args, context);
+                return Ok(self.read_all(command, args, context));
             }
             if self.under(db) == Some(db)
                 && !keys_of(spec, db, args).any(|(db, key)| self.is_copied(db, key))
             {
-                return read(self.base, command, args, context);
+                return Ok(read(self.base, command, args, context));
             }
         }
-        let (base, time) = (self.base, self.time);
-        let scratch = self
-            .scratch
-            .get_or_insert_with(|| Box::new(base.scratch(time)));
+        let mut large = Vec::new();
         for (db, key) in keys_of(spec, db, args) {
-            if self.copied.insert((db, key.to_vec()))
-                && let Some(from) = self.under[usize::from(db.number())]
-            {
-                scratch.copy_from(base, from, db, key);
+            let key = (db, key.to_vec());
+            self.copy(&key, context)?;
+            large.extend(self.deferred.contains_key(&key).then_some(key));
+        }
+        if let Some(reply) = self.run_deferred(&large, command, args, context)? {
+            return Ok(reply);
+        }
+        for key in &large {
+            if let Some(value) = self.deferred.remove(key) {
+                self.copy_deferred(key, value)?;
             }
         }
-        let reply = run_handler(scratch, command, args, context).reply;
+        let reply = self.run_on_scratch(command, args, context)?;
         match (spec.name, &reply) {
             ("flushall", Reply::Ok) => self.under.fill(None),
             ("flushdb", Reply::Ok) => self.under[usize::from(db.number())] = None,
             ("swapdb", Reply::Ok) => drop(self.swap(args[1], args[2])),
             _ => {}
         }
-        reply
+        Ok(reply)
+    }
+
+    fn run_on_scratch(
+        &mut self,
+        command: &'static Command,
+        args: &[&[u8]],
+        context: WriteContext,
+    ) -> Result<Reply<'static>, Stop> {
+        let predicted = growth::predict(self.scratch(), command, context.db, args);
+        self.check_memory(predicted)?;
+        let scratch = self.scratch();
+        let before = scratch.data_bytes();
+        let reply = run_handler(scratch, command, args, context).reply;
+        drop(scratch.take_discarded());
+        let after = scratch.data_bytes();
+        self.bytes = (self.bytes + after).saturating_sub(before);
+        self.check_memory(0).map(|()| reply)
+    }
+
+    /// Brings a key into the scratch keyspace, unless it is there. A large value is deferred.
+    fn copy(&mut self, name: &(Db, Vec<u8>), context: WriteContext) -> Result<(), Stop> {
+        let (base, (db, key)) = (self.base, name);
+        let is_new = self.copied.insert(name.clone());
+        let Some(from) = self.under(*db).filter(|_| is_new) else {
+            return Ok(());
+        };
+        let entry = base
+            .entry(from, key)
+            .filter(|entry| entry.expires_at().is_none_or(|at| at > self.time));
+        match entry {
+            Some(entry) if deferred::is_large(entry) => {
+                let expiry = entry.expires_at().map_or(Expiry::Clear, Expiry::At);
+                self.scratch().set(*db, key, b"", expiry);
+                self.deferred
+                    .insert(name.clone(), Deferred::new(base, from, entry, context));
+            }
+            _ => {
+                self.bytes +=
+                    entry.map_or(0, |entry| entry.data_bytes().min(deferred::LARGE_BYTES));
+                self.scratch().copy_from(base, from, *db, key);
+            }
+        }
+        self.check_memory(0)
+    }
+
+    fn copy_deferred(
+        &mut self,
+        (db, key): &(Db, Vec<u8>),
+        value: Deferred<'k>,
+    ) -> Result<(), Stop> {
+        self.bytes = self.bytes.saturating_sub(value.size_bytes()) + value.copy_bytes();
+        self.check_memory(0)?;
+        let base = self.base;
+        self.scratch().copy_from(base, value.from, *db, key);
+        for write in value.writes {
+            self.run_on_scratch(write.command, &write.args(), write.context)?;
+        }
+        Ok(())
+    }
+
+    /// Runs a command without copying its `large` keys, if it can do without.
+    fn run_deferred(
+        &mut self,
+        large: &[(Db, Vec<u8>)],
+        command: &'static Command,
+        args: &[&[u8]],
+        context: WriteContext,
+    ) -> Result<Option<Reply<'static>>, Stop> {
+        let name = command.spec.name;
+        let reply = match large.first().and_then(|key| self.deferred.get_mut(key)) {
+            None => return Ok(None),
+            Some(_) if deferred::ignores_value(name, args) => {
+                self.run_on_scratch(command, args, context)?
+            }
+            Some(value) => {
+                let before = value.size_bytes();
+                let Some(reply) = value.answer(name, args) else {
+                    return Ok(None);
+                };
+                self.bytes += value.size_bytes() - before;
+                reply
+            }
+        };
+        for key in large.iter().filter(|_| command.handler.is_write()) {
+            if reply == Reply::Ok || self.scratch().entry(key.0, &key.1).is_none() {
+                // It was replaced or removed.
+                self.deferred.remove(key);
+            } else if let Some(value) = self.deferred.get_mut(key) {
+                value.writes.push(Pending::new(command, args, context));
+            }
+        }
+        self.check_memory(0).map(|()| Some(reply))
     }
 
     fn swap(&mut self, one: &[u8], other: &[u8]) -> Option<()> {

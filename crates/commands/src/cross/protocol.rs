@@ -3,7 +3,7 @@
 //! | command | sent to | effect |
 //! | --- | --- | --- |
 //! | [`LOCK`] | participants, in order | queues for the locks; only after a conflict |
-//! | [`PREPARE`] | participants except the home | validates, locks and stages the work |
+//! | [`PREPARE`] | participants except the home | validates, locks, stages the work and reserves memory for it |
 //! | [`DECIDE`] | the home | validates and runs its own work, and records the commit |
 //! | [`COMMIT`], [`RELEASE`] | participants | runs or drops the staged work, and unlocks |
 //! | [`RESOLVE`] | the home | returns the decision; without one, ensures that there never will be one |
@@ -12,7 +12,7 @@
 //! | [`AWAIT`], [`HOLDING`] | a participant | reads the state of the locks |
 
 use base::{Format, ShardId, Timestamp, varint};
-use keyspace::{Claim, Decision, Holder, Keyspace, Mode, TransactionId};
+use keyspace::{Claim, Decision, Holder, Keyspace, Mode, RESERVED_BYTES_MAX, TransactionId};
 
 use super::keys_of;
 use super::work::{self, Work};
@@ -233,7 +233,16 @@ impl Proposal {
     }
 
     fn decode(mut bytes: &[u8]) -> Option<Proposal> {
-        let bytes = &mut bytes;
+        let (terms, others) = Proposal::decode_head(&mut bytes)?;
+        let work = Work::decode(&mut bytes)?;
+        Some(Proposal {
+            terms,
+            others,
+            work,
+        })
+    }
+
+    fn decode_head(bytes: &mut &[u8]) -> Option<(Terms, Vec<ShardId>)> {
         let terms = Terms {
             id: TransactionId::decode(bytes)?,
             timeout_ms: number(bytes)?,
@@ -242,11 +251,7 @@ impl Proposal {
             has_locks: number(bytes)? != 0,
         };
         let others = (0..number(bytes)?).map(|_| number(bytes)?.try_into().ok().map(ShardId));
-        Some(Proposal {
-            terms,
-            others: others.collect::<Option<_>>()?,
-            work: Work::decode(bytes)?,
-        })
+        Some((terms, others.collect::<Option<_>>()?))
     }
 
     /// Checks that the locks are free and that the keys are as the transaction saw them.
@@ -282,26 +287,32 @@ impl Proposal {
         }
     }
 
-    /// Whether the work can be promised: from then on, no limit may refuse it. Returns its locks.
-    fn admit(&self, keyspace: &Keyspace) -> Result<Claim, Vote> {
+    /// Whether the work can be promised: from then on, no limit may refuse it. Returns its locks and the memory to reserve.
+    fn admit(&self, keyspace: &Keyspace) -> Result<(Claim, usize), Vote> {
         if self.terms.has_locks && keyspace.locks().holder(self.terms.id).is_none() {
             return Err(Vote::Expired);
         }
         may_enter(keyspace, self.terms.id)?;
         let claim = self.work.claim();
         self.validate(keyspace, &claim, keyspace.stamp())?;
-        let mut is_refused = false;
-        work::for_each(&self.work.ops, |command, _, _| {
-            is_refused |= eviction::is_refused(keyspace, command);
-        });
-        match growth::of_transaction(keyspace, &self.work.ops) {
-            _ if is_refused => Err(Vote::Refused(eviction::refusal(keyspace))),
-            bytes @ 1.. if bytes >= keyspace.memory_headroom() => {
+        match growth::of_staged(keyspace, &self.work.ops) {
+            _ if self.work.needs_room && keyspace.is_full() => {
+                Err(Vote::Refused(eviction::refusal(keyspace)))
+            }
+            bytes @ 1..
+                if bytes >= keyspace.memory_headroom() || bytes as u64 > RESERVED_BYTES_MAX =>
+            {
                 Err(Vote::Refused(eviction::NO_MEMORY))
             }
-            _ => Ok(claim),
+            bytes => Ok((claim, bytes)),
         }
     }
+}
+
+/// The commands of an encoded [`Proposal`], without decoding the rest.
+pub(crate) fn proposed(mut bytes: &[u8]) -> Option<&[u8]> {
+    Proposal::decode_head(&mut bytes)?;
+    Work::ops_of(bytes)
 }
 
 /// Whether a transaction may leave state on this shard.
@@ -349,6 +360,7 @@ fn lock(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Reply<'static>> {
             timeout_ms,
             claim,
             staged: [].into(),
+            reserved_bytes: 0,
         });
     }
     let is_granted = keyspace.locks().is_granted(id);
@@ -365,7 +377,7 @@ fn lock(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Reply<'static>> {
 fn prepare(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Reply<'static>> {
     let proposal = Proposal::decode(bytes)?;
     let (Terms { id, timeout_ms, .. }, since) = (proposal.terms, keyspace.stamp());
-    let vote = proposal.admit(keyspace).map(|claim| {
+    let vote = proposal.admit(keyspace).map(|(claim, reserved_bytes)| {
         let staged = proposal.work.ops.into();
         keyspace.locks_mut().insert(Holder {
             id,
@@ -373,6 +385,7 @@ fn prepare(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Reply<'static>> {
             timeout_ms,
             claim,
             staged,
+            reserved_bytes,
         });
         Vote::Yes(since, Vec::new())
     });

@@ -16,8 +16,19 @@ use super::{Scan, decode, flows, keys_of, merge, parts_of, route, runs_script, s
 use crate::argument::owned;
 use crate::spec::{Flags, Spec};
 use crate::split::Split;
+use crate::transaction::Collected;
 use crate::work::Meter;
-use crate::{Command, CommandId, Handler, ReadContext, Reply, WriteContext, scripts, wire};
+use crate::{Command, CommandId, Handler, ReadContext, Reply, WriteContext, geo, scripts, wire};
+
+/// The limit of a transaction's commands, and of the replies that one command's speculation records.
+pub const BYTES_MAX: usize = 192 << 20;
+/// What a key that was read takes beside its name.
+const READ_BYTES: usize = 64;
+
+/// The memory that a step may use for copies and new values: what the node has free, within these bounds.
+pub(crate) fn memory_limit(keyspace: &Keyspace) -> usize {
+    keyspace.free_memory().clamp(64 << 20, 1 << 30)
+}
 
 /// Takes a [`Step`] and returns its [`Progress`].
 pub static STEP: Command = Command {
@@ -86,6 +97,10 @@ pub enum Stop {
     NoScript,
     /// A script made another call than in an earlier step, as after a change of its library.
     Diverged,
+    /// The commands or the record exceed [`BYTES_MAX`].
+    TooLarge,
+    /// The copies and new values take too much memory.
+    NoMemory,
 }
 
 impl Work {
@@ -148,6 +163,8 @@ impl<'a> Step<'a> {
             is_rolled_back: false,
             shows_calls: self.shows_calls,
             trace: Vec::new(),
+            is_exempt: false,
+            bytes: (self.ops.len(), self.record.len()),
         };
         let (mut ops, mut args) = (self.ops, Vec::new());
         while !ops.is_empty() {
@@ -155,18 +172,27 @@ impl<'a> Step<'a> {
             run.defer(command, db, &args);
         }
         let outcome = match decode(&mut { self.call }, &mut args) {
-            None => Ok(Reply::Array(run.catch_up(true))),
+            None => run.catch_up(true),
             Some((command, db)) if runs_script(&command.spec) => {
                 scripts::speculate(&mut run, command, db, &args)
             }
-            Some((command, db)) => run.call(command, db, &args),
+            Some((command, db)) => {
+                run.is_exempt = !command.spec.flags.contains(Flags::DENYOOM);
+                run.call(command, db, &args)
+            }
         };
+        if matches!(outcome, Err(Stop::TooLarge | Stop::NoMemory)) {
+            run.work.clear();
+            run.record.clear();
+        }
         let mut head = Vec::new();
         let stop = match outcome {
             Ok(_) => 0,
             Err(Stop::NoScript) => 1,
             Err(Stop::Diverged) => 2,
-            Err(Stop::Next(shard)) => 3 + u64::from(shard.0),
+            Err(Stop::TooLarge) => 3,
+            Err(Stop::NoMemory) => 4,
+            Err(Stop::Next(shard)) => 5 + u64::from(shard.0),
         };
         let is_valid = run.work.iter().all(|(shard, work)| {
             let is_settled =
@@ -222,7 +248,9 @@ impl Progress {
             0 => Ok(reply),
             1 => Err(Stop::NoScript),
             2 => Err(Stop::Diverged),
-            next => Err(Stop::Next(ShardId((next - 3).try_into().ok()?))),
+            3 => Err(Stop::TooLarge),
+            4 => Err(Stop::NoMemory),
+            next => Err(Stop::Next(ShardId((next - 5).try_into().ok()?))),
         };
         let mut work = BTreeMap::new();
         while !head.is_empty() {
@@ -257,17 +285,32 @@ pub(crate) fn effort(bytes: &[u8], keyspace: &Keyspace) -> Option<usize> {
 }
 
 /// A staged command that the overlay has not run yet.
-struct Pending {
-    command: &'static Command,
+pub(super) struct Pending {
+    pub(super) command: &'static Command,
     args: Vec<Vec<u8>>,
-    context: WriteContext,
+    pub(super) context: WriteContext,
+}
+
+impl Pending {
+    pub(super) fn new(command: &'static Command, args: &[&[u8]], context: WriteContext) -> Pending {
+        let args = args.iter().map(|arg| arg.to_vec()).collect();
+        Pending {
+            command,
+            args,
+            context,
+        }
+    }
+
+    pub(super) fn args(&self) -> Vec<&[u8]> {
+        self.args.iter().map(Vec::as_slice).collect()
+    }
 }
 
 /// One step in progress.
 pub(crate) struct Speculation<'k> {
     pub(crate) base: &'k Keyspace,
     pub(crate) slots: &'k SlotMap,
-    overlay: Overlay<'k>,
+    pub(super) overlay: Overlay<'k>,
     pub(crate) time: Timestamp,
     pub(crate) seed: u64,
     /// Staged commands run only if a later call may depend on them, because writing to a collection copies a part of it.
@@ -289,12 +332,23 @@ pub(crate) struct Speculation<'k> {
     pub(crate) shows_calls: bool,
     /// See [`Progress::trace`].
     pub(crate) trace: Vec<u8>,
+    /// The writes that are staged from now on run on a full shard too, as the command would on one shard.
+    pub(crate) is_exempt: bool,
+    /// The size of the known commands and read keys, and that of the earlier steps' record.
+    bytes: (usize, usize),
 }
 
 impl Speculation<'_> {
     /// Whether no earlier step has made a call; to be asked before the first one.
     pub(crate) fn is_first(&self) -> bool {
         self.replayed.is_empty()
+    }
+
+    /// Whether an earlier command of the transaction may have changed the script cache; to be asked before the first call.
+    pub(crate) fn follows_script_command(&self) -> bool {
+        self.pending
+            .iter()
+            .any(|pending| pending.command.spec.name == "script")
     }
 
     /// It grows with every call that is not answered from the record.
@@ -315,6 +369,9 @@ impl Speculation<'_> {
         db: Db,
         args: &[&[u8]],
     ) -> Result<Reply<'static>, Stop> {
+        if let Some(args) = geo::with_one_destination(&command.spec, args) {
+            return self.call(command, db, &args);
+        }
         if command.spec.split == Split::ByCursor {
             let mut scan = Scan::new(args, self.slots);
             loop {
@@ -353,19 +410,19 @@ impl Speculation<'_> {
             return Err(Stop::Next(shard));
         }
         if self.depends_on_pending(command, args) {
-            self.catch_up(false);
+            self.catch_up(false)?;
         }
         let meter = Meter::start();
         let reply = self.execute(
             command,
             args,
             work::context(db, self.time, self.seed, self.position),
-        );
+        )?;
         if command.handler.is_write() {
-            self.work.entry(shard).or_default().push(command, db, args);
+            self.push(shard, command, db, args);
             self.position += 1;
         }
-        self.note(command, args, meter.steps(), &reply);
+        self.note(command, args, meter.steps(), &reply)?;
         Ok(reply)
     }
 
@@ -379,7 +436,7 @@ impl Speculation<'_> {
     ) -> Result<(), Stop> {
         if self.replay(command, args)?.is_none() {
             self.stage_unrecorded(shard, command, db, args);
-            self.note(command, args, 0, &Reply::Ok);
+            self.note(command, args, 0, &Reply::Ok)?;
         }
         Ok(())
     }
@@ -392,22 +449,25 @@ impl Speculation<'_> {
         db: Db,
         args: &[&[u8]],
     ) {
-        self.work.entry(shard).or_default().push(command, db, args);
+        self.push(shard, command, db, args);
         if shard == self.base.shard() {
             self.defer(command, db, args);
         }
     }
 
+    fn push(&mut self, shard: ShardId, command: &'static Command, db: Db, args: &[&[u8]]) {
+        let work = self.work.entry(shard).or_default();
+        let before = work.size_bytes();
+        match self.is_exempt {
+            true => work.push_exempt(command, db, args),
+            false => drop(work.push(command, db, args)),
+        }
+        self.bytes.0 += work.size_bytes() - before;
+    }
+
     fn defer(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) {
-        let (args, context) = (
-            args.iter().map(|arg| arg.to_vec()).collect(),
-            work::context(db, self.time, self.seed, self.position),
-        );
-        self.pending.push_back(Pending {
-            command,
-            args,
-            context,
-        });
+        let context = work::context(db, self.time, self.seed, self.position);
+        self.pending.push_back(Pending::new(command, args, context));
         self.position += 1;
     }
 
@@ -424,21 +484,17 @@ impl Speculation<'_> {
     }
 
     /// Runs the pending writes, and the reads too if their replies are wanted.
-    fn catch_up(&mut self, wants_replies: bool) -> Vec<Reply<'static>> {
-        let mut replies = Vec::new();
-        while let Some(Pending {
-            command,
-            args,
-            context,
-        }) = self.pending.pop_front()
-        {
-            if wants_replies || command.handler.is_write() {
-                let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-                let reply = self.execute(command, &args, context);
-                replies.extend(wants_replies.then_some(reply));
+    fn catch_up(&mut self, wants_replies: bool) -> Result<Reply<'static>, Stop> {
+        let mut replies = Collected::default();
+        while let Some(pending) = self.pending.pop_front() {
+            if wants_replies || pending.command.handler.is_write() {
+                let reply = self.execute(pending.command, &pending.args(), pending.context)?;
+                if wants_replies {
+                    replies.push(reply.into());
+                }
             }
         }
-        replies
+        Ok(replies.finish(Reply::Array).reply)
     }
 
     /// Runs a command on the overlay, and notes the versions that it depends on.
@@ -447,13 +503,14 @@ impl Speculation<'_> {
         command: &'static Command,
         args: &[&[u8]],
         context: WriteContext,
-    ) -> Reply<'static> {
+    ) -> Result<Reply<'static>, Stop> {
         let work = self.work.entry(self.base.shard()).or_default();
         work.reads_all |= spans_keyspace(&command.spec);
         for (db, key) in keys_of(&command.spec, context.db, args) {
-            work.reads
-                .entry((db, key.to_vec()))
-                .or_insert_with(|| self.base.version(db, key, self.time));
+            work.reads.entry((db, key.to_vec())).or_insert_with(|| {
+                self.bytes.0 += key.len() + READ_BYTES;
+                self.base.version(db, key, self.time)
+            });
         }
         self.overlay.run(command, args, context)
     }
@@ -475,11 +532,21 @@ impl Speculation<'_> {
         wire::decode(bytes).map(Some).map_err(|_| Stop::Diverged)
     }
 
-    fn note(&mut self, command: &Command, args: &[&[u8]], steps: u64, reply: &Reply<'_>) {
+    fn note(
+        &mut self,
+        command: &Command,
+        args: &[&[u8]],
+        steps: u64,
+        reply: &Reply<'_>,
+    ) -> Result<(), Stop> {
         varint::put(&mut self.record, hash_of(command, args));
         varint::put(&mut self.record, steps);
         wire::encode(reply, &mut self.record);
         self.steps += steps;
+        match self.bytes.0.max(self.bytes.1 + self.record.len()) > BYTES_MAX {
+            true => Err(Stop::TooLarge),
+            false => Ok(()),
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use keyspace::{Claim, Keyspace, Mode, Version};
 
 use super::{decode, spans_keyspace};
 use crate::transaction::{self, EXEC};
-use crate::{Command, WriteContext, cost, log};
+use crate::{Command, Flags, WriteContext, cost, log};
 
 /// The commands of a transaction on one shard, and the state that they rely on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +16,8 @@ pub struct Work {
     pub(super) ops: Vec<u8>,
     len: usize,
     has_writes: bool,
+    /// A full shard refuses it.
+    pub(super) needs_room: bool,
     /// The first version that speculation saw of each key.
     pub(super) reads: BTreeMap<(Db, Vec<u8>), Version>,
     /// Speculation read the whole keyspace, which only a lock can keep unchanged.
@@ -32,6 +34,7 @@ struct Savepoint {
     size_bytes: usize,
     len: usize,
     has_writes: bool,
+    needs_room: bool,
 }
 
 impl Work {
@@ -39,8 +42,16 @@ impl Work {
     pub fn push(&mut self, command: &Command, db: Db, args: &[&[u8]]) -> usize {
         log::encode(&mut self.ops, command.id, db, &args[1..]);
         self.has_writes |= command.handler.is_write();
+        self.needs_room |= command.spec.flags.contains(Flags::DENYOOM);
         self.len += 1;
         self.len - 1
+    }
+
+    /// Adds a command that runs on a full shard too.
+    pub(super) fn push_exempt(&mut self, command: &Command, db: Db, args: &[&[u8]]) {
+        let needs_room = self.needs_room;
+        self.push(command, db, args);
+        self.needs_room = needs_room;
     }
 
     /// Sets the point to which [`Work::roll_back`] returns. At first, that is the start.
@@ -49,6 +60,7 @@ impl Work {
             size_bytes: self.ops.len(),
             len: self.len,
             has_writes: self.has_writes,
+            needs_room: self.needs_room,
         };
     }
 
@@ -56,6 +68,7 @@ impl Work {
     pub fn roll_back(&mut self) {
         self.ops.truncate(self.savepoint.size_bytes);
         (self.len, self.has_writes) = (self.savepoint.len, self.savepoint.has_writes);
+        self.needs_room = self.savepoint.needs_room;
     }
 
     /// Makes the transaction depend on a watched key.
@@ -68,6 +81,7 @@ impl Work {
         self.ops.extend(other.ops);
         self.len += other.len;
         self.has_writes |= other.has_writes;
+        self.needs_room |= other.needs_room;
         self.reads_all |= other.reads_all;
         for (key, version) in other.reads {
             self.reads.entry(key).or_insert(version);
@@ -114,10 +128,10 @@ impl Work {
         claim
     }
 
-    /// Appends `reads_all` as a byte, then the commands, the reads and the watched keys, each behind its length. Keys are
+    /// Appends a byte with `reads_all` in bit 0 and `needs_room` in bit 1, then the commands, the reads and the watched keys, each behind its length. Keys are
     /// encoded as for [`EXEC`].
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        out.push(self.reads_all.into());
+        out.push(u8::from(self.reads_all) | u8::from(self.needs_room) << 1);
         varint::put_bytes(out, &self.ops);
         for keys in [&self.reads, &self.watched] {
             let mut bytes = Vec::new();
@@ -128,10 +142,17 @@ impl Work {
         }
     }
 
+    /// The commands of an encoded one.
+    pub(super) fn ops_of(bytes: &[u8]) -> Option<&[u8]> {
+        varint::take_bytes(&mut bytes.get(1..)?).ok()
+    }
+
     /// Takes one from the front.
     pub(super) fn decode(bytes: &mut &[u8]) -> Option<Work> {
+        let flags = *bytes.split_off_first()?;
         let mut work = Work {
-            reads_all: *bytes.split_off_first()? != 0,
+            reads_all: flags & 1 != 0,
+            needs_room: flags & 2 != 0,
             ..Work::default()
         };
         let (mut ops, mut args) = (varint::take_bytes(bytes).ok()?, Vec::new());

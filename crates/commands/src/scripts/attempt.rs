@@ -97,7 +97,7 @@ pub(super) fn run(
                 running.restore(suspended.0);
                 suspended.1
             }
-            None => super::limits(running.keyspace()),
+            None => super::limits(running.keyspace(), running.headroom()),
         };
         running.allowance = attempt.allowance;
         let mut host = Recorder {

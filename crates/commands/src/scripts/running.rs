@@ -19,7 +19,9 @@ use crate::spec::{Flags, Spec};
 use crate::split::{self, Split};
 use crate::streams::blocking::is_refused_in_script;
 use crate::table::{apply_if_full, by_name_in};
-use crate::{Applied, Command, Handler, ReadContext, Reply, WriteContext, cost, eviction, format1};
+use crate::{
+    Applied, Command, Handler, ReadContext, Reply, WriteContext, cost, eviction, format1, geo,
+};
 
 /// The data that a script may use.
 pub(super) enum Access<'k> {
@@ -302,6 +304,14 @@ impl<'k> Running<'k> {
         std::mem::replace(&mut self.reply, Reply::Null)
     }
 
+    /// The memory that is free for the script.
+    pub(super) fn headroom(&self) -> usize {
+        match &self.access {
+            Access::Remote(keyspace, _) => keyspace.free_memory(),
+            _ => self.keyspace().memory_headroom(),
+        }
+    }
+
     pub(super) fn keyspace(&self) -> &Keyspace {
         match &self.access {
             Access::Read(keyspace) | Access::Remote(keyspace, _) => keyspace,
@@ -449,6 +459,7 @@ impl<'k> Running<'k> {
         }
         if matches!(self.access, Access::Write(_)) && may_halt(keyspace) {
             let is_local = !cross::spans_keyspace(spec)
+                && geo::with_one_destination(spec, args).is_none()
                 && (spec.split != Split::ByPattern || sort::patterns(args).next().is_none())
                 && spec
                     .key_positions(args)

@@ -11,7 +11,7 @@ use super::trace::Trace;
 use super::{NOT_FOR_READS, Run, cached, check, functions, guarded, run_script, sha1, split_args};
 use crate::cross::step::{Speculation, Stop};
 use crate::cross::{self, CACHE, PUBLISH};
-use crate::{Command, Reply, WriteContext};
+use crate::{Command, Flags, Reply, WriteContext};
 
 /// Runs the next step of a call of EVAL, FCALL or one of their variants.
 pub(crate) fn speculate(
@@ -54,13 +54,20 @@ pub(crate) fn speculate(
         && !is_read
         && first == base.shard()
         && run.is_first()
-        && base.script(&sha1(&text)).is_none();
+        && (run.follows_script_command() || base.script(&sha1(&text)).is_none());
     if is_new && check(sha1(&text), &text, true).is_ok() {
         run.stage_unrecorded(first, &CACHE, db, &[b"cache", &text]);
     }
     let (mut stop, rolled_back) = (None, Cell::new(false));
     let trace = Trace::new(run.shows_calls);
+    let (own_flags, mut starts_by_adding) = (Cell::new(ScriptFlags::default()), None);
     let mut remote = |command: &'static Command, db, args: &[&[u8]]| {
+        if command.handler.is_write() && command.id != PUBLISH.id {
+            // As on one shard, a script without flags may do anything after a first write that adds nothing.
+            let (flags, adds) = (own_flags.get(), command.spec.flags.contains(Flags::DENYOOM));
+            let starts_by_adding = *starts_by_adding.get_or_insert(adds);
+            run.is_exempt = !adds || flags.allow_oom || !flags.has_flags && !starts_by_adding;
+        }
         let (before, recorded) = (run.steps, run.recorded_bytes());
         let reply = match command.id == PUBLISH.id {
             true => run.stage(first, command, db, args).map(|()| Reply::ZERO),
@@ -75,6 +82,7 @@ pub(crate) fn speculate(
     };
     let access = Access::Remote(base, &mut remote);
     let running = |flags| {
+        own_flags.set(flags);
         let mut running = Running::new(
             access,
             context,

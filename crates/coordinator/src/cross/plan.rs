@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base::{ShardId, SlotMap, Timestamp};
-use commands::cross::step::{Progress, STEP, Step, Stop};
+use commands::cross::step::{BYTES_MAX, Progress, STEP, Step, Stop};
 use commands::cross::{self, SOURCE, Work};
 use commands::split::Gather;
 use commands::{Flags, Reply, transaction};
@@ -15,14 +15,15 @@ use crate::refusals::{self, text};
 
 /// How often one command may move on to another shard.
 const STEPS_MAX: usize = 4096;
-/// The limit of a transaction's commands, and of the replies that one command's speculation records.
-const BYTES_MAX: usize = 192 << 20;
 
 const TOO_MANY_STEPS: Reply<'static> = text(
     "ERR the script changes between shards more than 4096 times; nothing was written; split it up, or give its keys one {tag}",
 );
 const TOO_LARGE: Reply<'static> = text(
     "ERR the command moves more than 192 MiB between shards; nothing was written; split it up, or give its keys one {tag}",
+);
+const NO_MEMORY: Reply<'static> = text(
+    "OOM the command needs more than 1 GiB, or than a node has free, to run across shards; nothing was written; split it up, or give its keys one {tag}",
 );
 const LIBRARY_CHANGE: Reply<'static> = text(
     "ERR function libraries cannot be changed inside MULTI in a cluster with several shards; send the command by itself",
@@ -72,6 +73,8 @@ pub(super) struct Plan {
     scripts: Vec<Vec<u8>>,
     /// The traces of its scripts, one after another.
     pub(super) trace: Vec<u8>,
+    /// The transaction has emptied the script cache, so no others count.
+    has_flushed_scripts: bool,
 }
 
 impl Plan {
@@ -100,6 +103,10 @@ impl Plan {
         self.work.values().any(Work::has_writes)
     }
 
+    fn size_bytes(&self) -> usize {
+        self.work.values().map(Work::size_bytes).sum()
+    }
+
     /// Whether a single step has read all that the transaction needs, at one moment.
     pub(super) fn is_valid(&self) -> bool {
         self.steps == (1, true)
@@ -118,6 +125,10 @@ impl Plan {
                     return Err(Failure::Error(LIBRARY_CHANGE));
                 }
                 Some(sub) if sub.name == "script|load" => self.scripts.push(call.args[2].to_vec()),
+                Some(sub) if sub.name == "script|flush" && is_flush_mode(&call.args[2..]) => {
+                    self.scripts.clear();
+                    self.has_flushed_scripts = true;
+                }
                 _ => {}
             }
             let source = match cross::route(&call.command.spec, &call.args, &context.slots) {
@@ -137,7 +148,7 @@ impl Plan {
             };
             self.sources.push(source);
         }
-        match self.work.values().map(Work::size_bytes).sum::<usize>() > BYTES_MAX {
+        match self.size_bytes() > BYTES_MAX {
             true => Err(Failure::Error(TOO_LARGE)),
             false => Ok(()),
         }
@@ -172,6 +183,11 @@ impl Plan {
 
     fn note(&mut self, reply: Reply<'static>) -> Result<Progress, Failure> {
         let mut progress = Progress::of(reply).map_err(Failure::Error)?;
+        match progress.outcome {
+            Err(Stop::TooLarge) => return Err(Failure::Error(TOO_LARGE)),
+            Err(Stop::NoMemory) => return Err(Failure::Error(NO_MEMORY)),
+            _ => {}
+        }
         self.until = self.until.max(progress.now).max(progress.time);
         self.steps = (self.steps.0 + 1, progress.is_valid);
         if progress.is_rolled_back {
@@ -194,6 +210,16 @@ impl Plan {
         if name.eq_ignore_ascii_case(b"eval") {
             self.scripts.push(named.to_vec());
         }
+        if self.has_flushed_scripts && name.to_ascii_lowercase().starts_with(b"evalsha") {
+            match self
+                .scripts
+                .iter()
+                .find(|script| cross::has_digest(script, named))
+            {
+                Some(found) => script.clone_from(found),
+                None => return Ok(NOSCRIPT),
+            }
+        }
         self.work.values_mut().for_each(Work::set_savepoint);
         for _ in 0..STEPS_MAX {
             let reply = send(
@@ -209,7 +235,8 @@ impl Plan {
             self.trace.extend(progress.trace);
             match progress.outcome {
                 Ok(reply) => return Ok(reply),
-                Err(_) if record.len() > BYTES_MAX => return Err(Failure::Error(TOO_LARGE)),
+                Err(Stop::TooLarge | Stop::NoMemory) => unreachable!("`note` has refused these"),
+                Err(_) if self.size_bytes() > BYTES_MAX => return Err(Failure::Error(TOO_LARGE)),
                 Err(Stop::Next(next)) => shard = next,
                 Err(Stop::Diverged) => return Err(Failure::Conflict),
                 Err(Stop::NoScript) => match self.find_script(context, named).await? {
@@ -283,6 +310,15 @@ impl Plan {
             }
         };
         self.sources.into_iter().map(reply).collect()
+    }
+}
+
+/// Whether SCRIPT FLUSH accepts these options.
+fn is_flush_mode(options: &[&[u8]]) -> bool {
+    match options {
+        [] => true,
+        [mode] => mode.eq_ignore_ascii_case(b"async") || mode.eq_ignore_ascii_case(b"sync"),
+        _ => false,
     }
 }
 

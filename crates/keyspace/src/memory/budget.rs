@@ -4,6 +4,8 @@
 //! function of the content alone: about the least memory that it can take. Its formula is part of format 2, including
 //! the size classes and element sizes that it uses; a test of `commands::growth` pins it.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use base::{Db, Timestamp};
 
 use crate::keyspace::{Keyspace, mixed};
@@ -65,9 +67,20 @@ impl Entry<'_> {
 }
 
 impl Keyspace {
-    /// The size of all keys and values, equal on all replicas at the same log index.
+    /// The size of all keys and values and of what prepared transactions have reserved, equal on all replicas at the same log index.
     pub fn data_bytes(&self) -> usize {
-        self.databases.iter().map(Database::data_bytes).sum()
+        let stored: usize = self.databases.iter().map(Database::data_bytes).sum();
+        stored + self.locks.reserved_bytes()
+    }
+
+    /// Records how much memory the node has left below its hard limit. Only reads may depend on it, as replicas differ in it.
+    pub fn set_free_memory(&self, bytes: usize) {
+        self.free_memory.store(bytes, Relaxed);
+    }
+
+    /// What [`Keyspace::set_free_memory`] recorded last; unlimited before that.
+    pub fn free_memory(&self) -> usize {
+        self.free_memory.load(Relaxed)
     }
 
     /// The budget of the entry being applied.

@@ -185,6 +185,17 @@ impl Turn {
             memory.node.replace_used(memory.published.0, used);
             memory.published = (used, applied);
         }
+        if tick && memory.node.shards() > 1 {
+            outside.read_keyspace(|keyspace| {
+                let free = |limits: Limits| {
+                    limits
+                        .hard_bytes
+                        .saturating_sub(memory.node.used_bytes())
+                        .min(limits.spare_bytes)
+                };
+                keyspace.set_free_memory(memory.limits(keyspace).map_or(usize::MAX, free));
+            });
+        }
         // The entry does not exist if its writes were refused.
         let is_over = |entry: &mut EntryId| is_done(*entry) || shard.is_some_and(Shard::is_idle);
         if memory.burst.take_if(is_over).is_some() {

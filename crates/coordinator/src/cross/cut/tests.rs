@@ -58,6 +58,7 @@ impl Cluster {
             timeout_ms: 1,
             claim,
             staged: b"staged"[..].into(),
+            reserved_bytes: 0,
         });
     }
 

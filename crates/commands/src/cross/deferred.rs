@@ -1,0 +1,193 @@
+//! Answers calls on a large value during speculation, without copying it.
+//!
+//! The scratch keyspace gets an empty string with the key's expiry in its place. That is enough for commands that ignore the
+//! value. The common small changes of strings and lists are tracked here. Any other command needs the copy after all, on which the
+//! writes so far are then repeated.
+
+use std::collections::BTreeMap;
+
+use base::Db;
+use keyspace::{Entry, Keyspace, Kind, List};
+
+use super::step::Pending;
+use crate::argument::{STRING_BYTES_MAX, is, owned, parse_integer};
+use crate::{Reply, WriteContext};
+
+/// A smaller value is copied at once.
+pub(super) const LARGE_BYTES: usize = 32 << 10;
+/// A string is copied in pages of this size.
+const PAGE_BYTES: usize = 256;
+
+/// A large value that has not been copied.
+pub(super) struct Deferred<'k> {
+    value: Value<'k>,
+    /// The database of the base that has it.
+    pub(super) from: Db,
+    /// The writes to repeat on a copy.
+    pub(super) writes: Vec<Pending>,
+}
+
+enum Value<'k> {
+    String(Text<'k>),
+    /// For the head and the tail: how many of the base's elements were popped, and the pushed ones, the outermost last.
+    List(List<'k>, [(usize, Vec<Vec<u8>>); 2]),
+    Other,
+}
+
+struct Text<'k> {
+    base: &'k [u8],
+    len: usize,
+    /// The changed pages, by number.
+    pages: BTreeMap<usize, Vec<u8>>,
+}
+
+/// Whether the call neither reads the value of its keys nor keeps any of it when it changes that.
+pub(super) fn ignores_value(name: &str, args: &[&[u8]]) -> bool {
+    let reads = |option: &&[u8]| {
+        ["get", "ifeq", "ifne", "ifdeq", "ifdne"]
+            .iter()
+            .any(|word| is(option, word))
+    };
+    match name {
+        "set" => !args[3..].iter().any(reads),
+        "put" | "del" | "unlink" | "exists" | "persist" | "ttl" | "pttl" => true,
+        "expire" | "pexpire" | "expireat" | "pexpireat" | "expiretime" | "pexpiretime" => true,
+        _ => false,
+    }
+}
+
+/// Whether a value is worth deferring. A hash is not, because it may expire with its fields.
+pub(super) fn is_large(entry: Entry<'_>) -> bool {
+    entry.data_bytes() > LARGE_BYTES && entry.kind() != Kind::Hash
+}
+
+impl<'k> Deferred<'k> {
+    pub(super) fn new(
+        base: &'k Keyspace,
+        from: Db,
+        entry: Entry<'k>,
+        context: WriteContext,
+    ) -> Deferred<'k> {
+        let list = || base.list(from, entry.key(), context.stamp).ok().flatten();
+        let value = match entry.string() {
+            Some(base) => Value::String(Text {
+                base,
+                len: base.len(),
+                pages: BTreeMap::new(),
+            }),
+            None => list().map_or(Value::Other, |list| Value::List(list, Default::default())),
+        };
+        Deferred {
+            value,
+            from,
+            writes: Vec::new(),
+        }
+    }
+
+    /// The memory that it takes, beside the arguments of the writes.
+    pub(super) fn size_bytes(&self) -> usize {
+        match &self.value {
+            Value::String(text) => text.pages.len() * (PAGE_BYTES + 64),
+            Value::List(..) | Value::Other => 0,
+        }
+    }
+
+    /// The memory that a copy would take. That of a collection shares its parts.
+    pub(super) fn copy_bytes(&self) -> usize {
+        match &self.value {
+            Value::String(text) => text.base.len(),
+            Value::List(..) | Value::Other => 0,
+        }
+    }
+
+    /// Runs a call on the value; `None` if that takes the command's handler, as every error does.
+    pub(super) fn answer(&mut self, name: &str, args: &[&[u8]]) -> Option<Reply<'static>> {
+        match &mut self.value {
+            Value::String(text) => text.answer(name, &args[2..]),
+            Value::List(list, ends) => {
+                let kept = list.len() - ends[0].0 - ends[1].0;
+                let len = kept + ends[0].1.len() + ends[1].1.len();
+                let is_tail = name.starts_with('r');
+                let (popped, pushed) = &mut ends[usize::from(is_tail)];
+                match (name, &args[2..]) {
+                    ("llen", []) => Some(len.into()),
+                    ("lpush" | "rpush" | "lpushx" | "rpushx", elements) => {
+                        pushed.extend(elements.iter().map(|element| element.to_vec()));
+                        Some((len + elements.len()).into())
+                    }
+                    ("lpop" | "rpop", []) if !pushed.is_empty() => pushed.pop().map(owned),
+                    ("lpop" | "rpop", []) if kept > 1 => {
+                        *popped += 1;
+                        let index = if is_tail {
+                            list.len() - *popped
+                        } else {
+                            *popped - 1
+                        };
+                        Some(Reply::from(list.get(index)?).into_owned())
+                    }
+                    _ => None,
+                }
+            }
+            Value::Other => None,
+        }
+    }
+}
+
+impl Text<'_> {
+    fn answer(&mut self, name: &str, args: &[&[u8]]) -> Option<Reply<'static>> {
+        let number = |arg| usize::try_from(parse_integer(arg)?).ok();
+        let bit = |arg| {
+            number(arg)
+                .map(|at| (at / 8, 0x80_u8 >> (at % 8)))
+                .filter(|(at, _)| *at < STRING_BYTES_MAX)
+        };
+        match (name, args) {
+            ("strlen", []) => {}
+            ("append", [tail]) => self.write(self.len, tail)?,
+            ("setrange", [at, bytes @ [_, ..]]) => self.write(number(at)?, bytes)?,
+            ("getbit", [at]) => return bit(at).map(|(at, bit)| (self.byte(at) & bit != 0).into()),
+            ("setbit", [at, value @ (b"0" | b"1")]) => {
+                let (at, bit) = bit(at)?;
+                let byte = self.byte(at);
+                self.write(
+                    at,
+                    &[if *value == b"1" {
+                        byte | bit
+                    } else {
+                        byte & !bit
+                    }],
+                )?;
+                return Some((byte & bit != 0).into());
+            }
+            _ => return None,
+        }
+        Some(self.len.into())
+    }
+
+    fn byte(&self, at: usize) -> u8 {
+        match self.pages.get(&(at / PAGE_BYTES)) {
+            Some(page) => page[at % PAGE_BYTES],
+            None => self.base.get(at).copied().unwrap_or(0),
+        }
+    }
+
+    fn write(&mut self, mut at: usize, mut bytes: &[u8]) -> Option<()> {
+        let end = at
+            .checked_add(bytes.len())
+            .filter(|end| *end <= STRING_BYTES_MAX)?;
+        self.len = self.len.max(end);
+        while !bytes.is_empty() {
+            let (number, within) = (at / PAGE_BYTES, at % PAGE_BYTES);
+            let page = self.pages.entry(number).or_insert_with(|| {
+                let rest = self.base.get(number * PAGE_BYTES..).unwrap_or_default();
+                let mut page = rest[..rest.len().min(PAGE_BYTES)].to_vec();
+                page.resize(PAGE_BYTES, 0);
+                page
+            });
+            let count = bytes.len().min(PAGE_BYTES - within);
+            page[within..][..count].copy_from_slice(&bytes[..count]);
+            (at, bytes) = (at + count, &bytes[count..]);
+        }
+        Some(())
+    }
+}

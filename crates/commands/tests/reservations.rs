@@ -1,0 +1,94 @@
+//! Prepared transactions reserve the memory that their commit takes.
+
+use base::{Db, ShardId, Timestamp};
+use commands::cross::Work;
+use commands::cross::protocol::{self, COMMIT, PREPARE, Proposal, RELEASE, Terms, Vote};
+use commands::{Command, Reply, WriteContext, apply, by_name, eviction};
+use keyspace::{Budget, Keyspace, TransactionId};
+
+use crate::determinism::{load, snapshot};
+use crate::random_calls::Random;
+
+const MB: usize = 1_000_000;
+
+fn id(nonce: u64) -> TransactionId {
+    TransactionId {
+        nonce,
+        home: ShardId(1),
+        epoch: 0,
+    }
+}
+
+/// Applies a command with `maxmemory` at 5 MB and the hard ceiling at 20 MB.
+fn run(keyspace: &mut Keyspace, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
+    keyspace.set_budget(Budget {
+        refuse_bytes: 5 * MB,
+        hard_bytes: 20 * MB,
+        ..Budget::UNLIMITED
+    });
+    let context = WriteContext {
+        db: Db::default(),
+        stamp: Timestamp::ZERO,
+        seed: 0,
+    };
+    eviction::admit(keyspace, command, args, context);
+    apply(keyspace, command, args, context).reply
+}
+
+/// Whether the shard prepares the calls.
+fn prepares(keyspace: &mut Keyspace, nonce: u64, calls: &str) -> bool {
+    let mut work = Work::default();
+    for call in calls.split(", ") {
+        let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
+        work.push(by_name(args[0]).unwrap(), Db::default(), &args);
+    }
+    let terms = Terms {
+        id: id(nonce),
+        timeout_ms: 1,
+        time: None,
+        until: Timestamp::ZERO,
+        has_locks: false,
+    };
+    let proposal = Proposal::encode(terms, &[], &work);
+    match Vote::of(run(keyspace, &PREPARE, &[b"prepare", &proposal])) {
+        Vote::Yes(..) => true,
+        Vote::Refused(Reply::Error(text)) if text.starts_with("OOM") => false,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn prepared_transactions_fill_the_shard_until_they_end() {
+    let mut keyspace = Keyspace::new(1);
+    assert!(prepares(&mut keyspace, 1, "setrange a 3000000 x"));
+    assert!(prepares(&mut keyspace, 2, "setrange b 3000000 x"));
+    let mut keyspace = load(&snapshot(&mut keyspace), &mut Random::new(1));
+    assert!(!prepares(&mut keyspace, 3, "set c x"));
+    let set = by_name(b"set").unwrap();
+    assert!(run(&mut keyspace, set, &[b"set", b"c", b"x"]).is_error());
+    assert!(prepares(&mut keyspace, 4, "del d"));
+
+    let commit = protocol::commit_argument(id(1), Timestamp::ZERO);
+    run(&mut keyspace, &COMMIT, &[b"commit", &commit]);
+    let release = protocol::ids_argument([id(2)]);
+    run(&mut keyspace, &RELEASE, &[b"release", &release]);
+    assert_eq!(keyspace.data_bytes() / MB, 3);
+    assert!(prepares(&mut keyspace, 5, "set c x"));
+}
+
+#[test]
+fn the_prediction_follows_results_through_a_transaction() {
+    for (calls, fits) in [
+        ("copy a b", true),
+        ("copy a b, del b, copy a c, del c, copy a d", true),
+        ("copy a b, copy b c", false),
+        (
+            "rename a b, bitop not c b, rename c d, bitop not c d",
+            false,
+        ),
+        ("sort a store b, zrangestore c b 0 -1", false),
+    ] {
+        let calls = format!("setrange a 8000000 x, {calls}");
+        assert_eq!(prepares(&mut Keyspace::new(1), 1, &calls), fits, "{calls}");
+    }
+}
