@@ -15,8 +15,10 @@ use crate::{Event, Freshness, Host, Replicas};
 /// Watches the shards that this node leads.
 #[derive(Default)]
 pub struct Recovery {
-    /// When each transaction was first seen on a shard.
-    seen: BTreeMap<(ShardId, TransactionId), Duration>,
+    /// When each transaction on a shard is to be resolved.
+    due: BTreeMap<(ShardId, TransactionId), Duration>,
+    /// When decisions are looked at next even if a participant has no known leader. Only a request finds one.
+    next_probe: Duration,
 }
 
 /// The work that one look at the shards has found.
@@ -33,37 +35,44 @@ impl Recovery {
     /// The pause between two looks.
     pub const INTERVAL: Duration = Duration::from_millis(250);
 
+    /// The pause before a sweep is repeated that may have failed.
+    const RETRY: Duration = Duration::from_secs(1);
+
     /// Returns what is to be done, if anything. `now` is monotonic. Sweeps may overlap.
     pub fn look(&mut self, replicas: &impl Replicas, now: Duration) -> Option<Sweep> {
         if replicas.shards() < 2 || replicas.format() == Format::V1 {
             return None;
         }
-        let (mut sweep, before) = (Sweep::default(), std::mem::take(&mut self.seen));
+        let (mut sweep, before) = (Sweep::default(), std::mem::take(&mut self.due));
+        let probes = now >= self.next_probe;
+        if probes {
+            self.next_probe = now + Recovery::RETRY;
+        }
         for shard in (0..replicas.shards())
             .map(ShardId)
             .filter(|shard| replicas.leads(*shard))
         {
             let Some(view) = replicas.read(shard, Freshness::Estimate) else {
                 // A worker has the keyspace.
-                self.seen
+                self.due
                     .extend(before.iter().filter(|((of, _), _)| *of == shard));
                 continue;
             };
             for holder in view.locks().holders() {
-                let since = before.get(&(shard, holder.id)).copied().unwrap_or(now);
-                self.seen.insert((shard, holder.id), since);
-                if now >= since + Duration::from_millis(holder.timeout_ms)
-                    && replicas.has_leader(holder.id.home)
-                {
+                let timeout = now + Duration::from_millis(holder.timeout_ms);
+                let mut due = before.get(&(shard, holder.id)).copied().unwrap_or(timeout);
+                if now >= due {
                     sweep.overdue.entry(holder.id).or_default().push(shard);
+                    due = now + Recovery::RETRY;
                 }
+                self.due.insert((shard, holder.id), due);
             }
             let decisions = view.locks().decisions.iter();
             let decisions = decisions.filter(|(_, decision)| {
                 decision
                     .shards
                     .iter()
-                    .all(|shard| replicas.has_leader(*shard))
+                    .all(|shard| probes || replicas.has_leader(*shard))
             });
             let decisions: Vec<_> = decisions
                 .map(|(id, decision)| (*id, decision.shards.clone()))
@@ -142,4 +151,94 @@ async fn resolve(host: &impl Host, id: TransactionId, shards: &[ShardId]) {
         to_others(&AWAIT, &protocol::await_argument(id, false)).await;
     }
     to_others(command, &argument).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+
+    use base::{Clock, Db, SlotMap};
+    use commands::WriteContext;
+    use keyspace::{Claim, Decision, Keyspace};
+    use node::Lease;
+
+    use super::*;
+    use crate::View;
+
+    /// Leads shard 0, and has no replica of shard 1.
+    struct Node(Keyspace, Lease);
+
+    struct Stopped;
+
+    impl Clock for Stopped {
+        fn now(&self) -> Timestamp {
+            Timestamp::ZERO
+        }
+        fn monotonic(&self) -> Duration {
+            Duration::ZERO
+        }
+    }
+
+    impl Replicas for Node {
+        type Guard<'r> = &'r Keyspace;
+        type Clock = Stopped;
+
+        fn shards(&self) -> u32 {
+            2
+        }
+        fn slot_map(&self) -> Rc<SlotMap> {
+            Rc::new(SlotMap::even(2))
+        }
+        fn unavailable(&self) -> String {
+            String::new()
+        }
+        fn format(&self) -> Format {
+            Format::V2
+        }
+        fn leads(&self, shard: ShardId) -> bool {
+            shard.0 == 0
+        }
+        fn has_leader(&self, shard: ShardId) -> bool {
+            self.leads(shard)
+        }
+        fn read(&self, _: ShardId, _: Freshness) -> Option<View<'_, Self>> {
+            Some(self.1.read_stale(&self.0, Stopped))
+        }
+        fn random(&self) -> u64 {
+            0
+        }
+    }
+
+    #[test]
+    fn a_shard_without_a_known_leader_is_asked_once_a_second() {
+        let id = |home| TransactionId {
+            nonce: 1,
+            home: ShardId(home),
+            epoch: 0,
+        };
+        let mut keyspace = Keyspace::new(1);
+        keyspace.set_format(Format::V2);
+        let lock = protocol::lock_argument(id(1), 1500, &Claim::default());
+        let context = WriteContext {
+            db: Db::default(),
+            stamp: Timestamp::ZERO,
+            seed: 0,
+        };
+        commands::apply(&mut keyspace, &protocol::LOCK, &[b"lock", &lock], context);
+        let decision = Decision {
+            time: Timestamp::ZERO,
+            shards: vec![ShardId(1)],
+        };
+        keyspace.locks_mut().decisions.insert(id(0), decision);
+        let (node, mut recovery) = (Node(keyspace, Lease::default()), Recovery::default());
+        let (mut resolved, mut checked) = (Vec::new(), Vec::new());
+        for ms in (0..3000).step_by(250) {
+            let sweep = recovery
+                .look(&node, Duration::from_millis(ms))
+                .unwrap_or_default();
+            resolved.extend(sweep.overdue.keys().map(|_| ms));
+            checked.extend(sweep.decided.iter().map(|_| ms));
+        }
+        assert_eq!((resolved, checked), (vec![1500, 2500], vec![0, 1000, 2000]));
+    }
 }
