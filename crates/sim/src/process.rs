@@ -209,6 +209,11 @@ impl Process {
         self.supervisor.control().map()
     }
 
+    /// Whether the log has no space left.
+    pub fn log_is_full(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.is_full())
+    }
+
     /// Whether the disk says of all that is in the log that it is durable.
     pub fn log_is_settled(&self) -> bool {
         self.log.as_ref().is_some_and(NodeLog::is_settled)

@@ -194,7 +194,7 @@ impl Storage for SimDriver<'_> {
     }
 
     fn is_disk_full(&self) -> bool {
-        self.process.log.as_ref().is_some_and(|log| log.is_full())
+        self.process.log_is_full()
     }
 
     fn fail(&mut self, failure: &WalError) {

@@ -214,7 +214,10 @@ impl World {
         // Small disks are full now and then, until there is a snapshot.
         let no_room = self.scene.no_room;
         let had_room = no_room.is_none_or(|(_, last)| last < called);
-        called >= self.quiet_since() && serves && had_room
+        // Behind two full followers, a new leader cannot commit the entry that lets it serve reads.
+        let processes = self.sites.iter().filter_map(|site| site.process.as_ref());
+        let has_room = processes.filter(|process| process.log_is_full()).count() < 2;
+        called >= self.quiet_since() && serves && had_room && has_room
     }
 
     /// Once all is well, requests are served.
