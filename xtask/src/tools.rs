@@ -10,6 +10,7 @@ mod node;
 mod prometheus;
 pub(crate) mod python;
 mod redis;
+mod redis_rs;
 pub(crate) mod suites;
 
 use std::path::PathBuf;
@@ -52,6 +53,10 @@ impl Tools {
         match node::bring(workspace, &folder) {
             Ok(modules) => others.push(("PICCOLO_NODE_MODULES", modules)),
             Err(error) => println!("packages of Node.js: not to be had: {error:#}"),
+        }
+        match redis_rs::bring(workspace, &folder) {
+            Ok(program) => others.push(("PICCOLO_REDIS_RS", program)),
+            Err(error) => println!("redis-rs client: not available: {error:#}"),
         }
         for (variable, name) in [
             ("PICCOLO_PROMETHEUS", "prometheus"),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use base::field::{DecodeError, Fields, put_record, put_u64};
 use keyspace::Keyspace;
 
-use crate::argument::{Outcome, SYNTAX};
+use crate::argument::{Outcome, SYNTAX, is, owned};
 use crate::spec::{Flags, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Handler, Reply, WriteContext};
@@ -53,6 +53,40 @@ pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
     [&ADVANCE, &ADOPT, &STATE, &GENERATION]
         .into_iter()
         .find(|command| command.id == id)
+}
+
+/// The reply of success to a `FUNCTION LOAD`, `DELETE` or `RESTORE`, if the libraries are already as it would leave them.
+/// `listed` is the reply to `FUNCTION LIST WITHCODE`.
+pub fn reply_if_in_effect(args: &[&[u8]], listed: &Reply<'_>) -> Option<Reply<'static>> {
+    let Reply::Array(listed) = listed else {
+        return None;
+    };
+    let mut libraries = listed.iter().filter_map(|library| match library {
+        Reply::Map(fields) => match &fields[..] {
+            [(_, Reply::Bulk(name)), .., (_, Reply::Bulk(source))] => Some((&**name, &**source)),
+            _ => None,
+        },
+        _ => None,
+    });
+    match args[1..] {
+        [verb, source] if is(verb, "LOAD") => {
+            let (name, _) = libraries.find(|(_, kept)| *kept == source)?;
+            Some(owned(name))
+        }
+        [verb, name] if is(verb, "DELETE") => {
+            libraries.all(|(kept, _)| kept != name).then_some(Reply::Ok)
+        }
+        [verb, payload, ref policy @ ..]
+            if is(verb, "RESTORE")
+                && policy.len() <= 1
+                && policy.iter().all(|policy| is(policy, "APPEND")) =>
+        {
+            let sources = rdb::read_libraries(rdb::open(payload).ok()?).ok()?;
+            let is_kept = |source: &[u8]| libraries.clone().any(|(_, kept)| kept == source);
+            sources.iter().all(|it| is_kept(it)).then_some(Reply::Ok)
+        }
+        _ => None,
+    }
 }
 
 fn state(keyspace: &Keyspace) -> Reply<'static> {

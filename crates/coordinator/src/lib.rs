@@ -14,6 +14,7 @@
 
 pub mod acl;
 mod batch;
+pub mod cluster;
 mod cross;
 mod fence;
 mod host;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use base::NodeId;
 use shard::Refusal;
 
+use crate::cluster::Roles;
 use crate::{Batch, refusals};
 
 pub use announcement::{Announcement, Endpoints, Health, Transport};
@@ -69,6 +70,7 @@ impl Discovery {
             run_id,
             endpoints,
             health: Health::Down,
+            roles: Roles::default(),
         };
         Discovery {
             own: node,
@@ -95,6 +97,13 @@ impl Discovery {
         if announcement.node != self.own {
             self.nodes.insert(announcement.node, announcement);
         }
+    }
+
+    /// Sets what this node announces for the cluster port.
+    pub fn set_roles(&mut self, roles: Roles) {
+        self.nodes
+            .entry(self.own)
+            .and_modify(|own| own.roles = roles);
     }
 
     /// Updates this node's health, and forgets unreachable nodes.

@@ -22,6 +22,8 @@ pub(crate) enum Listener {
     RedisTls,
     /// `redis.sentinel_port`.
     Sentinel,
+    /// `redis.cluster_port`.
+    Cluster,
     /// `http.bind_host`, `http.bind_port`.
     Http,
 }
@@ -30,7 +32,9 @@ impl Listener {
     fn table(self) -> &'static str {
         match self {
             Listener::Peer => "discovery",
-            Listener::Redis | Listener::RedisTls | Listener::Sentinel => "redis",
+            Listener::Redis | Listener::RedisTls | Listener::Sentinel | Listener::Cluster => {
+                "redis"
+            }
             Listener::Http => "http",
         }
     }
@@ -41,6 +45,7 @@ impl Listener {
             Listener::Redis => "redis.bind_port",
             Listener::RedisTls => "redis.tls_port",
             Listener::Sentinel => "redis.sentinel_port",
+            Listener::Cluster => "redis.cluster_port",
             Listener::Http => "http.bind_port",
         }
     }
@@ -51,6 +56,7 @@ impl Listener {
             Listener::Redis => "redis",
             Listener::RedisTls => "tls",
             Listener::Sentinel => "sentinel",
+            Listener::Cluster => "cluster",
             Listener::Http => "http",
         }
     }

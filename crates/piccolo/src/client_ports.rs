@@ -1,4 +1,4 @@
-//! Binds everything that Redis clients connect to: the plaintext port, the TLS port, the Sentinel port and the Unix socket.
+//! Binds everything that Redis clients connect to: the plaintext port, the TLS port, the Sentinel port, the cluster port and the Unix socket.
 
 use std::fs::{self, Permissions};
 use std::io::ErrorKind;
@@ -27,6 +27,8 @@ pub(crate) struct ClientPorts {
     pub(crate) address: SocketAddr,
     pub(crate) tls_address: Option<SocketAddr>,
     sentinel_port: Option<u16>,
+    /// Without TLS and with it; at most one is set.
+    cluster_port: [Option<u16>; 2],
     pub(crate) unix_socket: Option<PathBuf>,
 }
 
@@ -62,6 +64,16 @@ impl ClientPorts {
             ));
             sentinel_port = Some(address.port());
         }
+        let mut cluster_port = [None; 2];
+        if let Some(port) = &mut redis.cluster_port {
+            let (listener, address) = bind(Listener::Cluster, &redis.bind_host, port, strict)?;
+            let is_tls = redis.cluster_tls || !redis.plaintext;
+            ports.push(Port::tcp(
+                listener,
+                is_tls.then(|| security::needed(certificates)),
+            ));
+            cluster_port[usize::from(is_tls)] = Some(address.port());
+        }
         if let Some(path) = &redis.unix_socket {
             let listener = bind_unix(path)
                 .with_context(|| format!("cannot bind redis.unix_socket {}", path.display()))?;
@@ -74,12 +86,13 @@ impl ClientPorts {
                 .context("redis.plaintext = false needs redis.tls_port")?,
             tls_address,
             sentinel_port,
+            cluster_port,
             unix_socket: redis.unix_socket.clone(),
         };
         Ok((bound, ports))
     }
 
-    /// The addresses for Sentinel clients. A port in `redis.advertise` replaces that of `self.address` only.
+    /// The addresses for Sentinel and cluster clients. A port in `redis.advertise` replaces that of `self.address` only.
     pub(crate) fn sentinel_facts(&self, config: &Config, peer: &HostAddr) -> SentinelFacts {
         let advertised = config.advertise_redis(self.address, peer);
         let (host, port) = advertised.rsplit_once(':').expect("an address has a port");
@@ -97,6 +110,7 @@ impl ClientPorts {
                 host,
                 client,
                 sentinel,
+                cluster: self.cluster_port,
             },
             is_behind_nat: config.redis.advertise.is_some(),
         }

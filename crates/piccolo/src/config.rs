@@ -139,6 +139,10 @@ pub(crate) struct Redis {
     pub(crate) sentinel_name: String,
     #[serde(deserialize_with = "values::optional_port")]
     pub(crate) sentinel_port: Option<u16>,
+    #[serde(deserialize_with = "values::optional_port")]
+    pub(crate) cluster_port: Option<u16>,
+    /// Whether `cluster_port` uses TLS even if `plaintext` is on.
+    pub(crate) cluster_tls: bool,
     #[serde(deserialize_with = "values::count")]
     pub(crate) max_clients: u32,
     pub(crate) password: Option<Secret>,
@@ -300,6 +304,8 @@ impl Default for Redis {
             advertise: None,
             sentinel_name: "mymaster".to_owned(),
             sentinel_port: None,
+            cluster_port: None,
+            cluster_tls: false,
             max_clients: 10_000,
             password: None,
             password_file: None,

@@ -110,6 +110,13 @@ fn tls_gaps(config: &Config) -> impl Iterator<Item = &'static str> {
             "redis.bind_port serves clients without a certificate, despite tls.client_auth: use redis.tls_port and set redis.plaintext = false",
         ),
         (
+            needs_certificates
+                && config.redis.plaintext
+                && config.redis.cluster_port.is_some()
+                && !config.redis.cluster_tls,
+            "redis.cluster_port serves clients without a certificate, despite tls.client_auth: set redis.cluster_tls = true",
+        ),
+        (
             needs_certificates && is_http_open,
             "the HTTP port serves data without a client certificate, despite tls.client_auth: bind it to loopback or disable it",
         ),

@@ -26,6 +26,7 @@ pub(crate) struct Client {
     is_encrypted: AtomicBool,
     /// Whether it found this node by Sentinel discovery.
     is_referred: AtomicBool,
+    is_on_cluster_port: AtomicBool,
     since: Timestamp,
     active: AtomicU64,
     db: AtomicU8,
@@ -164,6 +165,14 @@ impl Client {
 
     pub(crate) fn note_referred(&self) {
         self.is_referred.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_cluster_port(&self) {
+        self.is_on_cluster_port.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_on_cluster_port(&self) -> bool {
+        self.is_on_cluster_port.load(Ordering::Relaxed)
     }
 
     pub(crate) fn transport(&self) -> Transport {
@@ -444,6 +453,7 @@ impl Clients {
             descriptor,
             is_encrypted: AtomicBool::new(false),
             is_referred: AtomicBool::new(false),
+            is_on_cluster_port: AtomicBool::new(false),
             since: now,
             active: AtomicU64::new(now.millis()),
             db: AtomicU8::new(0),

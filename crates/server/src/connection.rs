@@ -376,6 +376,10 @@ impl Serving<'_, '_, '_> {
         session: &mut Session,
         output: &mut Vec<u8>,
     ) -> io::Result<Option<Reply<'static>>> {
+        if let Asked::FanOut(call) = asked {
+            let reply = call.run(&*self.server.core, &self.server.pool, &mut session.state);
+            return Ok(Some(Box::pin(reply).await));
+        }
         let blocks = matches!(asked, Asked::Replicas(_));
         let stops = matches!(asked, Asked::Shutdown(_));
         if (blocks || stops) && !output.is_empty() {

@@ -7,10 +7,13 @@ use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use base::Slot;
+use coordinator::cluster::Topology;
 use keyspace::{CLIENT_EVENT, Class, Classes, called_args};
 use runtime::{Heard, Store, Topics};
 
-use crate::pubsub::{Kind, Message, PubSub};
+use crate::cluster_port::ClusterPort;
+use crate::pubsub::{Audience, Kind, Message, PubSub};
 
 /// `K`: published by key.
 const BY_KEY: u32 = 1 << 16;
@@ -151,13 +154,15 @@ impl KeyEvents {
     pub(crate) fn of(
         store: &Store,
         pubsub: &Arc<PubSub>,
+        cluster_port: Option<Arc<ClusterPort>>,
         called: impl Fn(&Heard<'_>) + Send + Sync + 'static,
         changed: impl Fn(&[Heard<'_>]) + Send + Sync + 'static,
     ) -> Arc<KeyEvents> {
         let events = Arc::<KeyEvents>::default();
         let (own, pubsub) = (Arc::clone(&events), Arc::clone(pubsub));
         store.set_notice_listener(move |heard| {
-            own.publish(heard, &pubsub, &called);
+            let topology = cluster_port.as_ref().map(|port| port.topology());
+            own.publish(heard, &pubsub, topology.as_deref(), &called);
             if own.tracked.load(Ordering::Relaxed) {
                 changed(heard);
             }
@@ -221,18 +226,29 @@ impl KeyEvents {
         store.want_notices(classes, topics);
     }
 
-    fn publish(&self, heard: &[Heard<'_>], pubsub: &PubSub, called: &impl Fn(&Heard<'_>)) {
+    fn publish(
+        &self,
+        heard: &[Heard<'_>],
+        pubsub: &PubSub,
+        topology: Option<&Topology>,
+        called: &impl Fn(&Heard<'_>),
+    ) {
         let wanted = self.wanted();
         let mut channel = Vec::new();
         let mut deliver = |kind: &str, heard: &Heard<'_>, name: &[u8], text: &[u8]| {
             channel.clear();
             write!(channel, "__{kind}@{}__:", heard.db.number()).expect("memory takes all");
             channel.extend_from_slice(name);
-            pubsub.deliver(Message {
+            let audience = match topology.is_none_or(|it| it.answers_for(Slot::of_key(heard.key))) {
+                true => Audience::All,
+                false => Audience::OutsideClusterPort,
+            };
+            let message = Message {
                 sharded: false,
                 channel: &channel,
                 text,
-            });
+            };
+            pubsub.deliver_to(message, audience);
         };
         for heard in heard {
             if heard.class.contains(Class::Published) {

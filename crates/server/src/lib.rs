@@ -14,6 +14,7 @@ mod audit;
 mod blocking_keys;
 mod buffers;
 mod clients;
+mod cluster_port;
 mod connection;
 mod export;
 mod key_events;

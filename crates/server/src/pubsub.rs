@@ -23,6 +23,7 @@ use runtime::Store;
 use crate::clients::Client;
 use crate::key_events::may_get_events;
 
+pub(crate) use self::delivery::Audience;
 use self::delivery::Delivery;
 use self::topics::Topics;
 
@@ -103,7 +104,12 @@ impl PubSub {
     /// Hands a message to all who listen on this node; how many that are. One who listens to the channel and
     /// to patterns that match gets it for each.
     pub(crate) fn deliver(&self, message: Message<'_>) -> usize {
-        self.delivery.deliver(message)
+        self.delivery.deliver(message, Audience::All)
+    }
+
+    /// Hands a keyspace event to that audience on this node.
+    pub(crate) fn deliver_to(&self, message: Message<'_>, audience: Audience) {
+        self.delivery.deliver(message, audience);
     }
 
     /// Delivers a rare event to some of its subscribers on this node, ahead of any backlog.
@@ -126,12 +132,19 @@ impl PubSub {
 
     /// Shows every client with each channel and pattern to which it listens, and whether that is a pattern.
     pub(crate) fn for_each(&self, mut show: impl FnMut(&Arc<Client>, &[u8], bool)) {
-        let topics = self.delivery.topics();
         for kind in Kind::ALL {
-            for name in topics.names(kind) {
-                let listeners = topics.listeners_after(kind, name, 0);
-                listeners.for_each(|client| show(client, name, kind == Kind::Pattern));
-            }
+            self.for_each_of(kind, |client, name| {
+                show(client, name, kind == Kind::Pattern)
+            });
+        }
+    }
+
+    /// Shows every client with each name of that kind to which it listens.
+    pub(crate) fn for_each_of(&self, kind: Kind, mut show: impl FnMut(&Arc<Client>, &[u8])) {
+        let topics = self.delivery.topics();
+        for name in topics.names(kind) {
+            let listeners = topics.listeners_after(kind, name, 0);
+            listeners.for_each(|client| show(client, name));
         }
     }
 
@@ -163,6 +176,25 @@ impl PubSub {
         let messages = || publications.iter().map(Publication::message);
         drop(store.ask_others(&ToPeers::Publish(messages().collect()).encode()));
         messages().map(|message| self.deliver(message) as i64).sum()
+    }
+
+    /// Finds out on this node alone.
+    pub(crate) fn find_out_here(&self, query: Query) -> Reply<'static> {
+        let bulk = |name: Vec<u8>| Reply::Bulk(name.into());
+        match query {
+            Query::Names { kind, pattern } => {
+                let names = self.names(kind, pattern.as_deref());
+                Reply::Array(names.into_iter().map(bulk).collect())
+            }
+            Query::CountPatterns => self.len(Kind::Pattern).into(),
+            Query::CountListeners { kind, names } => {
+                let pairs = names.into_iter().flat_map(|name| {
+                    let count = self.count(kind, &name);
+                    [bulk(name), count.into()]
+                });
+                Reply::Array(pairs.collect())
+            }
+        }
     }
 
     /// Finds out on all nodes.

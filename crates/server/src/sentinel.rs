@@ -93,6 +93,9 @@ pub(crate) fn observe(shared: &Shared) -> MutexGuard<'_, Discovery> {
     };
     let mut discovery = shared.sentinel.discovery();
     discovery.observe(SystemClock.monotonic(), &seen);
+    if let Some(port) = &shared.cluster_port {
+        port.observe(shared, &mut discovery, &seen);
+    }
     discovery
 }
 
@@ -146,7 +149,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             .is_cut_off
             .store(is_cut_off, Ordering::Relaxed);
         let state = Some((
-            own.health,
+            own.clone(),
             is_cut_off,
             shared.store().reachable().collect::<BTreeSet<_>>(),
         ));

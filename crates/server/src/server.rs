@@ -22,6 +22,7 @@ use crate::admin::Admin;
 use crate::audit::Audit;
 use crate::buffers::Buffers;
 use crate::clients::Clients;
+use crate::cluster_port::ClusterPort;
 use crate::connection::{Connection, Moving};
 use crate::key_events::{KeyEvents, Wanted};
 use crate::latency::Latency;
@@ -173,6 +174,7 @@ pub(crate) struct Shared {
     pub(crate) clients: Arc<Clients>,
     pub(crate) pubsub: Arc<PubSub>,
     pub(crate) sentinel: Arc<Sentinel>,
+    pub(crate) cluster_port: Option<Arc<ClusterPort>>,
     pub(crate) key_events: Arc<KeyEvents>,
     placement: Placement,
     stats: Vec<Arc<Stats>>,
@@ -217,6 +219,7 @@ impl Server {
         let pubsub = Arc::new(PubSub::new(config.pubsub_limit_bytes));
         let clients = Arc::new(Clients::of(facts.node_id));
         let sentinel = Arc::new(Sentinel::new(&facts, &store));
+        let cluster_port = ClusterPort::new(&sentinel.discovery());
         let tracking = Arc::<Tracking>::default();
         let changes = Tracking::listener(&tracking, &clients, &store, config.pubsub_limit_bytes);
         let monitors = Arc::<Monitors>::default();
@@ -231,10 +234,11 @@ impl Server {
             config,
             facts,
             links,
-            key_events: KeyEvents::of(&store, &pubsub, called, changes),
+            key_events: KeyEvents::of(&store, &pubsub, cluster_port.clone(), called, changes),
             clients,
             pubsub,
             sentinel,
+            cluster_port,
             placement: Placement::new(store.cores()),
             stats,
             script_calls: Mutex::default(),
@@ -581,6 +585,9 @@ impl CoreServer {
                 Err(text) => Reply::error(text),
             },
             Asked::Export(_) => Reply::error("ERR SYNC needs a connection of its own"),
+            Asked::FanOut(_) => {
+                Reply::error("ERR this command needs a connection to the cluster port")
+            }
             Asked::Configure(change) => change.carry_out(self).await,
             Asked::Sentinel(lookup) => lookup.carry_out(self).await,
             Asked::Save => crate::session_commands::save(self.core.store()).await,
@@ -662,6 +669,7 @@ impl CoreServer {
         };
         let mut session = Session::new(Arc::clone(shared), client, Arc::clone(&self.stats));
         session.detect_origin();
+        session.detect_cluster_port();
         if stream.is_encrypted() {
             session.client().note_encrypted();
             tokio::task::spawn_local(Rc::clone(self).serve_tls(stream, number, session));

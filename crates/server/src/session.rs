@@ -1,6 +1,7 @@
 //! The RESP front end of one connection: parses commands, runs those of the connection, passes the others to the coordinator,
 //! and encodes the replies in order.
 
+mod cluster;
 mod counting;
 mod listening;
 mod scripts;
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use base::{Clock, Db, ShardId};
 use commands::{Categories, Command, Flags, Handler, Reply, ScriptObserver, Spec};
+use coordinator::cluster::FanOut;
 use coordinator::message::{ClientAction, Message};
 use coordinator::{Batch, Hold, LocalCall, Round, Taken, refusals};
 use keyspace::{Keyspace, Lookups, Sought};
@@ -36,6 +38,7 @@ use crate::session_commands::{
 use crate::stats::{Calls, Counted, End, Seen, Stats};
 use crate::tracking::Told;
 
+use cluster::ClusterSession;
 use scripts::TrackedScripts;
 use sentinel::Origin;
 use transaction::PendingExec;
@@ -96,6 +99,8 @@ pub(crate) enum Asked {
     Export(Export),
     /// The node that Sentinel discovery names.
     Sentinel(SentinelLookup),
+    /// The shards that this node answers for on the cluster port.
+    FanOut(Box<FanOut>),
     /// All nodes, for snapshots.
     Save,
     /// This node, to stop.
@@ -124,6 +129,7 @@ pub(crate) struct Session {
     pub(crate) state: coordinator::Session,
     pub(crate) protocol: Protocol,
     origin: Origin,
+    cluster: Option<Box<ClusterSession>>,
     /// Whether it has sent a data command or published.
     uses_cluster: bool,
     /// Set by a command after whose reply the connection ends.
@@ -246,6 +252,7 @@ impl Session {
             state: coordinator::Session::new(&shared.users),
             protocol: Protocol::Resp2,
             origin: Origin::InProcess,
+            cluster: None,
             uses_cluster: false,
             closing: None,
             asked: None,
@@ -407,6 +414,9 @@ impl Session {
         self.is_loading = self.shared.loading.is_on();
         if !self.state.access.refresh(&self.shared.users) {
             return Step::Close("its user was removed");
+        }
+        if let Some(cluster) = &mut self.cluster {
+            cluster.refresh();
         }
         let lookups = Lookups::of_thread();
         self.began = Instant::now();
@@ -632,6 +642,11 @@ impl Session {
         taking: &mut Taking<'_>,
     ) -> Outcome {
         self.uses_cluster = true;
+        if self.cluster.is_some()
+            && let Some(outcome) = self.take_on_cluster_port(command, counted, args, taking)
+        {
+            return outcome;
+        }
         let mark = Mark {
             consumed: taking.consumed,
             replied_bytes: taking.output.len(),

@@ -1,7 +1,9 @@
-//! What a node announces to the others for Sentinel discovery.
+//! What a node announces to the others for Sentinel discovery and the cluster port.
 
 use base::NodeId;
 use base::field::{Fields, put_text, put_u64};
+
+use crate::cluster::Roles;
 
 /// How a client is connected. It is only given addresses of the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,11 +34,13 @@ pub struct Endpoints {
     pub client: [Option<u16>; 2],
     /// The Sentinel port.
     pub sentinel: [Option<u16>; 2],
+    /// The cluster port.
+    pub cluster: [Option<u16>; 2],
 }
 
 /// # Layout
-/// Node u64, health u8, run id and host as texts, then the client and Sentinel ports as four u16 (0 for none). Further bytes are
-/// ignored.
+/// Node u64, health u8, run id and host as texts, then the client and Sentinel ports as four u16 (0 for none). A node with a
+/// cluster port adds that as two more u16, and its [`Roles`]. Further bytes are ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
     /// The sender.
@@ -47,6 +51,8 @@ pub struct Announcement {
     pub endpoints: Endpoints,
     /// By its own judgement.
     pub health: Health,
+    /// Empty without a cluster port.
+    pub roles: Roles,
 }
 
 impl Announcement {
@@ -68,6 +74,12 @@ impl Announcement {
         for port in self.endpoints.client.iter().chain(&self.endpoints.sentinel) {
             out.extend(port.unwrap_or(0).to_le_bytes());
         }
+        if self.endpoints.cluster != [None; 2] {
+            for port in self.endpoints.cluster {
+                out.extend(port.unwrap_or(0).to_le_bytes());
+            }
+            self.roles.encode(out);
+        }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Announcement> {
@@ -76,22 +88,27 @@ impl Announcement {
         let health = *[Health::Down, Health::Partial, Health::Serving]
             .get(usize::from(fields.u8("health").ok()?))?;
         let (run_id, host) = (fields.text("run id").ok()?, fields.text("host").ok()?);
-        let mut port = || {
-            fields
-                .u16("port")
-                .ok()
-                .map(|port| (port != 0).then_some(port))
-        };
         let endpoints = Endpoints {
             host,
-            client: [port()?, port()?],
-            sentinel: [port()?, port()?],
+            client: ports(&mut fields)?,
+            sentinel: ports(&mut fields)?,
+            cluster: ports(&mut fields).unwrap_or_default(),
+        };
+        let roles = match endpoints.cluster {
+            [None, None] => Roles::default(),
+            _ => Roles::decode(&mut fields)?,
         };
         Some(Announcement {
             node,
             run_id,
             endpoints,
             health,
+            roles,
         })
     }
+}
+
+fn ports(fields: &mut Fields<'_>) -> Option<[Option<u16>; 2]> {
+    let ports = [fields.u16("port").ok()?, fields.u16("port").ok()?];
+    Some(ports.map(|port| (port != 0).then_some(port)))
 }

@@ -14,12 +14,14 @@ fn node(id: u64, health: Health) -> Announcement {
         host: format!("n{id}"),
         client: [Some(6379), (id == 3).then_some(6380)],
         sentinel: [Some(26379), None],
+        cluster: [None; 2],
     };
     Announcement {
         node: NodeId(id),
         run_id: id.to_string(),
         endpoints,
         health,
+        roles: Roles::default(),
     }
 }
 

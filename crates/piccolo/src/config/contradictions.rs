@@ -162,6 +162,7 @@ fn addresses(config: &Config, found: &mut Found) {
         ),
         ("redis.tls_port", &redis.bind_host, redis.tls_port),
         ("redis.sentinel_port", &redis.bind_host, redis.sentinel_port),
+        ("redis.cluster_port", &redis.bind_host, redis.cluster_port),
         ("http.bind_port", &http.bind_host, http_port),
     ];
     for (index, &(key, host, port)) in listeners.iter().enumerate() {
@@ -185,6 +186,9 @@ fn tls(config: &Config, found: &mut Found) {
             "false leaves no port for clients; set redis.tls_port",
         );
     }
+    if redis.cluster_tls && redis.cluster_port.is_none() {
+        found.add(&["redis.cluster_tls"], "needs redis.cluster_port");
+    }
     let files = [
         ("tls.cert_file", &tls.cert_file),
         ("tls.key_file", &tls.key_file),
@@ -198,6 +202,7 @@ fn tls(config: &Config, found: &mut Found) {
             &files[..],
         ),
         ("redis.tls_port", redis.tls_port.is_some(), identity),
+        ("redis.cluster_tls", redis.cluster_tls, identity),
         ("http.tls", config.http.enabled && config.http.tls, identity),
         (
             "tls.client_auth",
@@ -459,6 +464,7 @@ mod tests {
             ("discovery.secret = '123456789012345'", "discovery.secret"),
             ("redis.bind_port = 19919", "redis.bind_port"),
             ("redis.sentinel_port = 6379", "redis.sentinel_port"),
+            ("redis.cluster_port = 6379", "redis.cluster_port"),
             ("redis.sentinel_name = 'a b'", "redis.sentinel_name"),
             ("redis.advertise = '0.0.0.0'", "redis.advertise"),
             ("redis.plaintext = false", "redis.plaintext"),

@@ -24,6 +24,8 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("redis.advertise", Kind::Text),
     ("redis.sentinel_name", Kind::Text),
     ("redis.sentinel_port", Kind::Integer),
+    ("redis.cluster_port", Kind::Integer),
+    ("redis.cluster_tls", Kind::Bool),
     ("redis.max_clients", Kind::Integer),
     ("redis.password", Kind::Secret),
     ("redis.password_file", Kind::Path),

@@ -21,6 +21,20 @@ const AT_ONCE: usize = 256;
 /// With more bytes waiting, those who bring messages wait too.
 const WAITING_BYTES: usize = 64 << 20;
 
+/// The subscribers that a message is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Audience {
+    All,
+    /// An event of a key that another primary answers for: cluster clients get it there.
+    OutsideClusterPort,
+}
+
+impl Audience {
+    fn includes(self, client: &Client) -> bool {
+        self == Audience::All || !client.is_on_cluster_port()
+    }
+}
+
 /// Everybody who listens on this node, and what is on its way to them.
 #[derive(Default)]
 pub(super) struct Delivery {
@@ -41,6 +55,7 @@ struct Backlog {
 }
 
 struct Owned {
+    audience: Audience,
     sharded: bool,
     channel: Vec<u8>,
     text: Vec<u8>,
@@ -73,7 +88,7 @@ impl Delivery {
     }
 
     /// Hands a message to all who listen, now or soon; how many that are.
-    pub(super) fn deliver(self: &Arc<Self>, message: Message<'_>) -> usize {
+    pub(super) fn deliver(self: &Arc<Self>, message: Message<'_>, audience: Audience) -> usize {
         let topics = self.topics();
         let names = names_for(&topics, message);
         let listeners = |(kind, name): &(Kind, &[u8])| topics.count(*kind, name);
@@ -85,13 +100,15 @@ impl Delivery {
             for &(kind, name) in &names {
                 let frames = Frames::new(kind, name, message);
                 for client in topics.listeners_after(kind, name, 0) {
-                    client.push(|resp3| frames.of(resp3), self.limit_bytes);
+                    if audience.includes(client) {
+                        client.push(|resp3| frames.of(resp3), self.limit_bytes);
+                    }
                 }
             }
         } else {
             drop(names);
             drop(topics);
-            self.leave(message);
+            self.leave(message, audience);
         }
         reached
     }
@@ -113,8 +130,9 @@ impl Delivery {
     }
 
     /// Leaves a message to the thread.
-    fn leave(self: &Arc<Self>, message: Message<'_>) {
+    fn leave(self: &Arc<Self>, message: Message<'_>, audience: Audience) {
         let owned = Owned {
+            audience,
             sharded: message.sharded,
             channel: message.channel.to_vec(),
             text: message.text.to_vec(),
@@ -169,7 +187,9 @@ impl Delivery {
                 let topics = self.topics();
                 last = None;
                 for client in topics.listeners_after(kind, &name, after).take(AT_ONCE) {
-                    client.push(|resp3| frames.of(resp3), self.limit_bytes);
+                    if owned.audience.includes(client) {
+                        client.push(|resp3| frames.of(resp3), self.limit_bytes);
+                    }
                     last = Some(client.id());
                 }
             }

@@ -21,6 +21,8 @@ pub(super) enum Origin {
     Referred,
     /// To `redis.sentinel_port`.
     SentinelPort,
+    /// To `redis.cluster_port`.
+    ClusterPort,
 }
 
 impl Session {

@@ -109,9 +109,11 @@ fn hello(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
         Protocol::Resp3 => 3,
     };
     let id = i64::try_from(session.client().id()).expect("no node sees 2^63 clients");
-    let (mode, role) = match session.is_on_sentinel_port() {
-        true => ("sentinel", "sentinel"),
-        false => ("standalone", "master"),
+    let (mode, role) = match session.topology() {
+        Some(topology) if topology.own_primary().is_some() => ("cluster", "replica"),
+        Some(_) => ("cluster", "master"),
+        None if session.is_on_sentinel_port() => ("sentinel", "sentinel"),
+        None => ("standalone", "master"),
     };
     Reply::Map(vec![
         (word("server"), word("redis")),

@@ -1,9 +1,12 @@
-//! CLUSTER as a Redis answers that stands alone, which is what a node is to its clients.
+//! CLUSTER and ASKING. They work on `redis.cluster_port`; on the other ports a node is a standalone Redis.
 
+use base::Slot;
 use commands::{Flags, Reply, Spec};
+use coordinator::cluster::{FanOut, Topology};
 
-use super::argument::refusal;
-use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use super::argument::{NOT_AN_INTEGER, bulk, parse_integer, refusal, word};
+use super::{HELP, Run, SessionCommand, help, run_subcommand, specs};
+use crate::session::{Asked, Session};
 
 const DISABLED: Reply<'static> = refusal("ERR This instance has cluster support disabled");
 
@@ -12,7 +15,6 @@ const SUBCOMMAND: Spec = Spec {
     flags: Flags::STALE.with(Flags::LOADING),
     group: "cluster",
     since: "3.0.0",
-    summary: "Not supported: any node serves any key, so clients need no slot map.",
     complexity: "O(1)",
     ..Spec::EMPTY
 };
@@ -23,20 +25,34 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "asking",
             arity: 1,
             flags: Flags::FAST,
-            group: "cluster",
+            summary: "Has no effect on the cluster port: nodes never answer ASK.",
             ..SUBCOMMAND
         },
-        run: |_, _, _| DISABLED,
+        run: |session, _, _| answer(session, Reply::Ok),
     },
-    disabled(
+    command(
         "clusterscan",
         -2,
         "cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]",
+        "Not supported: use SCAN.",
+        |session, _, _| {
+            answer(
+                session,
+                refusal("ERR CLUSTERSCAN is not supported: send SCAN to each primary"),
+            )
+        },
     ),
-    disabled(
+    command(
         "trimslots",
         -5,
         "RANGES numranges startslot endslot [startslot endslot ...]",
+        "Not supported: a shard drops the keys of the slots that it gives away.",
+        |session, _, _| {
+            answer(
+                session,
+                refusal("ERR TRIMSLOTS is not supported, and never needed"),
+            )
+        },
     ),
     SessionCommand {
         spec: Spec {
@@ -44,8 +60,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: -2,
             group: "cluster",
             since: "3.0.0",
-            summary: "Not supported, as on a standalone Redis; use PICCOLO STATUS.",
-            complexity: "O(1)",
+            summary: "Describes slots and nodes to cluster clients, on redis.cluster_port only.",
+            complexity: "Depends on the subcommand",
             subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
             ..Spec::EMPTY
         },
@@ -53,22 +69,40 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     },
 ];
 
-const fn disabled(name: &'static str, arity: i16, syntax: &'static str) -> SessionCommand {
+const fn command(
+    name: &'static str,
+    arity: i16,
+    syntax: &'static str,
+    summary: &'static str,
+    run: Run,
+) -> SessionCommand {
     SessionCommand {
         spec: Spec {
             name,
             arity,
             syntax,
+            summary,
             ..SUBCOMMAND
         },
-        run: |_, _, _| DISABLED,
+        run,
     }
 }
 
-/// Those that clients and tools use to learn about a cluster.
 const SUBCOMMANDS: &[SessionCommand] = &[
-    disabled("cluster|countkeysinslot", 3, "slot"),
-    disabled("cluster|getkeysinslot", 4, "slot count"),
+    command(
+        "cluster|countkeysinslot",
+        3,
+        "slot",
+        "Counts the keys of a slot that this node answers for.",
+        |session, args, _| keys_in_slot(session, args),
+    ),
+    command(
+        "cluster|getkeysinslot",
+        4,
+        "slot count",
+        "Lists keys of a slot that this node answers for.",
+        |session, args, _| keys_in_slot(session, args),
+    ),
     SessionCommand {
         spec: Spec {
             name: "cluster|help",
@@ -77,12 +111,149 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         },
         run: help,
     },
-    disabled("cluster|info", 2, ""),
-    disabled("cluster|keyslot", 3, "key"),
-    disabled("cluster|links", 2, ""),
-    disabled("cluster|myid", 2, ""),
-    disabled("cluster|nodes", 2, ""),
-    disabled("cluster|replicas", 3, "node-id"),
-    disabled("cluster|shards", 2, ""),
-    disabled("cluster|slots", 2, ""),
+    command(
+        "cluster|info",
+        2,
+        "",
+        "Returns the state of the cluster.",
+        |session, _, _| describe(session, Topology::info),
+    ),
+    command(
+        "cluster|keyslot",
+        3,
+        "key",
+        "Returns the slot of a key.",
+        |session, args, _| answer(session, Slot::of_key(args[2]).index().into()),
+    ),
+    command(
+        "cluster|links",
+        2,
+        "",
+        "Returns an empty list: nodes do not use Redis's cluster bus.",
+        |session, _, _| answer(session, Reply::Array(Vec::new())),
+    ),
+    command(
+        "cluster|myid",
+        2,
+        "",
+        "Returns this node's id, which is its run_id.",
+        |session, _, _| describe(session, |it| bulk(&*it.own().id)),
+    ),
+    command(
+        "cluster|myshardid",
+        2,
+        "",
+        "Returns the id of this node's primary, or its own.",
+        |session, _, _| {
+            describe(session, |it| {
+                bulk(&*it.own_primary().unwrap_or(it.own()).id)
+            })
+        },
+    ),
+    command(
+        "cluster|nodes",
+        2,
+        "",
+        "Lists the nodes with their roles and slots.",
+        |session, _, _| {
+            let now = session.shared.now();
+            describe(session, |it| it.nodes(now))
+        },
+    ),
+    command(
+        "cluster|replicas",
+        3,
+        "node-id",
+        "Lists the replicas of a primary.",
+        |session, args, _| replicas(session, args[2]),
+    ),
+    command(
+        "cluster|shards",
+        2,
+        "",
+        "Lists each primary with its slots and replicas.",
+        |session, _, _| describe(session, Topology::shards),
+    ),
+    command(
+        "cluster|slaves",
+        3,
+        "node-id",
+        "The old name of CLUSTER REPLICAS.",
+        |session, args, _| replicas(session, args[2]),
+    ),
+    command(
+        "cluster|slots",
+        2,
+        "",
+        "Lists each range of slots with its primary and replicas.",
+        |session, _, _| describe(session, Topology::slots),
+    ),
 ];
+
+fn answer(session: &Session, reply: Reply<'static>) -> Reply<'static> {
+    match session.is_on_cluster_port() {
+        true => reply,
+        false => DISABLED,
+    }
+}
+
+fn describe(
+    session: &mut Session,
+    reply: impl FnOnce(&Topology) -> Reply<'static>,
+) -> Reply<'static> {
+    session.topology().map_or(DISABLED, |it| reply(&it))
+}
+
+fn replicas(session: &mut Session, id: &[u8]) -> Reply<'static> {
+    let now = session.shared.now();
+    describe(session, |it| it.replicas(id, now))
+}
+
+fn keys_in_slot(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
+    let Some(topology) = session.topology() else {
+        return DISABLED;
+    };
+    let numbers: Option<Vec<i64>> = args[2..].iter().map(|arg| parse_integer(arg)).collect();
+    let Some(numbers) = numbers else {
+        return NOT_AN_INTEGER;
+    };
+    let slot = u16::try_from(numbers[0]).ok();
+    let slot = slot.filter(|slot| usize::from(*slot) < Slot::COUNT);
+    let limit = numbers.get(1).map(|limit| usize::try_from(*limit));
+    let (Some(slot), Ok(limit)) = (slot.map(Slot::new), limit.transpose()) else {
+        return refusal(match limit {
+            None => "ERR Invalid slot",
+            Some(_) => "ERR Invalid slot or number of keys",
+        });
+    };
+    // Tools take a key on a second primary for a sign of a broken cluster.
+    if topology.is_up() && !topology.answers_for(slot) {
+        return limit.map_or(Reply::Integer(0), |_| Reply::Array(Vec::new()));
+    }
+    session.asked = Some(Asked::FanOut(Box::new(FanOut::keys_in_slot(slot, limit))));
+    // Only a transaction, which cannot wait, shows this reply.
+    refusal("ERR Command not allowed inside a transaction")
+}
+
+/// `ROLE` on the cluster port.
+pub(super) fn role(topology: &Topology) -> Reply<'static> {
+    Reply::Array(match topology.own_primary() {
+        Some(primary) => vec![
+            word("slave"),
+            bulk(&*primary.host),
+            Reply::Integer(primary.port.into()),
+            word("connected"),
+            Reply::Integer(0),
+        ],
+        None => {
+            let replicas = topology.own_replicas().map(|it| {
+                Reply::Array(vec![bulk(&*it.host), bulk(it.port.to_string()), word("0")])
+            });
+            vec![
+                word("master"),
+                Reply::Integer(0),
+                Reply::Array(replicas.collect()),
+            ]
+        }
+    })
+}

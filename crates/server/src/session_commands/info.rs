@@ -3,10 +3,12 @@
 //! Only what is true here is told: a field of Redis that this node has no figure for is left out
 //! rather than made up.
 
+mod cluster;
 mod sections;
 mod sentinel;
 
 use commands::{Categories, Flags, Reply, Spec};
+use coordinator::cluster::Topology;
 
 use super::SessionCommand;
 use super::argument::is;
@@ -150,25 +152,37 @@ fn info(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
     } else {
         SECTIONS
     };
+    let topology = session.topology();
     Reply::Verbatim {
         format: *b"txt",
-        text: text(&session.shared, sections.iter().filter(wanted)),
+        text: text(
+            &session.shared,
+            topology.as_deref(),
+            sections.iter().filter(wanted),
+        ),
     }
 }
 
 /// The text of all sections.
 pub(crate) fn full_info(shared: &Shared) -> String {
-    text(shared, SECTIONS.iter())
+    text(shared, None, SECTIONS.iter())
 }
 
-fn text(shared: &Shared, sections: impl Iterator<Item = &'static Section>) -> String {
+fn text(
+    shared: &Shared,
+    topology: Option<&Topology>,
+    sections: impl Iterator<Item = &'static Section>,
+) -> String {
     let mut fields = Fields::default();
     for section in sections {
         if !fields.0.is_empty() {
             fields.0.push_str("\r\n");
         }
         fields.0.push_str(&format!("# {}\r\n", section.title));
-        (section.write)(shared, &mut fields);
+        match topology {
+            Some(topology) => cluster::write(section, shared, topology, &mut fields),
+            None => (section.write)(shared, &mut fields),
+        }
     }
     fields.0
 }

@@ -281,6 +281,9 @@ pub(super) fn role(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<
             Reply::Array(vec![bulk(&*session.shared.facts.sentinel.name)]),
         ]);
     }
+    if let Some(topology) = session.topology() {
+        return super::cluster::role(&topology);
+    }
     session.note_role_check();
     Reply::Array(vec![
         word("master"),

@@ -36,6 +36,8 @@ pub(super) fn list(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Rep
         Err(refusal) => return refusal,
     };
     match list_here(&filters, Some(session.client().id()), &session.shared) {
+        // Cluster clients ask each node.
+        Ok(lines) if session.is_on_cluster_port() => Outcome::Listed(vec![lines]).into_reply(),
         Ok(lines) => go_on(session, &filters, args, Outcome::Listed(vec![lines])),
         Err(text) => Reply::error(text),
     }

@@ -1,6 +1,6 @@
 //! What each section of INFO tells.
 
-use base::Db;
+use base::{Db, ShardId};
 use platform::Process;
 
 use super::super::redis_version;
@@ -342,11 +342,19 @@ pub(super) fn cluster(_: &Shared, fields: &mut Fields) {
 }
 
 pub(super) fn keyspace(shared: &Shared, fields: &mut Fields) {
+    keyspace_of(shared, fields, |_| true);
+}
+
+/// Counts the keys in this node's replicas of some shards.
+pub(super) fn keyspace_of(shared: &Shared, fields: &mut Fields, counts: impl Fn(ShardId) -> bool) {
     let metrics: Vec<_> = shared.store().keyspace_metrics().collect();
     for (at, db) in Db::all().enumerate() {
         let (mut keys, mut expires, mut hashes) = (0, 0, 0);
         let mut ttls = 0;
         for (shard, keyspace) in metrics.iter().enumerate() {
+            if !counts(ShardId(shard as u32)) {
+                continue;
+            }
             let expiring = keyspace.expiring[at];
             keys += keyspace.keys[at];
             expires += expiring;

@@ -1,0 +1,230 @@
+//! One node's view of the cluster in the terms of Redis Cluster, where each node has one role.
+//!
+//! A node that leads shards is their primary. Every other node is a replica of one primary. A shard without a listed leader gets
+//! a stand-in, which forwards. All of this is a function of the announcements, so nodes agree once these have arrived.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use base::{ShardId, Slot, SlotMap};
+
+use super::scope::{Scope, Scopes};
+use crate::sentinel::{Announcement, Discovery, Health, Observation, Transport};
+
+/// A node that cluster clients can use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// 40 hexadecimal digits: its `run_id`.
+    pub id: String,
+    /// A name or an IP address, without brackets.
+    pub host: String,
+    /// Its cluster port.
+    pub port: u16,
+    /// The index of its primary, or its own.
+    pub(super) primary: usize,
+    /// The highest term among the shards that it leads.
+    pub(super) epoch: u64,
+}
+
+/// Slots of one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Span {
+    pub(super) slots: RangeInclusive<u16>,
+    pub(super) shard: ShardId,
+    /// An index into the members.
+    pub(super) primary: usize,
+    /// The primary leads the shard in this node's term or a later one, and uses the same slot map. Terms rise along such
+    /// redirects, so they form no loop.
+    pub(super) is_confirmed: bool,
+    /// This node has a replica of the shard.
+    pub(super) is_held: bool,
+}
+
+/// See the module.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Topology {
+    pub(super) transport: Transport,
+    /// In the order of their node ids.
+    pub(super) members: Vec<Member>,
+    pub(super) own: usize,
+    /// Empty while this node cannot serve.
+    pub(super) spans: Vec<Span>,
+    pub(super) scopes: Scopes,
+}
+
+impl Topology {
+    /// That of a node that does not serve yet; `None` if it has no cluster port.
+    pub fn new(own: &Announcement) -> Option<Topology> {
+        let mut transports = [Transport::Plain, Transport::Tls].into_iter();
+        transports.find_map(|transport| {
+            Some(Topology {
+                transport,
+                members: vec![member(own, transport, 0)?],
+                own: 0,
+                spans: Vec::new(),
+                scopes: Scopes::default(),
+            })
+        })
+    }
+
+    /// The topology that follows this one.
+    ///
+    /// A node that is cut off lists no slots. It would otherwise stand in for all shards, and clients would forget the others.
+    #[must_use]
+    pub fn next(&self, discovery: &Discovery, seen: &Observation, map: &SlotMap) -> Topology {
+        let own = discovery.own();
+        let mut leaders = seen.leaders.iter().flatten();
+        // The health changes only after a timeout.
+        let is_isolated = 2 * seen.reachable.len() <= seen.members
+            && !leaders.any(|leader| seen.reachable.contains(leader));
+        let serves = own.health != Health::Down && !is_isolated;
+        let is_listed = |it: &&Announcement| {
+            let has_port = it.endpoints.cluster[self.transport as usize].is_some();
+            it.node == own.node || serves && has_port && it.health != Health::Down
+        };
+        let nodes: Vec<&Announcement> = discovery.nodes().filter(is_listed).collect();
+        let spans = match serves {
+            true => spans(own, &nodes, map),
+            false => Vec::new(),
+        };
+        let primaries: BTreeMap<ShardId, usize> =
+            spans.iter().map(|it| (it.shard, it.primary)).collect();
+        let members = nodes.iter().enumerate().filter_map(|(index, node)| {
+            member(node, self.transport, primary_of(index, node, &primaries))
+        });
+        let mut next = Topology {
+            transport: self.transport,
+            members: members.collect(),
+            own: nodes.partition_point(|it| it.node < own.node),
+            spans,
+            scopes: self.scopes.clone(),
+        };
+        if next.is_up() {
+            next.scopes.enter(next.scope_of(next.own().primary));
+        }
+        next
+    }
+
+    /// Whether every slot has a primary.
+    pub fn is_up(&self) -> bool {
+        !self.spans.is_empty()
+    }
+
+    /// This node.
+    pub fn own(&self) -> &Member {
+        &self.members[self.own]
+    }
+
+    /// The primary of this node, if it is a replica.
+    pub fn own_primary(&self) -> Option<&Member> {
+        let primary = self.own().primary;
+        (primary != self.own).then(|| &self.members[primary])
+    }
+
+    /// The replicas of this node.
+    pub fn own_replicas(&self) -> impl Iterator<Item = &Member> {
+        self.replicas_of(self.own).map(|index| &self.members[index])
+    }
+
+    /// The shards that this node answers for: its own, or as a replica those of its primary.
+    pub fn own_shards(&self) -> BTreeSet<ShardId> {
+        let spans = self.spans_of(self.own().primary);
+        spans.map(|span| span.shard).collect()
+    }
+
+    /// Whether the slot is in one of these, or was when this node could last serve.
+    pub fn answers_for(&self, slot: Slot) -> bool {
+        self.scopes
+            .current()
+            .is_some_and(|scope| scope.contains(slot))
+    }
+
+    /// Whether connections with `SSUBSCRIBE` to a channel of this slot are closed when this topology replaces `old`.
+    ///
+    /// Clients subscribe again at the slot's new primary, and keep their connection to a node that is still a primary. They would
+    /// get each message twice.
+    pub fn ends_subscriptions(&self, old: &Topology, slot: Slot) -> bool {
+        old.answers_for(slot) && !self.answers_for(slot) && self.own_primary().is_none()
+    }
+
+    #[inline]
+    pub(super) fn span(&self, slot: Slot) -> Option<&Span> {
+        let is_before = |span: &Span| *span.slots.end() < slot.number();
+        self.spans.get(self.spans.partition_point(is_before))
+    }
+
+    pub(super) fn scope_of(&self, primary: usize) -> Scope {
+        Scope::new(self.spans_of(primary).map(|span| span.slots.clone()))
+    }
+
+    pub(super) fn primaries(&self) -> impl Iterator<Item = usize> {
+        (0..self.members.len()).filter(|index| self.members[*index].primary == *index)
+    }
+
+    pub(super) fn replicas_of(&self, primary: usize) -> impl Iterator<Item = usize> {
+        (0..self.members.len())
+            .filter(move |index| *index != primary && self.members[*index].primary == primary)
+    }
+
+    fn spans_of(&self, primary: usize) -> impl Iterator<Item = &Span> {
+        self.spans.iter().filter(move |it| it.primary == primary)
+    }
+}
+
+fn member(node: &Announcement, transport: Transport, primary: usize) -> Option<Member> {
+    let led = node.roles.replicas.values().filter(|role| role.leads);
+    Some(Member {
+        id: node.run_id.clone(),
+        host: node.endpoints.host.clone(),
+        port: node.endpoints.cluster[transport as usize]?,
+        primary,
+        epoch: led.map(|role| role.term).max().unwrap_or(0),
+    })
+}
+
+fn spans(own: &Announcement, nodes: &[&Announcement], map: &SlotMap) -> Vec<Span> {
+    let mut leaders: BTreeMap<ShardId, (u64, usize)> = BTreeMap::new();
+    for (index, node) in nodes.iter().enumerate() {
+        for (shard, role) in node.roles.replicas.iter().filter(|(_, role)| role.leads) {
+            let leader = leaders.entry(*shard).or_insert((role.term, index));
+            *leader = (*leader).max((role.term, index));
+        }
+    }
+    let leading: BTreeSet<usize> = leaders.values().map(|(_, index)| *index).collect();
+    let stand_in = |shard: ShardId| {
+        let rank = |index: &usize| {
+            let has_replica = nodes[*index].roles.replicas.contains_key(&shard);
+            (has_replica, leading.contains(index), Reverse(*index))
+        };
+        let best = (0..nodes.len()).max_by_key(rank);
+        best.expect("this node is listed")
+    };
+    map.ranges()
+        .map(|(slots, shard)| {
+            let (leader, replica) = (leaders.get(&shard), own.roles.replicas.get(&shard));
+            Span {
+                slots: slots.first.number()..=slots.last.number(),
+                shard,
+                primary: leader.map_or_else(|| stand_in(shard), |(_, index)| *index),
+                is_confirmed: leader.is_some_and(|(term, index)| {
+                    replica.is_none_or(|own| own.term <= *term)
+                        && nodes[*index].roles.map_epoch == own.roles.map_epoch
+                }),
+                is_held: replica.is_some(),
+            }
+        })
+        .collect()
+}
+
+/// The node itself if it has slots, or else the primary of which it holds the most shards.
+fn primary_of(index: usize, node: &Announcement, primaries: &BTreeMap<ShardId, usize>) -> usize {
+    let mut held: BTreeMap<usize, usize> = BTreeMap::new();
+    for (shard, primary) in primaries {
+        *held.entry(*primary).or_default() += usize::from(node.roles.replicas.contains_key(shard));
+    }
+    let best = held
+        .into_iter()
+        .max_by_key(|(primary, held)| (*primary == index, *held, Reverse(*primary)));
+    best.map_or(index, |(primary, _)| primary)
+}
