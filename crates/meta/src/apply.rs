@@ -41,6 +41,7 @@ impl ClusterMap {
                 zone: zone.clone(),
             })?,
             Change::SetState { node, state } => self.set_state(*node, *state)?,
+            Change::Resize { version, change } => self.apply_resize(*version, change)?,
             Change::Remove { node } => self.remove(*node)?,
             Change::Allocate { shard, node } => {
                 let replica = self.allocate(*shard, *node)?;

@@ -7,7 +7,7 @@ use base::{Incarnation, Lineage, NodeId, ReplicaId, ShardId};
 use thiserror::Error;
 
 use crate::zones::{put_zone, read_zone};
-use crate::{Founder, NODES_MAX, NodeState, REMOVED_MAX, REPLICAS_MAX, Role};
+use crate::{Founder, NODES_MAX, NodeState, REMOVED_MAX, REPLICAS_MAX, ResizeChange, Role};
 
 /// A change to the map. It is proposed to shard 0 and applied with
 /// [`ClusterMap::apply`](crate::ClusterMap::apply) once it is committed.
@@ -17,6 +17,13 @@ use crate::{Founder, NODES_MAX, NodeState, REMOVED_MAX, REPLICAS_MAX, Role};
 /// order. An unknown kind cannot be passed over, as maps would differ: it is an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
+    /// A step of a resize; kind 15.
+    Resize {
+        /// The [`Resizing::version`](crate::Resizing::version) that it was made for. It has no effect on another.
+        version: u64,
+        /// The step.
+        change: ResizeChange,
+    },
     /// A node joins, or comes back: then what it says of itself replaces what the map has.
     Join {
         /// The node.
@@ -92,6 +99,9 @@ pub enum Outcome {
 /// Why a change did not come about; the map is as before. The text is for people.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Rejected {
+    /// A step of a resize does not fit the map.
+    #[error("a step of the resize no longer fits the cluster map; no action is needed")]
+    InvalidResize,
     /// No such node.
     #[error("node {0} does not belong to the cluster; `piccolo status` lists the members")]
     UnknownNode(NodeId),
@@ -227,6 +237,7 @@ impl Change {
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_value(out, VERSION, |out| {
             out.push(match self {
+                Change::Resize { .. } => 15,
                 Change::Join { .. } => 1,
                 Change::SetState { .. } => 2,
                 Change::Remove { .. } => 3,
@@ -241,6 +252,10 @@ impl Change {
 
     fn put(&self, out: &mut Vec<u8>) {
         match self {
+            Change::Resize { version, change } => {
+                put_u64(out, *version);
+                change.put(out);
+            }
             Change::Join {
                 node,
                 incarnation,
@@ -311,6 +326,10 @@ impl Change {
         let shard = |fields: &mut Fields<'_>| fields.u32("shard id").map(ShardId);
         let replica = |fields: &mut Fields<'_>| fields.id("replica id").map(ReplicaId);
         Ok(match kind {
+            15 => Change::Resize {
+                version: fields.u64("version of the resize")?,
+                change: ResizeChange::read(fields)?,
+            },
             1 => Change::Join {
                 node: node(fields)?,
                 incarnation: Incarnation(fields.u64("incarnation")?),

@@ -6,10 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use base::{ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId, Timestamp};
+use base::{
+    ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId, SlotMap, Timestamp,
+};
 use thiserror::Error;
 
-use crate::{Member, Membership, Role};
+use crate::{Member, Membership, Resizing, Role};
 
 /// The most shards that a cluster may have.
 pub const SHARDS_MAX: u32 = 1024;
@@ -30,7 +32,7 @@ pub struct ClusterMap {
     pub cluster: ClusterId,
     /// One more for each change that took effect; 1 at the founding.
     pub epoch: u64,
-    /// How many shards there are. Never changes.
+    /// How many shards there are.
     pub shards: u32,
     /// How many voters each shard should have, if there are nodes for them.
     pub replicas: u32,
@@ -51,6 +53,10 @@ pub struct ClusterMap {
     pub settings: Settings,
     /// The time of the bootstrap; `None` if that was in format 1, whose nodes would drop it.
     pub founded_at: Option<Timestamp>,
+    /// The owner of each slot. A hint for routing: the shards' own state is the truth.
+    pub slots: SlotMap,
+    /// The state of resizes.
+    pub resizing: Resizing,
 }
 
 /// The settings of the cluster on their way to all nodes. Shard 0 has them among its data and decides about them; what they
@@ -194,6 +200,8 @@ impl ClusterMap {
             placements: BTreeMap::new(),
             settings: Settings::default(),
             founded_at: None,
+            slots: SlotMap::even(shards),
+            resizing: Resizing::default(),
         };
         for founder in founders {
             let before = map.nodes.insert(founder.node, map.entry_for(founder));

@@ -4,6 +4,7 @@
 //! - [`ClusterMap`] is the map that shard 0 replicates, [`Change`] what may happen to it.
 //! - [`Membership`] is what a shard itself says of its replicas; the map only hints at it.
 //! - [`plan`] is the balancer.
+//! - [`Resizing`] is the state of a change of the number of shards, and [`plan_resize`] its planner.
 //! - [`NodeStatus`] is what nodes tell each other about once a second.
 
 mod apply;
@@ -12,6 +13,7 @@ mod cluster_map;
 mod map_encoding;
 mod membership;
 mod plan;
+mod resize;
 mod status;
 mod zones;
 
@@ -22,7 +24,12 @@ pub use cluster_map::{
     REPLICAS_MAX, SHARDS_MAX, Settings, wanted_voters,
 };
 pub use membership::{Member, Membership, Role};
+pub use plan::new_shards::place_new_shards;
 pub use plan::{
     Move, Observed, ObservedShard, PlanConfig, Step, plan, shards_awaiting, shards_without_memory,
+};
+pub use resize::{
+    AddedShard, Next, Resize, ResizeChange, ResizePlan, Resizing, SlotMove, Task, Wait, Work,
+    plan_resize,
 };
 pub use status::{NodeStatus, ReplicaDigest, ReplicaProgress, ReplicaStatus};

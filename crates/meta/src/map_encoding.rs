@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use base::field::{
     self, DecodeError, Fields, put_list, put_record, put_text, put_u32, put_u64, put_value,
 };
-use base::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId, Timestamp};
+use base::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId, SlotMap, Timestamp};
 
 use crate::zones::{put_zone, read_zone};
-use crate::{ClusterMap, NodeEntry, NodeState, Placement, Role, SHARDS_MAX, Settings};
+use crate::{ClusterMap, NodeEntry, NodeState, Placement, Resizing, Role, SHARDS_MAX, Settings};
 
 const VERSION: (u16, u16) = (1, 1);
 const WHAT: &str = "cluster map";
@@ -24,6 +24,7 @@ const WHAT: &str = "cluster map";
 /// list of shards:     list of placements: replica u64, node u64, role u8
 /// settings:           record of version u64 and their bytes
 /// since 1.1:          time of the bootstrap in ms u64, 0 if unknown
+/// after a resize:     record of the slot map, then the state of resizes (`resize/encoding.rs`)
 /// ```
 impl ClusterMap {
     /// Appends the encoded form.
@@ -57,6 +58,10 @@ impl ClusterMap {
                 out.extend_from_slice(&self.settings.bytes);
             });
             put_u64(out, self.founded_at.map_or(0, Timestamp::millis));
+            if self.resizing.version > 0 {
+                put_record(out, |out| self.slots.encode(out));
+                self.resizing.put(out);
+            }
         });
     }
 
@@ -87,6 +92,8 @@ impl ClusterMap {
             placements: BTreeMap::new(),
             settings: Settings::default(),
             founded_at: None,
+            slots: SlotMap::even(1),
+            resizing: Resizing::default(),
         };
         if !(1..=SHARDS_MAX).contains(&map.shards) {
             return Err(DecodeError::Value("number of shards"));
@@ -134,7 +141,21 @@ impl ClusterMap {
             let millis = fields.u64("time of the bootstrap")?;
             map.founded_at = (millis != 0).then_some(Timestamp::from_millis(millis));
         }
+        map.read_slots(&mut fields)?;
         Ok((map, length))
+    }
+
+    fn read_slots(&mut self, fields: &mut Fields<'_>) -> Result<(), DecodeError> {
+        if fields.rest().is_empty() {
+            self.slots = SlotMap::even(self.shards);
+            return Ok(());
+        }
+        let slots = SlotMap::decode(&mut fields.record("slot map")?.rest());
+        self.slots = slots
+            .filter(|slots| slots.shards() <= self.shards)
+            .ok_or(DecodeError::Value("slot map"))?;
+        self.resizing = Resizing::read(fields)?;
+        once(self.resizing.version > 0, "version of the resize")
     }
 }
 

@@ -32,6 +32,7 @@
 
 mod leaders;
 mod load;
+pub(crate) mod new_shards;
 mod readiness;
 mod shard_step;
 mod targets;
@@ -197,7 +198,8 @@ impl Step {
                 Change::Join { .. }
                 | Change::SetState { .. }
                 | Change::Remove { .. }
-                | Change::SetReplicas { .. },
+                | Change::SetReplicas { .. }
+                | Change::Resize { .. },
             ) => None,
         }
     }

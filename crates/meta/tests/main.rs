@@ -5,3 +5,4 @@
 mod balance;
 mod changes;
 mod encoding;
+mod resize;

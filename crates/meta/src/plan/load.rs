@@ -24,7 +24,11 @@ impl Load {
     pub(super) fn of_shard(view: &View<'_>, shard: ShardId) -> Load {
         let bytes = view.shard_bytes(shard).min(SHARD_MAX_BYTES);
         Load {
-            weight: bytes.max(LEAST_WEIGHT),
+            // A resize is about to make the sizes equal.
+            weight: match view.map.resize() {
+                Some(_) => LEAST_WEIGHT,
+                None => bytes.max(LEAST_WEIGHT),
+            },
             bytes,
         }
     }

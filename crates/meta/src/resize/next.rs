@@ -1,0 +1,118 @@
+//! The next step of a resize. Like the balancer, it keeps nothing between two calls.
+
+use base::{NodeId, ShardId, Slot};
+
+use super::{Resize, ResizeChange, SlotMove, Work};
+use crate::plan::new_shards::{is_gone, place_new_shards};
+use crate::{ClusterMap, Observed, PlanConfig, Role};
+
+/// A move has about this size, unless one slot is larger. A new target waits for its end.
+const MOVE_BYTES: u64 = 8 << 20;
+/// The same in slots.
+const MOVE_SLOTS: u64 = 1024;
+
+/// The result of [`ClusterMap::next_resize_step`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// This is to be proposed.
+    Change(ResizeChange),
+    /// The shards from this one on are to be removed.
+    Remove(u32),
+    /// The task in the map is to be run.
+    Run,
+    /// Nothing can be done now.
+    Wait(Wait),
+}
+
+/// Why a resize does not advance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// Too few nodes can take replicas of a new shard.
+    NoNodes,
+    /// The shard has no leader.
+    NoLeader(ShardId),
+    /// The shard is to get slots, and the disk of this node of it is full or nearly so.
+    DiskFull(ShardId, NodeId),
+}
+
+impl ClusterMap {
+    /// `None` without a resize.
+    pub fn next_resize_step(&self, observed: &Observed, config: &PlanConfig) -> Option<Next> {
+        let resize = self.resize()?;
+        let begin = |work| match self.obstacle(work, observed) {
+            Some(wait) => Next::Wait(wait),
+            None => Next::Change(ResizeChange::Begin(work)),
+        };
+        Some(if resize.task.is_some() {
+            Next::Run
+        } else if let Some(keep) = self.without_unused(resize, observed, config) {
+            Next::Remove(keep)
+        } else if self.shards < resize.shards {
+            match place_new_shards(self, observed, config, resize.shards) {
+                Some(voters) => Next::Change(ResizeChange::AddShards(voters)),
+                None => Next::Wait(Wait::NoNodes),
+            }
+        } else if !resize.is_equipped {
+            begin(Work::Equip)
+        } else if let Some(whole) = resize.remaining.first() {
+            begin(Work::Move(front(*whole)))
+        } else if self.shards == resize.shards {
+            Next::Change(ResizeChange::Finish)
+        } else if resize.is_retired {
+            Next::Remove(resize.shards)
+        } else {
+            let keep = resize.shards;
+            begin(Work::Retire { keep })
+        })
+    }
+
+    /// What keeps that work from beginning, or from going on.
+    pub fn obstacle(&self, work: Work, observed: &Observed) -> Option<Wait> {
+        let lacks_leader = |shard: &ShardId| !observed.shards.contains_key(shard);
+        let Work::Move(SlotMove { from, to, .. }) = work else {
+            return self.shard_ids().find(lacks_leader).map(Wait::NoLeader);
+        };
+        if let Some(shard) = [from, to].into_iter().find(lacks_leader) {
+            return Some(Wait::NoLeader(shard));
+        }
+        let is_full =
+            |node: &NodeId| observed.refusing.contains(node) || observed.nearly_full.contains(node);
+        let mut nodes = self.placements_of(to).map(|(_, placement)| placement.node);
+        nodes.find(is_full).map(|node| Wait::DiskFull(to, node))
+    }
+
+    /// The number of shards to keep, if unused ones are no longer wanted, or one has lost its majority before it had a leader.
+    fn without_unused(
+        &self,
+        resize: &Resize,
+        observed: &Observed,
+        config: &PlanConfig,
+    ) -> Option<u32> {
+        let unused = self.resizing.added.iter().filter(|(_, it)| it.is_unused);
+        let is_lost = |shard: ShardId| {
+            let voters = self.placements_of(shard).map(|(_, placement)| placement);
+            let (gone, left): (Vec<_>, Vec<_>) = voters
+                .filter(|placement| placement.role == Role::Voter)
+                .partition(|placement| is_gone(self, observed, config, placement.node));
+            !observed.shards.contains_key(&shard) && gone.len() >= left.len()
+        };
+        let mut unused = unused.map(|(shard, _)| *shard);
+        let first = unused.find(|shard| shard.0 >= resize.shards || is_lost(*shard))?;
+        Some(first.0)
+    }
+}
+
+/// The part of a move that is done at once.
+fn front(whole: SlotMove) -> SlotMove {
+    let all = u64::from(whole.slots());
+    let slots = (all * MOVE_BYTES / whole.bytes.max(1)).clamp(1, all.min(MOVE_SLOTS));
+    let more = u16::try_from(slots - 1).expect("there are 16384 slots");
+    SlotMove {
+        last: Slot::new(whole.first.number() + more),
+        bytes: match slots == all {
+            true => whole.bytes,
+            false => whole.bytes / all * slots,
+        },
+        ..whole
+    }
+}

@@ -1,0 +1,299 @@
+//! The planner of resizes, and their steps in the map.
+
+use std::time::Duration;
+
+use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId, Slot, SlotMap};
+use meta::{
+    Change, ClusterMap, Founder, Next, Observed, ObservedShard, PlanConfig, Rejected, ResizeChange,
+    SlotMove, Wait, Work, plan_resize,
+};
+
+const MIB: u64 = 1 << 20;
+
+fn even(shards: u32) -> Vec<ShardId> {
+    let map = SlotMap::even(shards);
+    (0..16384).map(|it| map.owner(Slot::new(it))).collect()
+}
+
+fn ranges(owners: &[ShardId]) -> usize {
+    owners.chunk_by(|a, b| a == b).count()
+}
+
+fn loads(owners: &[ShardId], bytes: &[u64], shards: u32) -> Vec<u64> {
+    let mut loads = vec![0; shards as usize];
+    for (owner, bytes) in owners.iter().zip(bytes) {
+        loads[owner.0 as usize] += bytes;
+    }
+    loads
+}
+
+fn shard_count(rng: &mut Rng) -> u32 {
+    let most = *rng.pick(&[4, 16, 300, 1024]);
+    u32::try_from(1 + rng.below(most)).unwrap()
+}
+
+#[test]
+fn even_data_is_divided_evenly_with_few_moves_and_ranges() {
+    let bytes = vec![MIB; Slot::COUNT];
+    for seed in 0..40 {
+        let mut rng = Rng::new(seed);
+        let mut before = shard_count(&mut rng);
+        let mut owners = even(before);
+        for _ in 0..4 {
+            let shards = shard_count(&mut rng);
+            let what = format!("seed {seed}: {before} to {shards}");
+            let plan = plan_resize(&owners, &bytes, shards);
+            let mean = 16384 / u64::from(shards);
+            for load in loads(&plan.owners, &bytes, shards) {
+                assert!(
+                    (load / MIB).abs_diff(mean) <= 2 + mean / 10,
+                    "{what}: {load}"
+                );
+            }
+            let held = loads(&owners, &bytes, before);
+            let kept = held.iter().take(shards as usize);
+            let kept: u64 = kept.map(|load| mean.min(load / MIB)).sum();
+            let moved: u32 = plan.moves.iter().map(SlotMove::slots).sum();
+            assert!(
+                u64::from(moved) <= 16384 - kept + u64::from(shards),
+                "{what}"
+            );
+            assert!(
+                ranges(&plan.owners) <= ranges(&owners) + shards as usize,
+                "{what}"
+            );
+            (before, owners) = (shards, plan.owners);
+        }
+    }
+}
+
+#[test]
+fn skewed_data_is_divided_by_bytes_and_plans_come_to_an_end() {
+    for seed in 0..60 {
+        let mut rng = Rng::new(seed);
+        let mut bytes: Vec<u64> = (0..Slot::COUNT).map(|_| rng.below(MIB)).collect();
+        for _ in 0..rng.below(40) {
+            let slot = usize::try_from(rng.below(16384)).unwrap();
+            let most = *rng.pick(&[100 * MIB, 2000 * MIB, 50_000 * MIB]);
+            bytes[slot] = rng.below(most);
+        }
+        let (before, shards) = (shard_count(&mut rng), shard_count(&mut rng));
+        let mut owners = even(before);
+        let plan = plan_resize(&owners, &bytes, shards);
+        for it in &plan.moves {
+            let slots = it.first.index()..=it.last.index();
+            assert!(owners[slots.clone()].iter().all(|owner| *owner == it.from));
+            assert_eq!(it.bytes, bytes[slots.clone()].iter().sum::<u64>());
+            owners[slots].fill(it.to);
+        }
+        assert_eq!(owners, plan.owners);
+        let mean = bytes.iter().sum::<u64>() / u64::from(shards);
+        let largest = loads(&owners, &bytes, shards).into_iter().max().unwrap();
+        let heaviest = *bytes.iter().max().unwrap();
+        assert!(largest <= mean + mean / 8 + heaviest, "seed {seed}");
+        let ends = (0..5).any(|_| {
+            let again = plan_resize(&owners, &bytes, shards);
+            owners = again.owners;
+            again.moves.is_empty()
+        });
+        assert!(ends, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_split_of_one_shard_gives_one_range_each_and_a_huge_slot_stays_alone() {
+    let plan = plan_resize(&even(1), &[], 4);
+    assert_eq!(plan.owners, even(4));
+    assert!(plan_resize(&plan.owners, &[], 4).moves.is_empty());
+    let mut bytes = vec![MIB; Slot::COUNT];
+    bytes[9000] = 100_000 * MIB;
+    let plan = plan_resize(&even(1), &bytes, 3);
+    let loads = loads(&plan.owners, &bytes, 3);
+    assert!(plan.moves.iter().all(|it| it.bytes < bytes[9000]));
+    assert!(loads[0] <= bytes[9000] + MIB && loads[1].abs_diff(loads[2]) <= 2 * MIB);
+}
+
+/// A map, and the nodes that are down.
+struct Cluster(ClusterMap, Vec<NodeId>);
+
+impl Cluster {
+    fn new(nodes: u64, shards: u32, formats: u32) -> Cluster {
+        let founder = |node| Founder {
+            node: NodeId(node),
+            incarnation: Incarnation(1),
+            lineage: Lineage::default(),
+            name: format!("n{node}"),
+            address: format!("n{node}:1"),
+            redis: format!("n{node}:2"),
+            version: "test".into(),
+            formats,
+            zone: None,
+        };
+        let founders: Vec<Founder> = (1..=nodes).map(founder).collect();
+        let map = ClusterMap::founding(ClusterId(1), &founders, shards, 3, 7);
+        Cluster(map, Vec::new())
+    }
+
+    fn observed(&self) -> Observed {
+        let Cluster(map, down) = self;
+        let silent = |node| Duration::from_secs(if down.contains(node) { 999 } else { 0 });
+        let mut observed = Observed {
+            alive: map.nodes.keys().map(|it| (*it, silent(it))).collect(),
+            ..Observed::default()
+        };
+        for shard in map.shard_ids() {
+            let membership = map.membership_at_founding(shard);
+            let up = membership.voters().filter(|it| !down.contains(&it.node));
+            if let [leader, _, ..] = up.copied().collect::<Vec<_>>()[..] {
+                let seen = ObservedShard {
+                    leader: leader.replica,
+                    leader_node: leader.node,
+                    caught_up: membership.voters().map(|it| it.replica).collect(),
+                    membership,
+                    change_pending: false,
+                };
+                observed.shards.insert(shard, seen);
+            }
+        }
+        observed
+    }
+
+    fn next(&self, observed: &Observed) -> Option<Next> {
+        let config = PlanConfig::new(Duration::from_secs(60));
+        self.0.next_resize_step(observed, &config)
+    }
+
+    /// Also checks that the change and the map survive their encoding, and that a repeated change has no effect.
+    fn apply(&mut self, change: ResizeChange) -> Result<(), Rejected> {
+        let version = self.0.resizing.version;
+        let (change, mut bytes) = (Change::Resize { version, change }, Vec::new());
+        change.encode(&mut bytes);
+        assert_eq!(Change::decode(&bytes).as_ref(), Ok(&change));
+        self.0.apply(&change)?;
+        bytes.clear();
+        self.0.encode(&mut bytes);
+        self.0.apply(&change)?;
+        assert_eq!(ClusterMap::decode(&bytes).as_ref(), Ok(&self.0));
+        Ok(())
+    }
+
+    fn start(&mut self, shards: u32) -> Result<(), Rejected> {
+        let moves = plan_resize(&self.0.future_owners(), &[], shards).moves;
+        self.apply(ResizeChange::Start { shards, moves })
+    }
+
+    /// False when the resize is over.
+    fn step(&mut self) -> bool {
+        let change = match self.next(&self.observed()) {
+            None => return false,
+            Some(Next::Change(change)) => change,
+            Some(Next::Run) => ResizeChange::End,
+            Some(Next::Remove(keep)) => ResizeChange::RemoveShards {
+                keep,
+                reached: (7, 5_000_000_000),
+            },
+            Some(Next::Wait(wait)) => panic!("{wait:?}"),
+        };
+        self.apply(change).unwrap();
+        true
+    }
+
+    fn finish(&mut self) {
+        assert!((0..5000).any(|_| !self.step()), "{:?}", self.0.resize());
+    }
+}
+
+#[test]
+fn a_resize_ends_at_its_last_target_however_often_that_changes() {
+    for seed in 0..30 {
+        let (mut rng, mut cluster, mut shards) = (Rng::new(seed), Cluster::new(6, 2, 2), 0);
+        for _ in 0..5 {
+            shards = u32::try_from(1 + rng.below(8)).unwrap();
+            cluster.start(shards).unwrap();
+            for _ in 0..rng.below(30) {
+                cluster.step();
+            }
+        }
+        cluster.finish();
+        let map = &cluster.0;
+        assert_eq!((map.shards, map.slots.shards()), (shards, shards));
+        let slots = loads(&map.future_owners(), &vec![1; Slot::COUNT], shards);
+        let mean = 16384 / u64::from(shards);
+        assert!(
+            slots.iter().all(|it| it.abs_diff(mean) <= mean / 10),
+            "{slots:?}"
+        );
+    }
+}
+
+#[test]
+fn new_shards_spread_over_all_nodes_and_a_reused_id_begins_above_the_old_shard() {
+    let mut cluster = Cluster::new(6, 1, 2);
+    cluster.start(6).unwrap();
+    cluster.finish();
+    for node in cluster.0.nodes.keys() {
+        assert_eq!(cluster.0.shards_on(*node).len(), 3);
+    }
+    let old = cluster.0.resizing.added[&ShardId(5)].first_replica;
+    for shards in [1, 6] {
+        cluster.start(shards).unwrap();
+        cluster.finish();
+        assert!(!cluster.0.is_current(ShardId(5), old));
+    }
+    let new = &cluster.0.resizing.added[&ShardId(5)];
+    assert!(new.term > 1_000_007 && new.index > 6_000_000_000);
+    assert!(cluster.0.is_current(ShardId(0), ReplicaId(1)));
+}
+
+#[test]
+fn a_new_shard_that_loses_its_majority_before_it_is_used_is_placed_again() {
+    let mut cluster = Cluster::new(6, 1, 2);
+    cluster.start(2).unwrap();
+    cluster.step();
+    cluster.1 = cluster.0.resizing.added[&ShardId(1)].voters[..2].to_vec();
+    assert_eq!(cluster.next(&cluster.observed()), Some(Next::Remove(1)));
+    cluster.finish();
+    assert!(
+        cluster
+            .1
+            .iter()
+            .all(|it| cluster.0.shards_on(*it).is_empty())
+    );
+}
+
+#[test]
+fn a_move_waits_for_a_leader_and_for_disk_space() {
+    let mut cluster = Cluster::new(3, 2, 2);
+    cluster.start(1).unwrap();
+    assert!(cluster.step() && cluster.step());
+    let mut observed = cluster.observed();
+    observed.nearly_full.insert(NodeId(2));
+    let full = Wait::DiskFull(ShardId(0), NodeId(2));
+    assert_eq!(cluster.next(&observed), Some(Next::Wait(full)));
+    observed.shards.remove(&ShardId(1));
+    let leaderless = Wait::NoLeader(ShardId(1));
+    assert_eq!(cluster.next(&observed), Some(Next::Wait(leaderless)));
+}
+
+#[test]
+fn steps_out_of_order_are_rejected() {
+    assert_eq!(Cluster::new(3, 1, 1).start(2), Err(Rejected::InvalidResize));
+    let mut cluster = Cluster::new(3, 2, 2);
+    let (shards, moves) = (1, Vec::new());
+    assert!(
+        cluster
+            .apply(ResizeChange::Start { shards, moves })
+            .is_err()
+    );
+    cluster.start(1).unwrap();
+    let (keep, reached) = (1, (1, 1));
+    let remove = ResizeChange::RemoveShards { keep, reached };
+    let retire = ResizeChange::Begin(Work::Retire { keep });
+    for early in [&remove, &retire, &ResizeChange::End, &ResizeChange::Finish] {
+        assert!(cluster.apply(early.clone()).is_err(), "{early:?}");
+    }
+    while cluster.0.slots.shards() > 1 {
+        cluster.step();
+    }
+    assert!(cluster.apply(remove).is_err(), "shard 1 has not consented");
+}
