@@ -59,6 +59,7 @@ mod object;
 pub mod permission;
 mod ranges;
 mod reply;
+pub mod resize;
 mod scan;
 mod score;
 mod scripts;

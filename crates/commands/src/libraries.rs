@@ -12,7 +12,12 @@ use crate::spec::{Flags, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Handler, Reply, WriteContext};
 
-const fn internal(id: u16, name: &'static str, flags: Flags, handler: Handler) -> Command {
+pub(crate) const fn internal(
+    id: u16,
+    name: &'static str,
+    flags: Flags,
+    handler: Handler,
+) -> Command {
     Command {
         id: CommandId(id),
         spec: Spec {

@@ -197,6 +197,7 @@ fn rare_by_id(id: CommandId) -> Option<&'static Command> {
         .or_else(|| transaction::by_id(id))
         .or_else(|| settings::by_id(id))
         .or_else(|| crate::libraries::by_id(id))
+        .or_else(|| crate::resize::by_id(id))
         .or_else(|| crate::import::by_id(id))
         .or_else(|| blocking::by_id(id))
         .or_else(|| eviction::by_id(id))

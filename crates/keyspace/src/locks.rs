@@ -151,6 +151,15 @@ pub struct Decision {
     pub shards: Vec<ShardId>,
 }
 
+/// Keeps transactions away from the shards that a resize removes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardLimit {
+    /// The task of the resize that set it. Only later ones replace it.
+    pub number: u64,
+    /// Transactions may involve the shards below this one.
+    pub shards: u32,
+}
+
 /// See the module.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Locks {
@@ -164,9 +173,16 @@ pub struct Locks {
     pub decisions: BTreeMap<TransactionId, Decision>,
     /// Raised when a transaction is aborted for its coordinator, so that a late request cannot commit it.
     pub epoch: u64,
+    /// `None` until the first resize.
+    pub limit: Option<ShardLimit>,
 }
 
 impl Locks {
+    /// Whether new transactions may involve that shard.
+    pub fn admits(&self, shard: ShardId) -> bool {
+        self.limit.is_none_or(|limit| shard.0 < limit.shards)
+    }
+
     /// Whether no transaction holds or awaits a lock.
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -298,11 +314,18 @@ impl Locks {
     /// | 0 | the epoch |
     /// | 1 | a holder: id, `since`, timeout, reserved bytes, claim, staged commands |
     /// | 2 | decisions to the end: id, time, the number of shards, the shards |
+    /// | 8 | the limit: number, shards |
     pub(crate) fn records(&self) -> Vec<Vec<u8>> {
         let mut records = Vec::new();
         if self.epoch > 0 {
             let mut out = vec![0];
             varint::put(&mut out, self.epoch);
+            records.push(out);
+        }
+        if let Some(limit) = self.limit {
+            let mut out = vec![8];
+            varint::put(&mut out, limit.number);
+            varint::put(&mut out, limit.shards.into());
             records.push(out);
         }
         for holder in self.holders.values() {
@@ -355,6 +378,12 @@ impl Locks {
                         .collect::<Option<_>>()?;
                     self.decisions.insert(id, Decision { time, shards });
                 }
+            }
+            8 => {
+                self.limit = Some(ShardLimit {
+                    number: number(bytes)?,
+                    shards: shard(bytes)?.0,
+                });
             }
             _ => return None,
         }
@@ -480,6 +509,10 @@ mod tests {
             },
         );
         locks.epoch = 9;
+        locks.limit = Some(ShardLimit {
+            number: 4,
+            shards: 2,
+        });
         let mut bytes = Vec::new();
         keyspace.begin_snapshot();
         while !keyspace.snapshot_step(1, &mut bytes) {}

@@ -55,7 +55,8 @@
 //! Shard 0 has it. Nodes tell each other its epoch with their status; the leader of shard 0 sends a newer one at once,
 //! and any other node does if that has not helped. What
 //! it lists for this node as a learner and is not there is created; what is there and was taken off it is
-//! destroyed. A voter is never created: it would have forgotten its votes.
+//! destroyed. A voter is never created: it would have forgotten its votes. The exception are the initial voters
+//! of a shard that a resize adds (`shard_set.rs`).
 //!
 //! # Balancing
 //!
@@ -81,6 +82,8 @@ mod placement;
 mod proposal;
 mod readiness;
 mod report;
+mod resize;
+mod shard_set;
 mod spread;
 mod stalls;
 #[cfg(test)]
@@ -166,6 +169,7 @@ pub struct Control {
     orders_term: u64,
     round_trips: BTreeMap<NodeId, Duration>,
     balancer: Balancer,
+    resizer: resize::Resizer,
     asked: Asked,
     checks: BTreeMap<ShardId, Checks>,
     stalls: stalls::Stalls,
@@ -230,6 +234,7 @@ impl Control {
             orders_term: 0,
             round_trips: BTreeMap::new(),
             balancer: Balancer::default(),
+            resizer: resize::Resizer::default(),
             asked: Asked::default(),
             checks: BTreeMap::new(),
             stalls: BTreeMap::new(),
@@ -288,6 +293,7 @@ impl Control {
             ControlInput::ChangeDone { ticket, outcome } => {
                 self.change_done(ticket, outcome, actions);
             }
+            ControlInput::TaskDone { number, outcome } => self.task_done(number, outcome),
             ControlInput::Admin { ticket, command } => {
                 self.admin(ticket, command, now, actions);
             }

@@ -152,6 +152,9 @@ pub fn outputs(driver: &mut impl Driver, shard: ShardId, out: &mut Outputs, last
         driver.transfer(Input::Want(shard, out.fetch));
     }
     (last.wants_snapshot, last.fetch) = (out.wants_snapshot, out.fetch);
+    if let Some(initial) = out.initial.take() {
+        driver.transfer(Input::Found(shard, Box::new(initial)));
+    }
     if let Some(wanted) = out.entries.take() {
         driver.transfer(Input::Read(shard, wanted));
     }

@@ -28,6 +28,7 @@ pub use interest::{Interest, SharedInterest};
 pub use lease::{Lease, ReadView};
 pub use log::{Fsync, LogCursor, LogLimits, LogStep, LogSync, NodeLog, Woken};
 pub use memory::NodeMemory;
+pub use meta::{Task as ResizeTask, Work as ResizeWork};
 pub use replication::{Copies, Position, Tally};
 pub use settings::KnownSettings;
 pub use slots::KnownSlots;

@@ -15,7 +15,7 @@ const BUFFER_BYTES: usize = 512 << 20;
 /// See the module.
 #[derive(Debug)]
 pub struct NodeMemory {
-    shards: usize,
+    shards: AtomicUsize,
     used_bytes: AtomicUsize,
     /// Whether a shard has a burst in flight: an entry that may use more than the shard's share of the free memory.
     has_burst: AtomicBool,
@@ -57,7 +57,7 @@ impl NodeMemory {
     /// For a node of a cluster with that many shards.
     pub fn new(shards: usize) -> NodeMemory {
         NodeMemory {
-            shards: shards.max(1),
+            shards: AtomicUsize::new(shards.max(1)),
             used_bytes: AtomicUsize::new(0),
             has_burst: AtomicBool::new(false),
             processes: Mutex::default(),
@@ -102,7 +102,11 @@ impl NodeMemory {
     }
 
     pub(crate) fn shards(&self) -> usize {
-        self.shards
+        self.shards.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_shards(&self, shards: usize) {
+        self.shards.store(shards.max(1), Ordering::Relaxed);
     }
 
     pub(crate) fn replace_used(&self, old_bytes: usize, new_bytes: usize) {
@@ -128,7 +132,7 @@ impl NodeMemory {
         Some(Capacity {
             process_bytes: known.clone().map(|process| process.limit_bytes).min()?,
             spare_bytes: known.map(spare).min()?,
-            shards: self.shards,
+            shards: self.shards(),
             replicas: nodes.count(),
         })
     }
@@ -143,6 +147,22 @@ pub(crate) fn guard_bytes(process_bytes: u64, shards: u32) -> Option<u64> {
         replicas: 3,
     };
     Some(Limits::new(0, Some(capacity))?.soft_bytes as u64)
+}
+
+/// How much data a process with that limit takes before it evicts keys or refuses writes. 0 stands for no limit.
+pub(crate) fn data_limit_bytes(
+    maxmemory: usize,
+    process_bytes: usize,
+    shards: usize,
+    replicas: usize,
+) -> Option<usize> {
+    let capacity = (process_bytes > 0).then_some(Capacity {
+        process_bytes,
+        spare_bytes: usize::MAX,
+        shards,
+        replicas,
+    });
+    Limits::new(maxmemory, capacity).map(|limits| limits.soft_bytes)
 }
 
 impl Limits {

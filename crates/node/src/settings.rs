@@ -3,10 +3,10 @@
 //! Shard 0 decides them and the map brings them to all nodes. The node that changes them also sends them to the others at
 //! once. However they arrive, older ones never replace newer ones.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use base::{Format, SlotMap};
+use base::Format;
 use keyspace::Settings;
 use meta::ClusterMap;
 use tracing::{debug, warn};
@@ -24,7 +24,11 @@ pub struct KnownSettings {
     /// The number of the format in use; 0 without a map.
     format: AtomicU8,
     has_map: AtomicBool,
+    /// The number of shards in the low [`SHARD_BITS`], and above them the version of the resize that set it.
+    shards: AtomicU64,
 }
+
+const SHARD_BITS: u32 = u16::BITS;
 
 type Listener = Box<dyn Fn(&Arc<Settings>) + Send + Sync>;
 
@@ -37,6 +41,19 @@ impl KnownSettings {
     /// Whether the settings, and with them users and passwords, have been read from a cluster map.
     pub fn has_map(&self) -> bool {
         self.has_map.load(Ordering::Acquire)
+    }
+
+    /// The number of shards in the newest map; 0 without one.
+    #[inline]
+    pub fn shards(&self) -> u32 {
+        u32::from(self.shards.load(Ordering::Acquire) as u16)
+    }
+
+    /// Takes the owners of the slots, and then the number of shards, unless newer ones are known.
+    pub fn adopt_layout(&self, map: &ClusterMap) {
+        self.slots.adopt(&map.slots);
+        let shards = map.resizing.version << SHARD_BITS | u64::from(map.shards);
+        self.shards.fetch_max(shards, Ordering::AcqRel);
     }
 
     /// The newest settings.
@@ -70,7 +87,7 @@ impl KnownSettings {
     pub(crate) fn adopt_map(&self, map: &ClusterMap) -> bool {
         self.format
             .fetch_max(map.format().number(), Ordering::Relaxed);
-        self.slots.adopt(&SlotMap::even(map.shards));
+        self.adopt_layout(map);
         let mut is_newer = false;
         if map.settings.version > self.get().version() {
             match Settings::decode(&map.settings.bytes) {

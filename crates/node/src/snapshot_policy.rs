@@ -66,6 +66,12 @@ impl SnapshotPolicy {
         self.sizes.insert(shard, bytes);
     }
 
+    /// Forgets the sizes of the shards that have no snapshot any more, and returns whether there were any.
+    pub(crate) fn retain(&mut self, has_snapshot: impl Fn(ShardId) -> bool) -> bool {
+        let gone = self.sizes.extract_if(.., |shard, _| !has_snapshot(*shard));
+        gone.count() > 0
+    }
+
     /// The disk space that the log must leave free for the next snapshot of any shard.
     pub fn reserve_bytes(&self) -> u64 {
         let largest = self.sizes.values().copied().max().unwrap_or(0);

@@ -116,6 +116,7 @@ impl<D: Disk> Snapshotter<D> {
         saved: impl IntoIterator<Item = ShardId>,
         driver: &mut impl Storage,
     ) {
+        self.forget_removed(driver);
         let before = self.due.take();
         if wanted.is_empty() {
             // The shard of the last round may not have compacted the log yet.
@@ -175,6 +176,15 @@ impl<D: Disk> Snapshotter<D> {
         };
         self.round.insert(shard, stage);
         Ok(id.index)
+    }
+
+    /// The log leaves no space for the snapshots of replicas that are gone.
+    fn forget_removed(&mut self, driver: &mut impl Storage) {
+        if let Ok(files) = self.snapshots.list()
+            && (self.policy).retain(|shard| files.iter().any(|id| id.shard == shard))
+        {
+            driver.with_wal(|wal| wal.leave_free(self.policy.reserve_bytes()));
+        }
     }
 
     fn due_by_policy(&self, driver: &mut impl Storage) -> Option<ShardId> {

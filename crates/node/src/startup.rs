@@ -22,7 +22,8 @@ mod unclean;
 use std::path::{Path, PathBuf};
 
 pub use error::OpenError;
-pub use found::{found, join};
+pub(crate) use found::write_snapshot;
+pub use found::{empty_keyspace, found, join};
 pub use load::LoadError;
 pub(crate) use load::Loading;
 pub use recover::{Progress, Recovered, RecoveredReplica, recover};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ClusterId, Incarnation, Moment, NodeId, ShardId};
-use meta::ClusterMap;
+use meta::{ClusterMap, Task};
 use shard::Ticket;
 use thiserror::Error;
 use tracing::{info, warn};
@@ -54,6 +54,8 @@ pub struct ClusterView {
     pub voters: usize,
     /// The number of nodes in the cluster map.
     pub members: usize,
+    /// The task of a resize that this node is to run, and to answer with [`ControlInput::TaskDone`].
+    pub resize_task: Option<Task>,
 }
 
 /// Work for the driver, which completes each before it asks for the next.
@@ -166,6 +168,7 @@ Holds::default()
                 forming: None,
                 voters: 0,
                 members: 0,
+                resize_task: None,
             },
             disk,
             dir,
@@ -207,7 +210,8 @@ Holds::default()
                 shard.restore_fork();
             }
         }
-        let Some(map) = recovered.map().or(self.control.map()) else {
+        let maps = self.control.map().into_iter().chain(recovered.map());
+        let Some(map) = maps.max_by_key(|map| map.epoch) else {
             warn!("no local cluster map; shards will start once another node sends it");
             return None;
         };
@@ -245,6 +249,7 @@ Holds::default()
         }
         self.view.is_caught_up = self.control.is_caught_up();
         self.view.members = self.control.map().map_or(0, |map| map.nodes.len());
+        self.view.resize_task = self.control.resize_task();
         self.actions.extend(actions);
         &self.actions
     }

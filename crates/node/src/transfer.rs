@@ -32,7 +32,7 @@ pub use making::{Making, Step};
 pub use message::{Chunk, Content, Fetch, MessageError};
 pub use receiver::{Received, Receiver, TransferError, Wanted};
 pub use sender::Sender;
-pub use task::{Input, Transfers};
+pub use task::{InitialSnapshot, Input, Transfers};
 
 /// How snapshots travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -91,6 +91,8 @@ pub struct TurnConfig {
 pub struct Turn {
     config: TurnConfig,
     shard: Option<Shard>,
+    /// The highest id of a replica that was here since the node started.
+    newest_replica: ReplicaId,
     effects: Effects,
     /// What was handed to the log and is not known to be durable, oldest first.
     unpersisted: VecDeque<Unpersisted>,
@@ -171,6 +173,7 @@ impl Turn {
             limit_bytes: config.forward_limit_bytes,
             config,
             shard: None,
+            newest_replica: ReplicaId(0),
             effects: Effects::default(),
             unpersisted: VecDeque::new(),
             forgotten: Vec::new(),
@@ -204,6 +207,7 @@ impl Turn {
         assert!(self.shard.is_none(), "a node has one replica of a shard");
         shard.set_catch_up_bytes(self.config.catch_up_bytes);
         shard.raise_format(self.config.format);
+        self.newest_replica = self.newest_replica.max(shard.replica());
         self.shard = Some(shard);
         self.seen = None;
     }
@@ -383,6 +387,7 @@ impl Turn {
             } = inputs;
             self.serve_waits(leaves, requests, tick, &mut clock, outside, out);
         }
+        self.routes.refuse_if_removed(&mut out.responses);
         if self.routes.is_due() && !self.leads() {
             let now = clock.now(outside).monotonic;
             self.routes.drop_abandoned(now, &mut out.responses);

@@ -84,6 +84,15 @@ fn admin_command(request: AdminRequest) -> AdminCommand {
         AdminRequest::NodeDrain(node) => AdminCommand::NodeDrain(node),
         AdminRequest::NodeUndrain(node) => AdminCommand::NodeUndrain(node),
         AdminRequest::Replicas(count) => AdminCommand::Replicas(count),
+        AdminRequest::ShardResize {
+            shards,
+            dry_run,
+            slot_bytes,
+        } => AdminCommand::Resize {
+            shards,
+            dry_run,
+            slot_bytes,
+        },
         AdminRequest::ShardMove { shard, from, to } => AdminCommand::ShardMove {
             shard: base::ShardId(shard),
             from,

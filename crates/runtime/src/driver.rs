@@ -51,7 +51,8 @@ impl Drop for StoreDriver<'_> {
 
 impl Driver for StoreDriver<'_> {
     fn shards(&self) -> Vec<ShardId> {
-        (0..self.store.shards() as u32).map(ShardId).collect()
+        let cells = self.store.running().map(|running| running.cells.iter());
+        cells.into_iter().flatten().map(Cell::shard).collect()
     }
 
     fn deliver(&mut self, shard: ShardId, message: FromPeer) {

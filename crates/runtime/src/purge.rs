@@ -135,7 +135,11 @@ impl Store {
         for core in 0..self.cores() {
             self.mailbox(core).post(Message::Purge(purge.clone()));
         }
-        for cell in self.running().iter().flat_map(|running| &running.cells) {
+        for cell in self
+            .running()
+            .iter()
+            .flat_map(|running| running.cells.iter())
+        {
             cell.worker.purge(purge.clone());
         }
         if let Some(threads) = self.traffic.snapshots() {

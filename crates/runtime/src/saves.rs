@@ -249,7 +249,7 @@ impl Store {
         scope: SaveScope,
     ) -> Result<(), SaveError> {
         let goal = Replication {
-            shards: running.cells.iter().map(Cell::shard).collect(),
+            shards: self.cells().map(Cell::shard).collect(),
             wanted: Copies::default(),
             on_disk: false,
             voters: 0,

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{Clock, NodeId, Rng, SlotMap};
+use base::{Clock, NodeId, Rng};
 use meta::ClusterMap;
 use node::startup::{self, Dirs, Progress, Recovered, UnsyncedMarker};
-use node::{LogLimits, NodeLog, NodeMemory, SnapshotPolicy};
+use node::{LogLimits, NodeLog, NodeMemory, SnapshotPolicy, TurnConfig};
 use shard::Shard;
 use thiserror::Error;
 use tracing::{info, warn};
 use wal::RealDisk;
 
-use crate::cell::{Cell, Share};
+use crate::cells::Cells;
 use crate::clock::SystemClock;
 use crate::log::LogWriter;
 use crate::saves::Saves;
@@ -161,29 +161,31 @@ impl Store {
         let Opened {
             mut recovered,
             marker,
-            mut random,
+            random,
             replay,
         } = opened;
         let config = self.config();
         let mut policy =
             SnapshotPolicy::new(config.snapshot_every_bytes, config.segment_size_bytes);
-        self.known.slots.adopt(&SlotMap::even(map.shards));
-        let (mut cells, waiting) = (Vec::new(), Arc::default());
         let memory = Arc::new(NodeMemory::new(map.shards as usize));
         if let Some(limit) = crate::MemoryLimit::detect(self.cores()) {
             memory.note_limit(self.config().node, limit.bytes as usize);
         }
-        let turn_config = |shard| self.turn_config(shard, map);
-        for (turn, keyspace) in recovered.take_shards(map, &memory, &mut policy, turn_config)? {
-            let random = Rng::new(random.draw());
-            let was_replayed = turn.shard().is_some_and(Shard::has_outgrown_snapshot);
-            let cell = Cell::new(turn, keyspace, random, Share::of(&waiting));
-            if was_replayed {
-                // Any one of them may have taken all of the time.
-                cell.add_replay_cost(replay);
-            }
-            cells.push(cell);
+        let turn_config = |shard| TurnConfig {
+            format: self.format().max(map.format()),
+            ..self.turn_config(shard, map.hash_seed, map.shards)
+        };
+        let shards = recovered.take_shards(map, &memory, &mut policy, turn_config)?;
+        let replayed: Vec<bool> = shards
+            .iter()
+            .map(|(turn, _)| turn.shard().is_some_and(Shard::has_outgrown_snapshot))
+            .collect();
+        let cells = Cells::new(shards, random);
+        for (cell, _) in cells.iter().zip(replayed).filter(|(_, was)| *was) {
+            // Any one of them may have taken all of the time.
+            cell.add_replay_cost(replay);
         }
+        self.known.adopt_layout(map);
         let store = Arc::downgrade(self);
         let log = LogWriter::start(
             NodeLog::new(recovered.wal, marker, self.fsync(), LogLimits::default()),
@@ -198,6 +200,7 @@ impl Store {
         let running = Arc::new(Running {
             memory,
             cells,
+            hash_seed: map.hash_seed,
             log,
             saves: Saves::default(),
         });

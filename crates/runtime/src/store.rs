@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use base::{Clock, Db, NodeId, ShardId};
-use meta::{ClusterMap, ReplicaStatus};
+use meta::{ReplicaStatus, SHARDS_MAX};
 use node::transfer::Settings;
 use node::{Order, Outputs, ReadView, TurnConfig};
 
@@ -13,6 +13,7 @@ use crate::Fsync;
 use crate::calls::Calls;
 use crate::capture::Captures;
 use crate::cell::{Cell, ShardStatus, Taken};
+use crate::cells::Cells;
 use crate::clock::SystemClock;
 use crate::log::{LogWriter, Woken};
 use crate::mailbox::{Mailbox, Message};
@@ -83,7 +84,8 @@ pub struct Store {
 /// What exists from the moment on that the node holds data.
 pub(crate) struct Running {
     /// One for each shard of the cluster, whether there is a replica of it here or not.
-    pub(crate) cells: Vec<Cell>,
+    pub(crate) cells: Cells,
+    pub(crate) hash_seed: u64,
     pub(crate) log: Arc<LogWriter>,
     pub(crate) memory: Arc<node::NodeMemory>,
     pub(crate) saves: Saves,
@@ -153,13 +155,12 @@ impl Store {
 
     /// The number of shards of the cluster; 0 until the node holds data.
     pub fn shards(&self) -> usize {
-        self.running().map_or(0, |running| running.cells.len())
+        self.running().map_or(0, |_| self.known.shards() as usize)
     }
 
     /// How each shard stands.
     pub fn statuses(&self) -> Vec<ShardStatus> {
-        let cells = self.running().map(|running| running.cells.iter());
-        cells.into_iter().flatten().map(Cell::status).collect()
+        self.cells().map(Cell::status).collect()
     }
 
     /// Whether writes are refused because the log has no room.
@@ -187,8 +188,7 @@ impl Store {
     /// Waits until every shard has a leader that serves, here or elsewhere. Returns at once while there
     /// are no shards.
     pub async fn serving(&self) {
-        let cells = self.running().map(|running| running.cells.iter());
-        for cell in cells.into_iter().flatten() {
+        for cell in self.cells() {
             cell.serving().await;
         }
     }
@@ -197,7 +197,7 @@ impl Store {
     /// if [`ReadView::still_valid`] says so after them. `None` where this node does not lead the shard
     /// or may not read without asking, and during a long apply: [`Core::submit`](crate::Core::submit) takes reads too.
     pub fn read(&self, shard: usize) -> Option<ReadGuard<'_>> {
-        let cell = &self.running()?.cells[shard];
+        let cell = self.running()?.cells.get(shard)?;
         cell.lease.read(cell.keyspace.read()?, self.clock)
     }
 
@@ -219,11 +219,7 @@ impl Store {
 
     /// The metrics of each shard's keyspace. During a long apply they are those at its start.
     pub fn keyspace_metrics(&self) -> impl Iterator<Item = KeyspaceMetrics> {
-        let cells = self
-            .running()
-            .into_iter()
-            .flat_map(|running| &running.cells);
-        cells.map(|cell| cell.keyspace.metrics())
+        self.cells().map(|cell| cell.keyspace.metrics())
     }
 
     /// The estimated average TTL of the expiring keys of a shard. During a long apply it is the last estimate.
@@ -265,11 +261,11 @@ impl Store {
 
     /// Ends the log's threads, after all that was acknowledged, and what is pending, is synced.
     pub fn stop(&self) {
-        let cells = self.running().map_or(&[][..], |running| &running.cells);
-        if cells.iter().any(|cell| cell.keyspace.is_lent()) {
+        let cells = || self.running().into_iter().flat_map(|it| it.cells.iter());
+        if cells().any(|cell| cell.keyspace.is_lent()) {
             // No turn will end that job, so the snapshot thread may wait for ever and cannot be joined. Without
             // keyspaces it appends nothing more to the log.
-            cells.iter().for_each(|cell| cell.keyspace.close());
+            cells().for_each(|cell| cell.keyspace.close());
         } else if let Some(threads) = self.traffic.snapshots() {
             threads.stop();
         }
@@ -282,11 +278,15 @@ impl Store {
         &self.mailboxes[core]
     }
 
+    #[inline]
     pub(crate) fn cell(&self, shard: usize) -> &Cell {
-        let running = self
-            .running()
-            .expect("requests are queued at shards that exist");
-        &running.cells[shard]
+        let cell = self.cell_of(ShardId(shard as u32));
+        cell.expect("requests are queued at shards that may exist")
+    }
+
+    /// The shards of the cluster.
+    pub(crate) fn cells(&self) -> impl Iterator<Item = &Cell> {
+        (0..self.shards()).map(|shard| self.cell(shard))
     }
 
     pub(crate) fn running(&self) -> Option<&Running> {
@@ -349,9 +349,25 @@ impl Store {
         self.mailboxes[shard % active].post(Message::Turn(shard));
     }
 
-    /// The shard, if the cluster has it and this node its shards.
+    /// The shard, once this node has its shards. The cluster may lack it, or this node the map that adds it.
+    #[inline]
     pub(crate) fn cell_of(&self, shard: ShardId) -> Option<&Cell> {
-        self.running()?.cells.get(shard.0 as usize)
+        let running = self.running()?;
+        let cell = running.cells.get(shard.0 as usize);
+        cell.or_else(|| self.add_cell(running, shard))
+    }
+
+    #[cold]
+    fn add_cell<'r>(&self, running: &'r Running, shard: ShardId) -> Option<&'r Cell> {
+        if shard.0 >= SHARDS_MAX {
+            return None;
+        }
+        let count = self.known.shards().max(shard.0 + 1);
+        let config = |shard| self.turn_config(shard, running.hash_seed, count);
+        running.cells.grow(count, &running.memory, config);
+        self.order_notices();
+        self.known.order_shards(&mut self.driver());
+        running.cells.get(shard.0 as usize)
     }
 
     /// Takes a turn of the shard and does what it wants done, but for the responses.
@@ -380,7 +396,7 @@ impl Store {
     }
 
     /// What the turn of a shard of this node is told.
-    pub(crate) fn turn_config(&self, shard: ShardId, map: &ClusterMap) -> TurnConfig {
+    pub(crate) fn turn_config(&self, shard: ShardId, hash_seed: u64, shards: u32) -> TurnConfig {
         let config = &self.config;
         TurnConfig {
             shard,
@@ -389,12 +405,12 @@ impl Store {
             heartbeat: config.heartbeat,
             election: config.election,
             lease: config.lease,
-            hash_seed: map.hash_seed,
-            format: self.format().max(map.format()),
+            hash_seed,
+            format: self.format(),
             short_read_bytes: commands::SHORT_BYTES,
             apply_allowance: commands::SHORT_BYTES,
             forward_limit_bytes: config.forward_limit_bytes,
-            catch_up_bytes: (config.catch_up_bytes / map.shards as usize).max(1 << 20),
+            catch_up_bytes: (config.catch_up_bytes / shards as usize).max(1 << 20),
         }
     }
 }

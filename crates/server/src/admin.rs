@@ -17,6 +17,15 @@ pub enum AdminRequest {
     NodeDrain(String),
     /// End that.
     NodeUndrain(String),
+    /// Change the number of shards.
+    ShardResize {
+        /// The new number.
+        shards: u32,
+        /// Only return the plan.
+        dry_run: bool,
+        /// The size of each slot, measured just before the request is handed on.
+        slot_bytes: Vec<u64>,
+    },
     /// Move a replica.
     ShardMove {
         /// Of which shard.

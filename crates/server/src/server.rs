@@ -580,7 +580,7 @@ impl CoreServer {
     /// Has others find out, or do, what a command asks for.
     pub(crate) async fn ask(&self, asked: Asked) -> Reply<'static> {
         match asked {
-            Asked::Admin(request) => match (self.shared.links.admin)(request).await {
+            Asked::Admin(request) => match self.administer(request).await {
                 Ok(text) => Reply::Bulk(text.into_bytes().into()),
                 Err(text) => Reply::error(text),
             },
@@ -625,6 +625,18 @@ impl CoreServer {
             }
             Asked::Exec(exec) => Box::pin(exec.carry_out(self)).await,
         }
+    }
+
+    async fn administer(&self, mut request: crate::AdminRequest) -> Result<String, String> {
+        let store = self.core.store();
+        // Otherwise the request is refused.
+        if let crate::AdminRequest::ShardResize { slot_bytes, .. } = &mut request
+            && store.shards() > 0
+            && store.format() >= base::Format::V2
+        {
+            *slot_bytes = Box::pin(self.core.slot_sizes()).await?;
+        }
+        (self.shared.links.admin)(request).await
     }
 
     /// Hands messages to all who listen, on all nodes; how many each has reached.

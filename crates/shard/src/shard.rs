@@ -116,6 +116,19 @@ impl Shard {
         Shard::start(config, log, 0, Timestamp::ZERO, None, now)
     }
 
+    /// An initial voter of a new shard, whose snapshot is durable and takes so many bytes.
+    ///
+    /// A sole voter leads at once, in the term after the snapshot's. No restart leads in that one: see
+    /// [`Recovery::settle`](crate::Recovery::settle).
+    pub fn initial(config: Config, snapshot: &SnapshotMeta, bytes: u64, now: Duration) -> Shard {
+        let (term, index) = (snapshot.term, snapshot.index);
+        let log = LogStore::new(index, term, snapshot.membership.clone());
+        let mut shard = Shard::start(config, log, index, Timestamp::ZERO, None, now);
+        shard.note_untold(vec![Body::Snapshot { term, index }, Body::Purge { index }]);
+        shard.note_snapshot(snapshot, bytes);
+        shard
+    }
+
     /// Starts from what recovery found; a sole voter becomes the leader at once.
     pub(crate) fn start(
         config: Config,

@@ -258,6 +258,11 @@ pub enum Fault {
         /// To there, if there is none.
         to: Machine,
     },
+    /// An operator changes the number of shards.
+    Resize {
+        /// The new number.
+        shards: u32,
+    },
     /// An operator has a node drained, and undrained later.
     Drain {
         /// The node.
@@ -310,6 +315,7 @@ impl Fault {
             | Fault::Snapshot { .. }
             | Fault::Lead { .. }
             | Fault::Move { .. }
+            | Fault::Resize { .. }
             | Fault::Configure { .. }
             | Fault::Join { .. }
             | Fault::Replicas { .. }

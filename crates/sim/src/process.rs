@@ -12,6 +12,7 @@ mod outside;
 pub mod peers;
 mod reads;
 mod requests;
+mod resize;
 mod snapshots;
 mod start;
 mod steps;
@@ -121,8 +122,9 @@ pub struct Process {
     wanted_snapshots: BTreeSet<ShardId>,
     /// Created when the shards start, for a planted bug.
     former_replicas: Vec<(ShardId, ReplicaId)>,
-    /// How many shards the cluster has, once that is known.
-    shard_count: Option<u32>,
+    /// The hash seed and the memory accounting of its shards, once they have started.
+    started: Option<(u64, Arc<node::NodeMemory>)>,
+    resize: resize::ResizeDriver,
     control_inputs: VecDeque<ControlInput>,
     /// The number of the hub's last change that control was told of.
     changes_told: Option<u64>,
@@ -178,7 +180,7 @@ impl Process {
 
     /// Whether it serves clients.
     pub fn is_serving(&self) -> bool {
-        self.log.is_some() && self.shard_count.is_some()
+        self.log.is_some() && self.started.is_some()
     }
 
     /// Whether it was told to stop.
@@ -188,7 +190,7 @@ impl Process {
 
     /// How many shards it knows of.
     pub fn shard_count(&self) -> Option<u32> {
-        self.shard_count
+        self.started.as_ref().map(|_| self.known.shards())
     }
 
     /// The turn of a shard and the state of its replica.
@@ -346,9 +348,20 @@ impl Process {
     }
 
     fn host(&mut self, shard: ShardId) -> &mut ShardHost {
-        self.shards
-            .get_mut(&shard)
-            .expect("the shards have started")
+        self.host_of(shard).expect("the shards have started")
+    }
+
+    /// As in the runtime, a shard has its turn from the moment that anything names it.
+    fn host_of(&mut self, shard: ShardId) -> Option<&mut ShardHost> {
+        if !self.shards.contains_key(&shard) {
+            let (hash_seed, memory) = self.started.clone()?;
+            let mut turn = Turn::new(self.turn_config(shard, hash_seed));
+            turn.share_memory(memory);
+            self.add_shard(shard, turn, Keyspace::new(hash_seed));
+            let settings = Order::Settings(Arc::new(self.known.get().of_data()));
+            self.host(shard).inputs.orders.push(settings);
+        }
+        self.shards.get_mut(&shard)
     }
 
     fn add_shard(&mut self, shard: ShardId, turn: Turn, keyspace: Keyspace) {
@@ -366,7 +379,7 @@ impl Process {
         self.shards.insert(shard, host);
     }
 
-    fn turn_config(&self, shard: ShardId, map: &meta::ClusterMap) -> node::TurnConfig {
+    fn turn_config(&self, shard: ShardId, hash_seed: u64) -> node::TurnConfig {
         node::TurnConfig {
             shard,
             node: self.identity().node,
@@ -376,7 +389,7 @@ impl Process {
             heartbeat: self.settings.heartbeat,
             election: self.settings.election,
             lease: self.settings.lease,
-            hash_seed: map.hash_seed,
+            hash_seed,
             format: self.known.format(),
             forward_limit_bytes: Settings::FORWARD_LIMIT_BYTES,
             catch_up_bytes: Settings::CATCH_UP_BYTES,

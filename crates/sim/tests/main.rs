@@ -3,6 +3,7 @@
 mod placement;
 mod planted;
 mod regressions;
+mod resize;
 mod seeds;
 mod settings;
 mod transactions;

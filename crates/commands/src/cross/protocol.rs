@@ -321,6 +321,7 @@ fn may_enter(keyspace: &Keyspace, id: TransactionId) -> Result<(), Vote> {
     if locks.holder(id).is_some() {
         Ok(())
     } else if keyspace.format() == Format::V1
+        || !locks.admits(id.home.max(keyspace.shard()))
         || locks.holders().len() >= HOLDERS_MAX
         || locks.decisions.len() >= DECISIONS_MAX
     {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use base::{ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
 use meta::{Change, ClusterMap};
-use shard::{CheckRequest, Ticket};
+use shard::{CheckRequest, SnapshotMeta, Ticket};
 
 /// Something to be done. Actions are carried out in their order, each completely before the next: what
 /// follows one that persists something relies on its being on disk.
@@ -98,6 +98,15 @@ pub enum ShardOrder {
         /// Never used before.
         replica: ReplicaId,
     },
+    /// This node is to have an initial voter of a new shard. May come again for one that is there.
+    Found {
+        /// The voter.
+        replica: ReplicaId,
+        /// The initial state.
+        meta: SnapshotMeta,
+    },
+    /// The cluster has this many shards now.
+    Shards(u32),
     /// This node no longer has that replica. May come again for one that is gone.
     Destroy {
         /// Which.

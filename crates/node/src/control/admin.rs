@@ -10,6 +10,7 @@
 //! | `ShardMove` | `shard`, `from`, `to`, `step`: what is under way, for people |
 //! | `ShardLead` | `shard`, `leader`, `leader_name`, `wanted` |
 //! | `Replicas` | `replicas`, `voters`: per shard with the present nodes, `remaining_shards` |
+//! | `Resize` | see `resize/request.rs` |
 //! | `Verify` | `after`: the log indexes to ask again with; `shards`: the finished checks |
 //!
 //! A refusal begins with a code word: `ERR` (it is wrong as it is), `CLUSTERDOWN` or `TRYAGAIN` (it may be
@@ -45,6 +46,15 @@ pub enum AdminCommand {
     /// Compares the replicas of all shards, by checks that begin after these log indexes, one per shard. Without
     /// any, it starts new checks. Answered by the node that is asked.
     Verify(Vec<u64>),
+    /// The cluster is to have this many shards. Once it has been accepted, it goes on without being repeated.
+    Resize {
+        /// The number of shards.
+        shards: u32,
+        /// Only answer with the plan.
+        dry_run: bool,
+        /// The size of each slot; missing ones count as empty.
+        slot_bytes: Vec<u64>,
+    },
     /// A node, by name or id, gives its replicas away and leaves the cluster for ever.
     NodeRemove(String),
     /// A node gives its leaderships away and gets no replicas, until it is undrained.
@@ -186,6 +196,11 @@ impl Control {
         let answer = match command {
             AdminCommand::Status => self.report(),
             AdminCommand::Verify(after) => return self.verify(after, actions),
+            AdminCommand::Resize {
+                shards,
+                dry_run,
+                slot_bytes,
+            } => self.request_resize(&map, shards, dry_run, slot_bytes)?,
             AdminCommand::NodeRemove(wanted) => match map.find_node(&wanted) {
                 Ok(node) => self.remove_node(&map, node, now, actions)?,
                 Err(error) => self.removed_node(&map, &wanted, &error)?,

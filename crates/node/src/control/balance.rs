@@ -93,11 +93,12 @@ impl Control {
             self.carry_out(step, &observed, now, actions);
         }
         self.let_go_of_replaced(&observed, now, actions);
+        self.advance_resize(&observed, &config, actions);
     }
 
     /// Whether this node leads shard 0 and its map has all that was decided before. With an older one a
     /// replica that was removed might be added again.
-    fn knows_the_map(&self) -> bool {
+    pub(super) fn knows_the_map(&self) -> bool {
         let has_applied = self.leading(META).is_some_and(|(node, leading)| {
             // A leader has members once it has applied an entry of its own term.
             node == self.node() && leading.membership.is_some()
@@ -208,7 +209,7 @@ impl Control {
         }
         self.orders_term = term;
         let leads = |leader: &super::Leader| leader.node == self.node();
-        if self.leaders.get(&shard).is_some_and(leads) {
+        if self.leaders.get(&shard).is_some_and(leads) && !self.is_for_removed(shard, &order) {
             actions.push(Action::Shard { shard, order });
         }
     }

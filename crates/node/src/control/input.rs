@@ -97,6 +97,13 @@ pub enum ControlInput {
         /// What the map made of it, or why it may not have come that far.
         outcome: Result<Result<Outcome, Rejected>, Refusal>,
     },
+    /// What came of [`ClusterView::resize_task`](crate::ClusterView::resize_task).
+    TaskDone {
+        /// The number of the task.
+        number: u64,
+        /// Why this attempt failed, if it did.
+        outcome: Result<(), String>,
+    },
     /// An operator wants something; answered by [`Action::AdminReply`](super::Action::AdminReply).
     Admin {
         /// Comes back with the answer.

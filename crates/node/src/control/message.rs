@@ -306,6 +306,8 @@ fn put_order(out: &mut Vec<u8>, order: &ShardOrder) {
             return put_u32(out, request.step_bytes);
         }
         ShardOrder::Create { .. }
+        | ShardOrder::Found { .. }
+        | ShardOrder::Shards(_)
         | ShardOrder::Destroy { .. }
         | ShardOrder::Change { .. }
         | ShardOrder::Hint { .. }
@@ -358,6 +360,18 @@ fn put_command(out: &mut Vec<u8>, command: &AdminCommand) {
         AdminCommand::Status | AdminCommand::Verify(_) => {
             panic!("{command:?} is for this node alone")
         }
+        AdminCommand::Resize {
+            shards,
+            dry_run,
+            slot_bytes,
+        } => {
+            out.push(14);
+            put_u32(out, *shards);
+            out.push(u8::from(*dry_run));
+            put_record(out, |out| {
+                slot_bytes.iter().for_each(|bytes| put_u64(out, *bytes));
+            });
+        }
         AdminCommand::NodeRemove(node) => {
             out.push(1);
             put_text(out, node);
@@ -392,6 +406,14 @@ fn read_command(fields: &mut Fields<'_>) -> Result<AdminCommand, DecodeError> {
     let kind = fields.u8("kind of command")?;
     let node = |fields: &mut Fields<'_>| read_text(fields, NAME_MAX_BYTES, "node");
     Ok(match kind {
+        14 => AdminCommand::Resize {
+            shards: fields.u32("number of shards")?,
+            dry_run: fields.bool("dry run")?,
+            slot_bytes: {
+                let (sizes, _) = fields.record("sizes of slots")?.rest().as_chunks();
+                sizes.iter().copied().map(u64::from_le_bytes).collect()
+            },
+        },
         1 => AdminCommand::NodeRemove(node(fields)?),
         2 => AdminCommand::NodeDrain(node(fields)?),
         3 => AdminCommand::NodeUndrain(node(fields)?),

@@ -24,6 +24,14 @@ pub(super) struct Readiness {
     targets: BTreeMap<ShardId, u64>,
 }
 
+impl Readiness {
+    /// Forgets the shards that a resize has removed.
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&ShardId) -> bool) {
+        self.promotions.retain(|shard, _| is_kept(shard));
+        self.targets.retain(|shard, _| is_kept(shard));
+    }
+}
+
 impl Control {
     /// Whether this node is ready, and its voters have applied what they missed while it was down or cut off.
     pub fn is_caught_up(&self) -> bool {
@@ -40,7 +48,7 @@ impl Control {
             return;
         };
         let (node, mut is_caught_up) = (self.node(), true);
-        for shard in map.shard_ids() {
+        for shard in map.serving_shards() {
             let placed = map.placed_on(shard, node);
             let Some((replica, _)) = placed.filter(|(_, placed)| placed.role == Role::Voter) else {
                 continue;
@@ -62,7 +70,7 @@ impl Control {
         let has_applied = self.has_applied_promotions();
         let Some(map) = &self.map else { return };
         let observed = self.observed(self.now);
-        if observed.shards.len() < map.shard_ids().len() {
+        if !(map.serving_shards()).all(|shard| observed.shards.contains_key(&shard)) {
             return;
         }
         let config = PlanConfig::new(self.config.down_after);

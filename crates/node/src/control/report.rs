@@ -8,7 +8,9 @@
 //!             "zone", "round_trip_us", "replicas", "data_bytes", "shards_led",
 //!             "disk_free_bytes", "disk_total_bytes", "memory_bytes", "refuses_writes"}],
 //!  "shards": [{"shard", "leader", "leader_name", "term", "last", "commit", "applied", "change_pending",
-//!              "data_bytes", "critical_zone", "members_from", "voters": [replica], "learners": [replica], "last_check", "last_mismatch"}]}
+//!              "data_bytes", "critical_zone", "members_from", "voters": [replica], "learners": [replica], "last_check", "last_mismatch",
+//!              "slots": [[first, last]]}],
+//!  "resize": {"shards", "slots", "slots_moved", "bytes", "bytes_moved", "step", "waiting"}, "suggested_shards"}
 //! side: {"id", "age_seconds", "keys", "keys_complete"}
 //! replica: {"replica", "node", "name", "alive", "applied", "lag", "quarantined", "forked", "stuck"}
 //! ```
@@ -22,6 +24,7 @@ use meta::{ClusterMap, Member, Membership, NodeState, ReplicaStatus, Role};
 use serde_json::{Value, json};
 
 use super::Control;
+use super::resize::ranges_report;
 
 impl Control {
     pub(super) fn report(&self) -> Value {
@@ -48,6 +51,8 @@ impl Control {
             "conflicts": self.conflicts.report(),
             "nodes": self.report_nodes(),
             "shards": shards,
+            "resize": map.and_then(|map| self.report_resize(map)),
+            "suggested_shards": map.and_then(|map| self.suggested_shards(map)),
         })
     }
 
@@ -157,6 +162,7 @@ impl Control {
         let [last_check, last_mismatch] = self.report_checks(map, shard);
         json!({
             "shard": shard.0,
+            "slots": ranges_report(map.slots.ranges_of(shard)),
             "leader": leader.map(|node| node.to_string()),
             "leader_name": leader.and_then(|node| name_of(map, node)),
             "term": leading.map(|leading| leading.term),

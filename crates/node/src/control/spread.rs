@@ -77,6 +77,7 @@ impl Control {
         }
         actions.push(Action::KeepMap(map.clone()));
         self.announce_format(&map, actions);
+        self.follow_shard_set(&map, actions);
         self.map = Some(map);
         self.balance_is_due = true;
         self.dial(actions);
@@ -218,6 +219,9 @@ impl Control {
                     shard,
                     order: ShardOrder::Create { replica },
                 });
+            } else if !has_one && let Some(order) = self.initial_voter(shard, replica) {
+                self.local.insert((shard, replica));
+                actions.push(Action::Shard { shard, order });
             }
         }
     }
@@ -264,7 +268,7 @@ impl Control {
             return;
         };
         let before = peer.status.as_ref();
-        self.balance_is_due |= has_other_voters(before, &status);
+        self.balance_is_due |= has_other_voters(before, &status) || self.resizer.awaits_statuses;
         let is_routine = before.is_some_and(|before| has_only_advanced(before, &status));
         // The leader of shard 0 sends each new map to everyone. If all others did so too, one change would cost a map per pair
         // of nodes, so they step in only for a node that is still behind one status later.
@@ -334,6 +338,9 @@ impl Control {
         let Some(map) = &self.map else { return };
         let mut leaders: BTreeMap<ShardId, Leader> = BTreeMap::new();
         for (node, status) in self.replicas() {
+            if !map.is_current(status.shard, status.replica) {
+                continue;
+            }
             let leader = if status.leads {
                 Leader {
                     term: status.term,
@@ -401,7 +408,7 @@ impl Control {
     /// How many voters the shard has that has the fewest, as the leaders told last; 0 if one told nothing yet.
     pub(super) fn least_voters(&self) -> usize {
         let Some(map) = &self.map else { return 0 };
-        let voters = map.shard_ids().map(|shard| {
+        let voters = map.serving_shards().map(|shard| {
             let leading = self.leading(shard);
             let told = leading.and_then(|(_, status)| status.membership.as_ref());
             let told = told.or_else(|| Some(&self.led.get(&shard)?.1));
@@ -453,7 +460,7 @@ impl Control {
             true => ClusterState::Degraded,
             false => ClusterState::Ok,
         };
-        for shard in map.shard_ids() {
+        for shard in map.serving_shards() {
             let Some(membership) = self.quorum_of(shard) else {
                 return ClusterState::NoQuorum;
             };

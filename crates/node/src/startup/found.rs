@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use base::{NodeId, ReplicaId, ShardId};
+use base::{Format, NodeId, ReplicaId, ShardId};
 use keyspace::Keyspace;
 use meta::ClusterMap;
 use shard::SnapshotMeta;
-use wal::{Disk, SnapshotId, Snapshots, Wal};
+use wal::{Disk, SnapshotError, SnapshotId, Snapshots, Wal};
 
 use super::{Dirs, OpenError};
 
@@ -69,28 +69,44 @@ fn begin<D: Disk>(
         snapshots.remove(id).map_err(OpenError::Snapshots)?;
     }
     for (shard, replica, meta) in replicas {
-        let mut bytes = Vec::new();
-        meta.encode(&mut bytes);
         let mut keyspace = Keyspace::new(hash_seed);
         keyspace.set_share(*shard, shards);
-        keyspace.begin_snapshot();
-        while !keyspace.snapshot_step(usize::MAX, &mut bytes) {}
-        let id = SnapshotId {
-            shard: *shard,
-            replica: *replica,
-            term: meta.term,
-            index: meta.index,
-        };
-        let written = snapshots.create(id).and_then(|mut writer| {
-            writer.write(&bytes)?;
-            writer.finish()
-        });
+        let written = write_snapshot(&snapshots, (*shard, *replica), meta, keyspace);
         written.map_err(|source| OpenError::Snapshot {
             shard: *shard,
             source,
         })?;
     }
     Ok(())
+}
+
+/// The initial state of a shard that a resize adds.
+pub fn empty_keyspace(shard: ShardId, hash_seed: u64) -> Keyspace {
+    let mut keyspace = Keyspace::new(hash_seed);
+    keyspace.set_format(Format::V2);
+    keyspace.set_empty_share(shard);
+    keyspace
+}
+
+/// Makes the initial state of a replica durable, and returns the size of its snapshot.
+pub(crate) fn write_snapshot<D: Disk>(
+    snapshots: &Snapshots<D>,
+    (shard, replica): (ShardId, ReplicaId),
+    meta: &SnapshotMeta,
+    mut keyspace: Keyspace,
+) -> Result<u64, SnapshotError> {
+    let mut bytes = Vec::new();
+    meta.encode(&mut bytes);
+    keyspace.begin_snapshot();
+    while !keyspace.snapshot_step(usize::MAX, &mut bytes) {}
+    let mut writer = snapshots.create(SnapshotId {
+        shard,
+        replica,
+        term: meta.term,
+        index: meta.index,
+    })?;
+    writer.write(&bytes)?;
+    writer.finish()
 }
 
 /// Makes this node ready to join a cluster: an empty log, and nothing else. The node's identity, with

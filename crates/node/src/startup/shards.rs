@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::ShardId;
 use keyspace::Keyspace;
-use meta::ClusterMap;
+use meta::{ClusterMap, SHARDS_MAX};
 use wal::Disk;
 
 use super::{OpenError, Recovered};
@@ -26,7 +26,12 @@ impl<D: Disk> Recovered<D> {
         config: impl Fn(ShardId) -> TurnConfig,
     ) -> Result<Vec<(Turn, Keyspace)>, OpenError> {
         let mut all = Vec::new();
-        for shard in map.shard_ids() {
+        // A resize has removed these replicas, or added them after this map. Control sorts that out.
+        let resized = self.replicas.iter().map(|replica| &replica.shard);
+        let resized =
+            resized.filter(|it| map.resizing.version > 0 || it.replica().0 >= map.next_replica);
+        let count = resized.map(|it| it.id().0.saturating_add(1).min(SHARDS_MAX));
+        for shard in (0..count.fold(map.shards, u32::max)).map(ShardId) {
             let mut turn = Turn::new(config(shard));
             turn.share_memory(Arc::clone(memory));
             all.push((turn, Keyspace::new(map.hash_seed)));

@@ -1,16 +1,18 @@
 //! The background task that helps replicas catch up: it sends and receives snapshots, reads entries back from the log,
-//! and deletes the snapshots of removed replicas.
+//! writes the initial snapshots of new shards, and deletes the snapshots of removed replicas.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId, ShardId};
-use shard::WantedEntries;
+use shard::{SnapshotMeta, WantedEntries};
 use tracing::{debug, error, info, warn};
 use wal::{Disk, SnapshotId, Snapshots};
 
 use super::{Kind, MessageError, Received, Receiver, Sender, Settings, Wanted};
 use crate::dispatch::{self, Storage};
+use crate::startup::{empty_keyspace, write_snapshot};
 use crate::{Order, wire};
 
 /// The wait after a snapshot of a removed replica could not be deleted.
@@ -32,6 +34,15 @@ pub enum Input {
     Lost(NodeId),
     /// The log records that the replica was removed.
     Destroyed(ShardId, ReplicaId),
+    /// An initial voter of a new shard needs its snapshot. It asks again until it has one.
+    Found(ShardId, Box<InitialSnapshot>),
+}
+
+/// The state with which a voter of a new shard begins.
+pub struct InitialSnapshot {
+    pub(crate) replica: ReplicaId,
+    pub(crate) meta: SnapshotMeta,
+    pub(crate) hash_seed: u64,
 }
 
 /// The snapshot transfers of a node.
@@ -40,6 +51,7 @@ pub struct Transfers<D: Disk> {
     receiver: Receiver<D>,
     snapshots: Arc<Snapshots<D>>,
     reads: Vec<(ShardId, WantedEntries)>,
+    initial: BTreeMap<ShardId, InitialSnapshot>,
     /// Replicas whose snapshots are still to be deleted, at `remove_at`.
     destroyed: Vec<(ShardId, ReplicaId)>,
     remove_at: Option<Duration>,
@@ -53,6 +65,7 @@ impl<D: Disk> Transfers<D> {
             receiver: Receiver::new(Arc::clone(&snapshots), settings),
             snapshots,
             reads: Vec::new(),
+            initial: BTreeMap::new(),
             destroyed: Vec::new(),
             remove_at: None,
         }
@@ -65,6 +78,7 @@ impl<D: Disk> Transfers<D> {
             Input::Chunk(from, body) => self.receiver.chunk(from, &body).map_err(|e| (from, e))?,
             Input::Want(shard, wanted) => self.receiver.want(shard, wanted),
             Input::Read(shard, wanted) => self.reads.push((shard, wanted)),
+            Input::Found(shard, initial) => drop(self.initial.insert(shard, *initial)),
             Input::Greeted(node) => self.receiver.greeted(node),
             Input::Lost(node) => self.sender.lost(node),
             Input::Destroyed(shard, replica) => {
@@ -81,6 +95,7 @@ impl<D: Disk> Transfers<D> {
             let order = read_entries(driver, shard, &wanted);
             driver.order(shard, order);
         }
+        self.write_initial(driver);
         if self.remove_at.is_some_and(|at| at <= now) {
             self.remove_destroyed(now, driver);
         }
@@ -112,6 +127,27 @@ impl<D: Disk> Transfers<D> {
         }
         let due = [sender_due, receiver_due, self.remove_at];
         due.into_iter().flatten().min()
+    }
+
+    fn write_initial(&mut self, driver: &mut impl Storage) {
+        for (shard, initial) in std::mem::take(&mut self.initial) {
+            let InitialSnapshot { replica, meta, .. } = initial;
+            let keyspace = empty_keyspace(shard, initial.hash_seed);
+            match write_snapshot(&self.snapshots, (shard, replica), &meta, keyspace) {
+                Ok(bytes) => {
+                    info!(shard = shard.0, "created a replica of a new shard");
+                    let order = Order::Founded {
+                        replica,
+                        meta,
+                        bytes,
+                    };
+                    driver.order(shard, order);
+                }
+                Err(error) => {
+                    warn!(shard = shard.0, %error, "cannot create a replica of a new shard; trying again");
+                }
+            }
+        }
     }
 
     /// Removes the snapshots of replicas that are no longer here; what cannot be removed now is tried

@@ -229,6 +229,24 @@ pub enum Order {
         /// Never used before.
         replica: ReplicaId,
     },
+    /// This node is to have an initial voter of a new shard, unless it has had it before.
+    Found {
+        /// The voter.
+        replica: ReplicaId,
+        /// The initial state.
+        meta: SnapshotMeta,
+    },
+    /// The snapshot for [`Order::Found`] is durable.
+    Founded {
+        /// The voter.
+        replica: ReplicaId,
+        /// What it holds.
+        meta: SnapshotMeta,
+        /// How large it is.
+        bytes: u64,
+    },
+    /// The cluster has this many shards now. A shard beyond them refuses all requests.
+    Shards(u32),
     /// A replica is to be no member any more, if so many vote as the leader knows.
     Remove {
         /// Which.
@@ -251,7 +269,10 @@ impl Order {
     pub(super) fn replaces_state(&self) -> bool {
         matches!(
             self,
-            Order::Create { .. } | Order::Destroy { .. } | Order::Install { .. }
+            Order::Create { .. }
+                | Order::Destroy { .. }
+                | Order::Install { .. }
+                | Order::Founded { .. }
         )
     }
 }
@@ -260,6 +281,8 @@ impl From<ShardOrder> for Order {
     fn from(order: ShardOrder) -> Order {
         match order {
             ShardOrder::Create { replica } => Order::Create { replica },
+            ShardOrder::Found { replica, meta } => Order::Found { replica, meta },
+            ShardOrder::Shards(shards) => Order::Shards(shards),
             ShardOrder::Destroy { replica } => Order::Destroy { replica },
             ShardOrder::AddLearner { replica, node } => {
                 Order::Members(MemberChange::AddLearner { replica, node })

@@ -150,6 +150,12 @@ impl Turn {
         self.memory = Memory::new(node);
     }
 
+    /// The cluster has this many shards now.
+    pub(super) fn note_shards(&mut self, shards: u32) {
+        self.memory.node.set_shards(shards as usize);
+        self.routes.set_removed(self.config.shard.0 >= shards);
+    }
+
     /// The limit that applies without `maxmemory`; `None` without a replica, or while no node has reported its memory.
     pub fn memory_guard_bytes(&self) -> Option<usize> {
         Limits::new(0, self.memory.capacity).map(|limits| limits.soft_bytes)

@@ -1,10 +1,14 @@
 //! What control, the transfer of snapshots and whoever stops the node want of a shard.
 
+use std::time::Duration;
+
 use base::ReplicaId;
 use keyspace::Keyspace;
-use shard::{Config, MemberChange, Refusal, Shard};
+use shard::{Config, MemberChange, Refusal, Shard, SnapshotMeta};
 use wal::{Body, Record};
 
+use crate::startup::empty_keyspace;
+use crate::transfer::InitialSnapshot;
 use crate::turn::events::Subscribers;
 use crate::turn::outside::TurnClock;
 use crate::turn::{Order, Outputs, Outside, Turn};
@@ -55,6 +59,13 @@ impl Turn {
                 }
             },
             Order::Create { replica } => self.create(replica, clock, outside, out),
+            Order::Found { replica, meta } => self.want_initial(replica, meta, out),
+            Order::Founded {
+                replica,
+                meta,
+                bytes,
+            } => self.found(replica, (&meta, bytes), now, outside, out),
+            Order::Shards(shards) => self.note_shards(shards),
             Order::Destroy { replica } => {
                 if self.is_here(replica) {
                     self.destroy(outside, out);
@@ -163,7 +174,46 @@ impl Turn {
             return;
         }
         self.destroy(outside, out);
-        let config = Config {
+        let config = self.replica_config(replica, outside);
+        let now = clock.now(outside).monotonic;
+        self.set_replica(Shard::empty(config, now));
+    }
+
+    fn want_initial(&self, replica: ReplicaId, meta: SnapshotMeta, out: &mut Outputs) {
+        if replica > self.newest_replica {
+            let hash_seed = self.config.hash_seed;
+            out.initial = Some(InitialSnapshot {
+                replica,
+                meta,
+                hash_seed,
+            });
+        }
+    }
+
+    fn found(
+        &mut self,
+        replica: ReplicaId,
+        (meta, bytes): (&SnapshotMeta, u64),
+        now: Duration,
+        outside: &mut impl Outside,
+        out: &mut Outputs,
+    ) {
+        // A second start would forget its votes.
+        if replica <= self.newest_replica {
+            return;
+        }
+        self.destroy(outside, out);
+        let mut state = empty_keyspace(self.config.shard, self.config.hash_seed);
+        outside.write_keyspace(|keyspace| {
+            state.want_notices(keyspace.wanted_notices());
+            std::mem::swap(keyspace, &mut state);
+        });
+        let config = self.replica_config(replica, outside);
+        self.set_replica(Shard::initial(config, meta, bytes, now));
+    }
+
+    fn replica_config(&self, replica: ReplicaId, outside: &mut impl Outside) -> Config {
+        Config {
             shard: self.config.shard,
             replica,
             node: self.config.node,
@@ -172,9 +222,7 @@ impl Turn {
             patience: self.config.patience,
             seed: outside.draw(),
             lease: self.config.lease,
-        };
-        let now = clock.now(outside).monotonic;
-        self.set_replica(Shard::empty(config, now));
+        }
     }
 
     /// The replica here, if there is one, goes, and its state with it.

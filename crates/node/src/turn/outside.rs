@@ -9,7 +9,7 @@ use shard::{ChangeOutcome, ChangeRefused, Job, MessageError, Response, Ticket, W
 use wal::WalError;
 
 use crate::Interest;
-use crate::transfer::Wanted;
+use crate::transfer::{InitialSnapshot, Wanted};
 use crate::wire::Outbox;
 
 /// Counts what was handed to the log of a node. All up to a number is durable once
@@ -43,6 +43,8 @@ pub struct Outputs {
     pub wants_snapshot: bool,
     /// The snapshot that the replica needs to go on. Set anew by each turn.
     pub fetch: Option<Wanted>,
+    /// To be written, for [`Order::Founded`](crate::Order::Founded).
+    pub initial: Option<InitialSnapshot>,
     /// Entries that are to be read back from the log, for [`Order::EntriesRead`](crate::Order::EntriesRead).
     pub entries: Option<WantedEntries>,
     /// The log need not keep the entries of this replica up to that index any more, nor wait until its records say so: see

@@ -81,6 +81,8 @@ pub(super) struct Routes {
     applied_term: u64,
     /// Until when those have patience that the replica here has taken and may lose.
     taken_here: BTreeMap<u64, Duration>,
+    /// A resize has removed the shard.
+    is_removed: bool,
 }
 
 #[derive(Debug)]
@@ -138,6 +140,7 @@ impl Routes {
             is_due: false,
             applied_term: 0,
             taken_here: BTreeMap::new(),
+            is_removed: false,
         }
     }
 
@@ -215,6 +218,23 @@ impl Routes {
         };
         if self.waiting.iter().any(is_abandoned) {
             self.refuse_waiting(is_abandoned, responses);
+        }
+    }
+
+    /// A resize has removed the shard, or added it again.
+    pub(super) fn set_removed(&mut self, is_removed: bool) {
+        self.is_removed = is_removed;
+        if is_removed {
+            self.leader = None;
+            self.placed.clear();
+        }
+    }
+
+    /// No leader will come for a removed shard. Writes that were sent still wait for their outcome.
+    pub(super) fn refuse_if_removed(&mut self, responses: &mut Vec<Response>) {
+        if self.is_removed {
+            self.unpark(|_| true);
+            self.refuse_waiting(|_| true, responses);
         }
     }
 

@@ -116,9 +116,9 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "piccolo|shard",
-            arity: -5,
-            summary: "Moves a shard's replica to another node, or transfers its leadership.",
-            syntax: "MOVE shard from-node to-node | LEAD shard node",
+            arity: -4,
+            summary: "Moves a shard's replica, transfers its leadership, or changes the number of shards.",
+            syntax: "MOVE shard from-node to-node | LEAD shard node | RESIZE shards [DRYRUN]",
             ..SUBCOMMAND
         },
         run: shard,
@@ -173,6 +173,10 @@ fn shard(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
             shard: number(shard)?,
             node: name(node)?,
         }),
+        [word, shards] if is(word, "resize") => resize(shards, false),
+        [word, shards, option] if is(word, "resize") && is(option, "dryrun") => {
+            resize(shards, true)
+        }
         _ => Err(SYNTAX),
     };
     match request() {
@@ -186,6 +190,15 @@ fn replicas(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
         Ok(count) => ask(session, AdminRequest::Replicas(count)),
         Err(_) => refusal("ERR invalid replication factor: expected an odd number from 1 to 7"),
     }
+}
+
+fn resize(shards: &[u8], dry_run: bool) -> Result<AdminRequest, Reply<'static>> {
+    let invalid = refusal("ERR invalid number of shards: expected a positive integer");
+    Ok(AdminRequest::ShardResize {
+        shards: number(shards).map_err(|_| invalid)?,
+        dry_run,
+        slot_bytes: Vec::new(),
+    })
 }
 
 fn verify(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {

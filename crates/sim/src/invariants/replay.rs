@@ -16,7 +16,15 @@ use super::{Invariant, Violation, violated};
 use crate::op::Words;
 
 /// The commands of the protocol that run no command of a client.
-const INTERNAL: [&str; 6] = ["guard", "lock", "prepare", "release", "resolve", "forget"];
+const INTERNAL: [&str; 7] = [
+    "shard-limit",
+    "guard",
+    "lock",
+    "prepare",
+    "release",
+    "resolve",
+    "forget",
+];
 
 /// A write that ran.
 pub(super) struct Executed {

@@ -167,6 +167,9 @@ pub fn digest(keyspace: &Keyspace) -> u64 {
     mix(u64::from(keyspace.is_full()));
     let locks = keyspace.locks();
     mix(locks.epoch);
+    if let Some(limit) = locks.limit {
+        mix(limit.number << 16 | u64::from(limit.shards));
+    }
     for holder in locks.holders() {
         let mut claim = Vec::new();
         holder.claim.encode(&mut claim);

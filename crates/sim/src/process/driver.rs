@@ -60,7 +60,7 @@ impl Driver for SimDriver<'_> {
             .settings
             .storage
             .inbox_bytes(self.scene.now() < self.scene.faults_end);
-        let Some(host) = self.process.shards.get_mut(&shard) else {
+        let Some(host) = self.process.host_of(shard) else {
             return;
         };
         if self.scene.has(Planted::ClampedCommit)
@@ -90,7 +90,7 @@ impl Driver for SimDriver<'_> {
                 super::steps::lose_locks(keyspace);
             }
         }
-        if let Some(host) = self.process.shards.get_mut(&shard) {
+        if let Some(host) = self.process.host_of(shard) {
             host.inputs.orders.push(order);
             host.is_due = true;
         }

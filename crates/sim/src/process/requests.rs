@@ -39,7 +39,7 @@ pub enum Caller {
 #[derive(Default)]
 pub struct FrontEnd {
     connections: BTreeMap<Caller, Connection>,
-    port: Port,
+    pub(super) port: Port,
     pool: Pool,
     changes: Vec<Task<Reply<'static>>>,
     repair: Option<Task<()>>,
@@ -238,6 +238,7 @@ impl Process {
             }
             self.front.recovery = recovery;
         }
+        self.front.is_due |= self.begin_resize_task(now);
         if !std::mem::take(&mut self.front.is_due)
             && self.front.deadline().is_none_or(|at| at > now)
         {
@@ -246,6 +247,7 @@ impl Process {
         self.front
             .sweeps
             .retain_mut(|sweep| poll(sweep).is_pending());
+        let has_resized = self.poll_resize_task(now);
         self.front.repair.take_if(|repair| poll(repair).is_ready());
         self.front
             .changes
@@ -276,7 +278,7 @@ impl Process {
                 host.is_due = true;
             }
         }
-        has_requests
+        has_requests || has_resized
     }
 
     /// Returns whether the connection stays open.

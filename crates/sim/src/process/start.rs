@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId, SlotMap};
+use base::{Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId};
 use commands::log::BatchHeader;
 use node::dispatch::Driver;
 use node::startup::{Dirs, OpenError, UnsyncedMarker, recover};
@@ -211,7 +211,8 @@ impl Process {
             snapshots: None,
             wanted_snapshots: BTreeSet::new(),
             former_replicas: former.map_or(Vec::new(), |former| former.replicas),
-            shard_count: None,
+            started: None,
+            resize: super::resize::ResizeDriver::default(),
             control_inputs: VecDeque::new(),
             changes_told: None,
             next_tick: now.monotonic + chance.between(Duration::ZERO, settings.heartbeat / 2),
@@ -282,7 +283,7 @@ impl Process {
         let every_bytes = Settings::LOG_BYTES - Settings::SEGMENT_BYTES;
         let mut policy = SnapshotPolicy::new(Some(every_bytes), Settings::SEGMENT_BYTES);
         let memory = Arc::new(NodeMemory::new(map.shards as usize));
-        let config = |shard| self.turn_config(shard, &map);
+        let config = |shard| self.turn_config(shard, map.hash_seed);
         let shards = recovered.take_shards(&map, &memory, &mut policy, config)?;
         let log_chance = Rng::new(self.chance.draw());
         self.log = Some(NodeLog::new(
@@ -293,8 +294,7 @@ impl Process {
         ));
         let snapshots = self.snapshots.insert(Arc::new(recovered.snapshots));
         self.tasks = Some(Box::new(Tasks::new(snapshots, policy)));
-        self.known.slots.adopt(&SlotMap::even(map.shards));
-        self.shard_count = Some(map.shards);
+        self.started = Some((map.hash_seed, memory));
         for (turn, keyspace) in shards {
             if let Some(replica) = turn.shard() {
                 let judged = scene.witness.started(replica, self.home);

@@ -123,6 +123,7 @@ impl World {
             Fault::Join { machine } => self.start(machine),
             Fault::Lead { .. }
             | Fault::Move { .. }
+            | Fault::Resize { .. }
             | Fault::Drain { .. }
             | Fault::Replicas { .. }
             | Fault::Remove { .. } => {
@@ -358,7 +359,7 @@ impl World {
         if now >= lasts && (!undrains || now >= self.plan.turmoil.1 + WISH_LASTS) {
             return;
         }
-        let shards = self.plan.shards;
+        let shards = self.newest_map().map_or(self.plan.shards, |map| map.shards);
         let name = |machine: Machine| {
             self.sites[machine.index()]
                 .node
@@ -381,6 +382,11 @@ impl World {
                 }),
                 _ => None,
             },
+            Fault::Resize { shards } => Some(AdminCommand::Resize {
+                shards,
+                dry_run: false,
+                slot_bytes: Vec::new(),
+            }),
             Fault::Drain { machine, .. } => name(machine).map(AdminCommand::NodeDrain),
             Fault::Replicas { replicas } => Some(AdminCommand::Replicas(replicas)),
             Fault::Remove { machine } => name(machine).map(AdminCommand::NodeRemove),

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use base::{Format, ShardId};
+use meta::ClusterMap;
 
 use super::World;
 use crate::history::Outcome;
@@ -55,7 +56,9 @@ impl World {
             self.heal();
         }
         if !self.health.had_leaders && now >= self.quiet_since() {
-            let without = (0..self.plan.shards)
+            let without = (0..self
+                .newest_map()
+                .map_or(self.plan.shards, |map| map.slots.shards()))
                 .map(ShardId)
                 .find(|&shard| !self.has_leader(shard));
             self.health.had_leaders = without.is_none();
@@ -91,6 +94,15 @@ impl World {
         false
     }
 
+    /// The newest map that a running node has.
+    pub(super) fn newest_map(&self) -> Option<&ClusterMap> {
+        let maps = self
+            .sites
+            .iter()
+            .filter_map(|it| it.process.as_ref()?.map());
+        maps.max_by_key(|map| map.epoch)
+    }
+
     fn has_leader(&self, shard: ShardId) -> bool {
         self.sites
             .iter()
@@ -102,7 +114,17 @@ impl World {
     fn differs(&self) -> Option<String> {
         let processes = || self.sites.iter().filter_map(|site| site.process.as_ref());
         let (mut settings, mut libraries) = (None, None);
-        for shard in (0..self.plan.shards).map(ShardId) {
+        let map = self.newest_map();
+        if let Some(resize) = map.and_then(ClusterMap::resize) {
+            return Some(format!("a resize has not ended: {resize:?}"));
+        }
+        let mut all = processes().flat_map(|process| process.replicas());
+        if let Some(map) = map.filter(|map| map.resizing.version > 0)
+            && let Some((replica, _)) = all.find(|(it, _)| !map.is_current(it.id(), it.replica()))
+        {
+            return Some(format!("removed shard {} has a replica", replica.id().0));
+        }
+        for shard in (0..map.map_or(self.plan.shards, |map| map.shards)).map(ShardId) {
             let replicas = || {
                 processes().filter_map(move |process| {
                     let (turn, keyspace) = process.shard(shard)?;
@@ -193,8 +215,7 @@ impl World {
     /// How many voters a shard should have at least, for the nodes that run, and at most, for all that stay.
     fn wanted_voters(&self) -> (usize, usize) {
         let processes = || self.sites.iter().filter_map(|site| site.process.as_ref());
-        let maps = processes().filter_map(|process| process.map());
-        let Some(map) = maps.max_by_key(|map| map.epoch) else {
+        let Some(map) = self.newest_map() else {
             return (0, 0);
         };
         let runs = |node| processes().any(|process| process.identity().node == node);

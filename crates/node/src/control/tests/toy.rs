@@ -133,6 +133,8 @@ impl Toy {
             | ShardOrder::Check(_)
             | ShardOrder::Quarantine(_)
             | ShardOrder::Format(_)
+            | ShardOrder::Found { .. }
+            | ShardOrder::Shards(_)
             | ShardOrder::Placed(_) => panic!("{order:?} is no order for a leader"),
         }
     }

@@ -1,0 +1,125 @@
+//! Internal commands of a resize (format 2). Each has one argument, whose numbers are varints.
+
+use base::{Format, SlotRange, varint};
+use keyspace::{Keyspace, ShardLimit};
+
+use crate::argument::{Outcome, SYNTAX, owned};
+use crate::libraries::internal;
+use crate::spec::Flags;
+use crate::table::writes;
+use crate::{Command, CommandId, Handler, Reply, WriteContext};
+
+/// One call of [`SIZES`] looks at about this many entries.
+const VISITS: usize = 8192;
+
+/// Takes the fields of a [`ShardLimit`] and sets it, unless a later one is in force. Returns 1 if the shard has nothing that
+/// concerns the shards beyond the limit, and otherwise 0.
+pub static LIMIT: Command = internal(480, "shard-limit", Flags::WRITE, writes!(limit));
+/// Takes a slot. Returns the memory in use, and then the sizes of some slots from that one on, at least one.
+pub static SIZES: Command = internal(
+    481,
+    "slot-sizes",
+    Flags::READONLY.with(Flags::FAST),
+    Handler::Read(|keyspace, args, _| sizes(keyspace, args).unwrap_or(SYNTAX)),
+);
+
+pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
+    [&LIMIT, &SIZES].into_iter().find(|it| it.id == id)
+}
+
+fn limit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
+    let decode = |mut bytes: &[u8]| {
+        Some(ShardLimit {
+            number: varint::take(&mut bytes).ok()?,
+            shards: varint::take(&mut bytes).ok()?.try_into().ok()?,
+        })
+    };
+    let limit = args.get(1).and_then(|bytes| decode(bytes)).ok_or(SYNTAX)?;
+    if keyspace.format() == Format::V1 {
+        return Err(Reply::refusal("TRYAGAIN the shard still uses format 1"));
+    }
+    let present = &mut keyspace.locks_mut().limit;
+    if present.is_none_or(|present| present.number <= limit.number) {
+        *present = Some(limit);
+    }
+    let (own, locks) = (keyspace.shard(), keyspace.locks());
+    let mut involved = locks
+        .holders()
+        .map(|holder| holder.id.home)
+        .chain((locks.decisions.values()).flat_map(|decision| decision.shards.iter().copied()));
+    let is_clear = match own.0 < limit.shards {
+        true => involved.all(|shard| shard.0 < limit.shards),
+        false => involved.next().is_none() && keyspace.slot_map().ranges_of(own).next().is_none(),
+    };
+    Ok(Reply::Integer(is_clear.into()))
+}
+
+fn sizes(keyspace: &Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
+    let first = varint::take(&mut { *args.get(1)? }).ok()?.try_into().ok()?;
+    let (mut out, mut visited) = (Vec::new(), 0);
+    varint::put(&mut out, keyspace.memory_used() as u64);
+    for slot in SlotRange::new(first, SlotRange::ALL.last.number())?.slots() {
+        let (bytes, visits) = keyspace.slot_bytes(slot);
+        varint::put(&mut out, bytes as u64);
+        visited += visits;
+        if visited >= VISITS {
+            break;
+        }
+    }
+    Some(owned(out))
+}
+
+#[cfg(test)]
+mod tests {
+    use base::{Db, ShardId, Timestamp};
+    use keyspace::{Claim, TransactionId};
+
+    use super::*;
+    use crate::cross::protocol::{LOCK, RELEASE, Vote, ids_argument, lock_argument};
+
+    fn call(keyspace: &mut Keyspace, command: &'static Command, argument: &[u8]) -> Reply<'static> {
+        let context = WriteContext {
+            db: Db::default(),
+            stamp: Timestamp::ZERO,
+            seed: 1,
+        };
+        crate::apply(keyspace, command, &[b"name", argument], context).reply
+    }
+
+    fn id(nonce: u64, home: u32) -> TransactionId {
+        let (home, epoch) = (ShardId(home), 0);
+        TransactionId { nonce, home, epoch }
+    }
+
+    fn enters(keyspace: &mut Keyspace, id: TransactionId) -> bool {
+        let vote = call(keyspace, &LOCK, &lock_argument(id, 100, &Claim::default()));
+        matches!(Vote::of(vote), Vote::Yes(..))
+    }
+
+    #[test]
+    fn a_limit_waits_for_old_transactions_and_refuses_new_ones() {
+        let keyspace = &mut Keyspace::new(1);
+        keyspace.set_format(Format::V2);
+        keyspace.set_share(ShardId(0), 3);
+        assert!(enters(keyspace, id(1, 2)));
+        assert_eq!(call(keyspace, &LIMIT, &[5, 2]), Reply::Integer(0));
+        assert!(!enters(keyspace, id(2, 2)) && enters(keyspace, id(3, 1)));
+        call(keyspace, &RELEASE, &ids_argument([id(1, 2)]));
+        assert_eq!(call(keyspace, &LIMIT, &[5, 2]), Reply::Integer(1));
+        call(keyspace, &LIMIT, &[4, 3]);
+        assert!(!enters(keyspace, id(4, 2)), "an older limit is ignored");
+        call(keyspace, &LIMIT, &[6, 3]);
+        assert!(enters(keyspace, id(5, 2)));
+    }
+
+    #[test]
+    fn a_shard_with_slots_does_not_consent_to_its_removal() {
+        let keyspace = &mut Keyspace::new(1);
+        keyspace.set_format(Format::V2);
+        keyspace.set_share(ShardId(2), 3);
+        assert_eq!(call(keyspace, &LIMIT, &[1, 2]), Reply::Integer(0));
+        keyspace.set_empty_share(ShardId(2));
+        assert_eq!(call(keyspace, &LIMIT, &[1, 2]), Reply::Integer(1));
+        assert!(!enters(keyspace, id(1, 0)));
+    }
+}

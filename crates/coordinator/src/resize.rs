@@ -1,0 +1,149 @@
+//! Runs the tasks of a resize, on the node that leads shard 0. The cluster map says which task is due.
+//!
+//! Each task may be repeated, also by a deposed leader after later tasks: shards ignore it then, by its number.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use base::{ShardId, Slot, varint};
+use commands::libraries::{ADVANCE, STATE};
+use commands::resize::{LIMIT, SIZES};
+use commands::{Command, Reply};
+use keyspace::Settings;
+use node::{ResizeTask, ResizeWork};
+
+use crate::Host;
+use crate::host::{META, call, join_all};
+use crate::moves::{Move, move_slots};
+
+/// The pause after a task has failed.
+pub const RETRY: Duration = Duration::from_millis(200);
+
+/// `settings` are the newest that this node knows, and `seed` is random.
+///
+/// # Errors
+/// Why the task has to be tried again.
+pub async fn run_task(
+    host: &impl Host,
+    task: ResizeTask,
+    settings: &Settings,
+    seed: u64,
+) -> Result<(), String> {
+    let ResizeTask { number, shards, .. } = task;
+    match task.work {
+        ResizeWork::Equip => {
+            limit(host, 0..shards, number, shards).await?;
+            copy_shared_state(host, shards, settings).await
+        }
+        ResizeWork::Move(slots) => {
+            let (from, to, range) = (slots.from, slots.to, slots.range());
+            let wanted = Move {
+                number,
+                from,
+                to,
+                range,
+            };
+            move_slots(host, wanted, seed).await.map(drop)
+        }
+        ResizeWork::Retire { keep } => {
+            // In this order: while a leaving shard holds a transaction, its home may yet record a decision about it.
+            limit(host, keep..shards, number, keep).await?;
+            limit(host, 0..keep, number, keep).await
+        }
+    }
+}
+
+/// Keeps new transactions away from the shards from `count` on, and fails while these `shards` have old ones.
+async fn limit(
+    host: &impl Host,
+    shards: Range<u32>,
+    number: u64,
+    count: u32,
+) -> Result<(), String> {
+    let argument = varints([number, count.into()]);
+    let replies = ask_all(host, shards, &LIMIT, &argument).await?;
+    match replies.iter().all(|reply| *reply == Reply::Integer(1)) {
+        true => Ok(()),
+        false => Err("transactions on the emptied shards have not ended yet".to_owned()),
+    }
+}
+
+/// Later changes reach new shards as they reach any shard that has missed them.
+async fn copy_shared_state(
+    host: &impl Host,
+    shards: u32,
+    settings: &Settings,
+) -> Result<(), String> {
+    if settings.data_version() > 0 {
+        let mut encoded = Vec::new();
+        settings.of_data().encode(&mut encoded);
+        ask_all(host, 1..shards, &commands::settings::ADOPT, &encoded).await?;
+    }
+    // A cluster of one shard has no generation of its libraries yet, and without one no shard adopts them.
+    ask(host, META, &ADVANCE, &0_u64.to_le_bytes()).await?;
+    let state = ask(host, META, &STATE, &[]).await?;
+    match crate::libraries::distribute(host, &state, (1..shards).map(ShardId)).await {
+        true => Ok(()),
+        false => Err("a shard could not take the function libraries".to_owned()),
+    }
+}
+
+/// The estimated memory of each slot, from the shards below `shards`.
+///
+/// # Errors
+/// A shard did not answer.
+pub async fn slot_sizes(host: &impl Host, shards: u32) -> Result<Vec<u64>, String> {
+    let mut sums = vec![0_u64; Slot::COUNT];
+    for shard in (0..shards).map(ShardId) {
+        let (mut sizes, mut used) = (Vec::with_capacity(Slot::COUNT), 0);
+        while sizes.len() < Slot::COUNT {
+            let before = sizes.len();
+            if let Reply::Bulk(page) = ask(host, shard, &SIZES, &varints([before as u64])).await? {
+                let mut bytes = &page[..];
+                let mut numbers = std::iter::from_fn(|| varint::take(&mut bytes).ok());
+                used = numbers.next().unwrap_or(0);
+                sizes.extend(numbers);
+            }
+            if sizes.len() == before {
+                return Err(format!("shard {} sent no sizes", shard.0));
+            }
+        }
+        // Samples miss rare large values, so they only divide the shard's true size.
+        let sampled: u128 = sizes.iter().copied().map(u128::from).sum();
+        for (sum, size) in sums.iter_mut().zip(sizes) {
+            let share = u128::from(size) * u128::from(used) / sampled.max(1);
+            *sum = sum.saturating_add(u64::try_from(share).unwrap_or(used));
+        }
+    }
+    Ok(sums)
+}
+
+async fn ask(
+    host: &impl Host,
+    shard: ShardId,
+    command: &Command,
+    argument: &[u8],
+) -> Result<Reply<'static>, String> {
+    match call(host, shard, command, &[argument]).await {
+        Reply::Error(text) => Err(format!("shard {} answered {text}", shard.0)),
+        reply => Ok(reply),
+    }
+}
+
+async fn ask_all(
+    host: &impl Host,
+    shards: Range<u32>,
+    command: &Command,
+    argument: &[u8],
+) -> Result<Vec<Reply<'static>>, String> {
+    let each = shards.map(|shard| ask(host, ShardId(shard), command, argument));
+    join_all(each).await.into_iter().collect()
+}
+
+fn varints<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for number in numbers {
+        varint::put(&mut out, number);
+    }
+    out
+}

@@ -1,0 +1,199 @@
+//! Drives a resize, where shard 0 is led: proposes its steps ([`ClusterMap::next_resize_step`]), and has its tasks run.
+//!
+//! All that must survive is in the map, so any leader of shard 0 continues where the last one stopped.
+
+mod request;
+
+use std::time::Duration;
+
+use base::{Format, ShardId, SlotRange};
+use meta::{
+    Change, ClusterMap, Next, NodeState, Observed, PlanConfig, Resize, ResizeChange, Task, Wait,
+    Work, plan_resize,
+};
+use serde_json::{Value, json};
+
+use super::Control;
+use super::action::Action;
+use super::balance::Purpose;
+
+/// The most bytes of a reason in the map.
+const REASON_BYTES: usize = 512;
+
+#[derive(Debug, Default)]
+pub(super) struct Resizer {
+    /// An operator's request that the map lacks so far.
+    request: Option<Request>,
+    /// The last task that ran here, by its number, and what came of it.
+    outcome: Option<(u64, Result<(), String>)>,
+    /// The last step that was proposed, by the version that it was made for, and when.
+    proposed: Option<(u64, Duration)>,
+    /// The next step may follow from any status.
+    pub(super) awaits_statuses: bool,
+}
+
+#[derive(Debug)]
+struct Request {
+    shards: u32,
+    slot_bytes: Vec<u64>,
+    until: Duration,
+}
+
+impl Control {
+    /// The task that this node is to run.
+    pub fn resize_task(&self) -> Option<Task> {
+        let task = self.map.as_ref()?.resize()?.task?;
+        let is_done =
+            matches!(self.resizer.outcome, Some((number, Ok(()))) if number == task.number);
+        (self.leads_meta() && !is_done).then_some(task)
+    }
+
+    pub(super) fn task_done(&mut self, number: u64, outcome: Result<(), String>) {
+        self.resizer.outcome = Some((number, outcome));
+        self.balance_is_due = true;
+    }
+
+    /// Proposes the next step, if there is one. For the leader of shard 0, with a current map.
+    pub(super) fn advance_resize(
+        &mut self,
+        observed: &Observed,
+        config: &PlanConfig,
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(map) = &self.map else { return };
+        let (version, now) = (map.resizing.version, self.now);
+        let target = map.resize().map(|resize| resize.shards);
+        let is_over = |it: &mut Request| now >= it.until || target == Some(it.shards);
+        self.resizer.request.take_if(is_over);
+        self.resizer.awaits_statuses = false;
+        // Of several steps for one version, only the first would take effect.
+        let is_pending = |(of, at)| of == version && now < at + super::SECOND;
+        if self.resizer.proposed.is_some_and(is_pending) {
+            return;
+        }
+        let Some(change) = self.resize_step(map, observed, config) else {
+            self.resizer.awaits_statuses = map.resize().is_some_and(|it| it.task.is_none());
+            return;
+        };
+        let text = match &change {
+            ResizeChange::Start { shards, .. } => Some(format!("resizing to {shards} shards")),
+            ResizeChange::Fail(reason) => Some(format!("the resize is waiting: {reason}")),
+            ResizeChange::Finish => Some(format!("resized to {} shards", map.shards)),
+            _ => None,
+        };
+        self.resizer.proposed = Some((version, now));
+        let change = Change::Resize { version, change };
+        if self.change(change, Purpose::Plan, now, actions)
+            && let Some(text) = text
+        {
+            self.log(false, text, actions);
+        }
+    }
+
+    fn resize_step(
+        &self,
+        map: &ClusterMap,
+        observed: &Observed,
+        config: &PlanConfig,
+    ) -> Option<ResizeChange> {
+        if let Some(request) = &self.resizer.request {
+            let shards = request.shards;
+            let moves = plan_resize(&map.future_owners(), &request.slot_bytes, shards).moves;
+            return Some(ResizeChange::Start { shards, moves });
+        }
+        let resize = map.resize()?;
+        match map.next_resize_step(observed, config)? {
+            Next::Change(ResizeChange::Begin(Work::Equip | Work::Retire { .. }))
+                if !self.have_all_routes(map) =>
+            {
+                None
+            }
+            Next::Change(change) => Some(change),
+            Next::Remove(keep) => {
+                let removed = self.replicas().filter(|(_, it)| it.shard.0 >= keep);
+                let reached = removed.fold((0, 0), |(term, index), (_, it)| {
+                    (it.term.max(term), it.last.max(index))
+                });
+                Some(ResizeChange::RemoveShards { keep, reached })
+            }
+            Next::Run => match self.resizer.outcome.as_ref()? {
+                (number, _) if *number != resize.task?.number => None,
+                (_, Ok(())) => Some(ResizeChange::End),
+                (_, Err(reason)) => {
+                    let reason = &reason[..reason.floor_char_boundary(REASON_BYTES)];
+                    (reason != resize.failure).then(|| ResizeChange::Fail(reason.to_owned()))
+                }
+            },
+            Next::Wait(_) => None,
+        }
+    }
+
+    /// Whether all live nodes know the present shards and their slots.
+    fn have_all_routes(&self, map: &ClusterMap) -> bool {
+        let mut others = self.statuses().filter(|(node, _)| *node != self.node());
+        others
+            .all(|(node, it)| it.epoch >= map.resizing.routed_at || !map.nodes.contains_key(&node))
+    }
+
+    /// The progress of the resize, if there is one.
+    pub(super) fn report_resize(&self, map: &ClusterMap) -> Option<Value> {
+        let resize = map.resize()?;
+        let (slots_moved, bytes_moved) = resize.progress();
+        let step = match resize.remaining.is_empty() && resize.moving().is_none() {
+            _ if map.shards < resize.shards => "adding shards",
+            _ if !resize.is_equipped => "preparing shards",
+            false => "moving slots",
+            true if map.shards > resize.shards => "removing shards",
+            true => "finishing",
+        };
+        Some(json!({
+            "shards": resize.shards,
+            "slots": resize.slots,
+            "slots_moved": slots_moved,
+            "bytes": resize.bytes,
+            "bytes_moved": bytes_moved,
+            "step": step,
+            "waiting": self.why_resize_waits(map, resize),
+        }))
+    }
+
+    fn why_resize_waits(&self, map: &ClusterMap, resize: &Resize) -> Option<String> {
+        let observed = self.observed(self.now);
+        let config = PlanConfig::new(self.config.down_after);
+        let wait = match map.next_resize_step(&observed, &config)? {
+            _ if !observed.shards.contains_key(&super::META) => Some(Wait::NoLeader(super::META)),
+            Next::Wait(wait) => Some(wait),
+            Next::Run if !resize.failure.is_empty() => map.obstacle(resize.task?.work, &observed),
+            _ => None,
+        };
+        let name = |node| map.nodes.get(&node).map_or("?", |entry| &entry.name);
+        Some(match wait {
+            Some(Wait::NoNodes) => "no node can take a new replica".to_owned(),
+            Some(Wait::NoLeader(ShardId(shard))) => format!("shard {shard} has no leader"),
+            Some(Wait::DiskFull(ShardId(shard), node)) => format!(
+                "the disk of node {}, which holds shard {shard}, is nearly full",
+                name(node)
+            ),
+            None if resize.failure.is_empty() => return None,
+            None => resize.failure.clone(),
+        })
+    }
+
+    /// One shard per node, if there are too few replicas for all live members to have one.
+    pub(super) fn suggested_shards(&self, map: &ClusterMap) -> Option<usize> {
+        let nodes = map.nodes.iter();
+        let members =
+            nodes.filter(|(node, it)| it.state == NodeState::Member && self.is_up(**node));
+        let members = members.count();
+        // A sole voter has a standby.
+        let copies = members.min(map.replicas as usize);
+        let has_idle = copies * (map.shards as usize) < members;
+        (has_idle && map.resize().is_none() && map.format() >= Format::V2).then_some(members)
+    }
+}
+
+/// Each range as its first and last slot.
+pub(super) fn ranges_report(ranges: impl Iterator<Item = SlotRange>) -> Value {
+    let ends = ranges.map(|range| json!([range.first.number(), range.last.number()]));
+    ends.collect()
+}
