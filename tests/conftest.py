@@ -26,12 +26,14 @@ def pytest_configure():
 
 @pytest.fixture(autouse=True)
 def bounded():
+    """Call it with a number of seconds to set another bound."""
+
     def expired(*_):
-        raise TimeoutError(f"the test took longer than {TEST_SECONDS} s")
+        raise TimeoutError(f"the test took longer than its bound, by default {TEST_SECONDS} s")
 
     signal.signal(signal.SIGALRM, expired)
     signal.alarm(int(TEST_SECONDS))
-    yield
+    yield signal.alarm
     signal.alarm(0)
 
 

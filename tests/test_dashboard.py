@@ -36,3 +36,9 @@ def test_an_operator_drains_transfers_and_sees_a_failover(browse, make_cluster):
     cluster = make_cluster(3, redis__password=PASSWORD, cluster__election_ms=1500).start()
     browse("operations", cluster.nodes)
     assert len(cluster.running()) == 2
+
+
+def test_an_operator_sees_a_resize_suggested_waiting_and_done(browse, make_cluster):
+    cluster = make_cluster(2, redis__password=PASSWORD, cluster__replicas=1).start()
+    leader = cluster.leader()
+    browse("resize", [leader, *cluster.others(leader)])

@@ -159,6 +159,21 @@ async function operations(redis) {
   await see('live', row('this node'));
 }
 
+async function resize(redis) {
+  await logIn('default', password);
+  await see('piccolo shard resize 2');
+  await go('Shards');
+  await see('0–16383');
+  // The new shard belongs on the empty node, which cannot create it while it is stopped.
+  const status = JSON.parse(await redis.call('PICCOLO', 'STATUS'));
+  assert.equal(status.shards[0].leader_name, nodes[0].name);
+  process.kill(nodes[1].pid, 'SIGSTOP');
+  await redis.call('PICCOLO', 'SHARD', 'RESIZE', 2);
+  await see('Waiting: shard 1 has no leader');
+  process.kill(nodes[1].pid, 'SIGCONT');
+  await see('8192–16383');
+}
+
 async function main() {
   // No name resolves, so the browser reaches only the nodes.
   const args = ['--disable-gpu', '--disable-quic', '--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1'];
@@ -174,7 +189,7 @@ async function main() {
       if (message.type() === 'error' && !/status of 40[13]/.test(message.text())) problems.push(message.text());
     });
     await page.goto(nodes[0].url);
-    await { data, operations }[scenario](redis);
+    await { data, operations, resize }[scenario](redis);
     assert.deepEqual(problems, []);
   } catch (error) {
     console.error(problems, await page.locator('body').innerText());

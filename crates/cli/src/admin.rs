@@ -9,6 +9,7 @@
 mod health;
 pub(crate) mod interrupt;
 mod replicas;
+mod resize;
 mod status;
 mod table;
 mod verify;
@@ -110,6 +111,17 @@ enum ShardWish {
         from: String,
         /// Name or id of the destination node
         to: String,
+        #[command(flatten)]
+        node: NodeToAsk,
+    },
+    /// Change the number of shards while the cluster serves; continues if interrupted
+    Resize {
+        /// New number of shards
+        #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
+        shards: u32,
+        /// Print the plan and change nothing
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         node: NodeToAsk,
     },
@@ -220,6 +232,11 @@ pub fn shard_to(args: &ShardArgs, out: &mut dyn Write) -> Result<Ended> {
             to,
             node,
         } => wish::repeat(node, &["SHARD", "MOVE", &shard.to_string(), from, to], out),
+        ShardWish::Resize {
+            shards,
+            dry_run,
+            node,
+        } => resize::resize(node, *shards, *dry_run, out),
         ShardWish::Lead {
             shard,
             leader,

@@ -103,11 +103,16 @@ impl Progress {
 
     /// Updates the counts if that is due.
     pub(crate) fn show(&mut self, tally: &Tally) {
+        self.show_text(|elapsed| counts(tally, elapsed));
+    }
+
+    /// The same with any text, which is given the time since the start.
+    pub(crate) fn show_text(&mut self, text: impl FnOnce(Duration) -> String) {
         let now = Instant::now();
         if now < self.due {
             return;
         }
-        let counts = counts(tally, self.bar.elapsed());
+        let counts = text(self.bar.elapsed());
         if DISPLAY.is_hidden() {
             self.due = now + PLAIN_INTERVAL;
             // A server may have gained keys meanwhile.

@@ -15,8 +15,11 @@ import { decode } from './text.js';
  * @typedef {{ shard: number, leader: string | null, leader_name: string | null, term: number | null,
  *   commit: number | null, members_from: string, voters: Replica[], learners: Replica[],
  *   data_bytes?: number, critical_zone?: string | null,
- *   last_check: { result: string, age_seconds: number } | null }} Shard
- * @typedef {{ cluster: { id: string | null, state: keyof typeof STATES, forming: string | null }, node: string,
+ *   slots?: [number, number][], last_check: { result: string, age_seconds: number } | null }} Shard
+ * @typedef {{ shards: number, slots: number, slots_moved: number, bytes: number, bytes_moved: number, step: string,
+ *   waiting: string | null }} Resize
+ * @typedef {{ resize?: Resize | null, suggested_shards?: number | null,
+ *   cluster: { id: string | null, state: keyof typeof STATES, forming: string | null }, node: string,
  *   nodes: Member[], shards: Shard[], conflicts: { message: string, advice: string }[], warnings?: string[] }} Status
  */
 

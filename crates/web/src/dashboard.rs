@@ -34,6 +34,7 @@ const FILES: &[(&str, &str)] = embed![
     "views/metrics.js",
     "views/nodes.js",
     "views/overview.js",
+    "views/resize.js",
     "views/shards.js",
     "views/slowlog.js",
 ];

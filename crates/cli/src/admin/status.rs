@@ -17,6 +17,8 @@ pub(super) struct Status {
     /// The description of each conflict with another cluster, and the advice.
     pub(super) conflicts: Vec<(String, String)>,
     pub(super) warnings: Vec<String>,
+    /// The progress of a resize, or the suggestion of one.
+    pub(super) resize: Option<String>,
 }
 
 #[derive(Debug)]
@@ -60,6 +62,7 @@ pub(super) struct Shard {
     pub(super) shard: u64,
     /// The name of the node, as of all below.
     pub(super) leader: Option<String>,
+    pub(super) slots: Option<String>,
     pub(super) term: Option<u64>,
     pub(super) commit: Option<u64>,
     pub(super) applied: Option<u64>,
@@ -103,6 +106,7 @@ impl Status {
         let shard = |value: &Value| Shard {
             shard: value["shard"].as_u64().unwrap_or_default(),
             leader: name_or_id(value, "leader_name", "leader"),
+            slots: super::resize::slot_ranges(&value["slots"]),
             term: value["term"].as_u64(),
             commit: value["commit"].as_u64(),
             applied: value["applied"].as_u64(),
@@ -123,6 +127,7 @@ impl Status {
             },
             shards: list(&value["shards"]).map(shard).collect(),
             warnings: list(&value["warnings"]).filter_map(word).collect(),
+            resize: super::resize::status_line(&value),
             conflicts: list(&value["conflicts"])
                 .filter_map(|it| word(&it["message"]).zip(word(&it["advice"])))
                 .collect(),

@@ -50,6 +50,9 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     if let Some(upgrade) = pending_upgrade(status) {
         writeln!(out, "  {upgrade}")?;
     }
+    if let Some(resize) = &status.resize {
+        writeln!(out, "  {resize}")?;
+    }
     if !status.nodes.is_empty() {
         writeln!(out)?;
         let mut nodes = Table::new(&[
@@ -75,7 +78,7 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     if !status.shards.is_empty() {
         writeln!(out)?;
         let mut shards = Table::new(&[
-            "shard", "leader", "term", "commit", "applied", "data", "voters", "learners",
+            "shard", "leader", "term", "commit", "applied", "data", "voters", "learners", "slots",
         ]);
         for shard in &status.shards {
             shards.add(shard_cells(shard));
@@ -160,6 +163,7 @@ fn shard_cells(shard: &Shard) -> Vec<String> {
         known(shard.data_bytes.map(size)),
         voters,
         replicas(&shard.learners),
+        known(shard.slots.as_ref()),
     ]
 }
 
@@ -188,18 +192,18 @@ fn time(time: Duration) -> String {
 }
 
 /// Columns as wide as what stands in them.
-struct Table {
+pub(super) struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    fn new(head: &[&str]) -> Table {
+    pub(super) fn new(head: &[&str]) -> Table {
         Table {
             rows: vec![head.iter().map(|&cell| cell.to_owned()).collect()],
         }
     }
 
-    fn add(&mut self, row: Vec<String>) {
+    pub(super) fn add(&mut self, row: Vec<String>) {
         assert_eq!(
             row.len(),
             self.rows[0].len(),
@@ -208,7 +212,7 @@ impl Table {
         self.rows.push(row);
     }
 
-    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(super) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let width = |column: usize| {
             self.rows
                 .iter()

@@ -7,6 +7,7 @@ import { bytes, clock, integer, plural } from '../format.js';
 import { icon } from '../icons.js';
 import { CHARTS, pollHistory } from './metrics.js';
 import { nodesCard } from './nodes.js';
+import { resizeCard } from './resize.js';
 import { replicaBadges } from './shards.js';
 
 const SPAN_MS = 120_000;
@@ -59,7 +60,7 @@ export function overview() {
       const conflicts = now.conflicts.map(({ message, advice }) => `${message}; ${advice}`);
       const warnings = [now.cluster.state === 'forming' && now.cluster.forming, ...conflicts, ...(now.warnings ?? [])];
       patch(above, healthCard(now, samples.at(-1)), ...warnings.map((text) => text && notice(text, 'warn')));
-      patch(below, nodesCard(now), h('div', 'halves', shardsCard(now.shards), eventsCard()));
+      patch(below, resizeCard(now), nodesCard(now), h('div', 'halves', shardsCard(now.shards), eventsCard()));
       charts.forEach((chart) => chart.show(samples, SPAN_MS));
     },
   };

@@ -4,6 +4,7 @@ import { administer, byName, hasLeader, status } from '../cluster.js';
 import { ask } from '../dialog.js';
 import { badge, button, card, h, patch, select, table } from '../dom.js';
 import { bytes, duration, integer, plural } from '../format.js';
+import { resizeCard, slotRanges } from './resize.js';
 
 /** @import { Replica, Shard } from '../cluster.js' */
 
@@ -46,11 +47,12 @@ function lastCheck({ last_check: check }) {
 
 /** @returns {import('../dom.js').View} */
 export function shards() {
-  const element = h('div');
+  const element = h('div', 'stack');
   function refresh() {
     const all = status().shards;
-    patch(element, card(plural(all.length, 'shard'), 'lag counts log entries', table(all, 'No cluster has formed.', [
+    patch(element, resizeCard(status()), card(plural(all.length, 'shard'), 'lag counts log entries', table(all, 'No cluster has formed.', [
       ['Shard', (shard) => h('b', '', String(shard.shard))],
+      ['Slots', slotRanges],
       ['Leader', (shard) => (hasLeader(shard) ? shard.leader_name : badge('none', 'dot bad'))],
       ['Replicas', replicaBadges],
       ['Data', (shard) => bytes(shard.data_bytes), 'right'],

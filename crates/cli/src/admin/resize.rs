@@ -1,0 +1,236 @@
+//! `piccolo shard resize`: requests a resize until the cluster has accepted it, then follows it in the status.
+
+use std::io::Write;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use serde_json::Value;
+
+use super::status::list;
+use super::table::Table;
+use super::wish::{FAILURES, may_pass};
+use super::{Asker, Ended, NodeToAsk, interrupt};
+use crate::bench::thousands;
+use crate::progress::{Progress, note};
+use crate::tally::size;
+
+const INTERVAL: Duration = Duration::from_millis(200);
+const RETRY: Duration = Duration::from_millis(500);
+const CONTINUES: &str =
+    "the resize continues in the background; `piccolo status` shows its progress";
+
+pub(super) fn resize(
+    node: &NodeToAsk,
+    shards: u32,
+    dry_run: bool,
+    out: &mut dyn Write,
+) -> Result<Ended> {
+    let (mut asker, count) = (Asker::new(node)?, shards.to_string());
+    let mut words = vec!["SHARD", "RESIZE", &count];
+    words.extend(dry_run.then_some("DRYRUN"));
+    let mut plan = ask(&asker, &words, false)?;
+    let is_needless = plan["done"] == true;
+    if !dry_run && !is_needless {
+        interrupt::say(CONTINUES.to_owned())?;
+        note(&summary(&plan));
+        asker.learn_others();
+        let mut answer = plan.clone();
+        while answer["accepted"] != true && answer["done"] != true {
+            thread::sleep(INTERVAL);
+            answer = ask(&asker, &words, true)?;
+        }
+        follow(&asker, shards, number(&answer["epoch"]))?;
+        (plan["accepted"], plan["done"]) = (true.into(), true.into());
+    }
+    if node.json {
+        writeln!(out, "{plan}")?;
+    } else if is_needless {
+        let shards = counted(shards.into());
+        writeln!(out, "the cluster has {shards} of about equal size already")?;
+    } else if dry_run {
+        write_plan(&plan, out)?;
+    } else {
+        writeln!(out, "the cluster has {} now", counted(shards.into()))?;
+    }
+    Ok(Ended::Well)
+}
+
+fn ask(asker: &Asker, words: &[&str], has_answered: bool) -> Result<Value> {
+    let mut failures = 0;
+    loop {
+        match asker.ask_any(words) {
+            Ok(json) => return serde_json::from_str(&json).context("the node's reply is not JSON"),
+            Err(error) if failures < FAILURES && may_pass(&error, has_answered) => failures += 1,
+            Err(error) => return Err(error),
+        }
+        thread::sleep(RETRY);
+    }
+}
+
+/// Shows the progress until the resize has ended. Maps before `epoch` lack it.
+fn follow(asker: &Asker, shards: u32, epoch: u64) -> Result<()> {
+    let mut bar = None;
+    loop {
+        let status = ask(asker, &["STATUS"], true).context(CONTINUES)?;
+        let (cluster, resize) = (&status["cluster"], &status["resize"]);
+        if number(&cluster["epoch"]) >= epoch {
+            let target = resize["shards"].as_u64();
+            let target = target.unwrap_or_else(|| number(&cluster["shards"]));
+            if target != u64::from(shards) {
+                bail!(
+                    "another request has changed the target to {}",
+                    counted(target)
+                );
+            }
+            if resize.is_null() {
+                return Ok(());
+            }
+            let bar = bar.get_or_insert_with(|| Progress::new(100));
+            bar.read(percent(resize));
+            bar.show_text(|_| progress(resize));
+        }
+        thread::sleep(INTERVAL);
+    }
+}
+
+/// By bytes, or by slots where that is less far: a few keys say little about the work.
+fn percent(resize: &Value) -> u64 {
+    let share = |done: &str, all: &str| {
+        let share = (100 * number(&resize[done])).checked_div(number(&resize[all]));
+        share.unwrap_or(100)
+    };
+    share("bytes_moved", "bytes").min(share("slots_moved", "slots"))
+}
+
+fn progress(resize: &Value) -> String {
+    let waiting = resize["waiting"].as_str();
+    format!(
+        "{}: {} of {} slots, {} of {}{}",
+        resize["step"].as_str().unwrap_or("in progress"),
+        thousands(number(&resize["slots_moved"])),
+        thousands(number(&resize["slots"])),
+        size(number(&resize["bytes_moved"])),
+        size(number(&resize["bytes"])),
+        waiting.map_or_else(String::new, |why| format!("; waiting: {why}")),
+    )
+}
+
+/// The line of `piccolo status` about a resize in progress, or one that would help.
+pub(super) fn status_line(status: &Value) -> Option<String> {
+    let resize = &status["resize"];
+    if let Some(shards) = resize["shards"].as_u64() {
+        let (shards, percent) = (counted(shards), percent(resize));
+        return Some(format!(
+            "resizing to {shards}, {percent} %: {}",
+            progress(resize)
+        ));
+    }
+    let shards = status["suggested_shards"].as_u64()?;
+    Some(format!(
+        "some nodes hold no data; `piccolo shard resize {shards}` spreads it over all nodes"
+    ))
+}
+
+/// The slot ranges of a shard of the status, the first few of them.
+pub(super) fn slot_ranges(ranges: &Value) -> Option<String> {
+    const SHOWN: usize = 3;
+    let ranges = ranges.as_array()?;
+    let shown = ranges.iter().take(SHOWN);
+    let shown: Vec<_> = shown.map(|it| range(&it[0], &it[1])).collect();
+    Some(match ranges.len() {
+        0 => "none".to_owned(),
+        1..=SHOWN => shown.join(","),
+        count => format!("{} and {} more", shown.join(","), count - SHOWN),
+    })
+}
+
+fn summary(plan: &Value) -> String {
+    format!(
+        "from {} to {}: {} slots with about {} move",
+        number(&plan["shards_before"]),
+        counted(number(&plan["shards"])),
+        thousands(number(&plan["slots"])),
+        size(number(&plan["bytes"]))
+    )
+}
+
+fn write_plan(plan: &Value, out: &mut dyn Write) -> Result<()> {
+    let bytes = |value: &Value| value.as_u64().map_or_else(|| "-".to_owned(), size);
+    writeln!(out, "{}\n", summary(plan))?;
+    let mut moves = Table::new(&["slots", "from shard", "to shard", "data"]);
+    for it in list(&plan["moves"]) {
+        let (from, to) = (it["from"].to_string(), it["to"].to_string());
+        let slots = range(&it["first"], &it["last"]);
+        moves.add(vec![slots, from, to, bytes(&it["bytes"])]);
+    }
+    moves.write(out)?;
+    writeln!(out)?;
+    let mut nodes = Table::new(&[
+        "node",
+        "data now",
+        "data after",
+        "data limit",
+        "disk needed",
+        "disk free",
+    ]);
+    for it in list(&plan["nodes"]) {
+        let name = it["name"].as_str().unwrap_or("?").to_owned();
+        let fields = [
+            "bytes_before",
+            "bytes_after",
+            "limit_bytes",
+            "disk_needed_bytes",
+            "disk_free_bytes",
+        ];
+        let sizes = fields.map(|field| bytes(&it[field]));
+        nodes.add([name].into_iter().chain(sizes).collect());
+    }
+    nodes.write(out)?;
+    writeln!(out, "\ndry run: nothing was changed")?;
+    Ok(())
+}
+
+fn range(first: &Value, last: &Value) -> String {
+    match first == last {
+        true => first.to_string(),
+        false => format!("{first}-{last}"),
+    }
+}
+
+fn counted(shards: u64) -> String {
+    format!("{shards} shard{}", if shards == 1 { "" } else { "s" })
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_status_says_how_far_a_resize_is_and_why_it_waits() {
+        let status = json!({"resize": {
+            "shards": 6, "slots": 4000, "slots_moved": 1000, "bytes": 4096, "bytes_moved": 2048,
+            "step": "moving slots", "waiting": "shard 3 has no leader",
+        }});
+        assert_eq!(
+            status_line(&status).unwrap(),
+            "resizing to 6 shards, 25 %: moving slots: 1,000 of 4,000 slots, 2.0 KiB of 4.0 KiB; waiting: shard 3 \
+             has no leader"
+        );
+        assert_eq!(status_line(&json!({})), None);
+    }
+
+    #[test]
+    fn many_ranges_are_cut_short() {
+        let ranges = json!([[0, 9], [11, 11], [20, 29], [40, 49], [60, 69]]);
+        assert_eq!(slot_ranges(&ranges).unwrap(), "0-9,11,20-29 and 2 more");
+        assert_eq!(slot_ranges(&json!([])).unwrap(), "none");
+        assert_eq!(slot_ranges(&Value::Null), None);
+    }
+}

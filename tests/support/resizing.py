@@ -1,0 +1,151 @@
+"""Clients that work through a resize, each in its own process. Any error reply ends a client and fails the test."""
+
+import multiprocessing
+import random
+import time
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+
+from .resp import Connection, command
+
+ACCOUNTS = [f"account:{number}" for number in range(12)]
+QUEUES = [f"queue:{number}" for number in range(4)]
+BALANCE = 1000
+STOP, OTHER, SPLIT, MERGE = range(4)
+"""Phases. The pause of a write counts for the phase in which it began."""
+
+phase = None
+
+
+def share(value):
+    global phase
+    phase = value
+
+
+def rounds(pause):
+    """Paces a client until the test stops it."""
+    while phase.value != STOP:
+        yield
+        time.sleep(pause)
+
+
+def transfer(connection, rng, watches):
+    """Returns the changes of the balances."""
+    changes = Counter()
+    for _ in rounds(0.01):
+        one, other = rng.sample(ACCOUNTS, 2)
+        writes = [("DECRBY", one, 7), ("INCRBY", other, 7)]
+        if watches:
+            connection.call("WATCH", one, other)
+            first, second = map(int, connection.call("MGET", one, other))
+            writes = [("SET", one, first - 7), ("SET", other, second + 7)]
+        for words in [("MULTI",), *writes]:
+            connection.call(*words)
+        replies = connection.call("EXEC")
+        assert watches if replies is None else not any(isinstance(it, Exception) for it in replies), replies
+        if replies is not None:
+            changes.update({one: -7, other: 7})
+            assert sum(map(int, connection.call("MGET", *ACCOUNTS))) == BALANCE * len(ACCOUNTS)
+    return changes
+
+
+def push(connection, rng):
+    pushed = 0
+    for _ in rounds(0.01):
+        connection.call("RPUSH", rng.choice(QUEUES), pushed)
+        pushed += 1
+    return pushed
+
+
+def pop(connection, _, queues):
+    popped = (connection.call("BLPOP", *queues, 0.5) for _ in rounds(0))
+    return [int(reply[1]) for reply in popped if reply]
+
+
+def scan(connection, _, keys):
+    """Each pass must return each key once. Returns the number of passes."""
+    passes = 0
+    for _ in rounds(0):
+        seen, cursor = bytearray(keys), 0
+        while True:
+            cursor, names = connection.call("SCAN", cursor, "MATCH", "key:*", "COUNT", max(200, keys // 5000))
+            for name in names:
+                seen[int(name[4:])] += 1
+            if cursor == b"0":
+                break
+            time.sleep(0.005)
+        assert seen.count(1) == keys, (
+            f"{seen.count(0)} keys are missing, {keys - seen.count(0) - seen.count(1)} repeated"
+        )
+        passes += 1
+    return passes
+
+
+def probe(connection, rng):
+    """Writes to random slots. Returns the longest write of each phase, in seconds."""
+    longest = Counter()
+    for _ in rounds(0.001):
+        during, started = phase.value, time.monotonic()
+        connection.call("SET", f"probe:{rng.randrange(50_000)}", 1)
+        longest[during] = max(longest[during], time.monotonic() - started)
+    return longest
+
+
+def run_client(client, address, seed, *arguments):
+    with Connection(address, timeout=60) as connection:
+        return client(connection, random.Random(seed), *arguments)
+
+
+def value(number):
+    return b"%032d" % number
+
+
+def fill(node, keys):
+    with node.connect(timeout=120) as connection:
+        for start in range(0, keys, 2000):
+            numbers = range(start, min(keys, start + 2000))
+            connection.send(b"".join(command("SET", f"key:{number}", value(number)) for number in numbers))
+            assert all(connection.reply() == "OK" for _ in numbers)
+
+
+def check_keys(node, keys):
+    with node.connect(timeout=120) as connection:
+        for start in range(0, keys, 500):
+            numbers = range(start, min(keys, start + 500))
+            assert connection.call("MGET", *(f"key:{number}" for number in numbers)) == list(map(value, numbers))
+
+
+class Clients:
+    """Transfers with and without WATCH, blocking pops, SCAN and single writes, spread over these nodes."""
+
+    def __init__(self, nodes, keys):
+        self.node = nodes[0]
+        with self.node.connect() as connection:
+            connection.call("MSET", *(word for name in ACCOUNTS for word in (name, BALANCE)))
+        context = multiprocessing.get_context("spawn")
+        self.phase = context.Value("i", OTHER, lock=False)
+        work = [(transfer, False), (transfer, True), (push,), (pop, QUEUES), (pop, QUEUES[:1]), (scan, keys), (probe,)]
+        self.pool = ProcessPoolExecutor(len(work), context, share, (self.phase,))
+        self.futures = [
+            self.pool.submit(run_client, client, nodes[number % len(nodes)].redis_address, number, *arguments)
+            for number, (client, *arguments) in enumerate(work)
+        ]
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.phase.value = STOP
+        self.pool.shutdown()
+
+    def judge(self):
+        """Stops the clients and checks what they saw. Returns the longest write of each phase."""
+        self.phase.value = STOP
+        plain, watched, pushed, from_all, from_one, passes, longest = (it.result() for it in self.futures)
+        assert plain and watched and from_all and from_one and passes
+        with self.node.connect() as connection:
+            balances = list(map(int, connection.call("MGET", *ACCOUNTS)))
+            left = [int(it) for queue in QUEUES for it in connection.call("LRANGE", queue, 0, -1)]
+        assert balances == [BALANCE + plain[name] + watched[name] for name in ACCOUNTS]
+        assert sorted(from_all + from_one + left) == list(range(pushed))
+        return longest

@@ -1,0 +1,191 @@
+"""Changing the number of shards while clients work. With `-s`, the first test prints pauses and memory."""
+
+import json
+import subprocess
+
+import pytest
+
+from support.node import binary, environment
+from support.resizing import MERGE, OTHER, SPLIT, Clients, check_keys, fill
+from support.resp import ReplyError
+from support.sizes import FULL
+from support.waiting import wait_until
+from test_upgrade import NEW, start, switch, wait_for_format_2
+from test_verify import ask, verify
+
+KEYS = 5_000_000 if FULL else 10_000
+SECONDS = 900 if FULL else 90
+LIBRARY = "#!lua name=lib\nredis.register_function('peek', function(keys) return redis.call('GET', keys[1]) end)"
+
+
+@pytest.fixture
+def resizer():
+    """Starts `piccolo shard resize` in the background."""
+    processes = []
+
+    def spawn(node, shards):
+        words = ["shard", "resize", str(shards), "--json", "--address", "{}:{}".format(*node.redis_address)]
+        options = {"env": environment(), "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+        processes.append(subprocess.Popen([binary(), *words], **options))
+        return processes[-1]
+
+    yield spawn
+    for process in processes:
+        process.kill()
+        process.communicate()
+
+
+def has_shards(shards):
+    return lambda status: status["resize"] is None and len(status["shards"]) == shards
+
+
+def is_moving(status):
+    return status["resize"] is not None and 0 < status["resize"]["slots_moved"] < status["resize"]["slots"]
+
+
+def local_keys(node):
+    return sum(database["keys"] for database in node.client().info("keyspace").values())
+
+
+def snapshot_shards(node):
+    return {int(path.name.split("-")[1]) for path in (node.data / "snapshots").glob("snapshot-*")}
+
+
+def measured_resize(cluster, resizer, shards):
+    """Returns the peak of all nodes' resident memory, divided by the larger of that before and after."""
+    samples = []
+
+    def has_ended():
+        samples.append(sum(node.memory for node in cluster.nodes))
+        return process.poll() is not None
+
+    process = resizer(cluster.nodes[0], shards)
+    wait_until(has_ended, f"the resize to {shards} ends", SECONDS, interval=0.05)
+    output, errors = process.communicate()
+    assert process.returncode == 0, errors
+    assert json.loads(output)["done"]
+    for node in cluster.nodes:
+        cluster.wait_for(has_shards(shards), f"{shards} shards", node=node)
+    return max(samples) / max(samples[0], samples[-1])
+
+
+@pytest.mark.parametrize("origin", ["format 1", "format 2"])
+def test_one_shard_on_three_nodes_grows_to_six_of_each_and_back(make_cluster, tool, resizer, origin, bounded):
+    bounded(4 * SECONDS)
+    is_old = origin == "format 1"
+    keys = KEYS if is_old else 10_000
+    cluster = start(make_cluster, tool("PICCOLO_FORMAT1_BIN") if is_old else NEW, cluster__election_ms=1500)
+    first, founders = cluster.nodes[0], list(cluster.nodes)
+    fill(first, keys)
+    if is_old:
+        for node in founders:
+            switch(cluster, node, NEW)
+            assert node is founders[-1] or "upgrade all nodes first" in ask(node, "shard", "resize", 2).stderr
+        wait_for_format_2(cluster)
+    with Clients(founders, keys) as clients:
+        added = [cluster.add().spawn() for _ in range(3)]
+        cluster.wait_until_ok()
+        assert "`piccolo shard resize 6`" in ask(first, "status").stdout
+
+        clients.phase.value = SPLIT
+        split_memory = measured_resize(cluster, resizer, 6)
+        clients.phase.value = OTHER
+        total = first.client().dbsize()
+        fullest = max(map(local_keys, cluster.nodes)) / total
+        assert 0.45 < fullest <= 0.6
+        assert "shard resize" not in ask(first, "status").stdout
+
+        clients.phase.value = MERGE
+        merge_memory = measured_resize(cluster, resizer, 1)
+        clients.phase.value = OTHER
+        wait_until(lambda: all(snapshot_shards(node) <= {0} for node in cluster.nodes), "removed shards leave no file")
+        for node in added:
+            removed = ask(first, "node", "remove", cluster.name(node))
+            assert removed.returncode == 0, removed.stderr
+        longest = clients.judge()
+    check_keys(first, keys)
+    assert verify(first) == (0, ["consistent"])
+    print(
+        f"\n{keys} keys; the fullest of six nodes holds {fullest:.2f}; longest write: {longest[SPLIT] * 1000:.0f} ms in"
+        f" splits, {longest[MERGE] * 1000:.0f} ms in merges, {longest[OTHER] * 1000:.0f} ms otherwise; peak memory:"
+        f" {split_memory:.2f} times in splits, {merge_memory:.2f} in merges"
+    )
+
+
+def test_a_resize_survives_its_cli_and_its_leader_and_a_node_sleeps_through_reused_ids(make_cluster, resizer):
+    cluster = make_cluster(3, cluster__shards=2).start()
+    first = cluster.nodes[0]
+    fill(first, 5000)
+    client = first.client()
+    client.function_load(LIBRARY)
+    client.config_set("hash-max-listpack-entries", 2)
+    digest = client.script_load("return redis.call('GET', KEYS[1])")
+
+    process = resizer(first, 5)
+    cluster.wait_for(is_moving, "slots move")
+    process.kill()
+    sleeper = cluster.leader(0)
+    sleeper.kill()
+    cluster.wait_for(has_shards(5), "another node ends the resize", SECONDS)
+
+    awake = cluster.running()[0]
+    for shards in (1, 4):
+        ended = ask(awake, "shard", "resize", shards)
+        assert ended.returncode == 0, ended.stderr
+    sleeper.start()
+    cluster.wait_until_ok().wait_for(has_shards(4), "it has the new shards", node=sleeper)
+    wait_until(lambda: 4 not in snapshot_shards(sleeper), "its replica of a removed shard goes")
+
+    # The configuration still says two shards.
+    for node in cluster.nodes:
+        node.kill()
+    cluster.start().wait_until_led()
+    check_keys(sleeper, 5000)
+    client = sleeper.client()
+    assert client.dbsize() == 5000
+    for number in range(20):
+        key = f"key:{number}"
+        assert client.fcall("peek", 1, key) == client.evalsha(digest, 1, key) == client.get(key)
+        client.hset(f"hash:{number}", mapping={"a": 1, "b": 2, "c": 3})
+        assert client.object("encoding", f"hash:{number}") == "hashtable"
+    assert verify(sleeper)[0] == 0
+
+
+def test_a_new_target_replaces_the_old_one(make_cluster, resizer):
+    cluster = make_cluster(1).start()
+    (node,) = cluster.nodes
+    fill(node, 2000)
+    process = resizer(node, 64)
+    cluster.wait_for(is_moving, "slots move")
+    assert ask(node, "shard", "resize", 3).stdout == "the cluster has 3 shards now\n"
+    assert "changed the target to 3 shards" in process.communicate(timeout=SECONDS)[1]
+    slots = [sum(last - first + 1 for first, last in shard["slots"]) for shard in cluster.status()["shards"]]
+    assert sum(slots) == 16384 and max(slots) - min(slots) < 600
+    assert "already" in ask(node, "shard", "resize", 3).stdout
+    check_keys(node, 2000)
+
+
+def test_a_dry_run_divides_skewed_data_by_bytes_and_changes_nothing(node):
+    client = node.client()
+    for tag in ("b", "f"):
+        client.mset({f"{{{tag}}}{number}": "x" * 1_000_000 for number in range(20)})
+    plan = json.loads(ask(node, "shard", "resize", 2, "--dry-run", "--json").stdout)
+    # Both tags are in the first quarter of the slots.
+    assert [round(shard["bytes"] / 21e6) for shard in plan["layout"]] == [1, 1]
+    assert "dry run: nothing was changed" in ask(node, "shard", "resize", 2, "--dry-run").stdout
+    for wrong in (0, 1025, "x"):
+        with node.connect() as connection, pytest.raises(ReplyError, match="^ERR .*number of shards"):
+            connection.call("PICCOLO", "SHARD", "RESIZE", wrong)
+    assert node.info()["shards"] == "1"
+
+
+def test_a_resize_that_would_overfill_a_node_is_refused_with_the_figures(make_cluster):
+    cluster = make_cluster(2, cluster__shards=2, cluster__replicas=1).start()
+    client = cluster.nodes[0].client()
+    client.mset({f"key:{number}": "x" * 100_000 for number in range(100)})
+    client.config_set("maxmemory", 8 << 20)
+    cluster.wait_until_caught_up()
+    refused = ask(cluster.nodes[0], "shard", "resize", 1)
+    assert refused.returncode != 0
+    assert "would hold 1" in refused.stderr and "its memory limit allows 8.0 MiB" in refused.stderr
+    assert has_shards(2)(cluster.status())
