@@ -24,7 +24,7 @@ const WHAT: &str = "cluster map";
 /// list of shards:     list of placements: replica u64, node u64, role u8
 /// settings:           record of version u64 and their bytes
 /// since 1.1:          time of the bootstrap in ms u64, 0 if unknown
-/// after a resize:     record of the slot map, then the state of resizes (`resize/encoding.rs`)
+///                     record, empty before the first resize: record of the slot map, state of resizes (`resize/encoding.rs`)
 /// ```
 impl ClusterMap {
     /// Appends the encoded form.
@@ -58,10 +58,12 @@ impl ClusterMap {
                 out.extend_from_slice(&self.settings.bytes);
             });
             put_u64(out, self.founded_at.map_or(0, Timestamp::millis));
-            if self.resizing.version > 0 {
-                put_record(out, |out| self.slots.encode(out));
-                self.resizing.put(out);
-            }
+            put_record(out, |out| {
+                if self.resizing.version > 0 {
+                    put_record(out, |out| self.slots.encode(out));
+                    self.resizing.put(out);
+                }
+            });
         });
     }
 
@@ -141,13 +143,15 @@ impl ClusterMap {
             let millis = fields.u64("time of the bootstrap")?;
             map.founded_at = (millis != 0).then_some(Timestamp::from_millis(millis));
         }
-        map.read_slots(&mut fields)?;
+        map.slots = SlotMap::even(map.shards);
+        if !fields.rest().is_empty() {
+            map.read_resizes(&mut fields.record("resizes")?)?;
+        }
         Ok((map, length))
     }
 
-    fn read_slots(&mut self, fields: &mut Fields<'_>) -> Result<(), DecodeError> {
+    fn read_resizes(&mut self, fields: &mut Fields<'_>) -> Result<(), DecodeError> {
         if fields.rest().is_empty() {
-            self.slots = SlotMap::even(self.shards);
             return Ok(());
         }
         let slots = SlotMap::decode(&mut fields.record("slot map")?.rest());

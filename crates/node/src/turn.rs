@@ -233,6 +233,11 @@ impl Turn {
         self.shard.as_ref().is_some_and(Shard::is_leader)
     }
 
+    /// Whether a resize has removed the shard.
+    pub fn is_removed(&self) -> bool {
+        self.routes.is_removed
+    }
+
     /// Whether a job is applying an entry, so that the keyspace must not be used.
     pub fn is_applying(&self) -> bool {
         self.shard.as_ref().is_some_and(Shard::is_applying)

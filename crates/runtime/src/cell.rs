@@ -521,7 +521,8 @@ impl Cell {
             .store(shard.is_some_and(Shard::is_quarantined), Ordering::Relaxed);
         let serves = match led {
             true => !lease_until.is_zero() || !turn.config().lease,
-            false => leader.is_some(),
+            // Nobody may wait for the leader of a removed shard.
+            false => leader.is_some() || turn.is_removed(),
         };
         if self.serves.swap(serves, Ordering::AcqRel) != serves {
             self.began_to_serve.notify_waiters();

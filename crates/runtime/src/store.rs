@@ -237,6 +237,9 @@ impl Store {
     /// Something is wanted of a shard. It is lost on a node that has no shards yet.
     pub fn order(&self, shard: ShardId, order: Order) {
         if let Some(cell) = self.cell_of(shard) {
+            if let Order::Shards(shards) = order {
+                cell.order(Order::CatchUpBytes(self.catch_up_bytes(shards)));
+            }
             cell.order(order);
             self.post_turn(shard.0 as usize);
         }
@@ -410,7 +413,12 @@ impl Store {
             short_read_bytes: commands::SHORT_BYTES,
             apply_allowance: commands::SHORT_BYTES,
             forward_limit_bytes: config.forward_limit_bytes,
-            catch_up_bytes: (config.catch_up_bytes / shards as usize).max(1 << 20),
+            catch_up_bytes: self.catch_up_bytes(shards),
         }
+    }
+
+    /// The share of one of so many shards.
+    fn catch_up_bytes(&self, shards: u32) -> usize {
+        (self.config.catch_up_bytes / shards as usize).max(1 << 20)
     }
 }

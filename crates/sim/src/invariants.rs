@@ -232,7 +232,7 @@ impl Witness {
         let log = self.logs.entry(key).or_default();
         log.entries.split_off(&(shard.last_index() + 1));
         // A cut tail may have hidden older entries that it contradicted: what the replica has counts.
-        for index in log.base.0 + 1..=shard.last_index() {
+        for index in log.base.0.max(shard.snapshot_index()) + 1..=shard.last_index() {
             if let Some((term, payload)) = shard.entry(index) {
                 let known = log.entries.get(&index);
                 if known.is_none_or(|known| known.term != term || *known.payload != *payload) {

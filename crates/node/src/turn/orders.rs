@@ -66,6 +66,7 @@ impl Turn {
                 bytes,
             } => self.found(replica, (&meta, bytes), now, outside, out),
             Order::Shards(shards) => self.note_shards(shards),
+            Order::CatchUpBytes(bytes) => self.set_catch_up_bytes(bytes),
             Order::Destroy { replica } => {
                 if self.is_here(replica) {
                     self.destroy(outside, out);
@@ -177,6 +178,13 @@ impl Turn {
         let config = self.replica_config(replica, outside);
         let now = clock.now(outside).monotonic;
         self.set_replica(Shard::empty(config, now));
+    }
+
+    fn set_catch_up_bytes(&mut self, bytes: usize) {
+        self.config.catch_up_bytes = bytes;
+        if let Some(shard) = &mut self.shard {
+            shard.set_catch_up_bytes(bytes);
+        }
     }
 
     fn want_initial(&self, replica: ReplicaId, meta: SnapshotMeta, out: &mut Outputs) {

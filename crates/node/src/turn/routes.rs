@@ -82,7 +82,7 @@ pub(super) struct Routes {
     /// Until when those have patience that the replica here has taken and may lose.
     taken_here: BTreeMap<u64, Duration>,
     /// A resize has removed the shard.
-    is_removed: bool,
+    pub(super) is_removed: bool,
 }
 
 #[derive(Debug)]
