@@ -42,7 +42,9 @@ mod tests;
 pub use figures::{CallCounts, Lookups, ScriptCalls};
 pub use imports::Import;
 pub use keyspace::{Discarded, Keyspace};
-pub use locks::{Claim, Decision, Holder, Locks, Mode, RESERVED_BYTES_MAX, ShardLimit, TransactionId};
+pub use locks::{
+    Claim, Decision, Holder, Locks, Mode, RESERVED_BYTES_MAX, ShardLimit, TransactionId,
+};
 pub use memory::access::NoTouch;
 pub use memory::budget::Budget;
 pub use memory::eviction::{Among, Eviction, Policy, Relief};

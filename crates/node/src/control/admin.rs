@@ -100,6 +100,8 @@ impl Control {
             Ok(self.report().to_string())
         } else if let Some(refusal) = self.refuse_replicas(&command) {
             Err(refusal)
+        } else if let Some(refusal) = self.refuse_resize(&command) {
+            Err(refusal)
         } else if self.cluster.is_none() {
             let reason = self.forming.as_deref().unwrap_or("it has just started");
             Err(format!("CLUSTERDOWN this node has no cluster: {reason}"))

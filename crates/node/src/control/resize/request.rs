@@ -19,7 +19,7 @@ use meta::{
 use serde_json::{Value, json};
 
 use super::Request;
-use crate::control::Control;
+use crate::control::{AdminCommand, Control};
 use crate::memory::data_limit_bytes;
 
 /// A request that the map has not taken by then is forgotten.
@@ -39,7 +39,14 @@ struct Forecast {
 }
 
 impl Control {
-    /// Answers [`AdminCommand::Resize`](crate::AdminCommand::Resize).
+    /// Refuses on the node that was asked, as a leader of format 1 could not read the request.
+    pub(in crate::control) fn refuse_resize(&self, command: &AdminCommand) -> Option<String> {
+        let is_old = self.map.as_ref()?.format() < Format::V2;
+        (is_old && matches!(command, AdminCommand::Resize { .. }))
+            .then(|| "ERR a resize needs format 2; upgrade all nodes first".to_owned())
+    }
+
+    /// Answers [`AdminCommand::Resize`].
     pub(in crate::control) fn request_resize(
         &mut self,
         map: &ClusterMap,
@@ -51,9 +58,6 @@ impl Control {
             return Err(format!(
                 "ERR the number of shards must be 1 to {SHARDS_MAX}"
             ));
-        }
-        if map.format() < Format::V2 {
-            return Err("ERR a resize needs format 2; upgrade all nodes first".into());
         }
         if !self.knows_the_map() {
             return Err("TRYAGAIN shard 0 has a new leader; nothing was changed".into());
