@@ -223,30 +223,45 @@ impl SlotMap {
     /// The map after these slots have moved to `shard`, which raises the epoch of each by one.
     #[must_use]
     pub fn with_owner(&self, range: SlotRange, shard: ShardId) -> SlotMap {
-        let (first, end) = (range.first.number(), range.last.number() + 1);
-        let mut start = 0;
         SlotMap::of_runs(
-            self.0
-                .runs
-                .iter()
-                .flat_map(|run| {
-                    let moved = Run {
-                        end: run.end.min(end),
+            self.split_at(range)
+                .map(|(run, is_inside)| match is_inside {
+                    true => Run {
                         owner: shard,
                         epoch: run.epoch.saturating_add(1),
-                    };
-                    let before = Run {
-                        end: run.end.min(first),
-                        ..*run
-                    };
-                    [before, moved, *run].map(|part| {
-                        let is_empty = part.end <= start;
-                        start = start.max(part.end);
-                        (!is_empty).then_some(part)
-                    })
-                })
-                .flatten(),
+                        ..run
+                    },
+                    false => run,
+                }),
         )
+    }
+
+    /// The runs, split where `range` starts and ends, each with whether it lies inside.
+    fn split_at(&self, range: SlotRange) -> impl Iterator<Item = (Run, bool)> {
+        let (first, end) = (range.first.number(), range.last.number() + 1);
+        let parts = self.0.runs.iter().flat_map(move |run| {
+            let until = |end: u16| Run {
+                end: run.end.min(end),
+                ..*run
+            };
+            [(until(first), false), (until(end), true), (*run, false)]
+        });
+        let mut start = 0;
+        parts.filter(move |(part, _)| {
+            let is_empty = part.end <= start;
+            start = start.max(part.end);
+            !is_empty
+        })
+    }
+
+    /// As [`SlotMap::merged`], but only for the slots of `range`.
+    #[must_use]
+    pub fn merged_within(&self, range: SlotRange, other: &SlotMap) -> SlotMap {
+        let parts = other.split_at(range).map(|(run, is_inside)| Run {
+            epoch: if is_inside { run.epoch } else { 0 },
+            ..run
+        });
+        self.merged(&SlotMap::of_runs(parts))
     }
 
     /// For each slot the owner with the higher epoch; this map's if they are equal.
@@ -367,6 +382,15 @@ mod tests {
                 [older.merged(&map), map.merged(older)],
                 [map.clone(), map.clone()]
             );
+            let partly = older.merged_within(range, &map);
+            assert!(SlotRange::ALL.slots().all(|slot| {
+                partly.owner(slot)
+                    == if range.contains(slot) {
+                        to
+                    } else {
+                        older.owner(slot)
+                    }
+            }));
             maps.push(map);
         }
     }

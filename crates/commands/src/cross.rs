@@ -6,14 +6,17 @@
 //!    records the version of each key that they saw. `flows` has the multi-key commands.
 //! 3. [`protocol`] validates these versions, takes the locks and commits in two phases.
 //!
-//! Ordinary commands never wait inside a shard. One that meets a lock has no effect and returns a [`Halt`].
+//! Ordinary commands never wait inside a shard. One that meets a lock has no effect and returns a [`Halt`]. So does one
+//! for a slot that has moved (`owner`); [`handover`] moves slots.
 
 mod deferred;
 mod flows;
 mod halt;
+pub mod handover;
 pub mod mark;
 mod ops;
 mod overlay;
+mod owner;
 pub mod protocol;
 mod scan;
 pub mod step;
@@ -21,10 +24,11 @@ mod work;
 
 use base::{ShardId, SlotMap};
 
-pub use halt::{GUARD, Guard, Halt, blocked};
+pub use halt::{GUARD, Guard, Halt, blocked, halts_local_read, needs_all_slots};
 pub(crate) use halt::{blocker, keys_of, spans_keyspace};
 pub(crate) use ops::{CACHE, PUBLISH};
 pub use ops::{SOURCE, decode};
+pub use owner::{EXPECT, belief};
 pub use scan::Scan;
 pub use work::Work;
 
@@ -42,8 +46,9 @@ pub(crate) fn is_internal(spec: &Spec) -> bool {
 }
 
 fn internal() -> impl Iterator<Item = &'static Command> {
-    [&GUARD, &step::STEP, &SOURCE, &mark::MARK]
+    [&GUARD, &step::STEP, &SOURCE, &mark::MARK, &EXPECT]
         .into_iter()
+        .chain(handover::COMMANDS)
         .chain(protocol::COMMANDS)
 }
 

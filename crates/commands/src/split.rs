@@ -253,8 +253,8 @@ fn elements(reply: Reply<'static>) -> Vec<Reply<'static>> {
     }
 }
 
-/// What SCAN answers once the walk through that shard has answered `reply`: where it has come to the
-/// end of the shard, the cursor goes on at the next one.
+/// What SCAN answers in format 1 once the walk through that shard has answered `reply`. A leader of that version returns 0
+/// at the end of its shard; the cursor then goes on at the next one.
 pub fn next_cursor<'r>(mut reply: Reply<'r>, shard: ShardId, slots: &SlotMap) -> Reply<'r> {
     if let Reply::Array(parts) = &mut reply
         && let Some(Reply::Bulk(cursor)) = parts.first_mut()

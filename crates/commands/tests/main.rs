@@ -11,6 +11,7 @@ mod holes;
 mod in_process;
 mod inputs;
 mod move_cost;
+mod moves;
 mod payloads;
 mod random_calls;
 mod reservations;

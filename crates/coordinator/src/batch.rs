@@ -1,7 +1,8 @@
 //! The commands of one connection that are in flight, and their replies.
 //!
 //! With several shards, a [`Pipeline`] runs the commands. Otherwise, and in format 1, each shard gets its commands as one request,
-//! all at the same time. Replies come back in the order of the commands.
+//! all at the same time. Replies come back in the order of the commands. If the only shard has begun to give slots away, the
+//! commands from the first halted one on go to a pipeline.
 
 use std::cell::{Cell, RefCell};
 use std::pin::{Pin, pin};
@@ -12,13 +13,12 @@ use std::vec;
 use base::{Db, ShardId, SlotMap};
 use commands::blocking::{ENDS, Wait};
 use commands::cross::Halt;
-use commands::libraries::ADVANCE;
 use commands::split::{self, Gather, Route};
 use commands::{Command, Reply};
 use shard::{Commands, Refusal};
 
 use crate::cross::{Client, Context, Pipeline, Shared, blocking};
-use crate::host::join_all;
+use crate::host::{META, join_all};
 use crate::{Host, libraries, refusals};
 
 /// Memory for batches that the connections of one thread share, so that an idle connection holds none.
@@ -39,7 +39,7 @@ impl Pool {
         let shards = slots.shards();
         let mut batch = self.batches.borrow_mut().pop().unwrap_or_default();
         (batch.shards, batch.kind, batch.shared.epoch) = (shards, Kind::Plain, self.epoch.get());
-        batch.slots = Rc::clone(slots);
+        (batch.slots, batch.needs_all_slots) = (Rc::clone(slots), false);
         if shards > 1 {
             batch.part_of.resize(shards as usize, 0);
         }
@@ -83,6 +83,8 @@ pub struct Batch {
     /// The map by which the commands were routed, and its number of shards.
     slots: Rc<SlotMap>,
     shards: u32,
+    /// There is one shard, and a read may use keys that it does not name.
+    pub(crate) needs_all_slots: bool,
     /// For each shard, which of the parts is for it, counted from 1; 0 for none.
     part_of: Vec<u16>,
     /// How each command comes to its reply. Not kept while there is one shard, where every command is
@@ -180,10 +182,8 @@ impl Batch {
     pub(crate) fn seal(&mut self, client: Client, seed: impl FnOnce() -> u64) {
         self.parts
             .iter_mut()
-            .for_each(|part| client.attach(&mut part.commands));
-        if self.shards > 1 {
-            (self.shared.client, self.shared.seed) = (Some(client), seed());
-        }
+            .for_each(|part| client.attach(&mut part.commands, false));
+        (self.shared.client, self.shared.seed) = (Some(client), seed());
     }
 
     /// Adds a command to the pipeline.
@@ -305,12 +305,49 @@ impl Batch {
                 )
                 .await;
             }
-            (Kind::Libraries, [part]) => Box::pin(part.change_libraries(host, self.shards)).await,
+            (Kind::Libraries, [part]) => {
+                let change = libraries::change(host, std::mem::take(&mut part.commands));
+                let outcome = Box::pin(change).await;
+                part.is_incomplete = outcome == Ok(refusals::LIBRARIES_PENDING);
+                part.outcome = outcome.map(|reply| vec![reply]);
+            }
+            (_, [part]) if self.shards == 1 => {
+                if self.needs_all_slots {
+                    part.commands.expect(&self.slots, META);
+                }
+                part.send(host).await;
+                let Ok(replies) = &mut part.outcome else {
+                    return;
+                };
+                let halted = replies.iter().position(|reply| Halt::of(reply).is_some());
+                let halt = halted.and_then(|at| replies.drain(at..).next());
+                replies.drain(..replies.len().min(self.needs_all_slots.into()));
+                if let Some(halt) = halt {
+                    Box::pin(self.reroute(host, &halt)).await;
+                }
+            }
             (_, [part]) => part.submit(host).await,
             (_, parts) => {
                 join_all(parts.iter_mut().map(|part| part.submit(host))).await;
             }
         }
+    }
+
+    /// Runs the commands that the only shard has not answered. None of their writes has taken effect.
+    async fn reroute(&mut self, host: &impl Host, halt: &Reply<'_>) {
+        let Some(part) = self.parts.pop() else { return };
+        let mut context = self.shared.context(host, &self.slots);
+        context.learn(halt);
+        let mut position = 0;
+        part.commands.for_each(|command, db, args| {
+            if position >= usize::from(self.needs_all_slots) {
+                self.pipeline.push(command, db, args, &context.slots);
+            }
+            position += 1;
+        });
+        self.pipeline.replies = part.outcome.unwrap_or_default();
+        self.pipeline.run(&mut context).await;
+        self.shared.written.push(META);
     }
 
     /// As [`Batch::submit`], for one command that waits for a key until `over` resolves; that is its reply then,
@@ -319,22 +356,24 @@ impl Batch {
         let [part] = &mut self.parts[..] else {
             unreachable!("a command that waits is alone");
         };
-        let (over, shards) = (pin!(over), self.shards);
-        let is_local = |(command, _, args): &(&'static Command, Db, Vec<&[u8]>)| {
-            matches!(
-                split::route(&command.spec, args, &self.slots),
-                Route::One(_)
-            )
-        };
-        let mut context = self.shared.context(host, &self.slots);
-        part.outcome = match (shards > 1)
-            .then(|| part.commands.call())
-            .filter(|call| !is_local(call))
-        {
-            Some(call) => Box::pin(blocking::wait(&mut context, call, over))
-                .await
-                .map(|reply| vec![reply]),
-            None => part.wait(&mut context, over).await,
+        let (mut over, mut context) = (pin!(over), self.shared.context(host, &self.slots));
+        part.outcome = loop {
+            let shard = if context.slots.shards() > 1 {
+                let call = part.commands.call();
+                let Route::One(shard) = split::route(&call.0.spec, &call.2, &context.slots) else {
+                    let waited = Box::pin(blocking::wait(&mut context, call, over)).await;
+                    break waited.map(|reply| vec![reply]);
+                };
+                shard
+            } else {
+                META
+            };
+            match part.wait(&mut context, shard, over.as_mut()).await {
+                Ok(Some(reply)) => break Ok(vec![reply]),
+                Ok(None) => {}
+                Err(refusal) if refusals::is_certain(refusal) && context.has_lost_shards() => {}
+                Err(refusal) => break Err(refusal),
+            }
         };
         part.commands.clear();
     }
@@ -343,6 +382,7 @@ impl Batch {
     /// become too large, the last one shown is `None`.
     pub(crate) fn take_replies(&mut self, pool: &Pool, mut show: impl FnMut(Option<&Reply<'_>>)) {
         for part in &mut self.parts {
+            part.commands.clear();
             Pool::give(&pool.commands, std::mem::take(&mut part.commands));
         }
         let len = std::mem::take(&mut self.len);
@@ -469,24 +509,23 @@ impl Part {
 
     /// Puts ids in the place of each `$` of an XREAD that waits: it wants what comes after now, whoever leads later.
     ///
-    /// # Errors
-    /// The outcome, if that is known by then.
+    /// Returns the shard's reply if that has no ids.
     async fn resolve_ends(
         &mut self,
         host: &impl Host,
-    ) -> Result<(), Result<Vec<Reply<'static>>, Refusal>> {
+        shard: ShardId,
+    ) -> Result<Option<Reply<'static>>, Refusal> {
         let (command, db, args) = self.commands.call();
         let open = Wait::of(command, &args).map_or(Vec::new(), |wait| wait.open_ends(&args));
         if open.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let mut keys: Vec<&[u8]> = vec![ENDS.spec.name.as_bytes()];
         keys.extend(open.iter().map(|(key, _)| args[*key]));
         let ends = Commands::at_once(&ENDS, db, &keys);
-        let response = host.submit(self.shard, ends).await;
-        let replies = response.outcome.map_err(Err)?;
+        let mut replies = host.submit(shard, ends).await.outcome?;
         let Some(Reply::Array(ids)) = replies.first() else {
-            return Err(Ok(replies));
+            return Ok(replies.pop());
         };
         let mut resolved = args.clone();
         for ((_, place), id) in open.iter().zip(ids) {
@@ -497,72 +536,57 @@ impl Part {
         let mut commands = Commands::default();
         commands.push(command, db, &resolved);
         self.commands = commands;
-        Ok(())
+        Ok(None)
     }
 
-    /// Blocks at its shard.
+    /// Blocks at a shard. `None` if it has halted there, and must be routed again to wait on.
     async fn wait<H: Host>(
         &mut self,
         context: &mut Context<'_, H>,
+        shard: ShardId,
         mut over: Pin<&mut impl Future<Output = Reply<'static>>>,
-    ) -> Result<Vec<Reply<'static>>, Refusal> {
-        if let Err(outcome) = self.resolve_ends(context.host).await {
-            return outcome;
-        }
-        loop {
-            let mut last = None;
-            let timeout = async { last = Some(over.as_mut().await) };
-            let mut reply = context
-                .host
-                .wait(self.shard, self.commands.copy_of_call(), timeout)
-                .await
-                .outcome?
-                .pop();
-            let has_halted = reply.as_ref().and_then(Halt::of).is_some();
-            if has_halted {
-                let (command, db, args) = self.commands.call();
-                reply = Box::pin(blocking::attempt(context, command, db, &args)).await?;
+    ) -> Result<Option<Reply<'static>>, Refusal> {
+        match self.resolve_ends(context.host, shard).await? {
+            Some(halt) if Halt::of(&halt).is_some() => {
+                return Box::pin(context.follow(shard, &halt)).await.map(|_| None);
             }
-            match reply.or(last) {
-                None if has_halted => {}
-                reply => return Ok(vec![reply.unwrap_or(Reply::NullArray)]),
-            }
+            Some(reply) => return Ok(Some(reply)),
+            None => {}
         }
-    }
-
-    /// See [`libraries`].
-    async fn change_libraries(&mut self, host: &impl Host, shards: u32) {
-        let (_, _, args) = self.commands.call();
-        let is_load = args[1].eq_ignore_ascii_case(b"load");
-        let source = is_load.then(|| args[args.len() - 1].to_vec());
-        // They return the generations before and after the change.
-        self.commands.prepend(&ADVANCE);
-        self.commands
-            .push(&ADVANCE, Db::default(), &[ADVANCE.spec.name.as_bytes()]);
-        self.submit(host).await;
-        let Ok([reply, before, after]) = self.outcome.as_deref_mut() else {
-            return;
+        let mut last = None;
+        let timeout = async { last = Some(over.as_mut().await) };
+        let waited = context
+            .host
+            .wait(shard, self.commands.copy_of_call(), timeout);
+        let reply = match waited.await.outcome {
+            // The caller must not wait again, wherever the keys are now.
+            Err(refusal)
+                if last.is_some() && refusals::is_certain(refusal) && context.has_lost_shards() =>
+            {
+                None
+            }
+            outcome => outcome?.pop(),
         };
-        std::mem::swap(reply, before);
-        let others = || (1..shards).map(ShardId);
-        if let (Reply::Bulk(name), Some(source), Reply::Integer(before), Reply::Integer(after)) =
-            (&*reply, source, before, after)
-            && libraries::distribute_one(host, [*before, *after], name, &source, others()).await
-        {
-            return;
-        }
-        if !libraries::distribute(host, others()).await && !reply.is_error() {
-            *reply = refusals::LIBRARIES_PENDING;
-            self.is_incomplete = true;
-        }
+        let Some(halt) = reply.as_ref().filter(|reply| Halt::of(reply).is_some()) else {
+            return Ok(reply.or(last).or(Some(Reply::NullArray)));
+        };
+        context.learn(halt);
+        let (command, db, args) = self.commands.call();
+        Ok(Box::pin(blocking::attempt(context, command, db, &args))
+            .await?
+            .or(last))
     }
 
-    async fn submit(&mut self, host: &impl Host) {
+    async fn send(&mut self, host: &impl Host) {
         let commands = std::mem::take(&mut self.commands);
         let response = host.submit(self.shard, commands).await;
         self.commands = response.commands;
         self.outcome = response.outcome;
-        // Only an import, or a node that has not learnt of format 2 yet, sends a part that can halt.
+    }
+
+    async fn submit(&mut self, host: &impl Host) {
+        self.send(host).await;
+        // Only a node that has not learnt of format 2 yet sends a part that can halt.
         for reply in self.outcome.iter_mut().flatten() {
             self.is_incomplete |= refuse_halts(reply);
         }

@@ -2,12 +2,14 @@
 //!
 //! - `pipeline` runs a connection's commands in their order, and waits when one meets a lock.
 //! - `transaction` runs commands that span shards atomically, through a `plan`.
+//! - `each` runs commands on several shards without a transaction.
 //! - `blocking` waits for keys of several shards.
 //! - `cut` reads all shards at one moment.
 //! - `recovery` finishes the transactions of coordinators that have died.
 
 pub(crate) mod blocking;
 mod cut;
+mod each;
 mod pipeline;
 mod plan;
 mod recovery;
@@ -15,7 +17,8 @@ mod transaction;
 
 use std::rc::Rc;
 
-use base::{Db, Rng, ShardId, SlotMap, Timestamp};
+use base::{Db, Rng, ShardId, SlotMap, SlotRange, Timestamp};
+use commands::cross::Halt;
 use commands::cross::protocol::{self, AWAIT};
 use commands::{Command, Reply};
 use keyspace::TransactionId;
@@ -25,8 +28,8 @@ pub use cut::Cut;
 pub(crate) use pipeline::Pipeline;
 pub use recovery::Recovery;
 
-use crate::Host;
-use crate::host::join_all;
+use crate::host::{META, join_all};
+use crate::{Host, moves, refusals};
 
 /// How often a command may wait for locks without the wait ending. A leader reports that every 500 ms.
 const WAITS_MAX: u32 = 20;
@@ -65,10 +68,10 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn attach(&self, commands: &mut Commands) {
+    pub(crate) fn attach(&self, commands: &mut Commands, needs_leader: bool) {
         commands.set_hang_up(&self.hang_up);
         commands.set_caller(&self.caller);
-        if self.stale {
+        if self.stale && !needs_leader {
             commands.allow_stale();
         }
         if self.no_touch {
@@ -80,7 +83,7 @@ impl Client {
 /// What the commands of one batch share.
 #[derive(Default)]
 pub(crate) struct Shared {
-    /// Set while the batch is in flight on several shards.
+    /// Set while the batch is in flight.
     pub(crate) client: Option<Client>,
     pub(crate) seed: u64,
     /// The highest epoch that a shard has asked for.
@@ -105,6 +108,7 @@ impl Shared {
             epoch,
             written,
             waits: 0,
+            needs_leader: false,
         }
     }
 }
@@ -113,18 +117,27 @@ impl Shared {
 pub(crate) struct Context<'c, H> {
     pub(crate) host: &'c H,
     client: Option<&'c Client>,
-    slots: Rc<SlotMap>,
+    /// The map by which commands are routed now.
+    pub(crate) slots: Rc<SlotMap>,
     rng: Rng,
     epoch: &'c mut u64,
     written: &'c mut Vec<ShardId>,
     /// The waits of the current command that have timed out.
     waits: u32,
+    /// A command has halted, perhaps at a local replica that lags, so stale reads go to leaders from now on.
+    needs_leader: bool,
 }
 
 impl<'c, H> Context<'c, H> {
     fn client(&self) -> &'c Client {
-        self.client
-            .expect("a batch on several shards has its client")
+        self.client.expect("a batch in flight has its client")
+    }
+
+    /// Completes a request of the client's commands. Returns whether a guard now precedes them.
+    fn attach(&self, commands: &mut Commands, shard: ShardId) -> bool {
+        self.client().attach(commands, self.needs_leader);
+        // Once slots have moved, shard 0 takes an unguarded write for that of a node that knows no other shard.
+        commands.guard(shard == META && (self.slots.epoch() > 0 || self.slots.shards() == 1))
     }
 }
 
@@ -140,6 +153,40 @@ impl<H> Context<'_, H> {
 }
 
 impl<H: Host> Context<'_, H> {
+    /// Takes the node's current slot map, with the one in a [`Halt::Moved`]. Returns whether that is news.
+    pub(crate) fn learn(&mut self, reply: &Reply<'_>) -> bool {
+        if let Some(slots) = Halt::slots(reply) {
+            self.host.adopt_slots(&slots);
+        }
+        let before = std::mem::replace(&mut self.slots, self.host.routing());
+        before.epoch() != self.slots.epoch()
+    }
+
+    /// After a refusal: whether it may be that of a shard that was emptied and removed. If so, takes the current slot map.
+    pub(crate) fn has_lost_shards(&mut self) -> bool {
+        self.host.routing().shards() < self.slots.shards() && self.learn(&Reply::Null)
+    }
+
+    /// Does what a halt asks for before its command is sent again. Returns whether the slot map has changed.
+    pub(crate) async fn follow(
+        &mut self,
+        shard: ShardId,
+        halt: &Reply<'_>,
+    ) -> Result<bool, Refusal> {
+        if let Some(Halt::Locked(id)) = Halt::of(halt) {
+            let waited = self.await_locks(shard, id, false).await;
+            waited.map_err(refusals::without_effect)?;
+        }
+        self.needs_leader = true;
+        Ok(self.learn(halt))
+    }
+
+    /// Learns what these shards own.
+    async fn survey(&mut self, shards: impl Iterator<Item = ShardId>) {
+        join_all(shards.map(|shard| moves::survey(self.host, shard, SlotRange::ALL, 1))).await;
+        self.learn(&Reply::Null);
+    }
+
     /// Waits until a transaction is gone from a shard, or with `or_granted` has its locks there. Returns the shard's time.
     async fn await_locks(
         &mut self,

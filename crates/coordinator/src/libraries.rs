@@ -5,18 +5,82 @@
 //! LOAD, a shard that has the previous generation gets only that library. [`Repair`]
 //! finishes the work of a node that died halfway, or that could not reach a shard.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use base::field::Fields;
-use base::{Format, ShardId};
+use base::{Db, Format, ShardId, SlotRange};
 use commands::Reply;
 use commands::libraries::{ADOPT, ADVANCE, GENERATION, STATE};
+use shard::{Commands, Refusal};
 
 use crate::host::{META, call, join_all};
-use crate::{Freshness, Host, Replicas};
+use crate::{Freshness, Host, Replicas, moves, refusals};
+
+/// Runs a client's command that changes the libraries.
+pub(crate) async fn change(
+    host: &impl Host,
+    mut commands: Commands,
+) -> Result<Reply<'static>, Refusal> {
+    let (_, _, args) = commands.call();
+    let is_load = args[1].eq_ignore_ascii_case(b"load");
+    let source = is_load.then(|| args[args.len() - 1].to_vec());
+    // They return the generations before and after the change.
+    commands.prepend(&ADVANCE);
+    commands.push(&ADVANCE, Db::default(), &[ADVANCE.spec.name.as_bytes()]);
+    commands.guard(true);
+    let replies = host.submit(META, commands).await.outcome?;
+    let Ok([_, before, reply, after]) = <[_; 4]>::try_from(replies) else {
+        return Err(Refusal::Uncertain);
+    };
+    let send = async |shards: Range<u32>| {
+        let others = || shards.clone().map(ShardId).filter(|shard| *shard != META);
+        if let (Reply::Bulk(name), Some(source), Reply::Integer(before), Reply::Integer(after)) =
+            (&reply, &source, &before, &after)
+            && distribute_one(host, [*before, *after], name, source, others()).await
+        {
+            return true;
+        }
+        distribute(host, others()).await
+    };
+    let is_complete = reach_owners(host, send).await;
+    Ok(match is_complete || reply.is_error() {
+        true => reply,
+        false => refusals::LIBRARIES_PENDING,
+    })
+}
+
+/// Has `send` bring a change to all shards that own slots, including those that this node does not know yet. Returns whether all have it.
+///
+/// A shard that has the change names the targets of its moves so far. Later moves bring it to their targets themselves.
+async fn reach_owners(host: &impl Host, send: impl AsyncFn(Range<u32>) -> bool) -> bool {
+    let (mut reached, mut targets) = (0, 0);
+    loop {
+        let shards = host.routing().shards().max(targets);
+        if shards <= reached {
+            return true;
+        }
+        let mut is_complete = send(reached..shards).await;
+        if is_complete {
+            let surveys = (reached..shards)
+                .map(ShardId)
+                .map(|shard| moves::survey(host, shard, SlotRange::ALL, 1));
+            for survey in join_all(surveys).await {
+                is_complete &= survey.is_ok();
+                let leaving = survey.iter().flat_map(|survey| &survey.leaving);
+                targets = leaving.fold(targets, |most, id| most.max(id.home.0 + 1));
+            }
+        }
+        if is_complete {
+            reached = shards;
+        } else if host.routing().shards().max(targets) >= shards {
+            return false;
+        }
+    }
+}
 
 /// Sends the library that leads from one generation to another. Returns whether all these shards have the latter.
-pub(crate) async fn distribute_one(
+async fn distribute_one(
     host: &impl Host,
     generations: [i64; 2],
     name: &[u8],

@@ -1,24 +1,367 @@
-//! Moves slots between shards.
+//! Moves slots between shards while clients use them. `commands::cross::handover` has the part that runs on a shard. See ADR 34.
+//!
+//! A move goes batch by batch, and each batch is a transaction whose home is the target:
+//! 1. A slot that is larger than a batch is copied to the target while writes go on.
+//! 2. The source locks the slots. Commands for them wait from here on.
+//! 3. The keys, or those that changed since step 1, go to the target. The entry with the last of them is the commit.
+//! 4. The source drops the slots, and sends the waiting commands to the target.
+//!
+//! The mover keeps nothing durable. If it dies, [`Recovery`](crate::Recovery) finishes or aborts its batch, and any node can
+//! repeat the move.
 
-use base::{ShardId, SlotRange};
+use base::{Rng, ShardId, SlotRange, Timestamp};
+use commands::cross::Halt;
+use commands::cross::handover::{
+    self, ACCEPT, Batch, KEEP_SCRIPTS, LACKS_LIBRARIES, LEAVE, NONCE_MARK, PAGE, Pass, SCRIPTS,
+    STAGE, SURVEY, Survey, numbers,
+};
+use commands::cross::protocol::{self, AWAIT, COMMIT, PENDING, RELEASE, RESOLVE, Vote};
+use commands::libraries::ADVANCE;
+use commands::{Command, Reply};
+use keyspace::{PageCursor, TransactionId};
+use shard::{Commands, Refusal};
 
-use crate::Host;
+use crate::host::{META, call};
+use crate::{Host, libraries, refusals};
 
-/// A range of slots that changes its owner.
-#[derive(Clone, Copy, Debug)]
+/// The data of a batch, and the size of a page.
+pub const BATCH_BYTES: usize = 512 << 10;
+/// After this many failed attempts in a row, the move returns the reason.
+const ATTEMPTS_MAX: u32 = 4;
+/// How long the lock outlives a dead mover, plus 1 ms for so many bytes of the batch. Each failed attempt quadruples it.
+const TIMEOUT_MS: u64 = 1500;
+const BYTES_PER_MS: usize = 100_000;
+/// How often an attempt waits for another transaction in vain, 500 ms each time.
+const WAITS_MAX: u32 = 8;
+
+/// An order to move slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// Higher for later moves.
+    /// At least 1, and higher than that of any earlier move. A shard that has seen a later move refuses this one.
     pub number: u64,
-    /// The present owner.
+    /// The owner of the slots.
     pub from: ShardId,
-    /// The future owner.
+    /// Their new owner.
     pub to: ShardId,
     /// The slots.
     pub range: SlotRange,
 }
 
+/// What one call has moved.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Moved {
+    /// The number of keys.
+    pub keys: u64,
+    /// The size of their data.
+    pub bytes: u64,
+}
+
+/// Moves the slots that the source still owns, and returns when it has dropped the last of them. Several nodes may do so at
+/// once. `seed` is random, and `batch_bytes` is [`BATCH_BYTES`] except in tests.
+///
 /// # Errors
-/// Always, so far.
-pub async fn move_slots(_: &impl Host, _: Move, _: u64) -> Result<(), String> {
-    Err("this build cannot move slots".to_owned())
+/// The reason, for people. Some batches may have moved; repeat the call to go on.
+pub async fn move_slots(
+    host: &impl Host,
+    order: Move,
+    seed: u64,
+    batch_bytes: usize,
+) -> Result<Moved, String> {
+    let mut mover = Mover {
+        host,
+        order,
+        batch_bytes: batch_bytes.max(1),
+        rng: Rng::new(seed),
+        epoch: 0,
+        failures: 0,
+        staged: 0,
+    };
+    mover.run().await.map_err(|failure| {
+        let (range, from, to) = (order.range, order.from.0, order.to.0);
+        let reason = match &failure {
+            Failure::Refused(refusal) => refusals::reply(refusals::without_effect(*refusal)),
+            Failure::Locked(_) => refusals::text("transactions keep the slots locked"),
+            Failure::Reply(reply) => reply.clone(),
+        };
+        let reason = match &reason {
+            Reply::Error(text) => text.strip_prefix("ERR ").unwrap_or(text),
+            _ => "a shard has aborted the transaction",
+        };
+        format!("slots {range} have not moved from shard {from} to shard {to} yet: {reason}")
+    })
+}
+
+/// Why an attempt has ended.
+enum Failure {
+    Refused(Refusal),
+    /// By that transaction at the target, if it is known.
+    Locked(Option<TransactionId>),
+    Reply(Reply<'static>),
+}
+
+struct Mover<'h, H> {
+    host: &'h H,
+    order: Move,
+    batch_bytes: usize,
+    rng: Rng,
+    /// The target's epoch.
+    epoch: u64,
+    /// The failed attempts of the current batch.
+    failures: u32,
+    /// The pages that the current attempt has staged.
+    staged: u64,
+}
+
+/// The last page of a pass, and the encoded departure.
+type End = (Vec<u8>, Vec<u8>);
+
+impl<H: Host> Mover<'_, H> {
+    async fn run(&mut self) -> Result<Moved, Failure> {
+        let Move {
+            from, to, range, ..
+        } = self.order;
+        let (mut moved, mut has_scripts) = (Moved::default(), false);
+        loop {
+            let source = survey(self.host, from, range, self.batch_bytes).await;
+            let source = source.map_err(Failure::Reply)?;
+            let outcome = match (source.leaving.first(), source.batch) {
+                // Another mover's, or one that recovery has yet to end.
+                (Some(id), _) => self.wait(from, *id, false).await.map(|()| None),
+                (None, None) => return Ok(moved),
+                (None, Some(batch)) => {
+                    if !std::mem::replace(&mut has_scripts, true) {
+                        self.copy_scripts(&source).await?;
+                    }
+                    let keys = self.attempt(batch, source.version).await;
+                    keys.map(|keys| Some((keys, batch.1 as u64)))
+                }
+            };
+            match outcome {
+                Ok(None) => {}
+                Ok(Some((keys, bytes))) => {
+                    (moved.keys, moved.bytes) = (moved.keys + keys, moved.bytes + bytes);
+                    self.failures = 0;
+                }
+                Err(failure) if self.failures + 1 == ATTEMPTS_MAX => return Err(failure),
+                Err(Failure::Refused(refusal)) if refusal != Refusal::Uncertain => {
+                    return Err(Failure::Refused(refusal));
+                }
+                Err(failure) => {
+                    self.failures += 1;
+                    match failure {
+                        Failure::Locked(Some(id)) => self.wait(to, id, false).await?,
+                        Failure::Reply(reply) if reply == LACKS_LIBRARIES => {
+                            call(self.host, META, &ADVANCE, &[]).await;
+                            libraries::distribute(self.host, [to].into_iter()).await;
+                        }
+                        Failure::Reply(reply) => {
+                            if let Vote::Stale(epoch) = Vote::of(reply) {
+                                self.epoch = epoch;
+                            }
+                        }
+                        _ => {}
+                    }
+                }
+            }
+        }
+    }
+
+    /// A call finds a script that came with an earlier one at any shard, so these are copied only from a shard that is emptied.
+    async fn copy_scripts(&mut self, source: &Survey) -> Result<(), Failure> {
+        let Move {
+            from, to, range, ..
+        } = self.order;
+        let target = survey(self.host, to, range, 0).await;
+        let target = target.map_err(Failure::Reply)?;
+        self.epoch = target.epoch;
+        let mut owned = source.slots.ranges_of(from);
+        let is_emptied = owned.all(|owned| owned.intersection(range) == Some(owned));
+        let args = [&target.scripts[..], &[is_emptied.into()]];
+        match self.ask(from, &SCRIPTS, &args).await? {
+            Reply::Bulk(scripts) if scripts.is_empty() => Ok(()),
+            Reply::Bulk(scripts) => self.ask(to, &KEEP_SCRIPTS, &[&scripts]).await.map(drop),
+            reply => Err(Failure::Reply(reply)),
+        }
+    }
+
+    /// Moves one batch, and returns the number of its keys. `version` is the source's before the attempt.
+    async fn attempt(
+        &mut self,
+        (range, bytes): (SlotRange, usize),
+        version: u64,
+    ) -> Result<u64, Failure> {
+        let Move {
+            number, from, to, ..
+        } = self.order;
+        let id = TransactionId {
+            nonce: self.rng.draw() | NONCE_MARK,
+            home: to,
+            epoch: self.epoch,
+        };
+        let batch = Batch {
+            id,
+            number,
+            from,
+            range,
+        };
+        self.staged = 0;
+        // SWAPDB spoils an early copy, so the last attempt does without.
+        let is_large = bytes > 2 * self.batch_bytes && self.failures + 1 < ATTEMPTS_MAX;
+        if is_large {
+            let (last, _) = self.copy(batch, false, None).await?;
+            self.stage(batch, &last).await?;
+        }
+        let timeout_ms = (TIMEOUT_MS + (bytes / BYTES_PER_MS) as u64) << (2 * self.failures);
+        let (early, since) = (self.staged, is_large.then_some(version));
+        let failure = match self.lock_and_copy(batch, timeout_ms, since).await {
+            Ok(end) => match self.accept(batch, early, end).await {
+                Ok(Some((time, keys))) => {
+                    let commit = protocol::commit_argument(id, time);
+                    // Without an answer, the next survey shows the lock until recovery has committed.
+                    call(self.host, from, &COMMIT, &[&commit]).await;
+                    return Ok(keys);
+                }
+                // Only the target knows whether the source may be released.
+                Ok(None) => return Err(Failure::Refused(Refusal::Uncertain)),
+                Err(failure) => failure,
+            },
+            Err(failure) => failure,
+        };
+        call(self.host, from, &RELEASE, &[&protocol::ids_argument([id])]).await;
+        Err(failure)
+    }
+
+    /// Asks the target for the commit. Returns its time and the number of keys, or `None` if the outcome is unknown.
+    async fn accept(
+        &mut self,
+        batch: Batch,
+        early: u64,
+        (last, departure): End,
+    ) -> Result<Option<(Timestamp, u64)>, Failure> {
+        let (to, counts) = (batch.id.home, numbers([early, self.staged]));
+        let args = [&batch.encode()[..], &counts, &last, &departure];
+        let reply = match self.ask(to, &ACCEPT, &args).await {
+            Err(Failure::Refused(Refusal::Uncertain)) => {
+                let id = protocol::ids_argument([batch.id]);
+                self.epoch += 1;
+                return match call(self.host, to, &RESOLVE, &[&id]).await {
+                    Reply::Integer(time) => {
+                        Ok(Some((Timestamp::from_millis(time.cast_unsigned()), 0)))
+                    }
+                    Reply::Null => Err(Failure::Refused(Refusal::Uncertain)),
+                    _ => Ok(None),
+                };
+            }
+            outcome => outcome?,
+        };
+        match (Halt::of(&reply), Vote::of(reply.clone())) {
+            (_, Vote::Yes(time, replies)) => Ok(Some(match replies[..] {
+                [Reply::Integer(keys)] => (time, keys.cast_unsigned()),
+                _ => (time, 0),
+            })),
+            (Some(Halt::Locked(blocker)), _) => Err(Failure::Locked(Some(blocker))),
+            _ => Err(Failure::Reply(reply)),
+        }
+    }
+
+    async fn lock_and_copy(
+        &mut self,
+        batch: Batch,
+        timeout_ms: u64,
+        since: Option<u64>,
+    ) -> Result<End, Failure> {
+        let args = [&batch.encode()[..], &numbers([timeout_ms])];
+        let reply = self.ask(batch.from, &LEAVE, &args).await?;
+        match Vote::of(reply.clone()) {
+            Vote::Yes(..) => {}
+            Vote::Conflict => self.wait(batch.from, batch.id, true).await?,
+            _ => return Err(Failure::Reply(reply)),
+        }
+        self.copy(batch, true, since).await
+    }
+
+    /// Stages all pages of a pass but the last.
+    async fn copy(
+        &mut self,
+        batch: Batch,
+        is_locked: bool,
+        since: Option<u64>,
+    ) -> Result<End, Failure> {
+        let pass = Pass {
+            is_locked,
+            since,
+            page_bytes: self.batch_bytes,
+        };
+        let mut cursor = PageCursor::default().encode();
+        loop {
+            let args = [&batch.encode()[..], &pass.encode(), &cursor];
+            let mut reply = self.ask(batch.from, &PAGE, &args).await?;
+            let Reply::Array(parts) = &mut reply else {
+                return Err(Failure::Reply(reply));
+            };
+            match &mut parts[..] {
+                [Reply::Bulk(page), Reply::Bulk(next)] => {
+                    cursor = next.to_vec();
+                    self.stage(batch, page).await?;
+                }
+                [Reply::Bulk(page), Reply::Null, Reply::Bulk(departure)] => {
+                    return Ok((std::mem::take(page).into_owned(), departure.to_vec()));
+                }
+                _ => return Err(Failure::Reply(reply)),
+            }
+        }
+    }
+
+    async fn stage(&mut self, batch: Batch, page: &[u8]) -> Result<(), Failure> {
+        let args = [&batch.encode()[..], &numbers([self.staged]), page];
+        match self.ask(batch.id.home, &STAGE, &args).await? {
+            Reply::Ok => self.staged += 1,
+            reply => return Err(Failure::Reply(reply)),
+        }
+        Ok(())
+    }
+
+    /// Waits until a transaction is gone from a shard, or with `or_granted` has its locks there.
+    async fn wait(
+        &self,
+        shard: ShardId,
+        id: TransactionId,
+        or_granted: bool,
+    ) -> Result<(), Failure> {
+        let argument = protocol::await_argument(id, or_granted);
+        for _ in 0..WAITS_MAX {
+            if self.ask(shard, &AWAIT, &[&argument]).await? != PENDING {
+                return Ok(());
+            }
+        }
+        Err(Failure::Locked(None))
+    }
+
+    /// Runs an internal command. `args` lacks its name.
+    async fn ask(
+        &self,
+        shard: ShardId,
+        command: &Command,
+        args: &[&[u8]],
+    ) -> Result<Reply<'static>, Failure> {
+        let args = [&[command.spec.name.as_bytes()], args].concat();
+        let commands = Commands::at_once(command, base::Db::default(), &args);
+        let outcome = self.host.submit(shard, commands).await.outcome;
+        let mut replies = outcome.map_err(Failure::Refused)?;
+        Ok(replies.pop().unwrap_or(Reply::Null))
+    }
+}
+
+/// Asks a shard, and adopts its slot map on this node. With `batch_bytes` 0 the survey has scripts instead of a batch.
+pub(crate) async fn survey(
+    host: &impl Host,
+    shard: ShardId,
+    range: SlotRange,
+    batch_bytes: usize,
+) -> Result<Survey, Reply<'static>> {
+    let argument = handover::survey_argument(range, batch_bytes);
+    let reply = call(host, shard, &SURVEY, &[&argument]).await;
+    let survey = Survey::of(&reply).ok_or(reply)?;
+    host.adopt_slots(&survey.slots);
+    Ok(survey)
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use base::{ShardId, Slot, varint};
-use commands::libraries::{ADVANCE, STATE};
+use commands::libraries::ADVANCE;
 use commands::resize::{LIMIT, SIZES};
 use commands::{Command, Reply};
 use keyspace::Settings;
@@ -19,7 +19,7 @@ use crate::moves::{Move, move_slots};
 /// The pause after a task has failed.
 pub const RETRY: Duration = Duration::from_millis(200);
 
-/// `settings` are the newest that this node knows, and `seed` is random.
+/// `settings` are the newest that this node knows, and `seed` is random. Slots move in batches of `batch_bytes`.
 ///
 /// # Errors
 /// Why the task has to be tried again.
@@ -28,6 +28,7 @@ pub async fn run_task(
     task: ResizeTask,
     settings: &Settings,
     seed: u64,
+    batch_bytes: usize,
 ) -> Result<(), String> {
     let ResizeTask { number, shards, .. } = task;
     match task.work {
@@ -43,7 +44,7 @@ pub async fn run_task(
                 to,
                 range,
             };
-            move_slots(host, wanted, seed).await.map(drop)
+            move_slots(host, wanted, seed, batch_bytes).await.map(drop)
         }
         ResizeWork::Retire { keep } => {
             // In this order: while a leaving shard holds a transaction, its home may yet record a decision about it.
@@ -81,8 +82,7 @@ async fn copy_shared_state(
     }
     // A cluster of one shard has no generation of its libraries yet, and without one no shard adopts them.
     ask(host, META, &ADVANCE, &0_u64.to_le_bytes()).await?;
-    let state = ask(host, META, &STATE, &[]).await?;
-    match crate::libraries::distribute(host, &state, (1..shards).map(ShardId)).await {
+    match crate::libraries::distribute(host, (1..shards).map(ShardId)).await {
         true => Ok(()),
         false => Err("a shard could not take the function libraries".to_owned()),
     }

@@ -216,7 +216,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             Some(_) if self.spans && Wait::of(command, args).is_some() => {
                 cross::first_shard(&command.spec, args, &self.slots)
             }
-            Some(route) if self.spans && !is_split_by_node(command) => {
+            Some(route) if self.spans && command.spec.name != "function" => {
                 return self.across_shards(session, &route, command, args);
             }
             Some(Route::Walk(shard)) => return self.scan(session, shard, command, args),
@@ -245,6 +245,12 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         }
         if !self.end_reading() {
             return Taken::Later;
+        }
+        if self.shards == 1
+            && !command.handler.is_write()
+            && (cross::needs_all_slots(&command.spec) || cross::runs_script(&command.spec))
+        {
+            self.batch.needs_all_slots |= self.replicas.format() > Format::V1;
         }
         let alone = self.is_long_read(shard, command, session.db, args);
         self.push(
@@ -529,11 +535,10 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         {
             return Taken::Reply(gather.gather(replies, random));
         }
-        let alone = self.spans
-            || parts.iter().any(|part| {
-                !self.replicas.has_leader(part.shard)
-                    || self.is_long_read(part.shard, command, session.db, &part.args)
-            });
+        let alone = parts.iter().any(|part| {
+            !self.replicas.has_leader(part.shard)
+                || self.is_long_read(part.shard, command, session.db, &part.args)
+        });
         self.admit(None, args, alone.then_some(Kind::Plain))
             .unwrap_or_else(|| {
                 self.batch
@@ -643,12 +648,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     }
 }
 
-/// Whether the command goes to the shards as parts in every format: libraries and imports have their own order.
-fn is_split_by_node(command: &Command) -> bool {
-    command.spec.name == "function" || command.id == IMPORT.id || command.id == IMPORTED.id
-}
-
-/// Adds the cost of a read. `None` if the total is too much for the connection's thread, if a key is locked, or if only a log
+/// Adds the cost of a read. `None` if the total is too much for the connection's thread, if a key is locked or has moved, or if only a log
 /// entry can decide whether one has expired.
 #[inline]
 fn add_effort(
@@ -659,9 +659,8 @@ fn add_effort(
     keyspace: &Keyspace,
     context: ReadContext,
 ) -> Option<usize> {
-    if !session.stale
-        && (hangs_on_clock(&command.spec, args, keyspace, context.db, context.now)
-            || cross::blocked(keyspace, command, args).is_some())
+    if !session.stale && hangs_on_clock(&command.spec, args, keyspace, context.db, context.now)
+        || cross::halts_local_read(keyspace, command, args, session.stale)
     {
         return None;
     }

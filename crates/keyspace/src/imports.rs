@@ -81,6 +81,14 @@ impl Import {
 pub(crate) struct Imports(BTreeMap<Vec<u8>, Import>);
 
 impl Imports {
+    /// No importer can go on where it was.
+    pub(crate) fn invalidate(&mut self) {
+        for import in self.0.values_mut() {
+            import.token.clear();
+            import.position.clear();
+        }
+    }
+
     /// Appends nothing if there are none. Numbers and lengths are varints.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         for (name, import) in &self.0 {

@@ -9,6 +9,7 @@ use crate::imports::Imports;
 use crate::locks::Locks;
 use crate::memory::budget::Budget;
 use crate::memory::eviction::Eviction;
+use crate::moves::Staging;
 use crate::notices::Notices;
 use crate::scripts::Scripts;
 use crate::settings::Settings;
@@ -60,6 +61,7 @@ pub struct Keyspace {
     pub(crate) versions: Versions,
     pub(crate) scripts: Scripts,
     pub(crate) share: Share,
+    pub(crate) staging: Staging,
     pub(crate) imports: Imports,
     pub(crate) locks: Locks,
     pub(crate) undo: Undo,
@@ -144,6 +146,7 @@ impl Keyspace {
             versions: Versions::default(),
             scripts: Scripts::default(),
             share: Share::default(),
+            staging: Staging::default(),
             imports: Imports::default(),
             locks: Locks::default(),
             undo: Undo::default(),
@@ -286,6 +289,8 @@ impl Keyspace {
     /// stands for the start and for the end. Entries that were there from the first call to the last are
     /// visited exactly once if none has been renamed; the walk is in the order of (slot, hash), which
     /// no growth changes. Expired entries are passed over but count as work.
+    ///
+    /// A call stops where the shard's range of slots ends, and before slots that are leaving: the cursor then points there.
     pub fn scan(
         &self,
         db: Db,
@@ -297,10 +302,14 @@ impl Keyspace {
         let Some(start) = Keyspace::slot_of_cursor(cursor) else {
             return 0;
         };
+        let leaving = self.locks.leaving().map(|(range, _)| range.first);
+        let ends = leaving.chain(self.slot_map().range_at(start).next());
+        let end = ends.filter(|end| *end > start).min();
+        let tables = self.database(db).slots_from(start.index());
         let mut low = cursor << (u64::BITS - CURSOR_HASH_BITS);
         let mut work = 0;
         let mut last = None;
-        for (slot, table) in self.database(db).slots_from(start.index()) {
+        for (slot, table) in tables.take_while(|(slot, _)| end.is_none_or(|end| *slot < end)) {
             if slot != start {
                 low = 0;
             }
@@ -319,7 +328,7 @@ impl Keyspace {
                 }
             }
         }
-        0
+        end.map_or(0, Keyspace::cursor_at)
     }
 
     /// Visits every entry of a database, in the order of (slot, hash).
@@ -384,6 +393,7 @@ impl Keyspace {
             + databases.map(Database::memory_used).sum::<usize>()
             + self.scripts.memory_used()
             + self.locks.reserved_bytes()
+            + self.staging.bytes()
             + self
                 .snapshot
                 .as_ref()

@@ -23,6 +23,7 @@ mod imports;
 mod keyspace;
 mod locks;
 mod memory;
+mod moves;
 mod notices;
 mod scripts;
 mod settings;
@@ -48,6 +49,7 @@ pub use locks::{
 pub use memory::access::NoTouch;
 pub use memory::budget::Budget;
 pub use memory::eviction::{Among, Eviction, Policy, Relief};
+pub use moves::{Departure, PageCursor, Pages};
 pub use notices::{
     ALL_CHANGED, CLIENT_EVENT, Class, Classes, FieldNames, Notice, REPLICA_GONE, called_args,
 };

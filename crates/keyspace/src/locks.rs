@@ -1,12 +1,12 @@
 //! The locks and staged commands of transactions that span shards, and the decisions of those whose home is this shard.
 //!
 //! All of it is replicated state. Transactions stand in the order of their arrival, and one is *granted* when no earlier one
-//! conflicts with it. A lock covers a key's name in all databases. See ADR 31.
+//! conflicts with it. A lock covers a key's name in all databases; that of a move covers a range of slots. See ADR 31.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::{ShardId, Timestamp, varint};
+use base::{ShardId, Slot, SlotRange, Timestamp, varint};
 
 use crate::keyspace::Keyspace;
 
@@ -62,9 +62,22 @@ impl Mode {
 pub struct Claim {
     keys: BTreeMap<Vec<u8>, Mode>,
     all: Option<Mode>,
+    /// Slots that are about to leave the shard. Their lock is exclusive, and the only one of its claim.
+    slots: Option<SlotRange>,
 }
 
+/// In an encoded claim, this stands in the place of the mode for all keys if a range of slots follows.
+const OF_SLOTS: u8 = 3;
+
 impl Claim {
+    /// The claim of a move on its source.
+    pub fn of_slots(range: SlotRange) -> Claim {
+        Claim {
+            slots: Some(range),
+            ..Claim::default()
+        }
+    }
+
     /// Adds a key, or with `None` all keys.
     pub fn add(&mut self, key: Option<&[u8]>, mode: Mode) {
         match key {
@@ -90,13 +103,18 @@ impl Claim {
         self.keys.len()
     }
 
-    fn locks(&self) -> impl Iterator<Item = (Option<&[u8]>, Mode)> {
+    /// Each key, or `None` for all keys, with its mode.
+    pub fn locks(&self) -> impl Iterator<Item = (Option<&[u8]>, Mode)> {
         let keys = self.keys.iter().map(|(key, mode)| (Some(&key[..]), *mode));
         self.all.map(|mode| (None, mode)).into_iter().chain(keys)
     }
 
     /// Appends the mode for all keys (0 for none) and the number of keys, then each key's mode and name.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        if let Some(range) = self.slots {
+            out.push(OF_SLOTS);
+            return range.encode(out);
+        }
         out.push(self.all.map_or(0, |mode| mode as u8));
         varint::put(out, self.keys.len() as u64);
         for (key, mode) in &self.keys {
@@ -107,6 +125,10 @@ impl Claim {
 
     /// Takes one from the front.
     pub fn decode(bytes: &mut &[u8]) -> Option<Claim> {
+        if let Some(rest) = bytes.strip_prefix(&[OF_SLOTS]) {
+            *bytes = rest;
+            return SlotRange::decode(bytes).map(Claim::of_slots);
+        }
         let mode = |bytes: &mut &[u8]| {
             let modes = [None, Some(Mode::Shared), Some(Mode::Exclusive)];
             modes.get(usize::from(*bytes.split_off_first()?)).copied()
@@ -169,6 +191,7 @@ pub struct Locks {
     by_key: BTreeMap<Vec<u8>, BTreeMap<u64, Mode>>,
     of_all: BTreeMap<u64, Mode>,
     reserved_bytes: usize,
+    of_slots: BTreeMap<u64, SlotRange>,
     /// The decisions that are not forgotten yet.
     pub decisions: BTreeMap<TransactionId, Decision>,
     /// Raised when a transaction is aborted for its coordinator, so that a late request cannot commit it.
@@ -211,10 +234,26 @@ impl Locks {
         Some(self.holders[&last].id)
     }
 
+    /// The last transaction that has any lock on these slots or their keys.
+    pub fn blocker_of_slots(&self, range: SlotRange) -> Option<TransactionId> {
+        let last = self.conflicting_with(range).max()?;
+        Some(self.holders[&last].id)
+    }
+
+    /// The slots whose lock a move holds or awaits. Its target, the transaction's home, may own them already.
+    pub fn leaving(&self) -> impl Iterator<Item = (SlotRange, TransactionId)> {
+        let moves = self.of_slots.iter();
+        moves.map(|(position, range)| (*range, self.holders[position].id))
+    }
+
     /// Whether the transaction is here and no earlier one conflicts with it.
     pub fn is_granted(&self, id: TransactionId) -> bool {
         self.positions.get(&id).is_some_and(|own| {
-            let mut locks = self.holders[own].claim.locks();
+            let claim = &self.holders[own].claim;
+            if let Some(range) = claim.slots {
+                return self.conflicting_with(range).all(|other| other >= *own);
+            }
+            let mut locks = claim.locks();
             locks.all(|(key, mode)| self.conflicting(key, mode).all(|other| other >= *own))
         })
     }
@@ -246,9 +285,26 @@ impl Locks {
             .into_iter()
             .flatten();
         let locks = of_key.chain(of_any_key).chain([&self.of_all]).flatten();
+        let moves = self.of_slots.iter();
+        let moves =
+            moves.filter(move |(_, range)| key.is_none_or(|key| range.contains(Slot::of_key(key))));
         locks
             .filter(move |(_, held)| mode.conflicts(**held))
             .map(|(position, _)| *position)
+            .chain(moves.map(|(position, _)| *position))
+    }
+
+    /// The same for the lock of a range of slots.
+    fn conflicting_with(&self, range: SlotRange) -> impl Iterator<Item = u64> {
+        let of_keys = self.by_key.iter();
+        let of_keys = of_keys.filter(move |(key, _)| range.contains(Slot::of_key(key)));
+        let moves = self.of_slots.iter();
+        let moves = moves.filter(move |(_, other)| other.intersection(range).is_some());
+        of_keys
+            .flat_map(|(_, locks)| locks.keys())
+            .chain(self.of_all.keys())
+            .chain(moves.map(|(position, _)| position))
+            .copied()
     }
 
     /// Adds a transaction behind all others. One that is here keeps its position, gains the locks and stages other commands.
@@ -267,6 +323,9 @@ impl Locks {
             *held = mode.max(*held);
         }
         self.reserved_bytes += holder.reserved_bytes;
+        if let Some(range) = holder.claim.slots {
+            self.of_slots.insert(position, range);
+        }
         match self.holders.get_mut(&position) {
             Some(earlier) => {
                 // Not `Claim::extend`, which leaves out keys that the index has.
@@ -289,6 +348,7 @@ impl Locks {
         let holder = self.holders.remove(&position)?;
         self.of_all.remove(&position);
         self.reserved_bytes -= holder.reserved_bytes;
+        self.of_slots.remove(&position);
         for key in holder.claim.keys.keys() {
             let locks = self
                 .by_key

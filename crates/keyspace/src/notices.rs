@@ -268,7 +268,7 @@ impl Keyspace {
         std::mem::take(&mut self.notices.touched)
     }
 
-    /// Whether databases were swapped since the last call, while keys were heeded. Then any key may have changed.
+    /// Whether databases were swapped or slots have left since the last call, while keys were heeded. Then any key may have changed.
     pub fn take_swapped(&mut self) -> bool {
         std::mem::take(&mut self.notices.has_swapped)
     }
@@ -426,9 +426,14 @@ impl Notices {
         }
     }
 
+    /// Blocked clients are to look at all their keys again, as after a swap.
+    pub(crate) fn touch_all(&mut self) {
+        self.has_swapped |= !self.heeded.is_empty();
+    }
+
     /// A database is swapped with another one.
     pub(crate) fn swapped(&mut self, db: Db) {
-        self.has_swapped |= !self.heeded.is_empty();
+        self.touch_all();
         if self.wanted.contains(Class::Flushed) {
             self.gather(Class::Flushed, ALL_CHANGED, db, b"");
         }

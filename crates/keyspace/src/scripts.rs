@@ -198,6 +198,12 @@ impl Keyspace {
         self.scripts.scripts.get(digest).map(|script| &script.text)
     }
 
+    /// Each script with its digest, and whether it was loaded rather than called.
+    pub fn cached_scripts(&self) -> impl Iterator<Item = (&Digest, bool, &[u8])> {
+        let scripts = self.scripts.scripts.iter();
+        scripts.map(|(digest, script)| (digest, script.is_loaded, &*script.text))
+    }
+
     /// How many scripts are known.
     pub fn script_count(&self) -> usize {
         self.scripts.scripts.len()

@@ -3,18 +3,22 @@
 //! This is the truth about ownership: routing tables are caches of it. The map is exact for the shard's own slots. For a slot that
 //! the shard has given away it names the receiver, and for others it may be out of date.
 
-use base::{ShardId, SlotMap};
+use base::{ShardId, Slot, SlotMap, varint};
 
 use crate::keyspace::Keyspace;
-use crate::snapshot::encoding::take;
+use crate::snapshot::encoding::{decode_number, take};
 
 /// A shard's number and slots. The default owns all slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     shard: ShardId,
     map: SlotMap,
+    /// The highest number of a move that the shard has taken part in.
+    last_move: u64,
     /// Derived: it owns all slots.
     is_whole: bool,
+    /// Derived: it is not one of the shards of a new cluster, or its slots have changed.
+    has_moved: bool,
 }
 
 impl Default for Share {
@@ -27,19 +31,28 @@ impl Share {
     fn new(shard: ShardId, map: SlotMap) -> Share {
         let is_whole = map.ranges().all(|(_, owner)| owner == shard);
         Share {
+            has_moved: map.epoch() > 0 || shard.0 >= map.shards(),
             shard,
             map,
+            last_move: 0,
             is_whole,
         }
     }
 
-    /// Whether it is one of the shards of a new cluster, and nothing has moved.
-    fn is_initial(&self) -> bool {
-        self.map.epoch() == 0 && self.shard.0 < self.map.shards()
+    pub(crate) fn set_map(&mut self, map: SlotMap) {
+        *self = Share {
+            last_move: self.last_move,
+            ..Share::new(self.shard, map)
+        };
     }
 
-    /// The shard as a u32. Then, if it is initial, the number of shards as a u32; otherwise (format 2) four zeros and the map.
-    /// Empty for the default.
+    /// Whether it is one of the shards of a new cluster, and no move has begun.
+    pub(crate) fn is_initial(&self) -> bool {
+        !self.has_moved && self.last_move == 0
+    }
+
+    /// The shard as a u32. Then, if it is initial, the number of shards as a u32; otherwise (format 2) four zeros, the map,
+    /// and the last move as a varint. Empty for the default.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = self.shard.0.to_le_bytes().to_vec();
         match self.is_initial() {
@@ -48,6 +61,7 @@ impl Share {
             false => {
                 out.extend_from_slice(&[0; 4]);
                 self.map.encode(&mut out);
+                varint::put(&mut out, self.last_move);
             }
         }
         out
@@ -64,11 +78,19 @@ impl Share {
         let (shard, shards) = (ShardId(number()?), number()?);
         let map = match shards {
             0 => SlotMap::decode(&mut body),
-            _ => (shard.0 < shards && shards as usize <= base::Slot::COUNT)
-                .then(|| SlotMap::even(shards)),
+            _ => {
+                (shard.0 < shards && shards as usize <= Slot::COUNT).then(|| SlotMap::even(shards))
+            }
+        };
+        let last_move = match shards {
+            0 => decode_number(&mut body)?,
+            _ => 0,
         };
         let map = map.filter(|_| body.is_empty());
-        Ok(Share::new(shard, map.ok_or("there is no such shard")?))
+        Ok(Share {
+            last_move,
+            ..Share::new(shard, map.ok_or("there is no such shard")?)
+        })
     }
 }
 
@@ -101,6 +123,30 @@ impl Keyspace {
     /// The owners of the slots; see the module.
     pub fn slot_map(&self) -> &SlotMap {
         &self.share.map
+    }
+
+    /// Whether a node may have a wrong idea of this shard's slots: it was added to its cluster, or has gained or lost slots.
+    #[inline]
+    pub fn has_moved(&self) -> bool {
+        self.share.has_moved
+    }
+
+    /// Whether a request may name a slot of another shard.
+    #[inline]
+    pub fn checks_owners(&self) -> bool {
+        self.share.has_moved && !self.share.is_whole
+    }
+
+    /// Whether the slot belongs here.
+    #[inline]
+    pub fn owns(&self, slot: Slot) -> bool {
+        self.share.map.owner(slot) == self.share.shard
+    }
+
+    /// Records the number of a move. False if a later one has been here.
+    pub fn note_move(&mut self, number: u64) -> bool {
+        self.share.last_move = self.share.last_move.max(number);
+        self.share.last_move == number
     }
 
     /// Whether a key belongs here.

@@ -17,6 +17,7 @@ pub(crate) mod loader;
 pub(crate) mod scan;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use base::{Db, Slot};
 
@@ -24,8 +25,8 @@ use crate::keyspace::Keyspace;
 use crate::memory::size_class;
 use crate::scripts::Text;
 use crate::snapshot::encoding::{
-    END, IMPORTS, KEPT, LOCKS, PIECE, SETTINGS, SHARE, SLICE_BYTES, SliceHeader, StreamHeader,
-    TEXT, VERSION, VERSIONS, WALK, encode_entry, encode_head,
+    END, IMPORTS, KEPT, LOCKS, PIECE, SETTINGS, SHARE, SLICE_BYTES, STAGED, SliceHeader,
+    StreamHeader, TEXT, VERSION, VERSIONS, WALK, encode_entry, encode_head,
 };
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
@@ -53,6 +54,7 @@ pub(crate) struct Snapshot {
     locks: Vec<Vec<u8>>,
     /// Those that are not written yet.
     texts: std::vec::IntoIter<Text>,
+    staged: std::vec::IntoIter<Arc<[u8]>>,
     crc: u32,
     entries: u64,
     /// The databases that held something at the beginning.
@@ -255,6 +257,14 @@ impl Snapshot {
                 return false;
             }
         }
+        for record in self.staged.by_ref() {
+            let slice = Slice::open(STAGED, Db::default(), 0, out);
+            out.extend_from_slice(&record);
+            slice.finish(&mut self.crc, out);
+            if out.len() - start >= budget {
+                return false;
+            }
+        }
         let mut passed = 0;
         while self.open.is_some() || !self.kept.is_empty() || self.position.slot < Slot::COUNT {
             if out.len() - start + passed >= budget.max(1) {
@@ -446,6 +456,7 @@ impl Keyspace {
             share: self.share.encode(),
             locks: self.locks.records(),
             texts: self.scripts.texts().into_iter(),
+            staged: self.staging.records.clone().into_iter(),
             header: Some(StreamHeader {
                 version: VERSION,
                 hash_seed: self.hasher.seed,

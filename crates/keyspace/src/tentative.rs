@@ -10,6 +10,7 @@ impl Keyspace {
     pub fn scratch(&self, time: Timestamp) -> Keyspace {
         let mut scratch = Keyspace::new(self.hasher.seed);
         (scratch.stamp, scratch.limits, scratch.eviction) = (time, self.limits, self.eviction);
+        scratch.share = self.share.clone();
         scratch
     }
 

@@ -9,14 +9,56 @@
 //! SWAPDB changes every key of two databases without touching their entries. So the number of a database's last swap is
 //! kept too, and is mixed into what its entries carry.
 //!
+//! Keys that move to another shard keep their versions. The target's counter jumps past the source's, and for each block of slots
+//! it keeps the highest version that the source may have removed there.
+//!
 //! Left out: that a key which was there expires meanwhile is for the reader's time to tell ([`Keyspace::is_at`]).
 
-use base::{Db, Timestamp};
+use base::{Db, Slot, SlotRange, Timestamp, varint};
 
 use crate::keyspace::Keyspace;
+use crate::tables::hasher::Place;
 
 /// Removals are told apart by so many values of their keys' hash.
 const BUCKETS: usize = 4096;
+/// The removals of earlier owners are told apart by so many blocks of slots.
+const BLOCKS: usize = 1024;
+
+fn block(slot: Slot) -> usize {
+    slot.index() / (Slot::COUNT / BLOCKS)
+}
+
+/// What the source of a move knows about the versions in its slots, beside those that their keys carry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct History {
+    changes: u64,
+    /// No higher version was removed.
+    removed: u64,
+    swapped: [u64; Db::COUNT],
+}
+
+impl History {
+    /// Appends the fields as varints.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        for number in [self.changes, self.removed].into_iter().chain(self.swapped) {
+            varint::put(out, number);
+        }
+    }
+
+    pub(crate) fn decode(bytes: &mut &[u8]) -> Option<History> {
+        let changes = varint::take(bytes).ok().filter(|it| *it < u64::MAX / 2)?;
+        let mut number = || varint::take(bytes).ok().filter(|it| *it <= changes);
+        let (removed, mut swapped) = (number()?, [0; Db::COUNT]);
+        for mark in &mut swapped {
+            *mark = number()?;
+        }
+        Some(History {
+            changes,
+            removed,
+            swapped,
+        })
+    }
+}
 
 /// How a key stood, to be compared later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +82,8 @@ pub(crate) struct Versions {
     removed: Vec<u64>,
     /// The number that the last swap of each database drew.
     swapped: [u64; Db::COUNT],
+    /// The highest version that earlier owners may have removed, for each block of slots; empty before the first arrive.
+    inherited: Vec<u64>,
 }
 
 /// The last flush and the last swap of each database.
@@ -53,6 +97,43 @@ impl Versions {
     /// The flushes and swaps since those marks were rolled back.
     pub(crate) fn restore_database_marks(&mut self, marks: &DatabaseMarks) {
         (self.flushed, self.swapped) = (marks.0, marks.1);
+    }
+
+    /// For slots that are about to leave.
+    pub(crate) fn history(&self, range: SlotRange) -> History {
+        let inherited = self.inherited.get(block(range.first)..=block(range.last));
+        let all = [
+            &self.removed,
+            &self.flushed[..],
+            inherited.unwrap_or_default(),
+        ];
+        History {
+            changes: self.changes,
+            removed: all.into_iter().flatten().copied().max().unwrap_or(0),
+            swapped: self.swapped,
+        }
+    }
+
+    /// Slots arrive.
+    pub(crate) fn inherit(&mut self, range: SlotRange, history: &History) {
+        self.changes = self.changes.max(history.changes) + 1;
+        self.inherited.resize(BLOCKS, 0);
+        for removed in &mut self.inherited[block(range.first)..=block(range.last)] {
+            *removed = history.removed.max(*removed);
+        }
+        for (own, other) in self.swapped.iter_mut().zip(history.swapped) {
+            *own = other.max(*own);
+        }
+    }
+
+    /// A key of these slots is put into that database.
+    pub(crate) fn note_arrival(&mut self, db: Db) {
+        self.written[usize::from(db.number())] = self.changes;
+    }
+
+    /// Slots leave. Their removal is no change of their keys, but one of the shard.
+    pub(crate) fn note_departure(&mut self) {
+        self.changes += 1;
     }
 
     /// The version of a key of that database that changes now.
@@ -111,21 +192,25 @@ impl Versions {
     }
 
     /// Whether a key that is absent now, or has the stale entry of that version, may have been there since.
-    fn was_there(&self, db: Db, hash: u64, since: u64, stale: Option<u32>) -> bool {
-        let removed = self.removed.get(bucket(db, hash)).copied().unwrap_or(0);
+    fn was_there(&self, db: Db, place: Place, since: u64, stale: Option<u32>) -> bool {
+        let removed = self.removed.get(bucket(db, place.hash));
+        let removed = *removed
+            .max(self.inherited.get(block(place.slot)))
+            .unwrap_or(&0);
         let stale = stale.map_or(0, |version| self.whole(version));
         let db = usize::from(db.number());
         removed > since || stale > since || self.flushed[db].max(self.swapped[db]) > since
     }
 
     /// Appends all of it: the counter, `written` and `flushed` of each database, and of each bucket that is not 0 its
-    /// number, as u16, and what it holds; all else is u64. `swapped` follows like further buckets.
+    /// number, as u16, and what it holds; all else is u64. `swapped` and `inherited` follow like further
+    /// buckets.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.changes.to_le_bytes());
         for number in self.written.iter().chain(&self.flushed) {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        let swapped = (BUCKETS..).zip(&self.swapped);
+        let swapped = (BUCKETS..).zip(self.swapped.iter().chain(&self.inherited));
         for (bucket, version) in self.removed.iter().enumerate().chain(swapped) {
             if *version > 0 {
                 out.extend_from_slice(&(bucket as u16).to_le_bytes());
@@ -147,10 +232,15 @@ impl Versions {
         while let Some((bucket, rest)) = bytes.split_first_chunk() {
             bytes = rest;
             let bucket = usize::from(u16::from_le_bytes(*bucket));
-            if bucket < least || bucket >= BUCKETS + Db::COUNT {
+            if bucket < least || bucket >= BUCKETS + Db::COUNT + BLOCKS {
                 return Err("removals are out of order");
             }
             least = bucket + 1;
+            if let Some(block) = bucket.checked_sub(BUCKETS + Db::COUNT) {
+                versions.inherited.resize(BLOCKS, 0);
+                versions.inherited[block] = take_u64(&mut bytes)?;
+                continue;
+            }
             if let Some(db) = bucket.checked_sub(BUCKETS) {
                 versions.swapped[db] = take_u64(&mut bytes)?;
                 continue;
@@ -162,6 +252,7 @@ impl Versions {
         if numbers
             .chain(&versions.removed)
             .chain(&versions.swapped)
+            .chain(&versions.inherited)
             .any(|&number| number > versions.changes)
             || !bytes.is_empty()
         {
@@ -227,7 +318,7 @@ impl Keyspace {
             }
             Version::Absent(since) => {
                 let stale = entry.map(|entry| entry.version());
-                !live && !self.versions.was_there(db, place.hash, since, stale)
+                !live && !self.versions.was_there(db, place, since, stale)
             }
         }
     }

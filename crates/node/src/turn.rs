@@ -739,7 +739,9 @@ impl Turn {
             return;
         }
         self.routes.answered_here(response.ticket);
-        response.commands.clear();
+        if response.outcome.is_err() {
+            response.commands.clear();
+        }
         out.responses.push(response);
     }
 

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use coordinator::Replicas;
+use coordinator::moves::BATCH_BYTES;
 use coordinator::resize::{RETRY, run_task, slot_sizes};
 use node::ControlInput;
 
@@ -22,7 +23,8 @@ pub async fn run_resizes(core: Rc<Core>) {
         let Some(task) = due.await.ok().and_then(|view| view.resize_task) else {
             return;
         };
-        let outcome = run_task(&*core, task, &core.store().settings(), core.random()).await;
+        let (settings, seed) = (core.store().settings(), core.random());
+        let outcome = run_task(&*core, task, &settings, seed, BATCH_BYTES).await;
         done = outcome.is_ok().then_some(task);
         let number = task.number;
         helm.tell(ControlInput::TaskDone { number, outcome });

@@ -232,14 +232,13 @@ impl Batch {
             next: 0,
             args: Vec::new(),
         };
-        while let Some(mut request) = self.requests.pop_front() {
+        while let Some(request) = self.requests.pop_front() {
             let Some(replies) =
                 self.answer(&request.commands, decoder, allowance, keyspace, effects)
             else {
                 self.requests.push_front(request);
                 return None;
             };
-            request.commands.clear();
             effects.responses.push(Response {
                 ticket: request.ticket,
                 outcome: Ok(replies),

@@ -12,6 +12,7 @@
 //! | 0xE1 | a [`CheckEntry`] |
 
 use base::{NodeId, ReplicaId, Timestamp};
+use commands::cross::handover::must_be_synced;
 use commands::log::BatchHeader;
 use meta::Change;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType};
@@ -166,8 +167,19 @@ pub(crate) fn changes_map(entry: &Entry) -> bool {
     }
 }
 
+/// Whether it decides who owns slots. Such a command begins its entry.
+pub(crate) fn moves_slots(entry: &Entry) -> bool {
+    batch_of(payload(entry))
+        .is_some_and(|mut batch| BatchHeader::decode(&mut batch).is_ok() && must_be_synced(batch))
+}
+
+/// Whether the first of these encoded commands must begin an entry, so that replicas see without a scan that it must be synced.
+pub(crate) fn begins_entry(writes: &[u8]) -> bool {
+    configures(writes) || must_be_synced(writes)
+}
+
 /// Whether the first of these encoded commands changes the settings.
-pub(crate) fn configures(mut writes: &[u8]) -> bool {
+fn configures(mut writes: &[u8]) -> bool {
     base::varint::take(&mut writes)
         .is_ok_and(|id| id == u64::from(commands::settings::CONFIGURE.id.0))
 }

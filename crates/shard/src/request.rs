@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use base::{Db, NodeId};
+use base::{Db, NodeId, ShardId, SlotMap};
 use commands::blocking::{Wait, may_serve};
-use commands::cross::{GUARD, protocol};
+use commands::cross::{self, EXPECT, GUARD, protocol};
 use commands::log::{LogError, decode};
 use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth};
 use keyspace::Keyspace;
@@ -33,8 +33,8 @@ pub struct Response {
     /// once they have grown over [`Response::LIMIT_BYTES`]; all writes took effect even so, and the
     /// connection that waits must end.
     pub outcome: Result<Vec<Reply<'static>>, Refusal>,
-    /// The request's commands, emptied, so that their memory can be used again. After
-    /// [`Refusal::NotLeader`] they are as they were: it may be asked for elsewhere.
+    /// The request's commands, so that those that halted can be sent elsewhere, and their memory can be used again. They are
+    /// emptied after any refusal but [`Refusal::NotLeader`].
     pub commands: Commands,
 }
 
@@ -167,12 +167,22 @@ impl Commands {
         self.order.insert(0, Access::Write);
     }
 
-    /// Puts a [`GUARD`] before the commands, if a write follows another command; returns whether it did.
-    pub fn guard(&mut self) -> bool {
+    /// Puts an [`EXPECT`] before the commands, for a shard of that map.
+    pub fn expect(&mut self, slots: &SlotMap, shard: ShardId) {
+        let mut expect = Vec::new();
+        let belief = cross::belief(slots, shard);
+        commands::log::encode(&mut expect, EXPECT.id, Db::default(), &[&belief]);
+        self.reads.splice(..0, expect);
+        self.order.insert(0, Access::Read);
+    }
+
+    /// Puts a [`GUARD`] before the commands, if a write follows another command, or with `always` if there is any write. Returns
+    /// whether it did.
+    pub fn guard(&mut self, always: bool) -> bool {
         if !self
             .order
             .iter()
-            .skip(1)
+            .skip(usize::from(!always))
             .any(|access| *access == Access::Write)
         {
             return false;
@@ -204,6 +214,19 @@ impl Commands {
         let (mut bytes, mut args): (&[u8], _) = (&self.writes, Vec::new());
         while !bytes.is_empty() {
             let (command, db) = decode(&mut bytes, &mut args).expect("it was encoded here");
+            visit(command, db, &args);
+        }
+    }
+
+    /// All of them in their order, as [`Commands::for_each_write`] shows the writes.
+    pub fn for_each(&self, mut visit: impl FnMut(&'static Command, Db, &[&[u8]])) {
+        let (mut writes, mut reads, mut args) = (&self.writes[..], &self.reads[..], Vec::new());
+        for access in &self.order {
+            let bytes = match access {
+                Access::Write => &mut writes,
+                Access::Read => &mut reads,
+            };
+            let (command, db) = decode(bytes, &mut args).expect("it was encoded here");
             visit(command, db, &args);
         }
     }

@@ -395,9 +395,8 @@ impl Shard {
         origin: impl Fn(Ticket) -> Option<Origin>,
         effects: &mut Effects,
     ) {
-        // A change of settings begins an entry, so that replicas see without a scan that it must be synced.
-        let configures = |request: &Request| entry::configures(&request.commands.writes);
-        while let Some(last) = requests.iter().skip(1).position(configures) {
+        let begins_entry = |request: &Request| entry::begins_entry(&request.commands.writes);
+        while let Some(last) = requests.iter().skip(1).position(begins_entry) {
             let before = requests.drain(..=last).collect();
             self.propose_batch(budget, now, seed, before, &origin, effects);
             seed = base::Rng::new(seed).draw();

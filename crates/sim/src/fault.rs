@@ -70,10 +70,14 @@ pub enum ProtocolStep {
     Resolve,
     Holding,
     Forget,
+    Leave,
+    Page,
+    Stage,
+    Accept,
 }
 
 impl ProtocolStep {
-    /// All of them, with the names of their commands.
+    /// Those of all transactions, with the names of their commands.
     pub const ALL: [(ProtocolStep, &str); 11] = [
         (ProtocolStep::Step, "step"),
         (ProtocolStep::Validate, "validate"),
@@ -88,9 +92,17 @@ impl ProtocolStep {
         (ProtocolStep::Forget, "forget"),
     ];
 
+    /// The further ones of a move of slots.
+    pub const OF_MOVES: [(ProtocolStep, &str); 4] = [
+        (ProtocolStep::Leave, "slots-leave"),
+        (ProtocolStep::Page, "slots-page"),
+        (ProtocolStep::Stage, "slots-stage"),
+        (ProtocolStep::Accept, "slots-accept"),
+    ];
+
     /// The step that a command is.
     pub fn of(command: &Command) -> Option<ProtocolStep> {
-        let mut all = ProtocolStep::ALL.into_iter();
+        let mut all = ProtocolStep::ALL.into_iter().chain(ProtocolStep::OF_MOVES);
         all.find_map(|(step, name)| (name == command.spec.name).then_some(step))
     }
 }

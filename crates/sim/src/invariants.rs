@@ -12,6 +12,7 @@ mod leases;
 mod log_matching;
 mod monotonic;
 mod one_cluster;
+mod ownership;
 mod pipelines;
 mod power_loss;
 mod queues;
@@ -67,6 +68,8 @@ pub enum Invariant {
     ReplicaIdentity,
     /// There is one cluster per list of hosts.
     OneCluster,
+    /// Each slot has exactly one owner, which has its keys.
+    Ownership,
     /// What was acknowledged is committed, once; what was refused is not.
     Acknowledged,
     /// What was pushed to a queue goes to one who waits for it, once, and nobody waits while it lies there.
@@ -145,6 +148,7 @@ pub struct Witness {
     identities: replica_identity::ReplicaIdentity,
     leases: leases::Leases,
     clusters: one_cluster::OneCluster,
+    ownership: ownership::Ownership,
     power: power_loss::PowerLoss,
 }
 
@@ -257,6 +261,7 @@ impl Witness {
         home: Home,
     ) -> Result<(), Violation> {
         let key = key_of(shard);
+        self.ownership.turned(shard, keyspace)?;
         let Some(before) = self.monotonic.turned(key, shard, home)? else {
             return Ok(());
         };
@@ -321,6 +326,11 @@ impl Witness {
         self.machine.committed()
     }
 
+    /// How many batches of slots have moved.
+    pub fn handovers(&self) -> u64 {
+        self.ownership.handovers
+    }
+
     /// All is over; since `quiet` nothing went wrong.
     ///
     /// # Errors
@@ -338,7 +348,7 @@ impl Witness {
             return Ok(Finished::default());
         }
         let executed = replay::executed(&self.machine, plan.shards, hash_seed)?;
-        acknowledged::check(history, &executed, plan.shards)?;
+        acknowledged::check(history, &executed)?;
         pipelines::check(plan, records, &executed)?;
         queues::check(history, &executed, quiet)?;
         let mut finished = Finished::default();

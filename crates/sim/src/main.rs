@@ -21,7 +21,7 @@ use sim::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -30,6 +30,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --minutes M   starts no new seed after M minutes
   --threads T   number of parallel runs [default: one per CPU]
   --transactions  gives every seed the multi-key workload, instead of one in five
+  --resizes     gives every seed that workload and resizes, instead of one in ten
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
   --save FILE   writes the shortest failing plan to FILE
@@ -47,6 +48,7 @@ struct Options {
     minutes: Option<u64>,
     threads: usize,
     transactions: bool,
+    resizes: bool,
     planted: Option<Planted>,
     trace: bool,
     keep_going: bool,
@@ -58,6 +60,7 @@ struct Options {
 impl Options {
     fn plan_of(&self, seed: u64) -> Plan {
         match self.transactions {
+            _ if self.resizes => Plan::with_resizes(seed),
             true => Plan::with_transactions(seed),
             false => Plan::of(seed),
         }
@@ -71,6 +74,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         minutes: None,
         threads: std::thread::available_parallelism().map_or(1, usize::from),
         transactions: false,
+        resizes: false,
         planted: None,
         trace: false,
         keep_going: false,
@@ -101,6 +105,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             }
             "--save" => options.save = Some(arguments.next()?.into()),
             "--transactions" => options.transactions = true,
+            "--resizes" => options.resizes = true,
             "--trace" => options.trace = true,
             "--keep-going" => options.keep_going = true,
             _ => return None,
@@ -145,6 +150,7 @@ struct Found {
     refused: u64,
     transactions: u64,
     committed: u64,
+    handovers: u64,
     undecided: u64,
     lossy: u64,
     runs: u64,
@@ -177,7 +183,7 @@ fn main() -> ExitCode {
     let found = search(&options, began);
     println!(
         "{} seeds in {:.1} s: {:.0} simulated seconds, {:.0} per CPU second; {} operations answered, {} \
-         unknown, {} refused; {} multi-key transactions committed; {} entries committed; {} histories undecided; {} runs lost writes to a majority's power cut",
+         unknown, {} refused; {} multi-key transactions committed; {} batches of slots moved; {} entries committed; {} histories undecided; {} runs lost writes to a majority's power cut",
         found.runs,
         began.elapsed().as_secs_f64(),
         found.simulated.as_secs_f64(),
@@ -186,6 +192,7 @@ fn main() -> ExitCode {
         found.unknown,
         found.refused,
         found.transactions,
+        found.handovers,
         found.committed,
         found.undecided,
         found.lossy
@@ -257,6 +264,7 @@ fn search(options: &Options, began: Instant) -> Found {
                             found.unknown += report.calls.unknown;
                             found.refused += report.calls.refused;
                             found.transactions += report.transactions.answered;
+                            found.handovers += report.handovers;
                             found.committed += report.committed;
                             found.undecided += u64::from(report.finished.undecided);
                             for (step, _) in report.crashed_at {

@@ -16,6 +16,7 @@ use crate::workload::{self, PlannedWork};
 mod faults;
 pub mod file;
 mod queues;
+mod resizes;
 mod storage;
 
 pub use storage::{Storage, SyncMode};
@@ -99,17 +100,31 @@ const APART: Duration = Duration::from_millis(1_500);
 const SETTLED: Duration = Duration::from_secs(3);
 
 impl Plan {
-    /// The plan of that seed. One in five has the multi-key workload.
+    /// The plan of that seed. One in ten has resizes, and one in five of the others has the multi-key workload.
     pub fn of(seed: u64) -> Plan {
-        Plan::generate(seed, Rng::of(seed, 62).per_mille(200))
+        match seed % 10 {
+            3 => Plan::with_resizes(seed),
+            _ => Plan::generate(seed, Rng::of(seed, 62).per_mille(200), false),
+        }
     }
 
     /// The plan of that seed with the multi-key workload.
     pub fn with_transactions(seed: u64) -> Plan {
-        Plan::generate(seed, true)
+        Plan::generate(seed, true, false)
     }
 
-    fn generate(seed: u64, has_transactions: bool) -> Plan {
+    /// The plan of that seed with the multi-key workload and resizes.
+    pub fn with_resizes(seed: u64) -> Plan {
+        Plan::generate(seed, true, true)
+    }
+
+    /// Whether slots may move.
+    pub fn resizes(&self) -> bool {
+        let mut faults = self.faults.iter();
+        faults.any(|(_, fault)| matches!(fault, Fault::Resize { .. }))
+    }
+
+    fn generate(seed: u64, has_transactions: bool, has_resizes: bool) -> Plan {
         let mut chance = Rng::of(seed, 1);
         let founders = *chance.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7]);
         let joining = *chance.pick(&[0, 0, 0, 1, 1, 2]);
@@ -118,6 +133,10 @@ impl Plan {
             true => &[2, 2, 3, 3, 3, 4],
             false => &[1, 1, 1, 1, 2, 3],
         });
+        let (shards, most_shards) = match has_resizes {
+            true => (resizes::initial_shards(seed), resizes::SHARDS_MAX),
+            false => (shards, shards),
+        };
         let replicas = *chance.pick(&[3, 3, 3, 3, 5, 1]);
         let most = *chance.pick(&[1, 1, 5, 20]);
         let lasts = chance.millis(5_000, 25_000);
@@ -140,7 +159,7 @@ impl Plan {
                 newer(seed)
             },
             patient: patient(seed),
-            disk_bytes: disk_bytes(seed, shards),
+            disk_bytes: disk_bytes(seed, most_shards),
             storage: Storage::default(),
             keys: *chance.pick(&[1, 2, 4]),
             delay: (Duration::from_micros(50), Duration::from_millis(most)),
@@ -164,6 +183,9 @@ impl Plan {
         if has_transactions {
             plan.work = workload::generate(&plan);
             plan.faults.extend(faults::at_steps(&plan));
+            if has_resizes {
+                plan.faults.extend(resizes::of(&plan));
+            }
             plan.faults.sort_by_key(|(at, _)| *at);
         }
         if let Some(mut queued) = queues::of(&plan) {

@@ -75,11 +75,17 @@ pub enum Planted {
     ReadPastLock,
     /// A decision is forgotten although a participant has not committed yet.
     DecisionDroppedEarly,
+    /// The source of a move drops its slots although the target has not accepted them.
+    DroppedBeforeAccepted,
+    /// A move is aborted at its source although the target has accepted the slots.
+    AbortedAfterAccepted,
+    /// A shard serves a read for a slot that it has given away.
+    ReadAtFormerOwner,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 31] = [
+    pub const ALL: [Planted; 34] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -111,6 +117,9 @@ impl Planted {
         Planted::LocksLostByNewLeader,
         Planted::ReadPastLock,
         Planted::DecisionDroppedEarly,
+        Planted::DroppedBeforeAccepted,
+        Planted::AbortedAfterAccepted,
+        Planted::ReadAtFormerOwner,
     ];
 
     /// Whether a run of that plan could show the bug at all; others need not be tried.
@@ -174,6 +183,8 @@ impl Planted {
             Planted::PipelineHole | Planted::GhostWrite => several && !plan.pipelines.is_empty(),
             Planted::UnorderedLibraries => plan.shards > 1 && !plan.pipelines.is_empty(),
             Planted::HangUpUnnoticed => plan.has_queues(),
+            Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => plan.resizes(),
+            Planted::ReadAtFormerOwner => several && plan.resizes(),
             Planted::CommitBeforePrepared
             | Planted::LocksNotInSnapshot
             | Planted::LocksLostByNewLeader

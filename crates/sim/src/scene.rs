@@ -92,8 +92,6 @@ pub enum Event {
         machine: Machine,
         /// Whose session it is.
         process: u64,
-        /// Where the key is.
-        shard: ShardId,
         /// The call.
         call: usize,
         /// Whether it hangs up, or its time is over.

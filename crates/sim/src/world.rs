@@ -95,6 +95,8 @@ pub struct Report {
     pub events: u64,
     /// How many entries were committed.
     pub committed: u64,
+    /// How many batches of slots have moved.
+    pub handovers: u64,
     /// How many operations clients sent, and how they ended.
     pub calls: Calls,
     /// How the transactions of the multi-key workload ended.
@@ -271,6 +273,7 @@ impl World {
             simulated: self.scene.now(),
             events: self.events,
             committed: self.scene.witness.committed(),
+            handovers: self.scene.witness.handovers(),
             calls,
             transactions,
             crashed_at: self.scene.crashed_at.clone(),
@@ -370,11 +373,10 @@ impl World {
             } if is_this(number) => process.end_job(shard, clock, scene),
             Event::Leave {
                 process: number,
-                shard,
                 call,
                 hangs_up,
                 ..
-            } if is_this(number) => process.leave(shard, call, hangs_up, clock, scene),
+            } if is_this(number) => process.leave(call, hangs_up, clock, scene),
             Event::Late {
                 process: number,
                 shard,

@@ -49,6 +49,8 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::LocksLostByNewLeader => &[4],
         Planted::ReadPastLock => &[160],
         Planted::DecisionDroppedEarly => &[130],
+        Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => &[3],
+        Planted::ReadAtFormerOwner => &[3],
     }
 }
 
@@ -71,6 +73,9 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 Planted::CommitBeforePrepared
                 | Planted::ReadPastLock
                 | Planted::DecisionDroppedEarly => Invariant::Serializability,
+                Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => {
+                    Invariant::Ownership
+                }
                 _ => violation.invariant,
             };
             (violation.invariant == wanted).then_some(())?;

@@ -1,9 +1,9 @@
-//! Keeps ordinary commands away from locked keys.
+//! Keeps ordinary commands away from locked keys, and from slots of other shards.
 
-use base::Db;
+use base::{Db, SlotMap};
 use keyspace::{Keyspace, Mode, TransactionId};
 
-use super::runs_script;
+use super::{EXPECT, owner, runs_script};
 use crate::blocking::{ENDS, TAKE};
 use crate::import::IMPORT;
 use crate::spec::{Flags, Spec};
@@ -18,6 +18,8 @@ pub enum Halt {
     Locked(TransactionId),
     /// A script needs other shards, and was rolled back.
     Foreign,
+    /// The request was routed by an old slot map. [`Halt::slots`] reads the shard's from the reply.
+    Moved,
 }
 
 impl Halt {
@@ -29,8 +31,27 @@ impl Halt {
         };
         Some(match parts.first() {
             Some(Reply::Bulk(id)) => Halt::Locked(TransactionId::decode(&mut &id[..])?),
-            _ => Halt::Foreign,
+            Some(_) => Halt::Moved,
+            None => Halt::Foreign,
         })
+    }
+
+    /// The slot map in the reply of [`Halt::Moved`].
+    pub fn slots(reply: &Reply<'_>) -> Option<SlotMap> {
+        match reply {
+            Reply::Push(parts) => match &parts[..] {
+                [Reply::Null, Reply::Bulk(slots)] => SlotMap::decode(&mut &slots[..]),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// The reply of [`Halt::Moved`].
+    pub(crate) fn moved(keyspace: &Keyspace) -> Reply<'static> {
+        let mut slots = Vec::new();
+        keyspace.slot_map().encode(&mut slots);
+        Reply::Push(vec![Reply::Null, Reply::Bulk(slots.into())])
     }
 
     pub(crate) fn reply(self) -> Reply<'static> {
@@ -46,6 +67,15 @@ impl Halt {
 /// Whether the command reads or writes all keys of a database. SCRIPT and FUNCTION go to all shards too, but use no key.
 pub(crate) fn spans_keyspace(spec: &Spec) -> bool {
     matches!(spec.split, Split::Everywhere(_) | Split::ByCursor) && spec.subcommands.is_empty()
+}
+
+/// Whether a call may use any key of its shard without naming it, so that its request needs an [`EXPECT`].
+#[inline]
+pub fn needs_all_slots(spec: &Spec) -> bool {
+    matches!(
+        spec.split,
+        Split::Everywhere(_) | Split::ByCursor | Split::ByCommand
+    )
 }
 
 /// The keys of a call, each in the databases where the call may use it.
@@ -106,10 +136,57 @@ fn blocker_of_any(keyspace: &Keyspace, mut commands: &[u8]) -> Option<Transactio
 /// The reply to a call that must not run now.
 #[inline]
 pub fn blocked(keyspace: &Keyspace, command: &Command, args: &[&[u8]]) -> Option<Reply<'static>> {
+    if keyspace.locks().is_empty() && !keyspace.checks_owners() {
+        return None;
+    }
+    halt(keyspace, command, args)
+}
+
+fn halt(keyspace: &Keyspace, command: &Command, args: &[&[u8]]) -> Option<Reply<'static>> {
+    if owner::is_misrouted(keyspace, command, args) {
+        return Some(Halt::moved(keyspace));
+    }
     if keyspace.locks().is_empty() {
         return None;
     }
-    blocker(keyspace, command, args).map(|id| Halt::Locked(id).reply())
+    let id = blocker(keyspace, command, args).or_else(|| owner::leaving(keyspace, command, args));
+    id.map(|id| Halt::Locked(id).reply())
+}
+
+/// Whether a read must go to the shard as a request, instead of running on a local view. A `stale` one ignores locks.
+#[inline]
+pub fn halts_local_read(
+    keyspace: &Keyspace,
+    command: &Command,
+    args: &[&[u8]],
+    stale: bool,
+) -> bool {
+    if keyspace.locks().is_empty() && !keyspace.checks_owners() {
+        return false;
+    }
+    // In format 2, only a node that knows a single shard reads the whole keyspace locally.
+    spans_keyspace(&command.spec)
+        || match stale {
+            true => owner::is_misrouted(keyspace, command, args),
+            false => halt(keyspace, command, args).is_some(),
+        }
+}
+
+/// The halt of the first of these encoded reads that has one.
+fn halt_of_reads(keyspace: &Keyspace, mut reads: &[u8]) -> Option<Reply<'static>> {
+    let mut args = Vec::new();
+    while (keyspace.has_moved() || !keyspace.locks().is_empty())
+        && let Ok((command, _)) = log::decode(&mut reads, &mut args)
+    {
+        let reply = match command.id == EXPECT.id {
+            true => owner::contradict(keyspace, args[1]),
+            false => blocked(keyspace, command, &args),
+        };
+        if reply.is_some() {
+            return reply;
+        }
+    }
+    None
 }
 
 /// Starts a request of several commands, none of which may run after one of them halts. Its arguments are the number of
@@ -123,10 +200,7 @@ pub static GUARD: Command = Command {
         ..Spec::EMPTY
     },
     handler: Handler::Write(|keyspace, args, _| {
-        let blocker = (!keyspace.locks().is_empty()).then(|| blocker_of_any(keyspace, args[2]));
-        blocker
-            .flatten()
-            .map_or(Reply::Ok, |id| Halt::Locked(id).reply())
+        halt_of_reads(keyspace, args[2]).unwrap_or(Reply::Ok)
     }),
 };
 
@@ -147,9 +221,14 @@ impl Guard {
         command: &Command,
         args: &[&[u8]],
     ) -> Option<Reply<'static>> {
-        match self.is_halted && self.left > 0 {
-            true => Some(Reply::Null),
-            false => blocked(keyspace, command, args),
+        if self.is_halted && self.left > 0 {
+            Some(Reply::Null)
+        } else if keyspace.locks().is_empty() && !keyspace.checks_owners() {
+            None
+        } else if self.left == 0 && owner::lacks_guard(keyspace, command, args) {
+            Some(Halt::moved(keyspace))
+        } else {
+            halt(keyspace, command, args)
         }
     }
 

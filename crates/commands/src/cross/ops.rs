@@ -82,6 +82,9 @@ pub fn decode<'a>(
         &PUBLISH,
         &transaction::WATCH,
         &transaction::EXEC,
+        &super::handover::DROP,
+        &crate::import::IMPORT,
+        &crate::import::IMPORTED,
     ];
     let by_id =
         |id| log::called_by_id(id).or_else(|| own.into_iter().find(|command| command.id == id));

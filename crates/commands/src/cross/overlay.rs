@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{Db, Timestamp};
+use base::{Db, SlotRange, Timestamp};
 use keyspace::{Expiry, Keyspace};
 
 use super::deferred::{self, Deferred};
 use super::step::{Pending, Stop, memory_limit};
 use super::{keys_of, spans_keyspace};
 use crate::argument::parse_integer;
+use crate::scan::parse_cursor;
 use crate::table::run_handler;
 use crate::{Command, Handler, ReadContext, Reply, WriteContext, growth};
 
@@ -268,9 +269,21 @@ impl<'k> Overlay<'k> {
                 elements(read(scratch, command, args, context)),
             )),
             ("scan", Reply::Array(mut page)) => {
-                // The copies come with the shard's last page.
-                let all = [&[args[0], b"0"], &args[2..], &[b"COUNT", b"1000000000"]].concat();
-                let copies = (page[0] == Reply::bulk(b"0"))
+                // The copies come with the last page of their range of slots.
+                let slot = parse_cursor(args[1]).and_then(Keyspace::slot_of_cursor);
+                let range = self
+                    .base
+                    .slot_map()
+                    .range_at(slot.unwrap_or(SlotRange::ALL.last));
+                let first = Keyspace::cursor_at(range.first).to_string();
+                let end = range.next().map_or(0, Keyspace::cursor_at).to_string();
+                let all = [
+                    &[args[0], first.as_bytes()],
+                    &args[2..],
+                    &[b"COUNT", b"1000000000"],
+                ]
+                .concat();
+                let copies = (page[0] == Reply::bulk(end.as_bytes()))
                     .then(|| elements(read(scratch, command, &all, context)).pop());
                 let keys = merged(
                     page.pop().map_or(Vec::new(), elements),

@@ -14,8 +14,9 @@
 use base::{Format, ShardId, Timestamp, varint};
 use keyspace::{Claim, Decision, Holder, Keyspace, Mode, RESERVED_BYTES_MAX, TransactionId};
 
-use super::keys_of;
+use super::handover::{ACCEPT, STAGE};
 use super::work::{self, Work};
+use super::{Halt, keys_of, owner};
 use crate::argument::owned;
 use crate::spec::{Flags, Spec};
 use crate::table::run_handler;
@@ -155,7 +156,7 @@ pub enum Vote {
 }
 
 impl Vote {
-    fn reply(self) -> Reply<'static> {
+    pub(super) fn reply(self) -> Reply<'static> {
         match self {
             Vote::Yes(time, mut replies) => {
                 replies.push(Reply::Integer(time.millis().cast_signed()));
@@ -208,6 +209,8 @@ pub struct Proposal {
     /// For [`DECIDE`], the other participants.
     others: Vec<ShardId>,
     work: Work,
+    /// The coordinator's [`belief`](super::belief) about this shard; it follows what [`Proposal::encode`] wrote.
+    belief: Vec<u8>,
 }
 
 impl Proposal {
@@ -239,6 +242,7 @@ impl Proposal {
             terms,
             others,
             work,
+            belief: bytes.to_vec(),
         })
     }
 
@@ -265,6 +269,13 @@ impl Proposal {
         };
         if !locks.is_free(id, claim) || work.reads_all && !was_locked(None) {
             return Err(Vote::Conflict);
+        }
+        let is_misrouted = |(key, _)| match key {
+            Some(key) => !keyspace.is_for(key),
+            None => !owner::is_true(keyspace, &self.belief),
+        };
+        if keyspace.has_moved() && claim.locks().any(is_misrouted) {
+            return Err(Vote::Refused(Halt::moved(keyspace)));
         }
         let until = self.terms.until.max(now);
         let is_at = |db, key: &[u8], version| {
@@ -316,12 +327,14 @@ pub(crate) fn proposed(mut bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// Whether a transaction may leave state on this shard.
-fn may_enter(keyspace: &Keyspace, id: TransactionId) -> Result<(), Vote> {
+pub(super) fn may_enter(keyspace: &Keyspace, id: TransactionId) -> Result<(), Vote> {
     let locks = keyspace.locks();
     if locks.holder(id).is_some() {
         Ok(())
+    } else if !locks.admits(id.home.max(keyspace.shard())) {
+        // Only a coordinator with an old slot map involves a shard that has been emptied.
+        Err(Vote::Refused(Halt::moved(keyspace)))
     } else if keyspace.format() == Format::V1
-        || !locks.admits(id.home.max(keyspace.shard()))
         || locks.holders().len() >= HOLDERS_MAX
         || locks.decisions.len() >= DECISIONS_MAX
     {
@@ -517,7 +530,7 @@ pub(crate) fn cost(command: &Command, bytes: &[u8], keyspace: &Keyspace) -> Opti
 
 /// Whether the call proposes a command that may add data.
 pub fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
-    let mut grows = false;
+    let mut grows = command.id == STAGE.id || command.id == ACCEPT.id;
     if (command.id == PREPARE.id || command.id == DECIDE.id)
         && let Some(proposal) = Proposal::decode(args[1])
     {

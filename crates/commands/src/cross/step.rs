@@ -12,7 +12,10 @@ use keyspace::Keyspace;
 use super::overlay::Overlay;
 use super::protocol::{MALFORMED, number, time};
 use super::work::{self, Work};
-use super::{Scan, decode, flows, keys_of, merge, parts_of, route, runs_script, spans_keyspace};
+use super::{
+    Halt, Scan, belief, decode, flows, keys_of, merge, owner, parts_of, route, runs_script,
+    spans_keyspace,
+};
 use crate::argument::owned;
 use crate::spec::{Flags, Spec};
 use crate::split::Split;
@@ -46,6 +49,9 @@ pub static STEP: Command = Command {
     }),
 };
 
+/// As [`Step::slots`]: the shard takes its own map, because the caller checks ownership itself.
+pub const OWN_SLOTS: &[u8] = &[0];
+
 /// The argument of [`STEP`].
 pub struct Step<'a> {
     /// The time of the transaction. Without one, the shard's.
@@ -64,6 +70,8 @@ pub struct Step<'a> {
     pub script: &'a [u8],
     /// A client monitors the calls of scripts.
     pub shows_calls: bool,
+    /// The coordinator's encoded slot map, by which all steps route their calls; empty while no slot has moved.
+    pub slots: &'a [u8],
 }
 
 /// The result of a step.
@@ -118,7 +126,7 @@ impl<'a> Step<'a> {
         varint::put(&mut out, self.not_before.millis());
         varint::put(&mut out, self.seed);
         varint::put(&mut out, self.shows_calls.into());
-        for part in [self.ops, self.call, self.record, self.script] {
+        for part in [self.ops, self.call, self.record, self.script, self.slots] {
             varint::put_bytes(&mut out, part);
         }
         out
@@ -140,15 +148,22 @@ impl<'a> Step<'a> {
             call: part()?,
             record: part()?,
             script: part()?,
+            slots: part()?,
             shows_calls,
         })
     }
 
     fn run(&self, keyspace: &Keyspace, context: ReadContext) -> Option<Reply<'static>> {
         let time = self.time.unwrap_or(context.now.max(self.not_before));
+        let slots = match self.slots {
+            [] if keyspace.has_moved() => return Some(Halt::moved(keyspace)),
+            [] | OWN_SLOTS => None,
+            mut slots => Some(SlotMap::decode(&mut slots)?),
+        };
         let mut run = Speculation {
             base: keyspace,
-            slots: keyspace.slot_map(),
+            slots: slots.as_ref().unwrap_or(keyspace.slot_map()),
+            is_misrouted: false,
             overlay: Overlay::new(keyspace, time),
             time,
             seed: self.seed,
@@ -181,6 +196,9 @@ impl<'a> Step<'a> {
                 run.call(command, db, &args)
             }
         };
+        if run.is_misrouted {
+            return Some(Halt::moved(keyspace));
+        }
         if matches!(outcome, Err(Stop::TooLarge | Stop::NoMemory)) {
             run.work.clear();
             run.record.clear();
@@ -310,6 +328,8 @@ impl Pending {
 pub(crate) struct Speculation<'k> {
     pub(crate) base: &'k Keyspace,
     pub(crate) slots: &'k SlotMap,
+    /// A call has used slots that this shard does not own.
+    is_misrouted: bool,
     pub(super) overlay: Overlay<'k>,
     pub(crate) time: Timestamp,
     pub(crate) seed: u64,
@@ -373,11 +393,11 @@ impl Speculation<'_> {
             return self.call(command, db, &args);
         }
         if command.spec.split == Split::ByCursor {
-            let mut scan = Scan::new(args, self.slots);
+            let mut scan = Scan::new(args);
             loop {
-                let (shard, args) = scan.call();
+                let (shard, args) = scan.call(self.slots);
                 let page = self.call_at(shard, command, db, &args)?;
-                if let Some(reply) = scan.take(page) {
+                if let Some(reply) = scan.take(page, self.slots) {
                     return Ok(reply);
                 }
             }
@@ -504,7 +524,10 @@ impl Speculation<'_> {
         args: &[&[u8]],
         context: WriteContext,
     ) -> Result<Reply<'static>, Stop> {
-        let work = self.work.entry(self.base.shard()).or_default();
+        let (base, shard) = (self.base, self.base.shard());
+        self.is_misrouted |= owner::is_misrouted(base, command, args)
+            || spans_keyspace(&command.spec) && !owner::is_true(base, &belief(self.slots, shard));
+        let work = self.work.entry(shard).or_default();
         work.reads_all |= spans_keyspace(&command.spec);
         for (db, key) in keys_of(&command.spec, context.db, args) {
             work.reads.entry((db, key.to_vec())).or_insert_with(|| {

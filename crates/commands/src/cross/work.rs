@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use base::{Db, Timestamp, varint};
 use keyspace::{Claim, Keyspace, Mode, Version};
 
+use super::handover::DROP;
 use super::{decode, spans_keyspace};
 use crate::transaction::{self, EXEC};
 use crate::{Command, Flags, WriteContext, cost, log};
@@ -158,8 +159,8 @@ impl Work {
         let (mut ops, mut args) = (varint::take_bytes(bytes).ok()?, Vec::new());
         work.ops = ops.to_vec();
         while !ops.is_empty() {
-            let (command, _) =
-                decode(&mut ops, &mut args).filter(|(command, _)| command.id != EXEC.id)?;
+            let (command, _) = decode(&mut ops, &mut args)
+                .filter(|(command, _)| ![EXEC.id, DROP.id].contains(&command.id))?;
             work.has_writes |= command.handler.is_write();
             work.len += 1;
         }

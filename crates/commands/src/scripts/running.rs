@@ -37,7 +37,7 @@ pub(super) type Remote<'k> =
 
 /// Whether a logged script is rolled back and reported with a [`Halt`] when it cannot finish on this shard.
 pub(super) fn may_halt(keyspace: &Keyspace) -> bool {
-    !keyspace.is_whole() && keyspace.format() > Format::V1
+    !(keyspace.is_whole() && keyspace.locks().is_empty()) && keyspace.format() > Format::V1
 }
 
 /// See the module.
@@ -454,10 +454,11 @@ impl<'k> Running<'k> {
     /// Whether the call can run on this shard now. In format 1, a script that needs another one fails.
     fn check_place(&mut self, command: &'static Command, args: &[&[u8]]) -> Result<(), String> {
         let (keyspace, spec) = (self.keyspace(), &command.spec);
-        if keyspace.is_whole() || matches!(self.access, Access::Remote(..)) {
+        let may_halt = matches!(self.access, Access::Write(_)) && may_halt(keyspace);
+        if keyspace.is_whole() && !may_halt || matches!(self.access, Access::Remote(..)) {
             return Ok(());
         }
-        if matches!(self.access, Access::Write(_)) && may_halt(keyspace) {
+        if may_halt {
             let is_local = !cross::spans_keyspace(spec)
                 && geo::with_one_destination(spec, args).is_none()
                 && (spec.split != Split::ByPattern || sort::patterns(args).next().is_none())

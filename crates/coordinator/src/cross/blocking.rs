@@ -9,8 +9,9 @@ use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{self, Poll, Waker};
 
-use base::{Db, ShardId};
+use base::{Db, ShardId, SlotMap};
 use commands::blocking::{ENDS, Probe, READY, READY_IN_GROUP, Wait};
+use commands::cross::Halt;
 use commands::{Command, Reply};
 use keyspace::Kind;
 use shard::{Commands, Refusal};
@@ -41,16 +42,37 @@ pub(crate) async fn wait<H: Host>(
     (command, db, args): (&'static Command, Db, Vec<&[u8]>),
     mut over: Pin<&mut impl Future<Output = Reply<'static>>>,
 ) -> Result<Reply<'static>, Refusal> {
-    let wait = Wait::of(command, &args).expect("the command blocks");
-    let mut keys: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
-    for key in &args[wait.keys.clone()] {
-        keys.entry(context.slots.owner_of_key(key))
-            .or_default()
-            .push(key);
+    let mut resolved: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
+    loop {
+        let call = (command, db, &args[..]);
+        if let Some(reply) = wait_at_owners(context, call, &mut resolved, over.as_mut()).await? {
+            return Ok(reply);
+        }
     }
-    let group = wait.group(command, &args).map(|name| Group {
+}
+
+/// The keys by their owners.
+fn by_owner<'k>(keys: &[&'k [u8]], slots: &SlotMap) -> BTreeMap<ShardId, Vec<&'k [u8]>> {
+    let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for key in keys {
+        all.entry(slots.owner_of_key(key)).or_default().push(*key);
+    }
+    all
+}
+
+/// As [`wait`], but returns `None` once a key may have moved. `args` is a copy of the call in which ids replace each `$`.
+async fn wait_at_owners<H: Host>(
+    context: &mut Context<'_, H>,
+    (command, db, call): (&'static Command, Db, &[&[u8]]),
+    args: &mut [Vec<u8>],
+    mut over: Pin<&mut impl Future<Output = Reply<'static>>>,
+) -> Result<Option<Reply<'static>>, Refusal> {
+    let wait = Wait::of(command, call).expect("the command blocks");
+    let named = &call[wait.keys.clone()];
+    let keys = by_owner(named, &context.slots);
+    let group = wait.group(command, call).map(|name| Group {
         name: name.to_vec(),
-        min_idle: Wait::min_idle(&args),
+        min_idle: Wait::min_idle(call),
     });
     let mut client = Client {
         host: context.host,
@@ -61,23 +83,26 @@ pub(crate) async fn wait<H: Host>(
         keys: &keys,
         has_probed: false,
     };
-    let mut args: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
     // They stay during later attempts, and so keep their places.
     let mut probes = BTreeMap::new();
     loop {
         // Read before the attempt, so that no entry falls between it and the probes.
         let ends = match client.only_reads() {
-            true => last_ids(context.host, db, &keys).await?,
-            false => BTreeMap::new(),
+            true => last_ids(context, db, &keys).await?,
+            false => Some(BTreeMap::new()),
         };
-        for (key, id) in wait.open_ends(&borrowed(&args)) {
+        let Some(ends) = ends else { return Ok(None) };
+        for (key, id) in wait.open_ends(&borrowed(args)) {
             args[id] = ends
                 .get(&args[key][..])
                 .cloned()
                 .unwrap_or_else(|| b"0".to_vec());
         }
-        if let Some(reply) = attempt(context, command, db, &borrowed(&args)).await? {
-            return Ok(reply);
+        if let Some(reply) = attempt(context, command, db, &borrowed(args)).await? {
+            return Ok(Some(reply));
+        }
+        if keys != by_owner(named, &context.slots) {
+            return Ok(None);
         }
         client.has_probed = true;
         let host = context.host;
@@ -98,7 +123,7 @@ pub(crate) async fn wait<H: Host>(
             }
         });
         if let Some(reply) = ended.await {
-            return Ok(reply);
+            return Ok(Some(reply));
         }
     }
 }
@@ -107,12 +132,12 @@ fn borrowed(args: &[Vec<u8>]) -> Vec<&[u8]> {
     args.iter().map(Vec::as_slice).collect()
 }
 
-/// The id of each stream's last entry.
+/// The id of each stream's last entry; `None` if they must be asked for again, by the current slot map.
 async fn last_ids<'k>(
-    host: &impl Host,
+    context: &mut Context<'_, impl Host>,
     db: Db,
     keys: &BTreeMap<ShardId, Vec<&'k [u8]>>,
-) -> Result<BTreeMap<&'k [u8], Vec<u8>>, Refusal> {
+) -> Result<Option<BTreeMap<&'k [u8], Vec<u8>>>, Refusal> {
     let requests = keys.iter().map(|(shard, keys)| {
         (
             *shard,
@@ -120,10 +145,16 @@ async fn last_ids<'k>(
         )
     });
     let mut ends = BTreeMap::new();
-    for (shard, outcome) in send_all(host, requests.collect()).await {
-        // A key of another type has none, and the attempt reports it.
-        let Reply::Array(ids) = outcome? else {
-            continue;
+    for (shard, outcome) in send_all(context.host, requests.collect()).await {
+        let ids = match outcome {
+            Err(_) if context.has_lost_shards() => return Ok(None),
+            Ok(halt) if Halt::of(&halt).is_some() => {
+                return context.follow(shard, &halt).await.map(|_| None);
+            }
+            Ok(Reply::Array(ids)) => ids,
+            // A key of another type has none, and the attempt reports it.
+            Ok(_) => continue,
+            Err(refusal) => return Err(refusal),
         };
         for (key, id) in keys[&shard].iter().zip(ids) {
             if let Reply::Bulk(id) = id {
@@ -131,7 +162,7 @@ async fn last_ids<'k>(
             }
         }
     }
-    Ok(ends)
+    Ok(Some(ends))
 }
 
 /// The consumer group of an XREADGROUP.

@@ -14,7 +14,7 @@ use base::{Rng, ShardId, Slot, SlotRange, Timestamp};
 use commands::Reply;
 use commands::cross::mark::{MARK, Mark};
 use commands::cross::protocol::{self, AWAIT, LOCK, RELEASE, Vote};
-use commands::cross::step::{Progress, STEP, Step};
+use commands::cross::step::{OWN_SLOTS, Progress, STEP, Step};
 use commands::split::Gather;
 use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
@@ -250,6 +250,7 @@ pub(super) async fn keys<H: Host>(
             record: &[],
             script: &[],
             shows_calls: false,
+            slots: OWN_SLOTS,
         };
         let (step, shards) = (step.encode(), cut.shards().iter());
         let requests = shards.map(|shard| (*shard, context.request(&STEP, &step)));

@@ -4,14 +4,14 @@
 //! tried as one transaction first, which takes three rounds however long it is.
 
 use base::{Db, ShardId, SlotMap};
-use commands::cross::{self, Halt, Scan};
+use commands::cross::{self, Halt};
 use commands::split::{Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
-use commands::{Command, Reply, growth};
+use commands::{Command, Flags, Reply, growth};
 use shard::{Commands, Refusal};
 
-use super::{Call, Context, send, send_all};
-use crate::{Host, refusals};
+use super::{Call, Context, each};
+use crate::{Host, libraries, refusals};
 
 /// A command that has met locks this often joins their queue as a transaction.
 const HALTS_MAX: u32 = 3;
@@ -30,8 +30,10 @@ enum Scope {
     Split,
     /// As a transaction of its own.
     Transaction,
-    /// On each of its shards, without a transaction: WATCH, reads of the whole keyspace, and the script cache.
+    /// On each of its shards, without a transaction: WATCH, reads of the whole keyspace, the script cache and imports.
     Each,
+    /// On shard 0, and then on the others: a change of function libraries, from a batch that was meant for a single shard.
+    Libraries,
 }
 
 impl Scope {
@@ -41,6 +43,12 @@ impl Scope {
             return Scope::of_transaction(args, slots);
         }
         match cross::route(spec, args, slots) {
+            _ if spec.split == Split::ByCommand => Scope::Each,
+            _ if spec.name == "function"
+                && (spec.subcommand(args[1])).is_some_and(|it| it.flags.contains(Flags::WRITE)) =>
+            {
+                Scope::Libraries
+            }
             Some(Route::One(shard)) if command.id == WATCH.id || growth::is_predicted(command) => {
                 Scope::Apart(shard)
             }
@@ -158,16 +166,25 @@ impl Pipeline {
             self.scopes.len(),
             "the commands were checked and encoded here"
         );
+        let mut epoch = context.slots.epoch();
         let mut run = Run {
             calls: &calls,
-            scopes: &self.scopes,
+            scopes: &mut self.scopes,
             replies: &mut self.replies,
             halts: 0,
             apart_until: 0,
         };
         while run.replies.len() < calls.len() {
+            if std::mem::replace(&mut epoch, context.slots.epoch()) != epoch {
+                let rest = calls.iter().zip(&mut *run.scopes).skip(run.replies.len());
+                for (call, scope) in rest {
+                    *scope = Scope::of(call.command, &call.args, &context.slots);
+                }
+            }
             match run.advance(context).await {
                 Ok(()) => {}
+                Err(End::Refused(refusal, _))
+                    if refusals::is_certain(refusal) && context.has_lost_shards() => {}
                 Err(End::Refused(refusal, count)) => return self.refusal = Some((refusal, count)),
                 Err(End::TooLarge) => return,
             }
@@ -177,7 +194,7 @@ impl Pipeline {
 
 struct Run<'r> {
     calls: &'r [Call<'r>],
-    scopes: &'r [Scope],
+    scopes: &'r mut [Scope],
     replies: &'r mut Vec<Reply<'static>>,
     /// How often the next command has met a lock.
     halts: u32,
@@ -226,9 +243,14 @@ impl Run<'_> {
                     .count();
                 return self.request(context, shard, &calls[..count]).await;
             }
-            None if scopes[0] == Scope::Each => Box::pin(on_each(context, &calls[0])).await,
+            None if scopes[0] == Scope::Each => Box::pin(each::run(context, &calls[0])).await,
+            None if scopes[0] == Scope::Libraries => {
+                let mut commands = Commands::at_once(calls[0].command, calls[0].db, &calls[0].args);
+                context.client().attach(&mut commands, true);
+                Box::pin(libraries::change(context.host, commands)).await
+            }
             None if context.client().stale && is_local_read(&calls[0], &context.slots) => {
-                Box::pin(on_each(context, &calls[0])).await
+                Box::pin(each::run(context, &calls[0])).await
             }
             None => Box::pin(super::transaction::run(context, &calls[0])).await,
         };
@@ -249,33 +271,28 @@ impl Run<'_> {
         calls
             .iter()
             .for_each(|call| commands.push_at_once(call.command, call.db, &call.args));
-        context.client().attach(&mut commands);
         if commands.has_writes() {
             context.written.push(shard);
         }
-        let guards = usize::from(commands.guard());
+        let guards = usize::from(context.attach(&mut commands, shard));
         let outcome = context.host.submit(shard, commands).await.outcome;
         let mut replies = outcome.map_err(|refusal| End::Refused(refusal, calls.len()))?;
-        let halt = replies
-            .iter()
-            .enumerate()
-            .find_map(|(at, reply)| Some((at, Halt::of(reply)?)));
+        let halted = replies.iter().position(|reply| Halt::of(reply).is_some());
         let is_whole = replies.len() == guards + calls.len();
-        replies.truncate(halt.map_or(usize::MAX, |(at, _)| at));
+        let halt = halted.and_then(|at| replies.drain(at..).next());
         if replies.len() > guards {
             (self.halts, context.waits) = (0, 0);
             self.replies.extend(replies.into_iter().skip(guards));
         }
         match halt {
-            Some((_, Halt::Locked(id))) => {
-                self.halts += 1;
-                let waited = context.await_locks(shard, id, false).await;
-                waited
-                    .map(drop)
-                    .map_err(|refusal| End::Refused(refusals::without_effect(refusal), 1))
-            }
-            Some((_, Halt::Foreign)) => {
+            Some(halt) if Halt::of(&halt) == Some(Halt::Foreign) => {
                 self.halts = HALTS_MAX;
+                Ok(())
+            }
+            Some(halt) => {
+                let followed = context.follow(shard, &halt).await;
+                let has_moved = followed.map_err(|refusal| End::Refused(refusal, 1))?;
+                self.halts += u32::from(!has_moved);
                 Ok(())
             }
             None if is_whole => Ok(()),
@@ -286,58 +303,5 @@ impl Run<'_> {
 
 /// Whether a `READONLY` connection can get the reply from local replicas, without a transaction.
 fn is_local_read(call: &Call<'_>, slots: &SlotMap) -> bool {
-    !call.command.handler.is_write() && route_of_parts(call, slots).is_some()
-}
-
-/// The parts of a call that need nothing from each other. A script counts if its declared keys are in one shard.
-fn route_of_parts<'c>(call: &'c Call<'_>, slots: &SlotMap) -> Option<Route<'c>> {
-    let spec = &call.command.spec;
-    match cross::runs_script(spec) {
-        true => Some(commands::split::route(spec, &call.args, slots))
-            .filter(|route| matches!(route, Route::One(_))),
-        false => cross::route(spec, &call.args, slots),
-    }
-}
-
-async fn on_each<H: Host>(
-    context: &mut Context<'_, H>,
-    call: &Call<'_>,
-) -> Result<Reply<'static>, Refusal> {
-    let request = |args: &[&[u8]]| {
-        let mut commands = Commands::at_once(call.command, call.db, args);
-        context.client().attach(&mut commands);
-        commands
-    };
-    if call.command.spec.name == "keys" && !context.client().stale {
-        return super::cut::keys(context, call).await;
-    }
-    if call.command.spec.split == Split::ByCursor {
-        let mut scan = Scan::new(&call.args, &context.slots);
-        loop {
-            let (shard, args) = scan.call();
-            let page = send(context.host, shard, request(&args)).await?;
-            if let Some(reply) = scan.take(page) {
-                return Ok(reply);
-            }
-        }
-    }
-    let route = route_of_parts(call, &context.slots).expect("its scope says so");
-    let (parts, gather) = cross::parts_of(route, &call.args);
-    let requests = parts.iter().map(|part| (part.shard, request(&part.args)));
-    let outcomes = send_all(context.host, requests.collect()).await;
-    let is_partial =
-        call.command.handler.is_write() && outcomes.iter().any(|(_, outcome)| outcome.is_ok());
-    let replies = parts
-        .into_iter()
-        .zip(outcomes)
-        .map(|(part, (_, outcome))| Ok((part.places, outcome?)));
-    let replies: Result<_, Refusal> = replies.collect();
-    let replies = replies.map_err(|refusal| {
-        if is_partial {
-            Refusal::Uncertain
-        } else {
-            refusal
-        }
-    })?;
-    Ok(cross::merge(gather, replies, context.rng.draw()))
+    !call.command.handler.is_write() && each::route_of_parts(call, slots).is_some()
 }

@@ -1,6 +1,7 @@
 //! Turns the commands of a transaction into work for each shard, and the shards' replies into those of the commands.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use base::{ShardId, SlotMap, Timestamp};
 use commands::cross::step::{BYTES_MAX, Progress, STEP, Step, Stop};
@@ -59,6 +60,8 @@ enum Source {
 #[derive(Default)]
 pub(super) struct Plan {
     seed: u64,
+    /// The map by which they are routed.
+    pub(super) slots: Rc<SlotMap>,
     pub(super) work: BTreeMap<ShardId, Work>,
     /// The time at which speculation runs, once that is fixed.
     pub(super) time: Option<Timestamp>,
@@ -82,11 +85,12 @@ impl Plan {
     pub(super) fn new(
         seed: u64,
         watched: &[u8],
-        slots: &SlotMap,
+        slots: &Rc<SlotMap>,
         locked_at: Option<Timestamp>,
     ) -> Plan {
         let mut plan = Plan {
             seed,
+            slots: Rc::clone(slots),
             until: locked_at.unwrap_or_default(),
             ..Plan::default()
         };
@@ -163,6 +167,10 @@ impl Plan {
         script: &[u8],
     ) -> shard::Commands {
         let ops = self.work.get(&shard).map_or(&[][..], Work::ops);
+        let mut slots = Vec::new();
+        if self.slots.epoch() > 0 {
+            self.slots.encode(&mut slots);
+        }
         let step = Step {
             time: self.time,
             not_before: self.until,
@@ -172,6 +180,7 @@ impl Plan {
             record,
             script,
             shows_calls: context.client().caller.shows_calls,
+            slots: &slots,
         };
         let mut commands = context.request(&STEP, &step.encode());
         commands.set_caller(&context.client().caller);

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use base::{ShardId, Timestamp};
-use commands::cross::Work;
+use base::{ShardId, SlotMap, Timestamp};
 use commands::cross::protocol::{
     self, COMMIT, DECIDE, HOLDING, LOCK, PREPARE, Proposal, RELEASE, RESOLVE, Terms, VALIDATE, Vote,
 };
+use commands::cross::{self, Halt, Work};
 use commands::transaction::EXEC;
 use commands::{Reply, ScriptEvent};
-use keyspace::{Claim, TransactionId};
+use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
 
 use super::plan::{Failure, Plan};
@@ -72,6 +72,8 @@ struct Transaction<'t> {
     watched: &'t [u8],
     /// The locks that earlier attempts needed.
     claims: BTreeMap<ShardId, Claim>,
+    /// The epoch of the slot map by which they are grouped.
+    routed_at: u64,
     timeout_ms: u64,
     /// The shards on which the current attempt may hold locks.
     holding: Vec<ShardId>,
@@ -83,6 +85,7 @@ impl<'t> Transaction<'t> {
             calls,
             watched,
             claims: BTreeMap::new(),
+            routed_at: 0,
             timeout_ms: TIMEOUT_MS,
             holding: Vec::new(),
         }
@@ -92,6 +95,7 @@ impl<'t> Transaction<'t> {
         &mut self,
         context: &mut Context<'_, H>,
     ) -> Result<Vec<Reply<'static>>, Failure> {
+        self.regroup(&context.slots);
         let home = self.claims.keys().next_back().copied();
         let mut id = TransactionId {
             nonce: context.rng.draw(),
@@ -110,7 +114,34 @@ impl<'t> Transaction<'t> {
                 .collect(),
         )
         .await;
-        outcome
+        match outcome {
+            Err(Failure::Error(halt)) if Halt::of(&halt) == Some(Halt::Moved) => {
+                // A participant may only know that the home has been emptied.
+                if !context.learn(&halt) {
+                    context.survey([id.home].into_iter()).await;
+                }
+                Err(Failure::Conflict)
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Assigns the locks to the shards that own their keys now.
+    fn regroup(&mut self, slots: &SlotMap) {
+        if std::mem::replace(&mut self.routed_at, slots.epoch()) == slots.epoch() {
+            return;
+        }
+        let claims = std::mem::take(&mut self.claims);
+        let (mut all, locks) = (None, claims.values().flat_map(Claim::locks));
+        for (key, mode) in locks {
+            match key.map(|key| slots.owner_of_key(key)) {
+                Some(shard) => self.claims.entry(shard).or_default().add(key, mode),
+                None => all = all.max(Some(mode)),
+            }
+        }
+        for (shard, mode) in (0..slots.shards()).map(ShardId).zip(all.iter().cycle()) {
+            self.claims.entry(shard).or_default().add(None, *mode);
+        }
     }
 
     async fn commit<H: Host>(
@@ -119,6 +150,11 @@ impl<'t> Transaction<'t> {
         id: &mut TransactionId,
     ) -> Result<Vec<Reply<'static>>, Failure> {
         let locked_at = self.lock(context, *id).await?;
+        // Slots may have moved while it waited, and none can while it holds whole shards.
+        let has_all = |claim: &Claim| claim.covers(None, Mode::Shared);
+        if context.slots.epoch() > 0 && self.claims.values().any(has_all) {
+            context.survey(self.claims.keys().copied()).await;
+        }
         let mut plan = Plan::new(id.nonce, self.watched, &context.slots, locked_at);
         plan.build(context, self.calls).await?;
         let only_reads = !plan.has_writes() && locked_at.is_none();
@@ -214,7 +250,9 @@ impl<'t> Transaction<'t> {
             until: plan.until,
             has_locks: self.claims.contains_key(&shard),
         };
-        Ok(Proposal::encode(terms, others, work))
+        let mut proposal = Proposal::encode(terms, others, work);
+        proposal.extend(cross::belief(&plan.slots, shard));
+        Ok(proposal)
     }
 
     /// Sends [`VALIDATE`] to all participants, or [`PREPARE`] to all but the home.

@@ -80,6 +80,13 @@ impl StateDigest {
         for record in keyspace.locks.records() {
             sum.add(&record);
         }
+        if !keyspace.share.is_initial() {
+            sum.add(&keyspace.share.encode());
+        }
+        // Staged pages may be large. Their keys are hashed once they are accepted.
+        for record in &keyspace.staging.records {
+            sum.add(&(record.len() as u64).to_le_bytes());
+        }
         StateDigest {
             sum,
             position: (0, 0, 0),

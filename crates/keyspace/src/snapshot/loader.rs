@@ -9,7 +9,7 @@ use crate::settings::Settings;
 use crate::share::Share;
 use crate::snapshot::encoding::{
     CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MIN_ENTRY_BYTES, OPTIONAL, PIECE, SETTINGS, SHARE,
-    SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry,
+    STAGED, SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry,
     decode_head,
 };
 use crate::tables::entry::{Head, Item};
@@ -250,6 +250,9 @@ impl SnapshotLoader {
             let keyspace = self.keyspace.as_mut().expect("slices follow the header");
             let loaded = keyspace.locks.load(body);
             loaded.ok_or_else(|| self.malformed("malformed locks"))?;
+        } else if header.kind == STAGED {
+            let keyspace = self.keyspace.as_mut().expect("slices follow the header");
+            keyspace.staging.push(body);
         } else if header.kind == TEXT {
             let keyspace = self.keyspace.as_mut().expect("slices follow the header");
             let loaded = keyspace.scripts.load(body);

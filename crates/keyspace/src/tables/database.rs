@@ -301,6 +301,24 @@ impl Database {
         large.extend(items.filter(|item| item.occupied().is_large()));
     }
 
+    /// Takes the entries of a slot out of a database that stays in use.
+    pub(crate) fn remove_slot(
+        &mut self,
+        hasher: Hasher,
+        slot: Slot,
+    ) -> impl Iterator<Item = Item> + use<> {
+        let table = self.take_slot(slot).table;
+        for entry in table.iter().map(Item::occupied) {
+            self.data_bytes -= entry.data_bytes();
+            if let field @ Some(_) = entry.first_field_expiry() {
+                let hash = hasher.hash(entry.key());
+                self.hashes
+                    .update(position(Place { slot, hash }), field, None);
+            }
+        }
+        table.into_items()
+    }
+
     /// Takes out a whole slot.
     fn take_slot(&mut self, slot: Slot) -> SlotTable {
         if self.slot(slot).is_none_or(|slot| slot.table.len() == 0) {

@@ -65,6 +65,11 @@ pub(crate) struct Spot {
 }
 
 impl Spot {
+    /// The same as a place of [`Table::iter_from`].
+    pub(crate) fn place(self) -> (usize, usize) {
+        (self.part as usize, self.at as usize)
+    }
+
     fn new(part: usize, at: usize) -> Spot {
         // Both are far below 2^32: a table of that many places would take 32 GiB.
         Spot {

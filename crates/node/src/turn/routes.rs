@@ -572,7 +572,9 @@ impl Waiting {
 /// A request's answer.
 fn answered(request: Request, outcome: Outcome) -> Response {
     let mut commands = request.commands;
-    commands.clear();
+    if outcome.is_err() {
+        commands.clear();
+    }
     Response {
         ticket: request.ticket,
         outcome,

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Db, Moment, NodeId, Timestamp};
+use base::{Db, Moment, NodeId, Slot, Timestamp};
 use commands::blocking::{Probe, READY_IN_GROUP, TAKE, Wait};
 use keyspace::{Classes, Keyspace, Kind};
 use shard::{Commands, Origin, Request, Ticket};
@@ -116,7 +116,25 @@ impl State {
     }
 }
 
+/// Whether the key's slot belongs to another shard, or may already.
+fn has_left(keyspace: &Keyspace, key: &[u8]) -> bool {
+    let mut leaving = keyspace.locks().leaving();
+    keyspace.checks_owners() && !keyspace.is_for(key)
+        || leaving.any(|(range, _)| range.contains(Slot::of_key(key)))
+}
+
 impl Waiter {
+    /// Calls it for that key. Returns its origin if its node must be asked first; one that has come just now `is_there`.
+    fn call(&mut self, key: &Key, is_there: bool, now: Moment) -> Option<Origin> {
+        let (key, since) = (key.clone(), now.monotonic);
+        let asked = self.guest.filter(|_| !is_there);
+        self.state = match asked {
+            Some(_) => State::Called { key, since },
+            None => State::Ready { key },
+        };
+        asked
+    }
+
     /// What is to be proposed, or read, for it.
     fn try_at(&mut self, ticket: u64, key: Key) -> Request {
         let (command, db, args) = self.commands.call();
@@ -167,14 +185,19 @@ impl Waits {
         let group = wait.group(command, &args).map(Arc::from);
         let min_idle = group.as_ref().and_then(|_| Wait::min_idle(&args));
         let token = Probe::of(command, &args).map(|probe| probe.token);
+        // Its try will halt, which sends it to the owner of the key.
+        let left = keys.iter().filter(|key| has_left(keyspace, &key.1));
+        let left: Vec<Key> = left.cloned().collect();
         let is_first = !has_waited
-            && (found.as_ref().is_some_and(|key| {
-                let kind = keyspace.entry(db, &key.1).map(|entry| entry.kind());
-                // Another kind is refused at once.
-                kind != Some(wait.kind) || !self.queues.contains_key(key)
-            }) || group.is_some()
-                && token.is_none()
-                && Wait::runs_first(keyspace, db, &args, now));
+            && (!left.is_empty()
+                || found.as_ref().is_some_and(|key| {
+                    let kind = keyspace.entry(db, &key.1).map(|entry| entry.kind());
+                    // Another kind is refused at once.
+                    kind != Some(wait.kind) || !self.queues.contains_key(key)
+                })
+                || group.is_some()
+                    && token.is_none()
+                    && Wait::runs_first(keyspace, db, &args, now));
         let once = is_first.then(|| Commands::at_once(command, db, &args));
         self.last_place += 1;
         let former = token.and_then(|token| self.release(token));
@@ -190,6 +213,7 @@ impl Waits {
             self.touched
                 .extend(from_there.map(|key| (db, key.to_vec())));
         }
+        self.touched.extend(left);
         let state = match is_first {
             true => State::Tried { key: None },
             false => State::Idle,
@@ -279,7 +303,9 @@ impl Waits {
             return false;
         };
         let kind = keyspace.entry(key.0, &key.1).map(|entry| entry.kind());
-        if kind.is_none() && !self.kinds.contains_key(&Kind::Stream) {
+        // Then all are called, and their tries halt.
+        let has_left = keyspace.checks_owners() && !keyspace.is_for(&key.1);
+        if kind.is_none() && !has_left && !self.kinds.contains_key(&Kind::Stream) {
             return false;
         }
         let room = kind.map(|kind| Wait::room(kind, keyspace, key.0, &key.1));
@@ -299,6 +325,14 @@ impl Waits {
                 .by_ticket
                 .get_mut(ticket)
                 .expect("it stands in a queue");
+            if has_left {
+                if waiter.state == State::Idle {
+                    let is_there = self.undecided.contains(ticket);
+                    asked.extend(waiter.call(key, is_there, now));
+                    self.called.insert(*place, *ticket);
+                }
+                continue;
+            }
             // Whoever waits for another kind of value is passed over.
             if Some(waiter.kind) != kind && waiter.group.is_none() {
                 continue;
@@ -351,18 +385,7 @@ impl Waits {
                 }
             }
             if waiter.state == State::Idle {
-                let key = key.clone();
-                waiter.state = match waiter.guest {
-                    // Who has come just now is there.
-                    Some(guest) if !self.undecided.contains(ticket) => {
-                        asked.push(guest);
-                        State::Called {
-                            key,
-                            since: now.monotonic,
-                        }
-                    }
-                    _ => State::Ready { key },
-                };
+                asked.extend(waiter.call(key, self.undecided.contains(ticket), now));
                 self.called.insert(*place, *ticket);
                 *room -= 1;
             } else if waiter.state.counts_at(key) {

@@ -129,6 +129,9 @@ fn begin(session: &mut Session, wanted: Copies, on_disk: bool, millis: &[u8]) ->
         return refusals::no_shards(&store.why_not());
     }
     let mut shards = session.state.written.clone();
+    // A shard that has given away its slots may be gone. A majority of each new owner has synced their keys.
+    let owners = store.slot_map().shards();
+    shards.retain(|shard| shard.0 < owners);
     if shards.is_empty() {
         shards.insert(ShardId(0));
     }

@@ -92,6 +92,7 @@ impl Shard {
             || ready.entries().iter().any(|new| {
                 new.index <= store.last()
                     || entry::is_of_members(new)
+                    || entry::moves_slots(new)
                     || (has_map && entry::changes_map(new))
             })
     }

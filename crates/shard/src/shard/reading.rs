@@ -264,11 +264,9 @@ impl Shard {
 }
 
 fn answered(request: Request, replies: Vec<commands::Reply<'static>>) -> Response {
-    let mut commands = request.commands;
-    commands.clear();
     Response {
         ticket: request.ticket,
         outcome: Ok(replies),
-        commands,
+        commands: request.commands,
     }
 }

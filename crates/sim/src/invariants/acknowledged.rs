@@ -5,29 +5,19 @@
 
 use std::collections::BTreeMap;
 
-use base::{ShardId, Slot};
-
 use super::replay::Executed;
 use super::{Invariant, Violation, violated};
 use crate::history::{Call, History, Outcome};
-use crate::op::key_name;
 use crate::pipeline::find_tag;
 use crate::workload::PREFIX;
 
-/// How often commands were executed, by shard and their words.
-type Counts = BTreeMap<(ShardId, Vec<Vec<u8>>), u64>;
+/// How often commands were executed, by their words.
+type Counts = BTreeMap<Vec<Vec<u8>>, u64>;
 
 /// Compares what clients were told with what was committed.
-pub(super) fn check(
-    history: &History,
-    executed: &[Executed],
-    shards: u32,
-) -> Result<(), Violation> {
+pub(super) fn check(history: &History, executed: &[Executed]) -> Result<(), Violation> {
     let mut counts = Counts::new();
-    for Executed {
-        shard, words: args, ..
-    } in executed
-    {
+    for Executed { words: args, .. } in executed {
         // Pipelines have a check of their own.
         let is_pipelined = args[0] == b"fcall"
             || args[0].starts_with(b"libraries-")
@@ -38,18 +28,17 @@ pub(super) fn check(
         let is_multi_key =
             args.iter().any(has_prefix) || matches!(&args[0][..], b"swapdb" | b"flushdb");
         if !is_pipelined && !is_multi_key {
-            *counts.entry((*shard, args.clone())).or_default() += 1;
+            *counts.entry(args.clone()).or_default() += 1;
         }
     }
-    let mut groups: BTreeMap<(ShardId, Vec<Vec<u8>>), Vec<&Call>> = BTreeMap::new();
+    let mut groups: BTreeMap<Vec<Vec<u8>>, Vec<&Call>> = BTreeMap::new();
     // One call that waits may be tried any number of times; settings are changed by no client of the history.
     let is_call = |name: &[u8]| !matches!(name, b"blpop" | b"take" | b"configure" | b"adopt");
-    counts.retain(|(_, words), _| is_call(&words[0]));
+    counts.retain(|words, _| is_call(&words[0]));
     let calls = history.calls.iter();
     for call in calls.filter(|call| !call.op.is_read() && call.op.waits().is_none()) {
-        let shard = Slot::of_key(&key_name(call.key)).shard(shards);
         groups
-            .entry((shard, call.op.words(call.key)))
+            .entry(call.op.words(call.key))
             .or_default()
             .push(call);
     }
@@ -61,7 +50,7 @@ pub(super) fn check(
         let known = with(|outcome| matches!(outcome, Outcome::Answered(..)));
         let unknown = with(|outcome| *outcome == Outcome::Unknown);
         if !(known..=known + unknown).contains(&found) {
-            let text = group.1.iter().map(|word| String::from_utf8_lossy(word));
+            let text = group.iter().map(|word| String::from_utf8_lossy(word));
             return violated(
                 Invariant::Acknowledged,
                 format!(
@@ -72,7 +61,7 @@ pub(super) fn check(
             );
         }
     }
-    if let Some(((_, words), _)) = counts.pop_first() {
+    if let Some((words, _)) = counts.pop_first() {
         let text = words.iter().map(|word| String::from_utf8_lossy(word));
         return violated(
             Invariant::Acknowledged,

@@ -132,10 +132,12 @@ impl Checker<'_> {
     fn effect(&self, tag: Tag, record: &Record) -> Result<(), &'static str> {
         let (observed, shards) = (&self.steps[&tag], self.plan.shards);
         let found: BTreeSet<_> = observed.committed.iter().map(|(shard, _)| *shard).collect();
-        require(
-            found.len() == observed.committed.len(),
-            "was committed twice",
-        )?;
+        let most = if observed.step == Step::DeleteAll || !self.plan.resizes() {
+            found.len()
+        } else {
+            1
+        };
+        require(observed.committed.len() <= most, "was committed twice")?;
         let expected: BTreeSet<_> = match observed.step {
             Step::ReadAll | Step::Call => [].into(),
             _ if observed.is_aborted() => [].into(),
@@ -145,8 +147,12 @@ impl Checker<'_> {
                 .collect(),
             _ => [shard_of(observed.pair, shards)].into(),
         };
+        let is_complete = match self.plan.resizes() {
+            true => expected.is_empty() || !found.is_empty(),
+            false => expected.is_subset(&found),
+        };
         require(
-            observed.acknowledged_at().is_none() || expected.is_subset(&found),
+            observed.acknowledged_at().is_none() || is_complete,
             "was acknowledged and lost",
         )?;
         if found.is_empty() {

@@ -4,11 +4,13 @@
 //! transaction across shards run only when it commits.
 
 use base::{ShardId, varint};
+use commands::cross::handover::ACCEPT;
 use commands::cross::protocol::{self, COMMIT, DECIDE, Vote};
 use commands::cross::{self, Guard, Halt};
 use commands::log::{BatchHeader, decode};
 use commands::{Reply, WriteContext, apply};
 use keyspace::{Keyspace, TransactionId};
+use node::startup::empty_keyspace;
 use shard::batch_of;
 
 use super::state_machine::{StateMachine, digest};
@@ -26,6 +28,9 @@ const INTERNAL: [&str; 7] = [
     "forget",
 ];
 
+/// The log of a shard whose id was used before starts further than this after the end of the earlier one.
+const REUSE_GAP: u64 = 1 << 20;
+
 /// A write that ran.
 pub(super) struct Executed {
     pub(super) shard: ShardId,
@@ -34,23 +39,29 @@ pub(super) struct Executed {
     pub(super) reply: Reply<'static>,
     /// The transaction across shards that it is a part of.
     pub(super) transaction: Option<TransactionId>,
+    /// The number of the last move of which its shard had accepted slots.
+    last_move: u64,
 }
 
-/// The writes of each shard in order. `hash_seed` is that of the cluster.
+/// The writes of each shard in order, and those of each slot too. `hash_seed` is that of the cluster.
 pub(super) fn executed(
     machine: &StateMachine,
     shards: u32,
     hash_seed: u64,
 ) -> Result<Vec<Executed>, Violation> {
     let mut all = Vec::new();
-    for shard in (0..shards).map(ShardId) {
+    for shard in machine.shards() {
         let mut keyspace = Keyspace::new(hash_seed);
         keyspace.set_share(shard, shards);
-        let mut last = 0;
+        let (mut last, mut last_move) = (0, 0);
         for (index, entry) in machine.entries_of(shard) {
+            // A resize has added the shard, or reused its id.
+            if last == 0 && shard.0 >= shards || index - last > REUSE_GAP {
+                keyspace = empty_keyspace(shard, hash_seed);
+            }
             last = index;
             if let Some(batch) = batch_of(&entry.payload)
-                && apply_batch(&mut keyspace, batch, &mut all).is_none()
+                && apply_batch(&mut keyspace, batch, &mut last_move, &mut all).is_none()
             {
                 let text = format!("entry {index} of shard {} cannot be read", shard.0);
                 return violated(Invariant::Acknowledged, text);
@@ -62,10 +73,17 @@ pub(super) fn executed(
             return violated(Invariant::StateMachineSafety, text);
         }
     }
+    // Moves run one at a time. The writes to their slots at the source come before them, and those at the target after them.
+    all.sort_by_key(|write| write.last_move);
     Ok(all)
 }
 
-fn apply_batch(keyspace: &mut Keyspace, mut batch: &[u8], all: &mut Vec<Executed>) -> Option<()> {
+fn apply_batch(
+    keyspace: &mut Keyspace,
+    mut batch: &[u8],
+    last_move: &mut u64,
+    all: &mut Vec<Executed>,
+) -> Option<()> {
     let BatchHeader {
         stamp,
         seed,
@@ -76,13 +94,17 @@ fn apply_batch(keyspace: &mut Keyspace, mut batch: &[u8], all: &mut Vec<Executed
     keyspace.set_format(format);
     let (mut guard, mut args) = (Guard::default(), Vec::new());
     let shard = keyspace.shard();
-    let mut note = |args: &[&[u8]], reply, transaction| {
+    let mut note = |args: &[&[u8]], reply, transaction, last_move| {
+        if args[0].starts_with(b"slots-") {
+            return;
+        }
         let words = args.iter().map(|arg| arg.to_vec()).collect();
         all.push(Executed {
             shard,
             words,
             reply,
             transaction,
+            last_move,
         });
     };
     while !batch.is_empty() {
@@ -101,11 +123,17 @@ fn apply_batch(keyspace: &mut Keyspace, mut batch: &[u8], all: &mut Vec<Executed
                 Vote::Yes(_, replies) => (proposed_ops(args[1])?, replies),
                 _ => continue,
             },
+            Reply::Array(_) if command.id == ACCEPT.id => {
+                let argument = &mut { args[1] };
+                TransactionId::decode(argument)?;
+                *last_move = varint::take(argument).ok()?;
+                continue;
+            }
             Reply::Array(replies) if is_step => (staged.as_deref()?, replies),
             reply => {
                 if !is_step && !INTERNAL.contains(&command.spec.name) && Halt::of(&reply).is_none()
                 {
-                    note(&args, reply, None);
+                    note(&args, reply, None, *last_move);
                 }
                 continue;
             }
@@ -114,7 +142,7 @@ fn apply_batch(keyspace: &mut Keyspace, mut batch: &[u8], all: &mut Vec<Executed
         for reply in replies {
             let (command, _) = cross::decode(&mut ops, &mut args)?;
             if command.handler.is_write() && command.spec.name != "cache" {
-                note(&args, reply, id);
+                note(&args, reply, id, *last_move);
             }
         }
     }

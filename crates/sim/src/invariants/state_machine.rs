@@ -140,6 +140,11 @@ impl StateMachine {
         self.shards.get(&shard)?.digests.get(&index).copied()
     }
 
+    /// The shards that have applied anything.
+    pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> {
+        self.shards.keys().copied()
+    }
+
     pub(super) fn committed(&self) -> u64 {
         self.shards
             .values()
@@ -165,6 +170,7 @@ pub fn digest(keyspace: &Keyspace) -> u64 {
         .values()
         .for_each(|source| mix(fingerprint(source)));
     mix(u64::from(keyspace.is_full()));
+    mix(keyspace.slot_map().epoch() ^ (keyspace.staged_bytes() as u64) << 32);
     let locks = keyspace.locks();
     mix(locks.epoch);
     if let Some(limit) = locks.limit {

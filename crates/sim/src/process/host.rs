@@ -2,13 +2,14 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::future::{poll_fn, ready};
+use std::future::{pending, poll_fn, ready};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
 use base::{ShardId, SlotMap};
+use commands::cross::Halt;
 use coordinator::Host;
 use keyspace::Settings;
 use node::{KnownSettings, Leave};
@@ -22,6 +23,10 @@ pub(super) struct Queues {
     pub(super) settings: Vec<Settings>,
     pub(super) leaves: Vec<(ShardId, Leave)>,
     tickets: u64,
+    /// For the tickets of [`Port::blocking`]: the shard at which each waits now.
+    waiting_at: BTreeMap<u64, ShardId>,
+    /// Those that were ended, and whether by hanging up.
+    ended: BTreeMap<u64, bool>,
 }
 
 /// One user of the queues.
@@ -64,6 +69,13 @@ impl Drop for Waiting<'_> {
 }
 
 impl Port {
+    /// Ends a blocking command, also at the shards that it is sent to later. Returns the one at which it waits now.
+    pub(super) fn end_wait(&self, ticket: u64, is_gone: bool) -> Option<ShardId> {
+        let mut queues = self.queues.borrow_mut();
+        *queues.ended.entry(ticket).or_default() |= is_gone;
+        queues.waiting_at.get(&ticket).copied()
+    }
+
     fn next_ticket(&self) -> u64 {
         let mut queues = self.queues.borrow_mut();
         queues.tickets += 1;
@@ -109,6 +121,11 @@ impl Host for Port {
             shard,
             ticket: Ticket(ticket),
         };
+        self.queues.borrow_mut().waiting_at.insert(ticket, shard);
+        let ended = || self.queues.borrow().ended.get(&ticket).copied();
+        if let Some(is_gone) = ended() {
+            waiting.leave(is_gone);
+        }
         let (mut timeout, mut is_over) = (pin!(timeout), false);
         let response = poll_fn(|context| {
             let polled = response.as_mut().poll(context);
@@ -120,6 +137,12 @@ impl Host for Port {
         })
         .await;
         std::mem::forget(waiting);
+        self.queues.borrow_mut().waiting_at.remove(&ticket);
+        let mut replies = response.outcome.iter().flatten();
+        if ended() == Some(true) && replies.any(|reply| Halt::of(reply).is_some()) {
+            // The server would have dropped this future.
+            pending::<()>().await;
+        }
         response
     }
 

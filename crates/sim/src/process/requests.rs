@@ -136,7 +136,6 @@ impl Process {
                 Event::Leave {
                     machine,
                     process,
-                    shard,
                     call,
                     hangs_up,
                 },
@@ -155,14 +154,7 @@ impl Process {
     }
 
     /// A blocking command times out, or its client hangs up.
-    pub fn leave(
-        &mut self,
-        shard: ShardId,
-        call: usize,
-        hangs_up: bool,
-        clock: &MachineClock,
-        scene: &mut Scene,
-    ) {
+    pub fn leave(&mut self, call: usize, hangs_up: bool, clock: &MachineClock, scene: &mut Scene) {
         if !self.front.connections.contains_key(&Caller::Call(call)) {
             return;
         }
@@ -173,6 +165,13 @@ impl Process {
                 return;
             }
         }
+        let Some(shard) = self.front.port.end_wait(call as u64, hangs_up) else {
+            // It is between two shards. The server drops the future of a client that has hung up.
+            if hangs_up {
+                self.front.connections.remove(&Caller::Call(call));
+            }
+            return;
+        };
         let host = self.host(shard);
         host.inputs.leaves.push(Leave {
             ticket: Ticket(call as u64),

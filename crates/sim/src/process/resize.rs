@@ -3,6 +3,7 @@
 use std::task::Poll;
 use std::time::Duration;
 
+use coordinator::moves::BATCH_BYTES;
 use coordinator::resize::{RETRY, run_task};
 use node::{ControlInput, ResizeTask};
 
@@ -29,7 +30,9 @@ impl Process {
         };
         let (port, settings) = (self.front.port.clone(), self.known.get());
         let seed = self.chance.draw();
-        let run = async move { run_task(&port, task, &settings, seed).await };
+        // Simulated data is small. Batches that are smaller still make slots take several pages, and an early copy.
+        let batch_bytes = *self.chance.pick(&[24, 24, 100, 400, BATCH_BYTES]);
+        let run = async move { run_task(&port, task, &settings, seed, batch_bytes).await };
         driver.running = Some((task, Box::pin(run)));
         true
     }

@@ -7,7 +7,7 @@ use base::ShardId;
 use commands::{Handler, ReadContext, Reply};
 use coordinator::{Freshness, Replicas};
 use keyspace::Keyspace;
-use shard::{Commands, Request, Response, Ticket};
+use shard::{Commands, Refusal, Request, Response, Ticket};
 
 use super::reads::Local;
 use super::{Doom, Process};
@@ -47,9 +47,21 @@ impl Process {
                 return false;
             }
         }
+        if scene.has(Planted::ReadAtFormerOwner)
+            && command.spec.name == "get"
+            && self.keyspace(shard).is_some_and(|it| !it.is_for(args[1]))
+        {
+            self.respond(forged(request.ticket, Reply::Null), scene);
+            return false;
+        }
         let Some(step) = step else {
             return true;
         };
+        if step == ProtocolStep::Accept && scene.has(Planted::DroppedBeforeAccepted) {
+            let yes = Reply::Array(vec![Reply::Integer(0)]);
+            self.respond(forged(request.ticket, yes), scene);
+            return false;
+        }
         if step == ProtocolStep::Prepare && scene.has(Planted::CommitBeforePrepared) {
             let yes = Reply::Array(vec![Reply::Integer(0)]);
             let ticket = std::mem::replace(&mut request.ticket, IGNORED);
@@ -73,6 +85,9 @@ impl Process {
         });
         if step == ProtocolStep::Holding && scene.has(Planted::DecisionDroppedEarly) {
             response.outcome = Ok(vec![Reply::Bulk(Vec::new().into())]);
+        }
+        if step == ProtocolStep::Accept && scene.has(Planted::AbortedAfterAccepted) {
+            response.outcome = Err(Refusal::Unreachable);
         }
         self.reach_step(step, shard, true, scene);
     }

@@ -3,12 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use base::Slot;
-
 use super::World;
 use crate::history::{History, Outcome};
 use crate::network::Machine;
-use crate::op::{Op, key_name};
+use crate::op::Op;
 use crate::plan::{Plan, PlannedRequest};
 use crate::process::Caller;
 use crate::scene::{Event, Scene};
@@ -164,7 +162,6 @@ impl World {
             let gone = Event::Leave {
                 machine,
                 process: process.home.process,
-                shard: Slot::of_key(&key_name(known.key)).shard(self.plan.shards),
                 call,
                 hangs_up: true,
             };

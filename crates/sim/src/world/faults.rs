@@ -369,6 +369,12 @@ impl World {
             Fault::Drain { machine, .. } if undrains => {
                 name(machine).map(AdminCommand::NodeUndrain)
             }
+            // It must not disturb clients, so it goes on after the faults.
+            Fault::Resize { shards } => Some(AdminCommand::Resize {
+                shards,
+                dry_run: false,
+                slot_bytes: Vec::new(),
+            }),
             _ if is_over => None,
             Fault::Lead { shard, machine } => name(machine).map(|node| AdminCommand::ShardLead {
                 shard: ShardId(shard % shards),
@@ -382,11 +388,6 @@ impl World {
                 }),
                 _ => None,
             },
-            Fault::Resize { shards } => Some(AdminCommand::Resize {
-                shards,
-                dry_run: false,
-                slot_bytes: Vec::new(),
-            }),
             Fault::Drain { machine, .. } => name(machine).map(AdminCommand::NodeDrain),
             Fault::Replicas { replicas } => Some(AdminCommand::Replicas(replicas)),
             Fault::Remove { machine } => name(machine).map(AdminCommand::NodeRemove),

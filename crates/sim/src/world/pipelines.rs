@@ -69,10 +69,11 @@ impl World {
     }
 
     /// See [`Record::leaderless`](crate::pipeline::Record::leaderless). A node without a replica has to send a request to
-    /// find out whether there is a leader, so it does not count.
+    /// find out whether there is a leader, so it does not count. Nor does a run in which the shard may change.
     fn leaderless(&self, number: usize) -> Option<Vec<u64>> {
         let pipeline = &self.plan.pipelines[number];
-        let shard = shard_of(pipeline.steps.first()?.1, self.plan.shards);
+        let first = pipeline.steps.first().filter(|_| !self.plan.resizes())?;
+        let shard = shard_of(first.1, self.plan.shards);
         let replica = |machine: usize| {
             self.sites[machine]
                 .process

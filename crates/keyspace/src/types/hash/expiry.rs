@@ -121,17 +121,23 @@ impl Keyspace {
                 removed += 1;
                 continue;
             }
-            let version = Some(self.versions.draw(db));
-            let fields = self.rewrite_hash(db, place, spot, version, |hash| {
-                hash.sweep(limit - removed);
-                std::mem::take(&mut hash.expired)
-            });
-            removed += fields.count();
-            let item = self.databases[usize::from(db.number())].item(place, spot);
-            self.notices
-                .fields_expired(db, item.occupied().key(), fields);
+            removed += self.sweep_hash(db, place, spot, limit - removed);
         }
         removed
+    }
+
+    /// Removes at most `limit` expired fields of a hash that has a live one; how many.
+    pub(crate) fn sweep_hash(&mut self, db: Db, place: Place, spot: Spot, limit: usize) -> usize {
+        let version = Some(self.versions.draw(db));
+        let fields = self.rewrite_hash(db, place, spot, version, |hash| {
+            hash.sweep(limit);
+            std::mem::take(&mut hash.expired)
+        });
+        let count = fields.count();
+        let item = self.databases[usize::from(db.number())].item(place, spot);
+        self.notices
+            .fields_expired(db, item.occupied().key(), fields);
+        count
     }
 
     fn first_with_expired_field(&self) -> Option<Db> {

@@ -1,0 +1,435 @@
+//! Moves a batch of slots from one shard to another, as a transaction whose home is the target. See ADR 34.
+//!
+//! | command | sent to | effect |
+//! | --- | --- | --- |
+//! | [`SURVEY`] | the source | chooses the next batch |
+//! | [`LEAVE`] | the source | queues for the lock of the slots, and stages their removal |
+//! | [`PAGE`] | the source | reads a page of their keys, before the lock or under it |
+//! | [`STAGE`] | the target | keeps a page |
+//! | [`ACCEPT`] | the target | takes over the slots and their keys, and records the commit |
+//! | [`SCRIPTS`], [`KEEP_SCRIPTS`] | both | copy cached scripts |
+//!
+//! [`COMMIT`] then makes the source drop the slots, and [`protocol`](super::protocol) also aborts and recovers a move. The
+//! arguments of a command are given in their order; numbers are varints, and an id starts its argument.
+
+use std::collections::BTreeSet;
+
+use base::{Db, ShardId, SlotMap, SlotRange, varint};
+use keyspace::{
+    Claim, Decision, Departure, Digest, Holder, Keyspace, PageCursor, Pages, TransactionId,
+};
+
+use super::Halt;
+use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, Vote, may_enter, number};
+use crate::argument::owned;
+use crate::spec::{Flags, Spec};
+use crate::{Command, CommandId, Handler, Reply, eviction, log};
+
+/// These bits are set in the nonce of every move. They make its decision and commit wait for a sync in every `fsync` mode: a
+/// power failure must not leave a slot with two owners or none.
+pub const NONCE_MARK: u64 = 0xffff << 48;
+
+const SUPERSEDED: Reply<'static> = Reply::refusal("ERR a later move of slots has begun");
+const IMPORTING: Reply<'static> =
+    Reply::refusal("ERR an import is running; slots move again when it has ended");
+const NOT_OWNER: Reply<'static> = Reply::refusal("ERR the slots have moved already");
+const LOCK_LOST: Reply<'static> = Reply::refusal("ERR the lock of the slots has timed out");
+const INCOMPLETE: Reply<'static> = Reply::refusal("ERR the copy of the slots is incomplete");
+/// The reply of a target that must get the function libraries first.
+pub const LACKS_LIBRARIES: Reply<'static> =
+    Reply::refusal("ERR the target shard lacks the latest function libraries");
+
+const fn internal(id: u16, name: &'static str, arity: i16, handler: Handler) -> Command {
+    let flags = match handler {
+        Handler::Read(_) => Flags::READONLY.with(Flags::FAST),
+        _ => Flags::WRITE,
+    };
+    Command {
+        id: CommandId(id),
+        spec: Spec {
+            name,
+            arity,
+            flags,
+            ..Spec::EMPTY
+        },
+        handler,
+    }
+}
+
+/// Takes [`survey_argument`] and returns a [`Survey`].
+pub static SURVEY: Command = internal(
+    461,
+    "slots-survey",
+    2,
+    Handler::Read(|keyspace, args, _| survey(keyspace, args[1]).unwrap_or(MALFORMED)),
+);
+/// Takes [`Batch::encode`], and the lock's timeout in ms. Returns a [`Vote`] as [`protocol::LOCK`] does.
+pub static LEAVE: Command = internal(
+    462,
+    "slots-leave",
+    3,
+    Handler::Write(|keyspace, args, _| leave(keyspace, args).unwrap_or(MALFORMED)),
+);
+/// Takes [`Batch::encode`], [`Pass::encode`] and a [`PageCursor`]. Returns the page; then the next cursor, or null and the
+/// [`Departure`].
+pub static PAGE: Command = internal(
+    463,
+    "slots-page",
+    4,
+    Handler::Read(|keyspace, args, _| page(keyspace, args).unwrap_or(MALFORMED)),
+);
+/// Takes [`Batch::encode`], the page's number, and the page.
+pub static STAGE: Command = internal(
+    464,
+    "slots-stage",
+    4,
+    Handler::Write(|keyspace, args, _| stage(keyspace, args).unwrap_or(MALFORMED)),
+);
+/// Takes [`Batch::encode`]; the numbers of early and of staged pages; the last page; and the [`Departure`]. Returns a [`Vote`]
+/// whose one reply is the number of keys, or halts.
+pub static ACCEPT: Command = internal(
+    465,
+    "slots-accept",
+    5,
+    Handler::Write(|keyspace, args, _| accept(keyspace, args).unwrap_or(MALFORMED)),
+);
+/// Takes [`Batch::encode`]. Only [`LEAVE`] stages it.
+pub(super) static DROP: Command = internal(
+    466,
+    "slots-drop",
+    2,
+    Handler::Write(|keyspace, args, _| match Batch::decode(args[1]) {
+        Some(batch) => {
+            keyspace.drop_slots(batch.range, batch.id.home);
+            Reply::Ok
+        }
+        None => MALFORMED,
+    }),
+);
+/// Takes a [`Survey::scripts`] and a byte. Returns the loaded scripts that this lacks, and unless the byte is 0 also those that
+/// came with a call: for each a byte that is 1 if it is loaded, its digest, and its text behind its length.
+pub static SCRIPTS: Command = internal(
+    467,
+    "slots-scripts",
+    3,
+    Handler::Read(|keyspace, args, _| missing_scripts(keyspace, args[1], args[2] != [0])),
+);
+/// Takes the reply to [`SCRIPTS`].
+pub static KEEP_SCRIPTS: Command = internal(
+    468,
+    "slots-keep-scripts",
+    2,
+    Handler::Write(|keyspace, args, _| keep_scripts(keyspace, args[1]).unwrap_or(MALFORMED)),
+);
+
+pub(super) const COMMANDS: [&Command; 7] = [
+    &SURVEY,
+    &LEAVE,
+    &PAGE,
+    &STAGE,
+    &ACCEPT,
+    &SCRIPTS,
+    &KEEP_SCRIPTS,
+];
+
+/// One attempt to move some slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Batch {
+    /// Its transaction, whose home is the target.
+    pub id: TransactionId,
+    /// The number of its move. A shard refuses numbers below the highest that it has seen.
+    pub number: u64,
+    /// The source.
+    pub from: ShardId,
+    /// The slots.
+    pub range: SlotRange,
+}
+
+impl Batch {
+    /// The fields in their order.
+    pub fn encode(self) -> Vec<u8> {
+        let mut out = protocol::ids_argument([self.id]);
+        out.extend(numbers([self.number, self.from.0.into()]));
+        self.range.encode(&mut out);
+        out
+    }
+
+    fn decode(mut bytes: &[u8]) -> Option<Batch> {
+        let bytes = &mut bytes;
+        Some(Batch {
+            id: TransactionId::decode(bytes)?,
+            number: number(bytes)?,
+            from: ShardId(number(bytes)?.try_into().ok()?),
+            range: SlotRange::decode(bytes)?,
+        })
+    }
+
+    /// Whether it may change this shard, which is its source or its target.
+    fn admit(self, keyspace: &mut Keyspace) -> Result<(), Reply<'static>> {
+        may_enter(keyspace, self.id).map_err(Vote::reply)?;
+        if !keyspace.note_move(self.number) {
+            return Err(SUPERSEDED);
+        }
+        // An import applies each of its batches shard by shard, and repeats it where it is missing.
+        if keyspace.expiry_held_until() > keyspace.stamp() {
+            return Err(IMPORTING);
+        }
+        let owned = first_owned(keyspace, self.range);
+        match owned == (keyspace.shard() != self.id.home).then_some(self.range) {
+            true => Ok(()),
+            false => Err(NOT_OWNER),
+        }
+    }
+}
+
+/// An argument of several numbers.
+pub fn numbers(numbers: impl IntoIterator<Item = u64>) -> Vec<u8> {
+    let mut out = Vec::new();
+    for number in numbers {
+        varint::put(&mut out, number);
+    }
+    out
+}
+
+fn size(bytes: &mut &[u8]) -> Option<usize> {
+    number(bytes)?.try_into().ok()
+}
+
+fn first_owned(keyspace: &Keyspace, range: SlotRange) -> Option<SlotRange> {
+    let mut owned = keyspace.slot_map().ranges_of(keyspace.shard());
+    owned.find_map(|owned| owned.intersection(range))
+}
+
+/// The argument of [`SURVEY`]: the range, and the limit of a batch.
+pub fn survey_argument(range: SlotRange, batch_bytes: usize) -> Vec<u8> {
+    let mut out = Vec::new();
+    range.encode(&mut out);
+    out.extend(numbers([batch_bytes as u64]));
+    out
+}
+
+/// The state of a shard, as far as moves depend on it.
+#[derive(Debug)]
+pub struct Survey {
+    /// Its slot map.
+    pub slots: SlotMap,
+    /// The first batch of its slots in the range, with the size of their data.
+    pub batch: Option<(SlotRange, usize)>,
+    /// The moves that hold or await the lock of slots in the range.
+    pub leaving: Vec<TransactionId>,
+    /// See [`Keyspace::last_version`].
+    pub version: u64,
+    /// The least epoch of a transaction that has its home there.
+    pub epoch: u64,
+    /// For each cached script a byte that is 1 if it is loaded, and its digest. Empty if the limit of a batch is not 0.
+    pub scripts: Vec<u8>,
+}
+
+fn survey(keyspace: &Keyspace, mut bytes: &[u8]) -> Option<Reply<'static>> {
+    let (range, limit) = (SlotRange::decode(&mut bytes)?, size(&mut bytes)?);
+    let mut head = numbers([keyspace.last_version(), keyspace.locks().epoch]);
+    keyspace.slot_map().encode(&mut head);
+    if let Some(owned) = first_owned(keyspace, range).filter(|_| limit > 0) {
+        let (batch, bytes) = keyspace.batch_of(owned, limit);
+        head.extend(survey_argument(batch, bytes));
+    }
+    let leaving = keyspace.locks().leaving();
+    let leaving = leaving.filter_map(|(slots, id)| slots.intersection(range).map(|_| id));
+    let scripts = keyspace.cached_scripts().filter(|_| limit == 0);
+    let scripts =
+        scripts.flat_map(|(digest, is_loaded, _)| [u8::from(is_loaded)].into_iter().chain(*digest));
+    let parts = [head, protocol::ids_argument(leaving), scripts.collect()];
+    Some(Reply::Array(
+        parts.map(|part| Reply::Bulk(part.into())).into(),
+    ))
+}
+
+impl Survey {
+    /// Reads the reply to [`SURVEY`].
+    pub fn of(reply: &Reply<'_>) -> Option<Survey> {
+        let Reply::Array(parts) = reply else {
+            return None;
+        };
+        let [
+            Reply::Bulk(head),
+            Reply::Bulk(leaving),
+            Reply::Bulk(scripts),
+        ] = &parts[..]
+        else {
+            return None;
+        };
+        let head = &mut &head[..];
+        Some(Survey {
+            version: number(head)?,
+            epoch: number(head)?,
+            slots: SlotMap::decode(head)?,
+            batch: SlotRange::decode(head).zip(size(head)),
+            leaving: protocol::ids(leaving).collect(),
+            scripts: scripts.to_vec(),
+        })
+    }
+}
+
+fn leave(keyspace: &mut Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
+    let (batch, timeout_ms) = (Batch::decode(args[1])?, number(&mut { args[2] })?);
+    let (id, since) = (batch.id, keyspace.stamp());
+    if id.home == keyspace.shard() {
+        return None;
+    }
+    if let Err(refusal) = batch.admit(keyspace) {
+        return Some(refusal);
+    }
+    let mut staged = Vec::new();
+    log::encode(&mut staged, DROP.id, Db::default(), &[args[1]]);
+    keyspace.locks_mut().insert(Holder {
+        id,
+        since,
+        timeout_ms,
+        claim: Claim::of_slots(batch.range),
+        staged: staged.into(),
+        reserved_bytes: 0,
+    });
+    let vote = match keyspace.locks().is_granted(id) {
+        true => Vote::Yes(since, Vec::new()),
+        false => Vote::Conflict,
+    };
+    Some(vote.reply())
+}
+
+/// One walk over the keys of a batch.
+#[derive(Clone, Copy, Debug)]
+pub struct Pass {
+    /// The batch must have its lock.
+    pub is_locked: bool,
+    /// An early pass has copied the keys that have not changed since this [`Survey::version`].
+    pub since: Option<u64>,
+    /// The size of a page.
+    pub page_bytes: usize,
+}
+
+impl Pass {
+    /// The size, the flag, and the version if there is one.
+    pub fn encode(self) -> Vec<u8> {
+        let fixed = [self.page_bytes as u64, self.is_locked.into()];
+        numbers(fixed.into_iter().chain(self.since))
+    }
+}
+
+fn page(keyspace: &Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
+    let (Batch { id, range, .. }, pass) = (Batch::decode(args[1])?, &mut { args[2] });
+    let (page_bytes, is_locked, since) = (size(pass)?, number(pass)? != 0, number(pass));
+    if is_locked && !keyspace.locks().is_granted(id) {
+        return Some(LOCK_LOST);
+    }
+    // Another attempt may have been ahead in the queue.
+    if first_owned(keyspace, range) != Some(range) {
+        return Some(NOT_OWNER);
+    }
+    let (page, next) = keyspace.page(range, since, PageCursor::decode(args[3])?, page_bytes);
+    let mut parts = vec![Reply::Bulk(page.into())];
+    match next {
+        Some(next) => parts.push(owned(next.encode())),
+        None => parts.extend([Reply::Null, owned(keyspace.departure(range).encode())]),
+    }
+    Some(Reply::Array(parts))
+}
+
+/// `maxmemory` does not count: a move adds nothing to the cluster, and may be the way out of a full one.
+fn admit_page(keyspace: &mut Keyspace, batch: Batch, page: &[u8]) -> Result<(), Reply<'static>> {
+    if batch.id.home != keyspace.shard() {
+        return Err(MALFORMED);
+    }
+    batch.admit(keyspace)?;
+    match page.len().saturating_mul(2) > keyspace.memory_headroom() {
+        true => Err(eviction::NO_MEMORY),
+        false => Ok(()),
+    }
+}
+
+fn stage(keyspace: &mut Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
+    let (batch, number) = (Batch::decode(args[1])?, size(&mut { args[2] })?);
+    Some(match admit_page(keyspace, batch, args[3]) {
+        Err(refusal) => refusal,
+        Ok(()) if keyspace.stage_page(batch.id.nonce, number, args[3]) => Reply::Ok,
+        Ok(()) => INCOMPLETE,
+    })
+}
+
+fn accept(keyspace: &mut Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
+    let (batch, counts) = (Batch::decode(args[1])?, &mut { args[2] });
+    let pages = Pages {
+        nonce: batch.id.nonce,
+        early: size(counts)?,
+        staged: size(counts)?,
+        last: args[3],
+    };
+    let departure = Departure::decode(args[4]).filter(|it| it.range == batch.range)?;
+    if let Err(refusal) = admit_page(keyspace, batch, pages.last) {
+        return Some(refusal);
+    }
+    if let Some(blocker) = keyspace.locks().blocker_of_slots(batch.range) {
+        return Some(Halt::Locked(blocker).reply());
+    }
+    if keyspace.libraries_generation() < departure.libraries {
+        return Some(LACKS_LIBRARIES);
+    }
+    let Some(keys) = keyspace.accept_slots(&departure, pages) else {
+        return Some(INCOMPLETE);
+    };
+    let (time, shards) = (departure.time, vec![batch.from]);
+    let decisions = &mut keyspace.locks_mut().decisions;
+    decisions.insert(batch.id, Decision { time, shards });
+    Some(Vote::Yes(time, vec![Reply::Integer(keys.try_into().ok()?)]).reply())
+}
+
+fn missing_scripts(keyspace: &Keyspace, known: &[u8], wants_called: bool) -> Reply<'static> {
+    let known: BTreeSet<&[u8]> = known.chunks(1 + size_of::<Digest>()).collect();
+    let mut out = Vec::new();
+    for (digest, is_loaded, text) in keyspace.cached_scripts() {
+        let record = |is_loaded: bool| [&[u8::from(is_loaded)][..], digest].concat();
+        let is_known = known.contains(&record(true)[..]) || known.contains(&record(is_loaded)[..]);
+        if !is_known && (is_loaded || wants_called) {
+            out.extend(record(is_loaded));
+            varint::put_bytes(&mut out, text);
+        }
+    }
+    Reply::Bulk(out.into())
+}
+
+/// A script that does not fit is left out, as after `SCRIPT FLUSH`.
+fn keep_scripts(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Reply<'static>> {
+    while let Some(is_loaded) = bytes.split_off_first() {
+        let digest = base::field::take(&mut bytes)?;
+        let text = varint::take_bytes(&mut bytes).ok()?;
+        if *is_loaded == 0 {
+            keyspace.keep_called_script(digest, text);
+        } else {
+            keyspace.load_script(digest, text);
+        }
+    }
+    Some(Reply::Ok)
+}
+
+/// The estimated [`cost`](crate::cost) of a call of [`ACCEPT`] or [`DROP`].
+pub(crate) fn cost(command: &Command, args: &[&[u8]], keyspace: &Keyspace) -> usize {
+    /// Freeing one key.
+    const KEY: usize = 128;
+    match command.id == ACCEPT.id {
+        true => (keyspace.staged_bytes() + args[3].len()).saturating_mul(4),
+        false => Batch::decode(args[1]).map_or(0, |batch| keyspace.keys_in(batch.range) * KEY),
+    }
+}
+
+/// Whether the first of these encoded commands decides who owns slots; see [`NONCE_MARK`].
+#[inline]
+pub fn must_be_synced(mut writes: &[u8]) -> bool {
+    let is = |command: &Command, id| u64::from(command.id.0) == id;
+    match number(&mut writes) {
+        Some(id) if is(&COMMIT, id) || is(&RESOLVE, id) => {
+            // Behind the database, the number of arguments and the length of the first one.
+            let nonce = std::iter::from_fn(|| number(&mut writes)).nth(3);
+            nonce.is_some_and(|nonce| nonce & NONCE_MARK == NONCE_MARK)
+        }
+        id => id.is_some_and(|id| is(&LEAVE, id) || is(&ACCEPT, id)),
+    }
+}

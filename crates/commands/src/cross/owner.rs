@@ -1,0 +1,122 @@
+//! Keeps commands away from slots that their shard does not own. See ADR 34.
+//!
+//! A coordinator routes by a cached slot map. A command with keys is checked by its keys. One that covers whole shards follows
+//! an [`EXPECT`], which checks all that the coordinator believes about the shard. A shard that has never gained or lost a slot
+//! cannot be sent a wrong key, so it checks none.
+
+use base::{ShardId, Slot, SlotMap, SlotRange, varint};
+use keyspace::{Keyspace, TransactionId};
+
+use super::Halt;
+use super::protocol::number;
+use crate::blocking::{READY, READY_IN_GROUP, TAKE, Wait};
+use crate::import::IMPORT;
+use crate::scan::parse_cursor;
+use crate::spec::{Flags, Spec};
+use crate::split::Split;
+use crate::transaction::{self, EXEC};
+use crate::{Command, CommandId, Handler, Reply, by_name, eviction, log};
+
+/// Takes a [`belief`], and halts unless that is true.
+pub static EXPECT: Command = Command {
+    id: CommandId(460),
+    spec: Spec {
+        name: "expect",
+        arity: 2,
+        flags: Flags::READONLY.with(Flags::FAST),
+        ..Spec::EMPTY
+    },
+    handler: Handler::Read(|keyspace, args, _| contradict(keyspace, args[1]).unwrap_or(Reply::Ok)),
+};
+
+/// What a map says about one shard: the map's number of shards as a varint, then the shard's ranges.
+pub fn belief(slots: &SlotMap, shard: ShardId) -> Vec<u8> {
+    let mut out = Vec::new();
+    varint::put(&mut out, slots.shards().into());
+    slots
+        .ranges_of(shard)
+        .for_each(|range| range.encode(&mut out));
+    out
+}
+
+/// Whether the shard owns exactly the ranges of a [`belief`].
+pub(super) fn is_true(keyspace: &Keyspace, mut belief: &[u8]) -> bool {
+    number(&mut belief);
+    let believed = std::iter::from_fn(|| SlotRange::decode(&mut belief));
+    believed.eq(keyspace.slot_map().ranges_of(keyspace.shard()))
+}
+
+/// The halt of a request that relies on a wrong [`belief`].
+pub(super) fn contradict(keyspace: &Keyspace, belief: &[u8]) -> Option<Reply<'static>> {
+    let (shards, mut leaving) = (number(&mut { belief })?, keyspace.locks().leaving());
+    let awaited = match is_true(keyspace, belief) {
+        // The target may own the slots already. If the request goes there too, the target's own check finds that out.
+        true => leaving.find(|(_, id)| u64::from(id.home.0) >= shards)?,
+        // The coordinator may have learnt of this very move from its target.
+        false => match leaving.next() {
+            Some(leaving) => leaving,
+            None => return Some(Halt::moved(keyspace)),
+        },
+    };
+    Some(Halt::Locked(awaited.1).reply())
+}
+
+/// Whether a slot that the call names passes `test`. A call of SCAN names that of its cursor.
+fn names_slot(command: &Command, args: &[&[u8]], test: &mut dyn FnMut(Slot) -> bool) -> bool {
+    if command.id == EXEC.id {
+        let (mut queued, mut call) = (args[2], Vec::new());
+        while let Ok((command, _)) = log::decode_listed(&mut queued, &mut call) {
+            if names_slot(command, &call, test) {
+                return true;
+            }
+        }
+        transaction::watched(args[1]).any(|(_, _, key)| test(Slot::of_key(key)))
+    } else if command.id == TAKE.id {
+        let ready = (args[1] == READY.spec.name.as_bytes()).then_some(&READY);
+        let taken = by_name(args[1]).or(ready);
+        let taken = taken.filter(|taken| taken.spec.check(&args[1..]).is_ok());
+        taken.is_some_and(|taken| names_slot(taken, &args[1..], test))
+    } else if [READY.id, READY_IN_GROUP.id].contains(&command.id) {
+        let keys = Wait::of(command, args).map_or(0..0, |wait| wait.keys);
+        args[keys].iter().any(|key| test(Slot::of_key(key)))
+    } else if command.spec.split == Split::ByCursor {
+        let slot = parse_cursor(args[1]).and_then(Keyspace::slot_of_cursor);
+        slot.is_some_and(test)
+    } else {
+        // Eviction skips keys that are absent or locked.
+        command.id != eviction::EVICT.id
+            && (command.spec.key_positions(args)).any(|key| test(Slot::of_key(args[key])))
+    }
+}
+
+/// Whether the call names a slot of another shard.
+#[inline]
+pub(super) fn is_misrouted(keyspace: &Keyspace, command: &Command, args: &[&[u8]]) -> bool {
+    keyspace.checks_owners() && names_slot(command, args, &mut |slot| !keyspace.owns(slot))
+}
+
+/// The move that has locked a slot of the call. Its target may serve that slot already, so this stops even commands that
+/// ignore the locks of keys.
+pub(super) fn leaving(
+    keyspace: &Keyspace,
+    command: &Command,
+    args: &[&[u8]],
+) -> Option<TransactionId> {
+    let mut leaving = keyspace.locks().leaving();
+    let named = leaving.find(|(range, _)| names_slot(command, args, &mut |it| range.contains(it)));
+    named.map(|(_, id)| id)
+}
+
+/// Whether a write that follows no [`GUARD`](super::GUARD) must halt.
+///
+/// A node that knows only one shard sends its batches to shard 0 without guards, so that they cost nothing. If one of their
+/// commands halted alone, later ones would overtake it. So all of them halt once shard 0 has given slots away or holds any lock,
+/// and other nodes guard all their writes to shard 0 from then on. A blocking command is always alone.
+pub(super) fn lacks_guard(keyspace: &Keyspace, command: &Command, args: &[&[u8]]) -> bool {
+    let is_of_client =
+        || [EXEC.id, IMPORT.id].contains(&command.id) || log::called_by_id(command.id).is_some();
+    keyspace.shard() == ShardId(0)
+        && (keyspace.checks_owners() || keyspace.is_whole() && !keyspace.locks().is_empty())
+        && is_of_client()
+        && Wait::of(command, args).is_none()
+}

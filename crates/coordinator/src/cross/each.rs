@@ -1,0 +1,128 @@
+//! Commands that run on each of their shards without a transaction: WATCH, reads of the whole keyspace, the script cache,
+//! imports, and reads of `READONLY` connections.
+
+use base::ShardId;
+use commands::Reply;
+use commands::cross::{self, Halt, Scan};
+use commands::split::{Route, Split};
+use shard::{Commands, Refusal};
+
+use super::{Call, Context, send};
+use crate::Host;
+use crate::host::join_all;
+
+/// How often a command is sent again. A read then takes locks, which stop slots from moving.
+const HALTS_MAX: u32 = 8;
+
+/// The parts of a call that need nothing from each other. A script counts if its declared keys are in one shard.
+pub(super) fn route_of_parts<'c>(call: &'c Call<'_>, slots: &base::SlotMap) -> Option<Route<'c>> {
+    let spec = &call.command.spec;
+    match cross::runs_script(spec) {
+        true => Some(commands::split::route(spec, &call.args, slots))
+            .filter(|route| matches!(route, Route::One(_))),
+        false => cross::route(spec, &call.args, slots),
+    }
+}
+
+/// All parts are sent again if one of them halts, so a write must be idempotent.
+pub(super) async fn run<H: Host>(
+    context: &mut Context<'_, H>,
+    call: &Call<'_>,
+) -> Result<Reply<'static>, Refusal> {
+    if call.command.spec.name == "keys" && !context.client().stale {
+        return super::cut::keys(context, call).await;
+    }
+    if call.command.spec.split == Split::ByCursor {
+        return scan(context, call).await;
+    }
+    let (is_write, mut has_written) = (call.command.handler.is_write(), false);
+    for _ in 0..HALTS_MAX {
+        let Some(route) = route_of_parts(call, &context.slots) else {
+            break;
+        };
+        let (parts, gather) = cross::parts_of(route, &call.args);
+        let (mut replies, mut halts, mut refusal) = (Vec::new(), Vec::new(), None);
+        let sending = &*context;
+        let sent = parts.into_iter().map(async |part| {
+            let outcome = send_part(sending, call, part.shard, &part.args).await;
+            (part.shard, part.places, outcome)
+        });
+        let mut outcomes = join_all(sent).await;
+        outcomes.sort_by_key(|(shard, ..)| *shard);
+        for (shard, places, outcome) in outcomes {
+            match outcome {
+                Ok(halt) if Halt::of(&halt).is_some() => halts.push((shard, halt)),
+                Ok(reply) => {
+                    has_written |= is_write;
+                    context.written.extend(is_write.then_some(shard));
+                    replies.push((places, reply));
+                }
+                Err(new) => {
+                    has_written |= is_write && new == Refusal::Uncertain;
+                    refusal = refusal.or(Some(new));
+                }
+            }
+        }
+        if refusal.is_none() && halts.is_empty() {
+            return Ok(cross::merge(gather, replies, context.rng.draw()));
+        }
+        refusal = refusal.filter(|_| !context.has_lost_shards());
+        for (shard, halt) in halts {
+            if refusal.is_none() {
+                refusal = context.follow(shard, &halt).await.err();
+            }
+        }
+        if let Some(refusal) = refusal {
+            return Err(if has_written {
+                Refusal::Uncertain
+            } else {
+                refusal
+            });
+        }
+    }
+    match is_write || call.command.id == commands::import::IMPORTED.id {
+        true if has_written => Err(Refusal::Uncertain),
+        true => Err(Refusal::Busy),
+        false => Box::pin(super::transaction::run(context, call)).await,
+    }
+}
+
+/// Returns the reply, or the halt of the command or of the checks before it.
+async fn send_part<H: Host>(
+    context: &Context<'_, H>,
+    call: &Call<'_>,
+    shard: ShardId,
+    args: &[&[u8]],
+) -> Result<Reply<'static>, Refusal> {
+    let mut commands = Commands::at_once(call.command, call.db, args);
+    if cross::needs_all_slots(&call.command.spec) {
+        commands.expect(&context.slots, shard);
+    }
+    context.attach(&mut commands, shard);
+    let mut replies = context.host.submit(shard, commands).await.outcome?;
+    if let Some(halted) = replies.iter().position(|reply| Halt::of(reply).is_some()) {
+        replies.truncate(halted + 1);
+    }
+    Ok(replies.pop().unwrap_or(Reply::Null))
+}
+
+/// A shard checks that it owns the slot of the cursor, and stops where its range ends.
+async fn scan<H: Host>(
+    context: &mut Context<'_, H>,
+    call: &Call<'_>,
+) -> Result<Reply<'static>, Refusal> {
+    let (mut scan, mut halts) = (Scan::new(&call.args), 0);
+    while halts < 4 * HALTS_MAX {
+        let (shard, args) = scan.call(&context.slots);
+        let mut commands = Commands::at_once(call.command, call.db, &args);
+        context.attach(&mut commands, shard);
+        let page = send(context.host, shard, commands).await?;
+        if Halt::of(&page).is_some() {
+            context.follow(shard, &page).await?;
+            halts += 1;
+        } else if let Some(reply) = scan.take(page, &context.slots) {
+            return Ok(reply);
+        }
+    }
+    Err(Refusal::Busy)
+}

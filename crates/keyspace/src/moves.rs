@@ -1,0 +1,241 @@
+//! Moves slots between keyspaces. See ADR 34; `commands::cross::handover` has the protocol.
+//!
+//! The source reads its keys as *pages* (`pages`). The target keeps them as staged bytes, which no command sees, and then accepts
+//! them all at once. The source drops the slots last. A key keeps its value, encoding, expiries, version and access data.
+
+mod pages;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base::{Db, ShardId, SlotMap, SlotRange, Timestamp, varint};
+
+pub use pages::PageCursor;
+
+use crate::keyspace::Keyspace;
+use crate::tables::entry::Item;
+use crate::tables::places::Placed;
+use crate::versions::History;
+
+/// The size of a slot with more keys is estimated from this many.
+const SAMPLE_KEYS: usize = 4096;
+
+/// The pages of one attempt to move slots here. Part of the state.
+#[derive(Default)]
+pub(crate) struct Staging {
+    /// The attempt's nonce, little-endian, and then the pages; empty without an attempt. Snapshots have a slice for each.
+    pub(crate) records: Vec<Arc<[u8]>>,
+    bytes: usize,
+}
+
+impl Staging {
+    pub(crate) fn push(&mut self, record: &[u8]) {
+        self.bytes += record.len();
+        self.records.push(record.into());
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn pages_of(&self, nonce: u64) -> usize {
+        match self.records.split_first() {
+            Some((first, pages)) if **first == nonce.to_le_bytes() => pages.len(),
+            _ => 0,
+        }
+    }
+}
+
+/// The state of the source that moves along with the keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Departure {
+    /// The slots.
+    pub range: SlotRange,
+    /// The source's stamp. Clients may have seen that keys and fields have expired by then.
+    pub time: Timestamp,
+    /// The target needs function libraries of at least this generation.
+    pub libraries: u64,
+    history: History,
+    /// The source's slot map before the move.
+    slots: SlotMap,
+}
+
+impl Departure {
+    /// The fields in their order; numbers are varints.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.range.encode(&mut out);
+        varint::put(&mut out, self.time.millis());
+        varint::put(&mut out, self.libraries);
+        self.history.encode(&mut out);
+        self.slots.encode(&mut out);
+        out
+    }
+
+    /// Reads what [`Departure::encode`] wrote.
+    pub fn decode(mut bytes: &[u8]) -> Option<Departure> {
+        let bytes = &mut bytes;
+        Some(Departure {
+            range: SlotRange::decode(bytes)?,
+            time: Timestamp::from_millis(varint::take(bytes).ok()?),
+            libraries: varint::take(bytes).ok()?,
+            history: History::decode(bytes)?,
+            slots: SlotMap::decode(bytes)?,
+        })
+    }
+}
+
+/// The pages that make up the keys of a move.
+#[derive(Clone, Copy, Debug)]
+pub struct Pages<'p> {
+    /// The nonce under which they were staged.
+    pub nonce: u64,
+    /// How many staged pages were read while writes went on.
+    pub early: usize,
+    /// How many are staged in all. The later ones and `last` were read under the lock.
+    pub staged: usize,
+    /// The last page, which is not staged.
+    pub last: &'p [u8],
+}
+
+impl Keyspace {
+    /// The longest start of `range` with at most `limit_bytes` of data, but at least one slot; and about how much data that is.
+    pub fn batch_of(&self, range: SlotRange, limit_bytes: usize) -> (SlotRange, usize) {
+        let (mut batch, mut total) = (range, 0);
+        let databases: Vec<_> = self.databases.iter().filter(|db| db.len() > 0).collect();
+        for slot in range.slots() {
+            let tables = databases.iter().filter_map(|db| db.slot(slot));
+            let sizes = tables.map(|slot| {
+                let (len, sample) = (slot.table.len(), slot.table.iter().take(SAMPLE_KEYS));
+                let bytes: usize = sample.map(|item| item.occupied().data_bytes()).sum();
+                bytes.saturating_mul(len) / len.clamp(1, SAMPLE_KEYS)
+            });
+            let bytes: usize = sizes.sum();
+            if total + bytes > limit_bytes && slot > range.first {
+                break;
+            }
+            (batch.last, total) = (slot, total + bytes);
+        }
+        (batch, total)
+    }
+
+    /// The number of keys in these slots.
+    pub fn keys_in(&self, range: SlotRange) -> usize {
+        let of_all = self.databases.iter().flat_map(|database| {
+            let tables = database.slots_from(range.first.index());
+            tables.take_while(|(slot, _)| *slot <= range.last)
+        });
+        of_all.map(|(_, slot)| slot.table.len()).sum()
+    }
+
+    /// A key that changes later gets a higher version than this.
+    pub fn last_version(&self) -> u64 {
+        self.versions.changes()
+    }
+
+    /// What the target of a move of these slots needs beside the keys.
+    pub fn departure(&self, range: SlotRange) -> Departure {
+        Departure {
+            range,
+            time: self.stamp,
+            // Libraries that were never copied have no generation yet.
+            libraries: (self.libraries_generation()).max((!self.libraries().is_empty()).into()),
+            history: self.versions.history(range),
+            slots: self.slot_map().clone(),
+        }
+    }
+
+    /// Stages the page of that number. Page 0 replaces the pages of any other attempt. False if earlier ones are missing.
+    pub fn stage_page(&mut self, nonce: u64, number: usize, page: &[u8]) -> bool {
+        if number == 0 {
+            self.staging = Staging::default();
+            self.staging.push(&nonce.to_le_bytes());
+        }
+        let is_next = self.staging.pages_of(nonce) == number;
+        if is_next {
+            self.staging.push(page);
+        }
+        is_next
+    }
+
+    /// The size of the staged pages.
+    pub fn staged_bytes(&self) -> usize {
+        self.staging.bytes
+    }
+
+    /// Takes over slots that this shard does not own, and returns the number of their keys. `None` if the pages are incomplete;
+    /// then only the staged pages are gone.
+    pub fn accept_slots(&mut self, departure: &Departure, pages: Pages<'_>) -> Option<usize> {
+        let (range, staging) = (departure.range, std::mem::take(&mut self.staging));
+        if staging.pages_of(pages.nonce) != pages.staged {
+            return None;
+        }
+        let mut staged = staging.records.into_iter().skip(1).take(pages.staged);
+        let early = self.decode_pages(range, staged.by_ref().take(pages.early))?;
+        let last = self.decode_pages(range, staged.chain([pages.last.into()]))?;
+        let mut kept: BTreeSet<(Db, u64)> = last.kept.into_iter().collect();
+        let mut items = early.items;
+        items.retain(|(db, item)| kept.remove(&(*db, self.identity(item.occupied()))));
+        if !kept.is_empty() || last.has_gaps {
+            return None;
+        }
+        items.extend(last.items);
+        let count = items.len();
+        self.versions.inherit(range, &departure.history);
+        // This shard's clock may be behind: what has expired at the source must not come back.
+        self.at_time(departure.time.max(self.stamp), |keyspace| {
+            for (db, item) in items {
+                keyspace.insert_moved(db, item);
+            }
+        });
+        let moved = departure.slots.with_owner(range, self.shard());
+        self.change_owners(self.slot_map().merged_within(range, &moved));
+        Some(count)
+    }
+
+    fn insert_moved(&mut self, db: Db, item: Item) {
+        let (hasher, place, entry) = (self.hasher, self.place(item.key()), item.occupied());
+        self.versions.note_arrival(db);
+        if !entry.is_live(self.stamp) {
+            self.notices.entry_expired(db, entry, self.stamp);
+            self.versions.note_removal(db, place.hash, entry.version());
+            return self.drop_item(item);
+        }
+        let has_expired_field = (entry.first_field_expiry()).is_some_and(|at| at <= self.stamp);
+        let database = self.database_mut(db);
+        if let Err(spot) = database.find(hasher, place, item.key()) {
+            let spot = database.insert(hasher, place, spot, item);
+            if has_expired_field {
+                self.sweep_hash(db, place, spot, usize::MAX);
+            }
+        }
+    }
+
+    /// Gives slots away: removes their keys without any notification. Blocked clients look at their keys again.
+    pub fn drop_slots(&mut self, range: SlotRange, to: ShardId) {
+        let hasher = self.hasher;
+        for db in Db::all() {
+            let tables = self.database(db).slots_from(range.first.index());
+            let slots = tables.map(|(slot, _)| slot);
+            for slot in slots
+                .take_while(|slot| *slot <= range.last)
+                .collect::<Vec<_>>()
+            {
+                for item in self.database_mut(db).remove_slot(hasher, slot) {
+                    self.keep_or_drop(db, item);
+                }
+            }
+        }
+        self.versions.note_departure();
+        self.notices.touch_all();
+        self.change_owners(self.slot_map().with_owner(range, to));
+    }
+
+    fn change_owners(&mut self, slots: SlotMap) {
+        // An import's position says which writes this shard has applied to the slots that it owned then.
+        self.imports.invalidate();
+        self.share.set_map(slots);
+    }
+}

@@ -1,0 +1,109 @@
+//! Each slot has exactly one owner, and each key is at the owner of its slot.
+//!
+//! A shard counts with the latest state that any of its replicas has reached. Between the two commits of a move, the source
+//! still has the slots, but under the lock of that move, so only the target serves them.
+
+use std::collections::BTreeMap;
+
+use base::{Db, ShardId, Slot, SlotMap, SlotRange, Timestamp};
+use keyspace::Keyspace;
+use shard::Shard;
+
+use super::{Invariant, Violation, violated};
+
+#[derive(Debug, Default)]
+pub(super) struct Ownership {
+    shards: BTreeMap<ShardId, Latest>,
+    /// The most slots that have had an owner. It reaches their number once all shards have been seen.
+    owned: usize,
+    /// How many batches of slots have left a shard.
+    pub(super) handovers: u64,
+}
+
+#[derive(Debug)]
+struct Latest {
+    /// The term and index of the last applied entry, and the epoch of the map, which may change within the next one.
+    position: (u64, u64, u64),
+    slots: SlotMap,
+    leaving: Vec<SlotRange>,
+}
+
+impl Ownership {
+    /// A replica has taken a turn.
+    pub(super) fn turned(&mut self, replica: &Shard, keyspace: &Keyspace) -> Result<(), Violation> {
+        let (shard, slots) = (replica.id(), keyspace.slot_map());
+        let position = (replica.applied_term(), replica.applied(), slots.epoch());
+        let known = self.shards.get(&shard);
+        // A replica that has applied nothing may still wait for its snapshot.
+        if position.0 == 0 || known.is_some_and(|known| known.position >= position) {
+            return Ok(());
+        }
+        let latest = Latest {
+            position,
+            slots: slots.clone(),
+            leaving: keyspace.locks().leaving().map(|(range, _)| range).collect(),
+        };
+        let has_changed =
+            known.is_none_or(|it| it.slots != latest.slots || it.leaving != latest.leaving);
+        let count = |slots: &SlotMap| slots.ranges_of(shard).map(SlotRange::count).sum::<usize>();
+        self.handovers +=
+            u64::from(has_changed && known.is_some_and(|it| count(&it.slots) > count(slots)));
+        self.shards.insert(shard, latest);
+        if has_changed {
+            self.check_slots()?;
+        }
+        check_keys(shard, keyspace)
+    }
+
+    fn check_slots(&mut self) -> Result<(), Violation> {
+        // Nothing changes between two neighbouring bounds.
+        let mut bounds = vec![0, Slot::COUNT];
+        for latest in self.shards.values() {
+            let ranges = latest.slots.ranges().map(|(range, _)| range);
+            let ranges = ranges.chain(latest.leaving.iter().copied());
+            bounds.extend(ranges.flat_map(|range| [range.first.index(), range.last.index() + 1]));
+        }
+        bounds.sort_unstable();
+        bounds.dedup();
+        let mut owned = 0;
+        for bounds in bounds.windows(2) {
+            let slot = Slot::new(u16::try_from(bounds[0]).expect("it is a slot"));
+            let owners = self.shards.iter();
+            let owners = owners.filter(|(shard, latest)| latest.slots.owner(slot) == **shard);
+            owned += owners.clone().next().map_or(0, |_| bounds[1] - bounds[0]);
+            let mut serving =
+                owners.filter(|(_, it)| !it.leaving.iter().any(|it| it.contains(slot)));
+            if let (Some((one, _)), Some((other, _))) = (serving.next(), serving.next()) {
+                let text = format!(
+                    "shards {} and {} both own slot {}",
+                    one.0, other.0, bounds[0]
+                );
+                return violated(Invariant::Ownership, text);
+            }
+        }
+        match std::mem::replace(&mut self.owned, owned).checked_sub(owned) {
+            Some(lost @ 1..) => {
+                violated(Invariant::Ownership, format!("{lost} slots have no owner"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn check_keys(shard: ShardId, keyspace: &Keyspace) -> Result<(), Violation> {
+    let mut stray = None;
+    for db in Db::all().filter(|db| !keyspace.is_whole() && keyspace.len(*db) > 0) {
+        keyspace.for_each(db, Timestamp::ZERO, &mut |entry| {
+            if !keyspace.is_for(entry.key()) {
+                stray = Some(String::from_utf8_lossy(entry.key()).into_owned());
+            }
+        });
+    }
+    stray.map_or(Ok(()), |key| {
+        let text = format!(
+            "shard {} has the key {key}, but does not own its slot",
+            shard.0
+        );
+        violated(Invariant::Ownership, text)
+    })
+}
