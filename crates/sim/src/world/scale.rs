@@ -96,7 +96,7 @@ pub fn run(nodes: u8, shards: u32, seed: u64) -> Result<ScaleReport, Violation> 
     world.settings.verify_interval = Duration::from_secs(3600);
     world.settings.down_after = Duration::from_secs(300);
     let formed = world.run_until_balanced(founders)?;
-    let (allocated, sent) = (world.newest_map().1, world.scene.network.traffic);
+    let (allocated, sent) = (world.map_version().1, world.scene.network.traffic);
     for number in founders..nodes {
         world
             .scene
@@ -105,11 +105,11 @@ pub fn run(nodes: u8, shards: u32, seed: u64) -> Result<ScaleReport, Violation> 
     let rebalanced = world.run_until_balanced(nodes)?;
     let rebalancing = world.scene.network.traffic.since(sent);
     world.run_for(SETTLE)?;
-    let at_rest = world.newest_map();
+    let at_rest = world.map_version();
     let idle = world.run_for(Duration::from_secs(IDLE_SECONDS.into()))?;
     let writes = world.run_requests(|number| Op::Set(100 + u64::from(number)))?;
     let reads = world.run_requests(|_| Op::Get)?;
-    if world.newest_map() != at_rest {
+    if world.map_version() != at_rest {
         violated(Invariant::Liveness, "the balancer does not rest".into())?;
     }
     world.plan.turmoil.1 = world.scene.now();
@@ -206,7 +206,7 @@ impl World {
     }
 
     /// The epoch and the next replica id of the newest map.
-    fn newest_map(&self) -> (u64, u64) {
+    fn map_version(&self) -> (u64, u64) {
         let maps = self
             .sites
             .iter()
