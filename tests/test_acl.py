@@ -32,6 +32,20 @@ def test_a_user_may_do_what_its_rules_say(node):
         bob.get("bob:a")
 
 
+def test_every_destination_of_georadius_is_checked(node):
+    admin = node.client()
+    admin.acl_setuser("bob", enabled=True, passwords=["+secret"], commands=["+@all"], keys=["bob:*"])
+    admin.geoadd("bob:places", [1, 1, "here"])
+    bob = as_user(node, "bob", "secret")
+    call = ["GEORADIUS", "bob:places", 1, 1, 10, "km", "STORE", "bob:near", "STORE"]
+    with pytest.raises(NoPermissionError):
+        bob.execute_command(*call, "alice:near")
+    with pytest.raises(redis.ResponseError, match="keys"):
+        bob.eval("return redis.call(unpack(ARGV))", 0, *call, "alice:near")
+    assert bob.eval("return redis.call(unpack(ARGV))", 0, *call, "bob:last") == 1
+    assert admin.exists("alice:near") == 0
+
+
 def test_users_outlive_a_restart_and_show_no_password(node):
     admin = node.client()
     admin.acl_setuser("bob", enabled=True, passwords=["+much-secret"], commands=["+@all"], keys=["*"])

@@ -176,7 +176,7 @@ fn geopos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
 /// A call of GEORADIUS or GEORADIUSBYMEMBER that names several destinations, with only the last one, which is the one that
 /// counts. The key specifications find only the first ones, as in Redis.
 #[inline]
-pub(crate) fn with_one_destination<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+pub fn with_one_destination<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let (start, mut options) = args.split_at(match spec.name {
         "georadius" => 6,
         "georadiusbymember" => 5,

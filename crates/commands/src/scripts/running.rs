@@ -493,6 +493,10 @@ impl<'k> Running<'k> {
     }
 
     fn check_caller(&self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), String> {
+        let last = geo::with_one_destination(spec, args);
+        if let Some(last) = last.filter(|_| self.keyspace().format() > Format::V1) {
+            self.check_caller(spec, &last)?;
+        }
         let denied = match self.caller.check(spec, args) {
             Ok(()) => return Ok(()),
             Err(Denied::Command) => "run this command or subcommand",

@@ -103,6 +103,9 @@ impl Access {
 
     #[cold]
     fn check_rules(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply<'static>> {
+        if let Some(last) = commands::with_one_destination(spec, args) {
+            self.check_rules(spec, &last)?;
+        }
         let (reason, object) = match self.user.check(spec, args) {
             Ok(()) => return Ok(()),
             Err(Denied::Command) => ("command", spec.name.as_bytes()),
