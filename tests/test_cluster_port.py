@@ -10,7 +10,7 @@ import pytest
 import redis
 from redis.crc import key_slot
 
-from support.node import environment, free_port
+from support.node import binary, environment, free_port
 from support.resp import Connection, ReplyError, command
 from support.sizes import FULL
 from support.waiting import wait_until
@@ -348,3 +348,26 @@ def test_a_library_works_and_carries_on_after_a_failover(cluster, programs, libr
     failing.kill()
     programs.wait_for_progress()
     programs.assert_nothing_is_lost(third)
+
+
+def test_the_libraries_and_a_scan_carry_on_through_a_resize(make_cluster, programs):
+    cluster = with_ports(make_cluster(3)).start()
+    first = cluster.leader()
+    wait_until(lambda: agreed_slots(cluster.nodes), "the nodes agree")
+    fill(first)
+    for library in LIBRARIES:
+        programs.produce(library, first)
+    programs.wait_for_progress()
+    cursor, page = call(first, "SCAN", 0)
+
+    def primaries():
+        return {entry[2][1] for entry in agreed_slots(cluster.nodes) or []}
+
+    for shards in [3, 1]:
+        output(binary(), "shard", "resize", shards, "--address", "{}:{}".format(*first.redis_address))
+        wait_until(lambda shards=shards: len(primaries()) == shards, f"there are {shards} primaries", SECONDS, 0.05)
+        programs.wait_for_progress()
+        assert sorted(key for key in page + scan(first, cursor) if key.startswith(b"key:")) == sorted(KEYS)
+        assert b"errorstat_MOVED" in call(first, "INFO", "errorstats")
+    assert programs.errors() == dict.fromkeys(LIBRARIES, 0)
+    programs.assert_nothing_is_lost(first)
