@@ -237,7 +237,7 @@ impl Node<'_> {
                 finish(batch.submit(self));
                 let done = session.complete(batch);
                 done.for_each(&pool, |reply| {
-                    replies.push(reply.unwrap().clone().into_owned())
+                    replies.push(reply.unwrap().clone().into_owned());
                 });
             }
         }

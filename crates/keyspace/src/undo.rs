@@ -468,7 +468,7 @@ mod tests {
                 .err(),
             keyspace
                 .change_stream(db, b"stream", make, |stream| {
-                    stream.append(StreamId { ms, seq: 0 }, &[text, text])
+                    stream.append(StreamId { ms, seq: 0 }, &[text, text]);
                 })
                 .err(),
         ];

@@ -56,7 +56,7 @@ pub struct ClusterMap {
     /// The owner of each slot. A hint for routing: the shards' own state is the truth.
     pub slots: SlotMap,
     /// The state of resizes.
-    pub resizing: Resizing,
+    pub resizing: Box<Resizing>,
 }
 
 /// The settings of the cluster on their way to all nodes. Shard 0 has them among its data and decides about them; what they
@@ -201,7 +201,7 @@ impl ClusterMap {
             settings: Settings::default(),
             founded_at: None,
             slots: SlotMap::even(shards),
-            resizing: Resizing::default(),
+            resizing: Box::default(),
         };
         for founder in founders {
             let before = map.nodes.insert(founder.node, map.entry_for(founder));

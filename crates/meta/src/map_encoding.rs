@@ -95,7 +95,7 @@ impl ClusterMap {
             settings: Settings::default(),
             founded_at: None,
             slots: SlotMap::even(1),
-            resizing: Resizing::default(),
+            resizing: Box::default(),
         };
         if !(1..=SHARDS_MAX).contains(&map.shards) {
             return Err(DecodeError::Value("number of shards"));
@@ -158,7 +158,7 @@ impl ClusterMap {
         self.slots = slots
             .filter(|slots| slots.shards() <= self.shards)
             .ok_or(DecodeError::Value("slot map"))?;
-        self.resizing = Resizing::read(fields)?;
+        *self.resizing = Resizing::read(fields)?;
         once(self.resizing.version > 0, "version of the resize")
     }
 }

@@ -134,7 +134,7 @@ impl PubSub {
     pub(crate) fn for_each(&self, mut show: impl FnMut(&Arc<Client>, &[u8], bool)) {
         for kind in Kind::ALL {
             self.for_each_of(kind, |client, name| {
-                show(client, name, kind == Kind::Pattern)
+                show(client, name, kind == Kind::Pattern);
             });
         }
     }

@@ -261,9 +261,13 @@ fn the_replication_factor_changes_through_no_state_that_is_weaker_than_both_ends
                 assert!(count >= least, "{count} voters between {from} and {to}");
                 // Voters change one at a time, so an even number cannot be avoided; it must not last.
                 let seconds = even_for.entry(shard).or_default();
-                *seconds = if count % 2 == 0 { *seconds + 1 } else { 0 };
+                *seconds = if count.is_multiple_of(2) {
+                    *seconds + 1
+                } else {
+                    0
+                };
                 assert!(*seconds <= 3, "{count} voters between {from} and {to}");
-                assert!(least == 1 || count % 2 == 0 || survives_any_zone(&model, shard));
+                assert!(least == 1 || count.is_multiple_of(2) || survives_any_zone(&model, shard));
             }
         }
         model.settle();

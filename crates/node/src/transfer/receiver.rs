@@ -62,7 +62,7 @@ pub enum Received {
         /// Its name here.
         id: SnapshotId,
         /// Its head.
-        meta: SnapshotMeta,
+        meta: Box<SnapshotMeta>,
         /// Its content.
         keyspace: Box<Keyspace>,
         /// The bytes of the file.
@@ -229,7 +229,7 @@ impl<D: Disk> Receiver<D> {
                 Ok(Some(loaded)) => Received::Loaded {
                     left_behind: self.snapshots.remove_older(loaded.id).err(),
                     id: loaded.id,
-                    meta: loaded.meta,
+                    meta: Box::new(loaded.meta),
                     keyspace: loaded.keyspace,
                     bytes: loaded.bytes,
                 },

@@ -192,7 +192,7 @@ fn report(received: Received, driver: &mut impl Storage) {
             }
             let order = Order::Install {
                 replica: id.replica,
-                meta,
+                meta: *meta,
                 bytes,
                 keyspace,
             };

@@ -36,10 +36,10 @@ fn payload() -> Vec<u8> {
     let mut outbox = Outbox::default();
     outbox.put_raft(A, SHARD, b"message".to_vec());
     outbox.put_forward(A, Kind::Forward, SHARD, 5, 3, |out| {
-        some_commands().encode(out)
+        some_commands().encode(out);
     });
     outbox.put_forward(A, Kind::ForwardAgain, SHARD, 6, 3, |out| {
-        some_commands().encode(out)
+        some_commands().encode(out);
     });
     for (id, outcome) in outcomes().iter().enumerate() {
         outbox.put_forwarded(A, SHARD, id as u64, outcome);
@@ -125,7 +125,7 @@ fn nodes_get_payloads_of_their_own_with_the_forwards_in_them() {
     assert!(outbox.is_empty());
     for (to, id) in [(A, 3), (B, 4), (A, 7)] {
         outbox.put_forward(to, Kind::Forward, SHARD, id, 3, |out| {
-            some_commands().encode(out)
+            some_commands().encode(out);
         });
     }
     outbox.put_raft(NodeId(3), SHARD, Vec::new());
@@ -142,7 +142,7 @@ fn a_payload_ends_once_it_is_large() {
     for id in 0..3 {
         outbox.put(A, Kind::Chunk, |out| out.resize(out.len() + (40 << 20), 0));
         outbox.put_forward(A, Kind::Forward, SHARD, id, 3, |out| {
-            some_commands().encode(out)
+            some_commands().encode(out);
         });
     }
     let parcels: Vec<_> = outbox.drain().map(|parcel| parcel.forwards).collect();

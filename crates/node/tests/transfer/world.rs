@@ -270,7 +270,7 @@ pub(crate) fn expect_loaded(received: Received, expected: SnapshotId, keyspace: 
             ..
         } => {
             assert_eq!(id, local(expected));
-            assert_eq!(found, head(expected));
+            assert_eq!(*found, head(expected));
             assert_eq!(entries(&loaded), entries(keyspace));
             assert_eq!(loaded.stamp(), keyspace.stamp());
         }
