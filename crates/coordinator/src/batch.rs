@@ -12,7 +12,7 @@ use std::vec;
 
 use base::{Db, ShardId, SlotMap};
 use commands::blocking::{ENDS, Wait};
-use commands::cross::Halt;
+use commands::cross::{Halt, belief};
 use commands::split::{self, Gather, Route};
 use commands::{Command, Reply};
 use shard::{Commands, Refusal};
@@ -313,7 +313,7 @@ impl Batch {
             }
             (_, [part]) if self.shards == 1 => {
                 if self.needs_all_slots {
-                    part.commands.expect(&self.slots, META);
+                    part.commands.expect(&belief(&self.slots, META));
                 }
                 part.send(host).await;
                 let Ok(replies) = &mut part.outcome else {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use base::{Db, NodeId, ShardId, SlotMap};
+use base::{Db, NodeId};
 use commands::blocking::{Wait, may_serve};
-use commands::cross::{self, EXPECT, GUARD, protocol};
+use commands::cross::{EXPECT, GUARD, protocol};
 use commands::log::{LogError, decode};
 use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth};
 use keyspace::Keyspace;
@@ -167,11 +167,10 @@ impl Commands {
         self.order.insert(0, Access::Write);
     }
 
-    /// Puts an [`EXPECT`] before the commands, for a shard of that map.
-    pub fn expect(&mut self, slots: &SlotMap, shard: ShardId) {
+    /// Puts an [`EXPECT`] with that argument before the commands.
+    pub fn expect(&mut self, belief: &[u8]) {
         let mut expect = Vec::new();
-        let belief = cross::belief(slots, shard);
-        commands::log::encode(&mut expect, EXPECT.id, Db::default(), &[&belief]);
+        commands::log::encode(&mut expect, EXPECT.id, Db::default(), &[belief]);
         self.reads.splice(..0, expect);
         self.order.insert(0, Access::Read);
     }

@@ -9,12 +9,12 @@
 //! | [`ACCEPT`] | the target | takes over the slots and their keys, and records the commit |
 //! | [`SCRIPTS`], [`KEEP_SCRIPTS`] | both | copy cached scripts |
 //!
-//! [`COMMIT`] then makes the source drop the slots, and [`protocol`](super::protocol) also aborts and recovers a move. The
+//! [`COMMIT`] then makes the source drop the slots, and [`protocol`] also aborts and recovers a move. The
 //! arguments of a command are given in their order; numbers are varints, and an id starts its argument.
 
 use std::collections::BTreeSet;
 
-use base::{Db, ShardId, SlotMap, SlotRange, varint};
+use base::{Db, ShardId, Slot, SlotMap, SlotRange, varint};
 use keyspace::{
     Claim, Decision, Departure, Digest, Holder, Keyspace, PageCursor, Pages, TransactionId,
 };
@@ -157,7 +157,8 @@ impl Batch {
     fn decode(mut bytes: &[u8]) -> Option<Batch> {
         let bytes = &mut bytes;
         Some(Batch {
-            id: TransactionId::decode(bytes)?,
+            // No slot map can name a higher owner.
+            id: TransactionId::decode(bytes).filter(|id| (id.home.0 as usize) < Slot::COUNT)?,
             number: number(bytes)?,
             from: ShardId(number(bytes)?.try_into().ok()?),
             range: SlotRange::decode(bytes)?,

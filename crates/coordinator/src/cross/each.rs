@@ -96,7 +96,7 @@ async fn send_part<H: Host>(
 ) -> Result<Reply<'static>, Refusal> {
     let mut commands = Commands::at_once(call.command, call.db, args);
     if cross::needs_all_slots(&call.command.spec) {
-        commands.expect(&context.slots, shard);
+        commands.expect(&cross::belief(&context.slots, shard));
     }
     context.attach(&mut commands, shard);
     let mut replies = context.host.submit(shard, commands).await.outcome?;

@@ -40,7 +40,8 @@ impl Recovery {
 
     /// Returns what is to be done, if anything. `now` is monotonic. Sweeps may overlap.
     pub fn look(&mut self, replicas: &impl Replicas, now: Duration) -> Option<Sweep> {
-        if replicas.shards() < 2 || replicas.format() == Format::V1 {
+        // Even the only shard can get a lock, from a node that does not know yet that the others are gone.
+        if replicas.format() == Format::V1 {
             return None;
         }
         let (mut sweep, before) = (Sweep::default(), std::mem::take(&mut self.due));

@@ -148,7 +148,7 @@ impl World {
                     let response = responses.next().expect("what was applied is answered");
                     assert_eq!(response.ticket.0, *ticket);
                     assert_eq!(response.outcome, Ok(expected), "{calls:?}");
-                    assert!(response.commands.is_empty());
+                    assert_eq!(response.commands.len(), calls.len());
                 }
             }
         }

@@ -361,7 +361,7 @@ impl World {
             .turn
             .run(&mut node.inputs, &mut node.outside, &mut node.out);
         for response in node.out.responses.drain(..) {
-            assert!(response.commands.is_empty());
+            assert!(response.outcome.is_ok() || response.commands.is_empty());
             let former = node.answers.insert(response.ticket.0, response.outcome);
             assert!(former.is_none(), "a request was answered twice");
         }
