@@ -133,9 +133,9 @@ impl Plan {
             true => &[2, 2, 3, 3, 3, 4],
             false => &[1, 1, 1, 1, 2, 3],
         });
-        let (shards, most_shards) = match has_resizes {
-            true => (resizes::initial_shards(seed), resizes::SHARDS_MAX),
-            false => (shards, shards),
+        let shards = match has_resizes {
+            true => resizes::initial_shards(seed),
+            false => shards,
         };
         let replicas = *chance.pick(&[3, 3, 3, 3, 5, 1]);
         let most = *chance.pick(&[1, 1, 5, 20]);
@@ -159,7 +159,8 @@ impl Plan {
                 newer(seed)
             },
             patient: patient(seed),
-            disk_bytes: disk_bytes(seed, most_shards),
+            // Small disks may stay full, and a resize then waits for ever. Faults still fill disks for a while.
+            disk_bytes: disk_bytes(seed, shards).filter(|_| !has_resizes),
             storage: Storage::default(),
             keys: *chance.pick(&[1, 2, 4]),
             delay: (Duration::from_micros(50), Duration::from_millis(most)),

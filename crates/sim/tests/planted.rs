@@ -49,8 +49,8 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::LocksLostByNewLeader => &[4],
         Planted::ReadPastLock => &[160],
         Planted::DecisionDroppedEarly => &[130],
-        Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => &[3],
-        Planted::ReadAtFormerOwner => &[3],
+        Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => &[3, 13, 23],
+        Planted::ReadAtFormerOwner => &[13],
     }
 }
 
