@@ -28,7 +28,7 @@ use crate::{Host, libraries, refusals};
 pub const BATCH_BYTES: usize = 512 << 10;
 /// After this many failed attempts in a row, the move returns the reason.
 const ATTEMPTS_MAX: u32 = 4;
-/// How long the lock outlives a dead mover, plus 1 ms for so many bytes of the batch. Each failed attempt quadruples it.
+/// How long the lock outlives a dead mover, plus 1 ms for so many bytes of the batch. Each failed attempt doubles it.
 const TIMEOUT_MS: u64 = 1500;
 const BYTES_PER_MS: usize = 100_000;
 /// How often an attempt waits for another transaction in vain, 500 ms each time.
@@ -211,7 +211,7 @@ impl<H: Host> Mover<'_, H> {
             let (last, _) = self.copy(batch, false, None).await?;
             self.stage(batch, &last).await?;
         }
-        let timeout_ms = (TIMEOUT_MS + (bytes / BYTES_PER_MS) as u64) << (2 * self.failures);
+        let timeout_ms = (TIMEOUT_MS + (bytes / BYTES_PER_MS) as u64) << self.failures;
         let (early, since) = (self.staged, is_large.then_some(version));
         let failure = match self.lock_and_copy(batch, timeout_ms, since).await {
             Ok(end) => match self.accept(batch, early, end).await {
