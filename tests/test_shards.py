@@ -1,8 +1,10 @@
 """Several shards behave as one Redis: multi-key commands, transactions, scripts and pipelines."""
 
+import contextlib
 import hashlib
 import random
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -40,25 +42,34 @@ def run_all(count, work):
 
 def test_transfers_of_every_kind_keep_the_total_and_all_clients_progress(cluster):
     cluster.nodes[0].client().mset(dict.fromkeys(KEYS, 100))
-    completed = [0] * 64
+    completed, has_ended = [0] * 64, threading.Event()
+    deadline = time.monotonic() + 180
+
+    def request(client, kind, one, other):
+        match kind:
+            case 0:
+                client.pipeline().decrby(KEYS[one], 7).incrby(KEYS[other], 7).execute()
+            case 1:
+                client.eval(TRANSFER, 0, one, other)
+            case 2:
+                assert sum(map(int, client.mget(KEYS))) == 1000
+            case 3:
+                client.incrby(KEYS[one], 0)
 
     def work(number):
         client, rng = cluster.nodes[number % 3].client(socket_timeout=120), random.Random(number)
-        # No client stops before the slowest one has progressed, so that the keys stay hot.
-        while min(completed) < 4:
-            one, other = rng.sample(range(len(KEYS)), 2)
-            match number % 4:
-                case 0:
-                    client.pipeline().decrby(KEYS[one], 7).incrby(KEYS[other], 7).execute()
-                case 1:
-                    client.eval(TRANSFER, 0, one, other)
-                case 2:
-                    assert sum(map(int, client.mget(KEYS))) == 1000
-                case 3:
-                    client.incrby(KEYS[one], 0)
-            completed[number] += 1
+        try:
+            # No client stops before the slowest one has progressed, so that the keys stay hot.
+            while min(completed) < 4 and not has_ended.is_set() and time.monotonic() < deadline:
+                # On a slow machine, the queue for the locks can outlast the limit of 10 s.
+                with contextlib.suppress(redis.exceptions.TryAgainError):
+                    request(client, number % 4, *rng.sample(range(len(KEYS)), 2))
+                    completed[number] += 1
+        finally:
+            has_ended.set()
 
     run_all(64, work)
+    assert min(completed) >= 4
     assert sum(map(int, cluster.nodes[1].client().mget(KEYS))) == 1000
 
 
