@@ -11,22 +11,22 @@ from .resp import Connection, command
 ACCOUNTS = [f"account:{number}" for number in range(12)]
 QUEUES = [f"queue:{number}" for number in range(4)]
 BALANCE = 1000
-STOP, OTHER, SPLIT, MERGE = range(4)
+OTHER, SPLIT, MERGE = range(1, 4)
 """Phases. The pause of a write counts for the phase in which it began."""
 
-phase = None
+phase = stopping = None
 
 
-def share(value):
-    global phase
-    phase = value
+def share(*shared):
+    global phase, stopping
+    phase, stopping = shared
 
 
 def rounds(pause):
     """Paces a client until the test stops it."""
-    while phase.value != STOP:
+    while not stopping.is_set():
         yield
-        time.sleep(pause)
+        stopping.wait(pause)
 
 
 def transfer(connection, rng, watches):
@@ -73,7 +73,7 @@ def scan(connection, _, keys):
                 seen[int(name[4:])] += 1
             if cursor == b"0":
                 break
-            time.sleep(0.005)
+            stopping.wait(0.005)
         assert seen.count(1) == keys, (
             f"{seen.count(0)} keys are missing, {keys - seen.count(0) - seen.count(1)} repeated"
         )
@@ -125,7 +125,8 @@ class Clients:
         context = multiprocessing.get_context("spawn")
         self.phase = context.Value("i", OTHER, lock=False)
         work = [(transfer, False), (transfer, True), (push,), (pop, QUEUES), (pop, QUEUES[:1]), (scan, keys), (probe,)]
-        self.pool = ProcessPoolExecutor(len(work), context, share, (self.phase,))
+        self.stopping = context.Event()
+        self.pool = ProcessPoolExecutor(len(work), context, share, (self.phase, self.stopping))
         self.futures = [
             self.pool.submit(run_client, client, nodes[number % len(nodes)].redis_address, number, *arguments)
             for number, (client, *arguments) in enumerate(work)
@@ -135,12 +136,12 @@ class Clients:
         return self
 
     def __exit__(self, *_):
-        self.phase.value = STOP
+        self.stopping.set()
         self.pool.shutdown()
 
     def judge(self):
         """Stops the clients and checks what they saw. Returns the longest write of each phase."""
-        self.phase.value = STOP
+        self.stopping.set()
         plain, watched, pushed, from_all, from_one, passes, longest = (it.result() for it in self.futures)
         assert plain and watched and from_all and from_one and passes
         with self.node.connect() as connection:

@@ -36,6 +36,8 @@ fn plan(seed: u64) -> Plan {
         pipelines: sim::pipeline::generate(&usual),
         work: Vec::new(),
         replicas: 3,
+        // A resize waits for ever on disks that stay full.
+        disk_bytes: None,
         wall_offsets: vec![0; machines.into()],
         turmoil: (Duration::from_secs(3), Duration::from_secs(32)),
         faults,

@@ -19,13 +19,15 @@ fn main() -> RedisResult<()> {
         if args[2] == "check" {
             return check(&mut client).await;
         }
+        let mut pace = tokio::time::interval(Duration::from_millis(20));
+        pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for number in 0_u64.. {
             let set = Cmd::set(format!("{}:{number}", args[1]), number);
             match set.exec_async(&mut client).await {
                 Ok(()) => println!("ok {number}"),
                 Err(error) => println!("error {number} {error}"),
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            pace.tick().await;
         }
         Ok(())
     })
