@@ -38,6 +38,8 @@ fn plan(seed: u64) -> Plan {
         replicas: 3,
         // A resize waits for ever on disks that stay full.
         disk_bytes: None,
+        // With them, a batch of slots takes seconds, and the run ends before the last one.
+        long_reads: false,
         wall_offsets: vec![0; machines.into()],
         turmoil: (Duration::from_secs(3), Duration::from_secs(32)),
         faults,
