@@ -60,7 +60,16 @@ def wait_until_leaders_are_primaries(cluster):
         leaders = [cluster.leader(shard) for shard in range(3)]
         slots = agreed_slots(cluster.running()) or []
         primaries = [entry[2][1] for tag in TAGS for entry in slots if entry[0] <= key_slot(tag.encode()) <= entry[1]]
-        return primaries == [port(leader) for leader in leaders] and leaders
+        if primaries != [port(leader) for leader in leaders]:
+            return None
+        # A node can list the leader as a stand-in before it has heard of the election, and forwards until then.
+        others = [
+            (tag, node)
+            for tag, leader in zip(TAGS, leaders, strict=True)
+            for node in cluster.running()
+            if node is not leader
+        ]
+        return all(str(call(node, "EXISTS", tag)).startswith("MOVED") for tag, node in others) and leaders
 
     return wait_until(look, "each leader is the primary of its shard", SECONDS, 0.05)
 
