@@ -91,6 +91,13 @@ def test_every_shards_events_reach_a_node(cluster, connect):
     writer.call("DEL", other)
     assert broadcast.reply() == invalidation(other)
 
+    # Each shard reports its part of a command, and the writer's node joins them.
+    neighbour.call("MSET", *[word for key in KEYS.values() for word in (key, 4)])
+    assert broadcast.reply() == [b"invalidate", sorted(key.encode() for key in KEYS.values())]
+    neighbour.call("FLUSHALL")
+    assert [broadcast.reply(), broadcast.call("PING")] == [FLUSH, "PONG"]
+    writer.call("SET", far, 4)
+
     cached = node.client(protocol=3, cache_config=CacheConfig())
     assert cached.get(far) == "4"
     writer.call("SET", far, 5)

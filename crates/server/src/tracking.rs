@@ -7,7 +7,7 @@
 //! The keys that a script reads are noted as it calls the commands. If it is forwarded, they come with its reply, and
 //! those that have changed meanwhile are invalidated at once. In format 1, its declared keys stand in for them.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,6 +41,15 @@ struct State {
     /// Who has read a key.
     keys: HashMap<Vec<u8>, Vec<u64>>,
     trackers: BTreeMap<u64, Tracker>,
+    /// By the client that writes: see [`Gathering`].
+    gathered: BTreeMap<u64, Gathered>,
+}
+
+/// The flushes and broadcasts that a [`Gathering`] holds back.
+#[derive(Debug, Default)]
+struct Gathered {
+    has_flushed: bool,
+    keys: BTreeSet<Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -77,15 +86,19 @@ impl Recent {
     }
 }
 
-/// The keys that one entry changed, each with the `NOLOOP` client that made all its changes, or 0.
+/// The keys that one entry changed, each with the marked client that made all its changes, or 0.
 type Changes<'k> = BTreeMap<&'k [u8], u64>;
 
-fn changes<'k>(heard: &[Heard<'k>]) -> Changes<'k> {
-    let (mut changes, mut client) = (Changes::new(), 0);
+/// Also returns the author of each flush.
+fn changes<'k>(heard: &[Heard<'k>]) -> (Changes<'k>, Vec<u64>) {
+    let (mut changes, mut flushes, mut client) = (Changes::new(), Vec::new(), 0);
     for heard in heard {
         let is = |class| heard.class.contains(class);
         if is(Class::Called) && heard.event == CLIENT_EVENT {
             client = heard.text.try_into().map_or(0, u64::from_le_bytes);
+        }
+        if is(Class::Flushed) {
+            flushes.push(client);
         }
         if is(Class::Called) || is(Class::Published) || is(Class::Flushed) {
             continue;
@@ -98,7 +111,7 @@ fn changes<'k>(heard: &[Heard<'k>]) -> Changes<'k> {
             *known = 0;
         }
     }
-    changes
+    (changes, flushes)
 }
 
 /// Figures for INFO: clients, keys, and how often a client has read one, and prefixes.
@@ -121,17 +134,15 @@ impl Tracking {
         let (tracking, clients) = (Arc::clone(tracking), Arc::clone(clients));
         let store = Arc::downgrade(store);
         move |heard| {
-            if heard
-                .iter()
-                .any(|heard| heard.class.contains(Class::Flushed))
-            {
+            let (changes, flushes) = changes(heard);
+            if !flushes.iter().all(|author| tracking.gather_flush(*author)) {
                 let is_sharded = store.upgrade().is_some_and(|store| store.shards() > 1);
                 tracking.all_changed(is_sharded, &clients, limit_bytes);
             }
             if heard.iter().any(|heard| heard.event == REPLICA_GONE) {
                 tracking.hang_up(&clients);
             }
-            tracking.changed(&changes(heard), &clients, limit_bytes);
+            tracking.changed(&changes, &clients, limit_bytes);
         }
     }
 
@@ -203,21 +214,30 @@ impl Tracking {
                 keys.for_each(|(key, _)| recent.insert(key));
                 tracker.recent = Some(recent);
             }
-            for prefix in tracker.prefixes.iter().flatten() {
-                let keys = changes
-                    .iter()
-                    .filter(|(key, author)| key.starts_with(prefix) && !tracker.ignores(**author));
-                let keys: Vec<&[u8]> = keys.map(|(key, _)| *key).collect();
-                if !keys.is_empty() {
-                    tracker.tell(Some(&keys), clients, limit_bytes);
-                }
+        }
+        if state.trackers.values().all(|it| it.prefixes.is_none()) {
+            return;
+        }
+        let mut due = Vec::new();
+        for (key, author) in changes {
+            match state.gathered.get_mut(author) {
+                Some(gathered) => drop(gathered.keys.insert(key.to_vec())),
+                None => due.push((*key, *author)),
             }
         }
+        state.broadcast(&due, clients, limit_bytes);
+    }
+
+    /// Whether a flush by that client is reported later.
+    fn gather_flush(&self, author: u64) -> bool {
+        let mut state = self.lock();
+        let gathered = state.gathered.get_mut(&author);
+        gathered.map(|it| it.has_flushed = true).is_some()
     }
 
     /// All keys may have changed. Each of several shards reports a `FLUSHALL`, so empty caches are skipped then.
     fn all_changed(&self, is_sharded: bool, clients: &Clients, limit_bytes: usize) {
-        let State { keys, trackers } = &mut *self.lock();
+        let State { keys, trackers, .. } = &mut *self.lock();
         // A client that waits, or is in MULTI, may read its keys after the flush.
         let waiting = trackers.iter().filter(|(_, one)| one.client.is_reading());
         let waiting: HashSet<u64> = waiting.map(|(id, _)| *id).collect();
@@ -278,6 +298,36 @@ impl Tracking {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// While this lives, the flushes and the broadcast invalidations that a client of this node causes are held back. Each shard
+/// reports its own part of a command, and tracking clients get them as one message, before the writer gets its reply.
+pub(crate) struct Gathering {
+    shared: Arc<Shared>,
+    author: u64,
+}
+
+impl Gathering {
+    pub(crate) fn begin(shared: &Arc<Shared>, author: u64) -> Gathering {
+        let gathered = Gathered::default();
+        shared.tracking.lock().gathered.insert(author, gathered);
+        let shared = Arc::clone(shared);
+        Gathering { shared, author }
+    }
+}
+
+impl Drop for Gathering {
+    fn drop(&mut self) {
+        let (tracking, clients) = (&self.shared.tracking, &self.shared.clients);
+        let limit_bytes = self.shared.config.pubsub_limit_bytes;
+        let gathered = tracking.lock().gathered.remove(&self.author);
+        let Gathered { has_flushed, keys } = gathered.unwrap_or_default();
+        if has_flushed {
+            tracking.all_changed(true, clients, limit_bytes);
+        }
+        let keys: Vec<_> = keys.iter().map(|key| (&key[..], self.author)).collect();
+        tracking.lock().broadcast(&keys, clients, limit_bytes);
     }
 }
 
@@ -363,6 +413,21 @@ impl State {
         }
     }
 
+    /// Sends one message for each prefix that some of these keys have. Each key comes with its author.
+    fn broadcast(&self, changes: &[(&[u8], u64)], clients: &Clients, limit_bytes: usize) {
+        for tracker in self.trackers.values() {
+            for prefix in tracker.prefixes.iter().flatten() {
+                let keys = changes
+                    .iter()
+                    .filter(|(key, author)| key.starts_with(prefix) && !tracker.ignores(*author));
+                let keys: Vec<&[u8]> = keys.map(|(key, _)| *key).collect();
+                if !keys.is_empty() {
+                    tracker.tell(Some(&keys), clients, limit_bytes);
+                }
+            }
+        }
+    }
+
     /// Whether the client waits for a reply.
     fn waits(&self, id: u64) -> bool {
         let tracker = self.trackers.get(&id);
@@ -376,10 +441,11 @@ impl State {
         let Some(readers) = self.keys.remove(key) else {
             return Vec::new();
         };
+        let ignores = |id: &u64| self.trackers.get(id).is_some_and(|it| it.ignores(author));
         let waiting = readers
             .iter()
             .copied()
-            .filter(|id| *id == author || self.waits(*id));
+            .filter(|id| ignores(id) || self.waits(*id));
         let waiting: Vec<u64> = waiting.collect();
         if !waiting.is_empty() {
             self.keys.insert(key.to_vec(), waiting);

@@ -126,6 +126,12 @@ impl Pipeline {
         self.scopes.is_empty()
     }
 
+    /// Whether one of its commands is known to need a transaction.
+    pub(crate) fn has_transaction(&self) -> bool {
+        let mut scopes = self.scopes.iter();
+        scopes.any(|scope| matches!(scope, Scope::Split | Scope::Transaction))
+    }
+
     pub(crate) fn size_bytes(&self) -> usize {
         self.bytes.len()
     }

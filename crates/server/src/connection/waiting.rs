@@ -46,6 +46,7 @@ impl Serving<'_, '_, '_> {
     /// Submits a batch, and reports a hang-up to the coordinator meanwhile. The replies are awaited even then: the client may
     /// have closed only its sending side.
     pub(super) async fn submit(&mut self, batch: &mut Batch, session: &Session) {
+        let _gathering = session.gather_invalidations(batch);
         let mut submitted = pin!(batch.submit(&*self.server.core));
         tokio::select! {
             biased;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use commands::{Categories, Flags, Spec};
+use coordinator::Batch;
 use resp::{Parser, Protocol};
 
 use super::Session;
@@ -13,7 +14,7 @@ use crate::pause::Paused;
 use crate::session_commands::{self, Tracked};
 use crate::settings::Number;
 use crate::slowlog::{SlowCall, shortened};
-use crate::tracking::Told;
+use crate::tracking::{Gathering, Told};
 
 impl Session {
     /// Whether a call that took so long is to be looked at.
@@ -168,6 +169,13 @@ impl Session {
             self.client.note_reading(false);
         }
         self.tracked = how;
+    }
+
+    /// Makes the shards' invalidations for a batch arrive as those of one server. The result must live while the batch runs.
+    #[inline]
+    pub(crate) fn gather_invalidations(&self, batch: &mut Batch) -> Option<Gathering> {
+        (self.shared.tracking.any() && batch.mark_transactions(self.client.id()))
+            .then(|| Gathering::begin(&self.shared, self.client.id()))
     }
 
     /// The client is told when what it is about to read changes.
