@@ -36,6 +36,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const REASONS: &str = "xtask/conformance.txt";
 /// Further reasons, for several nodes or shards.
 const CLUSTER_REASONS: &str = "xtask/conformance-cluster.txt";
+/// Marks a known miss that would leave blocked clients or settings behind for later tests. It is skipped, and counts as missed.
+const DISRUPTIVE: &str = "! ";
 /// How often a file is run at most, if failed tests keep interrupting it.
 const ATTEMPTS: usize = 8;
 
@@ -142,6 +144,8 @@ struct Servers {
     redis: PathBuf,
     piccolo: PathBuf,
     topology: Topology,
+    /// The files and names of the tests that Piccolo does not run.
+    disruptive: Vec<(String, String)>,
     scratch: PathBuf,
 }
 
@@ -163,7 +167,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     if options.topology != Topology::default() {
         listed += &fs::read_to_string(workspace.root.join(CLUSTER_REASONS))?;
     }
-    let reasons = reasons(&listed)?;
+    let (reasons, disruptive) = (reasons(&listed)?, disruptive(&listed));
     let servers = Servers {
         redis: Tools::redis_server_8(&workspace)?,
         piccolo: match &options.binary {
@@ -172,6 +176,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
             None => built(&workspace)?,
         },
         topology: options.topology,
+        disruptive,
         scratch: workspace.target.clone(),
     };
     let version = output(program(&servers.redis).arg("--version"))?;
@@ -348,7 +353,9 @@ impl Suite {
         }
         eprintln!("running {file}");
         let start = Instant::now();
-        let piccolo = self.run_to_the_end(file, &servers.scratch, |folder| {
+        let disruptive = servers.disruptive.iter().filter(|(of, _)| of == file);
+        let skipped: Vec<String> = disruptive.map(|(_, test)| test.clone()).collect();
+        let piccolo = self.run_to_the_end(file, &skipped, &servers.scratch, |folder| {
             servers.topology.start(&servers.piccolo, &folder)
         })?;
         let missed = redis.passed.difference(&piccolo.passed).count();
@@ -365,7 +372,7 @@ impl Suite {
                 ..Results::default()
             });
         }
-        let results = self.run_to_the_end(file, &servers.scratch, |folder| {
+        let results = self.run_to_the_end(file, &[], &servers.scratch, |folder| {
             Ok(vec![
                 Recipe::redis(&servers.redis, folder, Fsync::Never).start(0)?,
             ])
@@ -382,13 +389,14 @@ impl Suite {
     fn run_to_the_end(
         &self,
         file: &str,
+        skipped: &[String],
         scratch: &Path,
         start: impl Fn(PathBuf) -> Result<Vec<Server>>,
     ) -> Result<Results> {
-        without_culprits(|skipped| {
+        without_culprits(|culprits| {
             let folder = tempfile::tempdir_in(scratch)?;
             let nodes = start(folder.path().join("server"))?;
-            (self.run)(file, nodes[0].port, skipped)
+            (self.run)(file, nodes[0].port, &[skipped, culprits].concat())
         })
     }
 }
@@ -436,12 +444,24 @@ fn reasons(text: &str) -> Result<Reasons> {
             last = reason.to_owned();
             continue;
         }
+        let line = line.strip_prefix(DISRUPTIVE).unwrap_or(line);
         let (file, test) = line.split_once(": ").with_context(|| {
             format!("{REASONS}: `{line}` is neither `= reason` nor `file: test`")
         })?;
         reasons.insert((file.to_owned(), test.to_owned()), last.clone());
     }
     Ok(reasons)
+}
+
+/// The files and names of the tests whose lines start with [`DISRUPTIVE`].
+fn disruptive(text: &str) -> Vec<(String, String)> {
+    let lines = text
+        .lines()
+        .filter_map(|line| line.strip_prefix(DISRUPTIVE));
+    let tests = lines.filter_map(|line| line.split_once(": "));
+    tests
+        .map(|(file, test)| (file.to_owned(), test.to_owned()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -509,6 +529,14 @@ mod tests {
         assert_eq!(of("unit/a", "one: two").as_deref(), Some("no forks"));
         assert_eq!(of("unit/b", "three").as_deref(), Some("no forks"));
         assert!(super::reasons("what\n").is_err());
+    }
+
+    #[test]
+    fn a_disruptive_test_has_a_reason_too() {
+        let text = "= late\n! unit/a: one\nunit/a: two\n";
+        let one = ("unit/a".to_owned(), "one".to_owned());
+        assert_eq!(reasons(text).unwrap()[&one], "late");
+        assert_eq!(disruptive(text), [one]);
     }
 
     #[test]
