@@ -199,22 +199,27 @@ impl Call<'_, '_> {
             ];
             self.on_scratch(named(b"xgroup"), self.db, &create);
         }
-        let nothing = checked!(self.dry_run());
-        for key in keys.iter().filter(|_| group.is_some()) {
-            if self
-                .ask(&[
-                    b"xpending",
-                    args[*key],
-                    group.unwrap_or_default(),
-                    b"-",
-                    b"+",
-                    b"1",
-                ])?
-                .is_error()
-            {
-                return self.run.call(command, self.db, &narrowed(*key));
+        let nothing = self.dry_run();
+        // The handler checks each key before its id, so it must find the first unusable key on the scratch keyspace too.
+        for key in keys
+            .iter()
+            .filter(|_| group.is_some() || nothing.is_error())
+        {
+            let key = args[*key];
+            let probe = match group {
+                Some(group) => self.ask(&[b"xpending", key, group, b"-", b"+", b"1"])?,
+                None => self.ask(&[b"xlen", key])?,
+            };
+            if let Reply::Error(error) = probe {
+                let spoil: &[&[u8]] = match error.starts_with("WRONGTYPE") {
+                    true => &[b"set", key, b""],
+                    false => &[b"del", key],
+                };
+                self.on_scratch(named(spoil[0]), self.db, spoil);
+                return Ok(self.dry_run());
             }
         }
+        let nothing = checked!(nothing);
         let mut found = Vec::new();
         for key in &keys {
             if let Reply::ByKey(entries) =
