@@ -284,11 +284,36 @@ def test_a_readonly_connection_reads_several_shards_without_their_leaders(cluste
     assert client.eval_ro("return redis.call('get', KEYS[1])", 1, KEYS[0]) == "1"
 
 
-def test_scripts_can_be_loaded_inside_multi_but_not_libraries(make_node):
+def test_scripts_and_libraries_can_be_loaded_inside_multi(make_node):
     client = make_node(**{"cluster.shards": SHARDS}).start().client()
     digest = hashlib.sha1(b"return 7").hexdigest()
     assert client.pipeline().script_load("return 7").evalsha(digest, 1, "a").execute() == [digest, 7]
     library = "#!lua name=one\nredis.register_function('one', function() return 1 end)"
-    with pytest.raises(redis.ResponseError, match="cannot be changed inside MULTI"):
-        client.pipeline().set("a", 1).function_load(library).execute()
+    with pytest.raises(redis.ResponseError, match="cannot call a function after"):
+        client.pipeline().set("a", 1).function_load(library).fcall("one", 0).execute()
     assert client.function_list() == [] and not client.exists("a")
+
+    written, name, listed = client.pipeline().set("a", 1).function_load(library).function_list().execute()
+    assert (written, name, len(listed)) == (True, "one", 1)
+    assert [client.fcall("one", 1, key) for key in KEYS] == [1] * 10
+    assert client.pipeline().eval("return redis.call('get', 'a')", 0).function_flush().execute() == ["1", True]
+    for key in KEYS:
+        with pytest.raises(redis.ResponseError, match="Function not found"):
+            client.fcall("one", 1, key)
+
+
+def test_xread_reports_the_first_bad_stream_or_id(make_node):
+    client = make_node(**{"cluster.shards": SHARDS}).start().client()
+    text, stream = KEYS[:2]
+    client.set(text, 1)
+    client.xgroup_create(stream, "group", mkstream=True)
+    for streams, error in [
+        ({text: "0", stream: "bad"}, "WRONGTYPE"),
+        ({stream: "bad", text: "0"}, "Invalid stream ID"),
+    ]:
+        with pytest.raises(redis.ResponseError, match=error):
+            client.xread(streams)
+        with pytest.raises(redis.ResponseError, match=error):
+            client.xreadgroup("group", "consumer", streams)
+    with pytest.raises(redis.ResponseError, match="NOGROUP"):
+        client.xreadgroup("group", "consumer", {KEYS[2]: ">", stream: "bad"})

@@ -20,3 +20,4 @@ mod rollback;
 mod samples;
 mod scan;
 mod script_formats;
+mod shared_expiry;

@@ -47,6 +47,7 @@ fn prepares(keyspace: &mut Keyspace, nonce: u64, calls: &str) -> bool {
         timeout_ms: 1,
         time: None,
         until: Timestamp::ZERO,
+        expires_at: None,
         has_locks: false,
     };
     let proposal = Proposal::encode(terms, &[], &work);

@@ -174,8 +174,11 @@ impl<H: Host> Context<'_, H> {
         halt: &Reply<'_>,
     ) -> Result<bool, Refusal> {
         if let Some(Halt::Locked(id)) = Halt::of(halt) {
-            let waited = self.await_locks(shard, id, false).await;
-            waited.map_err(refusals::without_effect)?;
+            let (_timer, mut ended) = (self.host.time_lock_wait(), None);
+            while ended.is_none() {
+                let polled = self.poll_locks(shard, id, false).await;
+                ended = polled.map_err(refusals::without_effect)?;
+            }
         }
         self.needs_leader = true;
         Ok(self.learn(halt))
@@ -187,28 +190,23 @@ impl<H: Host> Context<'_, H> {
         self.learn(&Reply::Null);
     }
 
-    /// Waits until a transaction is gone from a shard, or with `or_granted` has its locks there. Returns the shard's time.
-    async fn await_locks(
+    /// Waits up to 500 ms until a transaction is gone from a shard, or with `or_granted` has its locks there. Returns the shard's
+    /// time then.
+    async fn poll_locks(
         &mut self,
         shard: ShardId,
         id: TransactionId,
         or_granted: bool,
-    ) -> Result<Timestamp, Refusal> {
-        let _timer = self.host.time_lock_wait();
-        while self.waits < WAITS_MAX {
-            match ask(
-                self.host,
-                shard,
-                &AWAIT,
-                &protocol::await_argument(id, or_granted),
-            )
-            .await?
-            {
-                Reply::Integer(now) => return Ok(Timestamp::from_millis(now.cast_unsigned())),
-                _ => self.waits += 1,
-            }
+    ) -> Result<Option<Timestamp>, Refusal> {
+        if self.waits >= WAITS_MAX {
+            return Err(Refusal::Busy);
         }
-        Err(Refusal::Busy)
+        let argument = protocol::await_argument(id, or_granted);
+        let Reply::Integer(now) = ask(self.host, shard, &AWAIT, &argument).await? else {
+            self.waits += 1;
+            return Ok(None);
+        };
+        Ok(Some(Timestamp::from_millis(now.cast_unsigned())))
     }
 }
 

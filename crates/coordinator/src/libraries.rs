@@ -50,6 +50,14 @@ pub(crate) async fn change(
     })
 }
 
+/// Brings a change that a transaction has made on shard 0 to the other shards. Returns whether all have it.
+pub(crate) async fn spread(host: &impl Host) -> bool {
+    let send = async |shards: Range<u32>| {
+        distribute(host, shards.map(ShardId).filter(|shard| *shard != META)).await
+    };
+    reach_owners(host, send).await
+}
+
 /// Has `send` bring a change to all shards that own slots, including those that this node does not know yet. Returns whether all have it.
 ///
 /// A shard that has the change names the targets of its moves so far. Later moves bring it to their targets themselves.

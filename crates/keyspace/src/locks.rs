@@ -156,6 +156,8 @@ pub struct Holder {
     pub since: Timestamp,
     /// A leader that has seen it for this many ms resolves it.
     pub timeout_ms: u64,
+    /// How often its coordinator has shown that it is alive. Each time restarts the timeout.
+    pub renewals: u64,
     /// Its locks.
     pub claim: Claim,
     /// The commands that its commit runs, in their log encoding.
@@ -342,6 +344,15 @@ impl Locks {
         }
     }
 
+    /// Restarts the timeout of a transaction. Returns whether it is here.
+    pub fn renew(&mut self, id: TransactionId) -> bool {
+        let position = self.positions.get(&id);
+        let holder = position.and_then(|position| self.holders.get_mut(position));
+        holder
+            .map(|holder| holder.renewals = holder.renewals.wrapping_add(1))
+            .is_some()
+    }
+
     /// Releases the locks of a transaction.
     pub fn remove(&mut self, id: TransactionId) -> Option<Holder> {
         let position = self.positions.remove(&id)?;
@@ -372,7 +383,7 @@ impl Locks {
     /// | first byte | then |
     /// | --- | --- |
     /// | 0 | the epoch |
-    /// | 1 | a holder: id, `since`, timeout, reserved bytes, claim, staged commands |
+    /// | 1 | a holder: id, `since`, timeout, renewals, reserved bytes, claim, staged commands |
     /// | 2 | decisions to the end: id, time, the number of shards, the shards |
     /// | 8 | the limit: number, shards |
     pub(crate) fn records(&self) -> Vec<Vec<u8>> {
@@ -393,6 +404,7 @@ impl Locks {
             holder.id.encode(&mut out);
             varint::put(&mut out, holder.since.millis());
             varint::put(&mut out, holder.timeout_ms);
+            varint::put(&mut out, holder.renewals);
             varint::put(&mut out, holder.reserved_bytes as u64);
             holder.claim.encode(&mut out);
             out.extend_from_slice(&holder.staged);
@@ -422,6 +434,7 @@ impl Locks {
                 id: TransactionId::decode(bytes)?,
                 since: Timestamp::from_millis(number(bytes)?),
                 timeout_ms: number(bytes)?,
+                renewals: number(bytes)?,
                 reserved_bytes: number(bytes)
                     .filter(|bytes| *bytes <= RESERVED_BYTES_MAX)?
                     .try_into()
@@ -514,6 +527,7 @@ mod tests {
             id: id(nonce),
             since: Timestamp::from_millis(100),
             timeout_ms: 7,
+            renewals: nonce,
             claim: claim(locks),
             staged: b"staged"[..].into(),
             reserved_bytes: 9,

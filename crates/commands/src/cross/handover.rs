@@ -286,6 +286,7 @@ fn leave(keyspace: &mut Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
         id,
         since,
         timeout_ms,
+        renewals: 0,
         claim: Claim::of_slots(batch.range),
         staged: staged.into(),
         reserved_bytes: 0,

@@ -80,6 +80,7 @@ pub fn decode<'a>(
         &PUT,
         &CACHE,
         &PUBLISH,
+        &crate::libraries::ADVANCE,
         &transaction::WATCH,
         &transaction::EXEC,
         &super::handover::DROP,

@@ -3,6 +3,7 @@
 //! | command | sent to | effect |
 //! | --- | --- | --- |
 //! | [`LOCK`] | participants, in order | queues for the locks; only after a conflict |
+//! | [`RENEW`] | participants | restarts the timeout of the locks while the transaction waits for others |
 //! | [`PREPARE`] | participants except the home | validates, locks, stages the work and reserves memory for it |
 //! | [`DECIDE`] | the home | validates and runs its own work, and records the commit |
 //! | [`COMMIT`], [`RELEASE`] | participants | runs or drops the staged work, and unlocks |
@@ -11,7 +12,7 @@
 //! | [`VALIDATE`] | participants | the read that ends a transaction without writes |
 //! | [`AWAIT`], [`HOLDING`] | a participant | reads the state of the locks |
 
-use base::{Format, ShardId, Timestamp, varint};
+use base::{Db, Format, ShardId, Timestamp, varint};
 use keyspace::{Claim, Decision, Holder, Keyspace, Mode, RESERVED_BYTES_MAX, TransactionId};
 
 use super::handover::{ACCEPT, STAGE};
@@ -52,7 +53,19 @@ pub static LOCK: Command = internal(
     "lock",
     Handler::Write(|keyspace, args, _| or_malformed(lock(keyspace, args[1]))),
 );
-/// Takes a [`Proposal`] and returns a [`Vote`].
+/// Takes [`ids_argument`] with one id, and returns a [`Vote`].
+pub static RENEW: Command = internal(
+    441,
+    "renew",
+    Handler::Write(|keyspace, args, _| {
+        match ids(args[1]).any(|id| keyspace.locks_mut().renew(id)) {
+            true => Vote::Yes(keyspace.stamp(), Vec::new()),
+            false => Vote::Expired,
+        }
+        .reply()
+    }),
+);
+/// Takes a [`Proposal`] and returns a [`Vote`]. Its replies hold the shard's part of [`Terms::expires_at`], if it has one.
 pub static PREPARE: Command = internal(
     422,
     "prepare",
@@ -117,8 +130,9 @@ pub static VALIDATE: Command = internal(
     }),
 );
 
-pub(super) const COMMANDS: [&Command; 10] = [
-    &LOCK, &PREPARE, &DECIDE, &COMMIT, &RELEASE, &RESOLVE, &FORGET, &HOLDING, &AWAIT, &VALIDATE,
+pub(super) const COMMANDS: [&Command; 11] = [
+    &LOCK, &RENEW, &PREPARE, &DECIDE, &COMMIT, &RELEASE, &RESOLVE, &FORGET, &HOLDING, &AWAIT,
+    &VALIDATE,
 ];
 
 /// The reply of [`AWAIT`] while the wait is not over.
@@ -149,6 +163,8 @@ pub enum Vote {
     Stale(u64),
     /// The transaction has lost the locks that it queued for, by its timeout.
     Expired,
+    /// A key with a shared lock expires by the transaction's time; see [`Terms::expires_at`].
+    Expiring,
     /// A watched key has changed.
     Watched,
     /// The error for the client.
@@ -165,6 +181,7 @@ impl Vote {
             Vote::Conflict => Reply::Null,
             Vote::Stale(epoch) => Reply::Integer(epoch.cast_signed()),
             Vote::Expired => Reply::Boolean(false),
+            Vote::Expiring => Reply::Ok,
             Vote::Watched => Reply::NullArray,
             Vote::Refused(refusal) => refusal,
         }
@@ -182,6 +199,7 @@ impl Vote {
             Reply::Null => Vote::Conflict,
             Reply::Integer(epoch) => Vote::Stale(epoch.cast_unsigned()),
             Reply::Boolean(_) => Vote::Expired,
+            Reply::Ok => Vote::Expiring,
             Reply::NullArray => Vote::Watched,
             refusal => Vote::Refused(refusal),
         }
@@ -199,6 +217,11 @@ pub struct Terms {
     pub time: Option<Timestamp>,
     /// The latest time that a participant has reported. No key that was read may expire by then.
     pub until: Timestamp,
+    /// The first expiry among the keys that have only a shared lock on the prepared shards. The transaction's time must be earlier.
+    ///
+    /// A commit removes the keys that have expired by its time, so that a shard whose clock is behind does not show them again.
+    /// Another reader may have an earlier time, so that needs an exclusive lock.
+    pub expires_at: Option<Timestamp>,
     /// It has queued for locks on this shard.
     pub has_locks: bool,
 }
@@ -214,7 +237,7 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// The id, the timeout, the time or 0, `until`, `has_locks`, the number of other shards, these, and the work.
+    /// The id, the timeout, the time or 0, `until`, `expires_at` or 0, `has_locks`, the number of other shards, these, and the work.
     pub fn encode(terms: Terms, others: &[ShardId], work: &Work) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + work.size_bytes());
         terms.id.encode(&mut out);
@@ -222,6 +245,7 @@ impl Proposal {
             terms.timeout_ms,
             terms.time.map_or(0, Timestamp::millis),
             terms.until.millis(),
+            terms.expires_at.map_or(0, Timestamp::millis),
             terms.has_locks.into(),
             others.len() as u64,
         ];
@@ -252,6 +276,7 @@ impl Proposal {
             timeout_ms: number(bytes)?,
             time: Some(time(bytes)?).filter(|time| *time != Timestamp::ZERO),
             until: time(bytes)?,
+            expires_at: Some(time(bytes)?).filter(|time| *time != Timestamp::ZERO),
             has_locks: number(bytes)? != 0,
         };
         let others = (0..number(bytes)?).map(|_| number(bytes)?.try_into().ok().map(ShardId));
@@ -298,6 +323,26 @@ impl Proposal {
         }
     }
 
+    /// This shard's part of [`Terms::expires_at`].
+    fn first_expiry(&self, keyspace: &Keyspace, claim: &Claim) -> Option<Timestamp> {
+        let held = keyspace.locks().holder(self.terms.id);
+        let mut first = None;
+        let mut note = |db, key: &[u8]| {
+            let is_exclusive = |claim: &Claim| claim.covers(Some(key), Mode::Exclusive);
+            if !is_exclusive(claim) && !held.is_some_and(|held| is_exclusive(&held.claim)) {
+                let expiry = keyspace.entry(db, key).and_then(|it| it.expires_at());
+                first = first.into_iter().chain(expiry).min();
+            }
+        };
+        work::for_each(&self.work.ops, |command, db, args| {
+            if !command.handler.is_write() {
+                keys_of(&command.spec, db, args).for_each(|(db, key)| note(db, key));
+            }
+        });
+        self.work.reads.keys().for_each(|(db, key)| note(*db, key));
+        first
+    }
+
     /// Whether the work can be promised: from then on, no limit may refuse it. Returns its locks and the memory to reserve.
     fn admit(&self, keyspace: &Keyspace) -> Result<(Claim, usize), Vote> {
         if self.terms.has_locks && keyspace.locks().holder(self.terms.id).is_none() {
@@ -321,7 +366,7 @@ impl Proposal {
 }
 
 /// The commands of an encoded [`Proposal`], without decoding the rest.
-pub(crate) fn proposed(mut bytes: &[u8]) -> Option<&[u8]> {
+pub fn proposed(mut bytes: &[u8]) -> Option<&[u8]> {
     Proposal::decode_head(&mut bytes)?;
     Work::ops_of(bytes)
 }
@@ -372,6 +417,7 @@ fn lock(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Reply<'static>> {
             id,
             since,
             timeout_ms,
+            renewals: 0,
             claim,
             staged: [].into(),
             reserved_bytes: 0,
@@ -392,16 +438,19 @@ fn prepare(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Reply<'static>> {
     let proposal = Proposal::decode(bytes)?;
     let (Terms { id, timeout_ms, .. }, since) = (proposal.terms, keyspace.stamp());
     let vote = proposal.admit(keyspace).map(|(claim, reserved_bytes)| {
+        let expiry = proposal.first_expiry(keyspace, &claim);
         let staged = proposal.work.ops.into();
         keyspace.locks_mut().insert(Holder {
             id,
             since,
             timeout_ms,
+            renewals: 0,
             claim,
             staged,
             reserved_bytes,
         });
-        Vote::Yes(since, Vec::new())
+        let expiry = expiry.map(|at| Reply::Integer(at.millis().cast_signed()));
+        Vote::Yes(since, expiry.into_iter().collect())
     });
     Some(vote.unwrap_or_else(|vote| vote).reply())
 }
@@ -411,12 +460,20 @@ fn decide(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
         return MALFORMED.into();
     };
     let terms = proposal.terms;
-    let admitted = proposal.admit(keyspace);
-    keyspace.locks_mut().remove(terms.id);
-    if let Err(vote) = admitted {
-        return vote.reply().into();
-    }
     let time = terms.time.unwrap_or(terms.until.max(keyspace.stamp()));
+    let admitted = proposal.admit(keyspace).and_then(|(claim, _)| {
+        let expiries = [terms.expires_at, proposal.first_expiry(keyspace, &claim)];
+        match expiries.into_iter().flatten().any(|at| at <= time) {
+            true => Err(Vote::Expiring),
+            false => Ok(claim),
+        }
+    });
+    let held = keyspace.locks_mut().remove(terms.id);
+    let claim = match admitted {
+        Ok(claim) => held.map_or(claim, |held| held.claim),
+        Err(vote) => return vote.reply().into(),
+    };
+    remove_expiring(keyspace, &proposal.work.ops, &claim, time);
     if !proposal.others.is_empty() {
         let decision = Decision {
             time,
@@ -442,8 +499,33 @@ fn commit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
         return MALFORMED.into();
     };
     match keyspace.locks_mut().remove(id) {
-        Some(holder) => run(keyspace, &holder.staged, id, time, Reply::Array),
+        Some(holder) => {
+            remove_expiring(keyspace, &holder.staged, &holder.claim, time);
+            run(keyspace, &holder.staged, id, time, Reply::Array)
+        }
         None => Reply::Null.into(),
+    }
+}
+
+/// Where the shard's clock is behind, the keys that a transaction sees expired must not come back. It holds them exclusively.
+fn remove_expiring(keyspace: &mut Keyspace, ops: &[u8], claim: &Claim, time: Timestamp) {
+    if time <= keyspace.stamp() {
+        return;
+    }
+    let mut remove = |db, key: &[u8]| {
+        // Keys that have expired by the shard's own time stay for the readers with an earlier one.
+        if keyspace.expires_by(db, key, time) {
+            keyspace.at_time(time, |keyspace| keyspace.remove_expired(db, key));
+        }
+    };
+    work::for_each(ops, |command, db, args| {
+        keys_of(&command.spec, db, args).for_each(|(db, key)| remove(db, key));
+    });
+    // Speculation has read keys that no command names.
+    for lock in claim.locks() {
+        if let (Some(key), Mode::Exclusive) = lock {
+            Db::all().for_each(|db| remove(db, key));
+        }
     }
 }
 
@@ -456,14 +538,8 @@ fn run(
     reply: impl FnOnce(Vec<Reply<'static>>) -> Reply<'static>,
 ) -> Applied {
     let mut all = crate::transaction::Collected::default();
-    let is_ahead = time > keyspace.stamp();
     keyspace.at_time(time, |keyspace| {
         work::for_each(ops, |command, db, args| {
-            if is_ahead {
-                // This shard's clock is behind: what the transaction sees expired must not come back.
-                keys_of(&command.spec, db, args)
-                    .for_each(|(db, key)| keyspace.remove_expired(db, key));
-            }
             all.push(run_handler(
                 keyspace,
                 command,

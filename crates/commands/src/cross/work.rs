@@ -106,6 +106,11 @@ impl Work {
 
     /// The locks that it needs.
     pub fn claim(&self) -> Claim {
+        self.claim_with(Mode::Shared)
+    }
+
+    /// Its locks, with that mode for the keys that it only reads.
+    pub fn claim_with(&self, of_reads: Mode) -> Claim {
         let mut claim = Claim::default();
         for_each(&self.ops, |command, _, args| {
             let mode = match command.handler.is_write() {
@@ -118,13 +123,13 @@ impl Work {
             command
                 .spec
                 .key_positions(args)
-                .for_each(|key| claim.add(Some(args[key]), mode));
+                .for_each(|key| claim.add(Some(args[key]), mode.max(of_reads)));
         });
         if self.reads_all {
             claim.add(None, Mode::Shared);
         }
         for (_, key) in self.reads.keys().chain(self.watched.keys()) {
-            claim.add(Some(key), Mode::Shared);
+            claim.add(Some(key), of_reads);
         }
         claim
     }

@@ -6,12 +6,14 @@ use std::rc::Rc;
 use base::{ShardId, SlotMap, Timestamp};
 use commands::cross::step::{BYTES_MAX, Progress, STEP, Step, Stop};
 use commands::cross::{self, SOURCE, Work};
+use commands::libraries::ADVANCE;
 use commands::split::Gather;
 use commands::{Flags, Reply, transaction};
 use shard::Refusal;
 
 use super::{Call, Context, request, send, send_all};
 use crate::Host;
+use crate::host::META;
 use crate::refusals::{self, text};
 
 /// How often one command may move on to another shard.
@@ -26,8 +28,8 @@ const TOO_LARGE: Reply<'static> = text(
 const NO_MEMORY: Reply<'static> = text(
     "OOM the command needs more than 1 GiB, or than a node has free, to run across shards; nothing was written; split it up, or give its keys one {tag}",
 );
-const LIBRARY_CHANGE: Reply<'static> = text(
-    "ERR function libraries cannot be changed inside MULTI in a cluster with several shards; send the command by itself",
+const CALL_AFTER_CHANGE: Reply<'static> = text(
+    "ERR with several shards, a transaction cannot call a function after it has changed the libraries; nothing was written; send the change by itself",
 );
 const NOSCRIPT: Reply<'static> = text("NOSCRIPT No matching script. Please use EVAL.");
 
@@ -67,6 +69,10 @@ pub(super) struct Plan {
     pub(super) time: Option<Timestamp>,
     /// The latest time that a shard has reported.
     pub(super) until: Timestamp,
+    /// See [`Terms::expires_at`](cross::protocol::Terms::expires_at).
+    pub(super) expires_at: Option<Timestamp>,
+    /// It changes the function libraries of shard 0, and the other shards must get them after the commit.
+    pub(super) changes_libraries: bool,
     /// The replies to each shard's commands.
     pub(super) replies: BTreeMap<ShardId, Vec<Reply<'static>>>,
     sources: Vec<Source>,
@@ -125,8 +131,15 @@ impl Plan {
         for call in calls {
             let spec = &call.command.spec;
             match (call.args.get(1)).and_then(|name| spec.subcommand(name)) {
-                Some(sub) if spec.name == "function" && sub.flags.contains(Flags::WRITE) => {
-                    return Err(Failure::Error(LIBRARY_CHANGE));
+                Some(sub)
+                    if spec.name == "function"
+                        && (self.changes_libraries || sub.flags.contains(Flags::WRITE)) =>
+                {
+                    self.use_libraries(call);
+                    continue;
+                }
+                None if self.changes_libraries && calls_function(call) => {
+                    return Err(Failure::Error(CALL_AFTER_CHANGE));
                 }
                 Some(sub) if sub.name == "script|load" => self.scripts.push(call.args[2].to_vec()),
                 Some(sub) if sub.name == "script|flush" && is_flush_mode(&call.args[2..]) => {
@@ -156,6 +169,16 @@ impl Plan {
             true => Err(Failure::Error(TOO_LARGE)),
             false => Ok(()),
         }
+    }
+
+    /// Adds a `FUNCTION` command for shard 0 alone, within a generation of its own. See [`crate::libraries`].
+    fn use_libraries(&mut self, call: &Call<'_>) {
+        let work = self.work.entry(META).or_default();
+        let position = work.push(call.command, call.db, &call.args);
+        work.push(&ADVANCE, call.db, &[ADVANCE.spec.name.as_bytes()]);
+        let parts = vec![(META, position, Vec::new())];
+        self.sources.push(Source::Parts(None, parts));
+        self.changes_libraries = true;
     }
 
     fn step<H>(
@@ -297,7 +320,10 @@ impl Plan {
             let Ok(Reply::Array(replies)) = self.note(outcome?)?.outcome else {
                 return Err(Failure::Conflict);
             };
-            self.replies.insert(shard, replies);
+            // Speculation does not change libraries.
+            if shard != META || !self.changes_libraries {
+                self.replies.insert(shard, replies);
+            }
         }
         Ok(())
     }
@@ -320,6 +346,11 @@ impl Plan {
         };
         self.sources.into_iter().map(reply).collect()
     }
+}
+
+fn calls_function(call: &Call<'_>) -> bool {
+    cross::script_of(call.command, &call.args)
+        .is_some_and(|(name, _)| name.to_ascii_lowercase().starts_with(b"fcall"))
 }
 
 /// Whether SCRIPT FLUSH accepts these options.

@@ -15,8 +15,8 @@ use crate::{Event, Freshness, Host, Replicas};
 /// Watches the shards that this node leads.
 #[derive(Default)]
 pub struct Recovery {
-    /// When each transaction on a shard is to be resolved.
-    due: BTreeMap<(ShardId, TransactionId), Duration>,
+    /// When each transaction on a shard is to be resolved, unless it has been renewed more often than this.
+    due: BTreeMap<(ShardId, TransactionId), (Duration, u64)>,
     /// When decisions are looked at next even if a participant has no known leader. Only a request finds one.
     next_probe: Duration,
 }
@@ -54,19 +54,24 @@ impl Recovery {
             .filter(|shard| replicas.leads(*shard))
         {
             let Some(view) = replicas.read(shard, Freshness::Estimate) else {
-                // A worker has the keyspace.
-                self.due
-                    .extend(before.iter().filter(|((of, _), _)| *of == shard));
+                // A worker has the keyspace, so no coordinator can proceed. That time does not count.
+                let own = before.iter().filter(|((of, _), _)| *of == shard);
+                let later = own
+                    .map(|(key, (due, renewals))| (*key, (*due + Recovery::INTERVAL, *renewals)));
+                self.due.extend(later);
                 continue;
             };
             for holder in view.locks().holders() {
                 let timeout = now + Duration::from_millis(holder.timeout_ms);
-                let mut due = before.get(&(shard, holder.id)).copied().unwrap_or(timeout);
+                let mut due = match before.get(&(shard, holder.id)) {
+                    Some((due, renewals)) if *renewals == holder.renewals => *due,
+                    _ => timeout,
+                };
                 if now >= due {
                     sweep.overdue.entry(holder.id).or_default().push(shard);
                     due = now + Recovery::RETRY;
                 }
-                self.due.insert((shard, holder.id), due);
+                self.due.insert((shard, holder.id), (due, holder.renewals));
             }
             let decisions = view.locks().decisions.iter();
             let decisions = decisions.filter(|(_, decision)| {
@@ -210,28 +215,38 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_shard_without_a_known_leader_is_asked_once_a_second() {
-        let id = |home| TransactionId {
+    fn id(home: u32) -> TransactionId {
+        TransactionId {
             nonce: 1,
             home: ShardId(home),
             epoch: 0,
-        };
-        let mut keyspace = Keyspace::new(1);
-        keyspace.set_format(Format::V2);
-        let lock = protocol::lock_argument(id(1), 1500, &Claim::default());
-        let context = WriteContext {
-            db: Db::default(),
-            stamp: Timestamp::ZERO,
-            seed: 0,
-        };
-        commands::apply(&mut keyspace, &protocol::LOCK, &[b"lock", &lock], context);
+        }
+    }
+
+    impl Node {
+        /// It has a transaction whose home is shard 1.
+        fn with_lock() -> Node {
+            let mut keyspace = Keyspace::new(1);
+            keyspace.set_format(Format::V2);
+            let lock = protocol::lock_argument(id(1), 1500, &Claim::default());
+            let context = WriteContext {
+                db: Db::default(),
+                stamp: Timestamp::ZERO,
+                seed: 0,
+            };
+            commands::apply(&mut keyspace, &protocol::LOCK, &[b"lock", &lock], context);
+            Node(keyspace, Lease::default())
+        }
+    }
+
+    #[test]
+    fn a_shard_without_a_known_leader_is_asked_once_a_second() {
+        let (mut node, mut recovery) = (Node::with_lock(), Recovery::default());
         let decision = Decision {
             time: Timestamp::ZERO,
             shards: vec![ShardId(1)],
         };
-        keyspace.locks_mut().decisions.insert(id(0), decision);
-        let (node, mut recovery) = (Node(keyspace, Lease::default()), Recovery::default());
+        node.0.locks_mut().decisions.insert(id(0), decision);
         let (mut resolved, mut checked) = (Vec::new(), Vec::new());
         for ms in (0..3000).step_by(250) {
             let sweep = recovery
@@ -241,5 +256,17 @@ mod tests {
             checked.extend(sweep.decided.iter().map(|_| ms));
         }
         assert_eq!((resolved, checked), (vec![1500, 2500], vec![0, 1000, 2000]));
+    }
+
+    #[test]
+    fn a_renewal_restarts_the_timeout() {
+        let (mut node, mut recovery) = (Node::with_lock(), Recovery::default());
+        let first_resolved = (0..9000).step_by(250).find(|ms| {
+            if *ms <= 4000 && ms % 500 == 0 {
+                assert!(node.0.locks_mut().renew(id(1)));
+            }
+            recovery.look(&node, Duration::from_millis(*ms)).is_some()
+        });
+        assert_eq!(first_resolved, Some(5500));
     }
 }

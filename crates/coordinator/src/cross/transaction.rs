@@ -1,13 +1,14 @@
 //! Commits a transaction across shards.
 //!
 //! The first attempt is optimistic: it waits for no lock. After a conflict, the transaction queues for the locks that its earlier
-//! attempts needed, shard by shard in ascending order, and then runs again. Only that queueing waits, so there is no deadlock.
+//! attempts needed, and then runs again. It never waits at one shard while it is queued at a higher one, so there is no deadlock.
 
 use std::collections::BTreeMap;
 
 use base::{ShardId, SlotMap, Timestamp};
 use commands::cross::protocol::{
-    self, COMMIT, DECIDE, HOLDING, LOCK, PREPARE, Proposal, RELEASE, RESOLVE, Terms, VALIDATE, Vote,
+    self, COMMIT, DECIDE, HOLDING, LOCK, PREPARE, Proposal, RELEASE, RENEW, RESOLVE, Terms,
+    VALIDATE, Vote,
 };
 use commands::cross::{self, Halt, Work};
 use commands::transaction::EXEC;
@@ -17,13 +18,16 @@ use shard::Refusal;
 
 use super::plan::{Failure, Plan};
 use super::{Call, Context, ask, request, send, send_all};
-use crate::{Event, Host, refusals};
+use crate::host::join_all;
+use crate::{Event, Host, libraries, refusals};
 
 /// After this many attempts, the client gets `TRYAGAIN`.
 const ATTEMPTS_MAX: u32 = 32;
 /// How long locks outlive a dead coordinator. The time doubles when it has ended an attempt of a live one.
 const TIMEOUT_MS: u64 = 1500;
 const TIMEOUT_MS_MAX: u64 = 48_000;
+/// So many shards are asked for their locks at once.
+const WINDOW: usize = 32;
 /// The most keys that a transaction locks on one shard.
 const KEYS_MAX: usize = 1 << 20;
 
@@ -75,6 +79,8 @@ struct Transaction<'t> {
     /// The epoch of the slot map by which they are grouped.
     routed_at: u64,
     timeout_ms: u64,
+    /// How later attempts lock the keys that are only read; see [`Terms::expires_at`].
+    read_mode: Mode,
     /// The shards on which the current attempt may hold locks.
     holding: Vec<ShardId>,
 }
@@ -87,6 +93,7 @@ impl<'t> Transaction<'t> {
             claims: BTreeMap::new(),
             routed_at: 0,
             timeout_ms: TIMEOUT_MS,
+            read_mode: Mode::Shared,
             holding: Vec::new(),
         }
     }
@@ -107,11 +114,11 @@ impl<'t> Transaction<'t> {
             context.host.note(Event::Conflict);
         }
         // No decision was asked for, or it was a definite no.
-        let held = std::mem::take(&mut self.holding).into_iter();
-        send_all(
+        tell(
             context.host,
-            held.map(|shard| (shard, request(&RELEASE, &protocol::ids_argument([id]))))
-                .collect(),
+            &RELEASE,
+            id,
+            &std::mem::take(&mut self.holding),
         )
         .await;
         match outcome {
@@ -175,7 +182,8 @@ impl<'t> Transaction<'t> {
         };
         if let Err(Failure::Conflict) = voted {
             for (shard, work) in &plan.work {
-                self.claims.entry(*shard).or_default().extend(&work.claim());
+                let claim = work.claim_with(self.read_mode);
+                self.claims.entry(*shard).or_default().extend(&claim);
             }
         }
         voted?;
@@ -186,6 +194,9 @@ impl<'t> Transaction<'t> {
         }
         let (commands, shards) = (self.calls.len(), plan.work.len());
         context.host.note(Event::Completed { commands, shards });
+        if plan.changes_libraries && !libraries::spread(context.host).await {
+            return Err(Failure::Refused(Refusal::Uncertain));
+        }
         let lost = failure_of_lost_reply(&plan);
         plan.into_replies().ok_or(lost)
     }
@@ -196,19 +207,54 @@ impl<'t> Transaction<'t> {
         context: &mut Context<'_, H>,
         id: TransactionId,
     ) -> Result<Option<Timestamp>, Failure> {
-        let mut latest = None;
-        for shard in self.claims.keys().copied().collect::<Vec<_>>() {
-            self.holding.push(shard);
-            let argument = protocol::lock_argument(id, self.timeout_ms, &self.claims[&shard]);
-            let time =
-                match Vote::of(send(context.host, shard, context.request(&LOCK, &argument)).await?)
-                {
-                    Vote::Conflict => context.await_locks(shard, id, true).await?,
-                    vote => self.accept(context, vote)?.0,
-                };
-            latest = latest.max(Some(time));
+        let shards: Vec<ShardId> = self.claims.keys().copied().collect();
+        let (mut next, mut latest) = (0, None);
+        while next < shards.len() {
+            // Most competitors meet at the first shard, so the other locks tend to be free after that one.
+            let end = shards.len().min(if next == 0 { 1 } else { next + WINDOW });
+            self.holding = shards[..end].to_vec();
+            let requests = shards[next..end].iter().map(|shard| {
+                let argument = protocol::lock_argument(id, self.timeout_ms, &self.claims[shard]);
+                (*shard, context.request(&LOCK, &argument))
+            });
+            let mut queued = None;
+            for (at, (_, outcome)) in (next..).zip(send_all(context.host, requests.collect()).await)
+            {
+                match Vote::of(outcome.map_err(failure_of_vote)?) {
+                    Vote::Conflict => queued = queued.or(Some(at)),
+                    vote => latest = latest.max(Some(self.accept(context, vote)?.0)),
+                }
+            }
+            next = queued.map_or(end, |at| at + 1);
+            if let Some(at) = queued {
+                // The attempt ends unless all are confirmed: a late release would drop a lock that it has taken again.
+                for outcome in tell(context.host, &RELEASE, id, &shards[next..end]).await {
+                    outcome.map_err(failure_of_vote)?;
+                }
+                self.holding.truncate(next);
+                latest = latest.max(Some(self.await_turn(context, id, shards[at]).await?));
+            }
         }
         Ok(latest)
+    }
+
+    /// Waits in the queue of a shard and keeps its other locks alive. Returns the shard's time.
+    async fn await_turn<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        id: TransactionId,
+        shard: ShardId,
+    ) -> Result<Timestamp, Failure> {
+        let _timer = context.host.time_lock_wait();
+        loop {
+            if let Some(now) = context.poll_locks(shard, id, true).await? {
+                return Ok(now);
+            }
+            let renewed = tell(context.host, &RENEW, id, &self.holding).await;
+            for reply in renewed.into_iter().flatten() {
+                self.accept(context, Vote::of(reply))?;
+            }
+        }
     }
 
     fn accept<H>(
@@ -225,6 +271,10 @@ impl<'t> Transaction<'t> {
             }
             Vote::Expired => {
                 self.timeout_ms = TIMEOUT_MS_MAX.min(2 * self.timeout_ms);
+                Err(Failure::Conflict)
+            }
+            Vote::Expiring => {
+                self.read_mode = Mode::Exclusive;
                 Err(Failure::Conflict)
             }
             Vote::Watched => Err(Failure::Watched),
@@ -248,6 +298,7 @@ impl<'t> Transaction<'t> {
             timeout_ms: self.timeout_ms,
             time: plan.time,
             until: plan.until,
+            expires_at: plan.expires_at,
             has_locks: self.claims.contains_key(&shard),
         };
         let mut proposal = Proposal::encode(terms, others, work);
@@ -286,7 +337,13 @@ impl<'t> Transaction<'t> {
                 .map_err(failure_of_vote)
                 .and_then(|vote| self.accept(context, vote))
             {
-                Ok((time, _)) => plan.until = plan.until.max(time),
+                Ok((time, expiry)) => {
+                    plan.until = plan.until.max(time);
+                    if let [Reply::Integer(at)] = expiry[..] {
+                        let at = Timestamp::from_millis(at.cast_unsigned());
+                        plan.expires_at = Some(plan.expires_at.map_or(at, |first| first.min(at)));
+                    }
+                }
                 // Any other failure is final.
                 Err(failure) if matches!(result, Ok(()) | Err(Failure::Conflict)) => {
                     result = Err(failure);
@@ -381,6 +438,23 @@ impl<'t> Transaction<'t> {
         }
         Err(failure_of_lost_reply(plan))
     }
+}
+
+/// Sends a command whose argument is the transaction's id to these shards.
+async fn tell(
+    host: &impl Host,
+    command: &commands::Command,
+    id: TransactionId,
+    shards: &[ShardId],
+) -> Vec<Result<Reply<'static>, Refusal>> {
+    let ask = |shard: &ShardId| {
+        send(
+            host,
+            *shard,
+            request(command, &protocol::ids_argument([id])),
+        )
+    };
+    join_all(shards.iter().map(ask)).await
 }
 
 /// A transaction without writes can run again, whether it has committed or not.

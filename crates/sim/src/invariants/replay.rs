@@ -18,10 +18,11 @@ use super::{Invariant, Violation, violated};
 use crate::op::Words;
 
 /// The commands of the protocol that run no command of a client.
-const INTERNAL: [&str; 7] = [
+const INTERNAL: [&str; 8] = [
     "shard-limit",
     "guard",
     "lock",
+    "renew",
     "prepare",
     "release",
     "resolve",
@@ -120,7 +121,7 @@ fn apply_batch(
         guard.note(command, &args, &reply);
         let (mut ops, replies) = match reply {
             reply if command.id == DECIDE.id => match Vote::of(reply) {
-                Vote::Yes(_, replies) => (proposed_ops(args[1])?, replies),
+                Vote::Yes(_, replies) => (protocol::proposed(args[1])?, replies),
                 _ => continue,
             },
             Reply::Array(_) if command.id == ACCEPT.id => {
@@ -148,16 +149,4 @@ fn apply_batch(
     }
     keyspace.sweep(usize::MAX);
     Some(())
-}
-
-/// The commands in an encoded [`protocol::Proposal`].
-fn proposed_ops(mut proposal: &[u8]) -> Option<&[u8]> {
-    const TERMS: usize = 4;
-    let bytes = &mut proposal;
-    TransactionId::decode(bytes)?;
-    let mut numbers = std::iter::from_fn(|| varint::take(bytes).ok());
-    let shards = numbers.nth(TERMS)?;
-    // Behind the shards is one flag.
-    numbers.nth(shards as usize)?;
-    varint::take_bytes(bytes).ok()
 }

@@ -56,6 +56,7 @@ impl Cluster {
             id: OTHER,
             since: Timestamp::ZERO,
             timeout_ms: 1,
+            renewals: 0,
             claim,
             staged: b"staged"[..].into(),
             reserved_bytes: 0,
