@@ -52,7 +52,7 @@
 //!
 //! # The map
 //!
-//! Shard 0 has it. Nodes tell each other its epoch with their status; the leader of shard 0 sends a newer one at once,
+//! Shard 0 has it. Nodes tell each other its epoch with their status; the leader of shard 0 sends a newer one to all,
 //! and any other node does if that has not helped. What
 //! it lists for this node as a learner and is not there is created; what is there and was taken off it is
 //! destroyed. A voter is never created: it would have forgotten its votes. The exception are the initial voters
@@ -62,7 +62,7 @@
 //!
 //! Where shard 0 is led, [`meta::plan`] is asked each second, and its steps are passed on to the leaders of the
 //! shards. The orders carry the term of shard 0, so that those of a leader that was deposed are not heard
-//! any more. Steps that get lost come again.
+//! any more. Steps that get lost come again. Large clusters limit how often they plan and send the map (`throttle.rs`).
 //!
 //! It leaves out: connections, what becomes of requests, snapshots, and how replicas are made.
 
@@ -88,6 +88,7 @@ mod spread;
 mod stalls;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -112,6 +113,7 @@ use peers::Peers;
 use proposal::Proposal;
 use readiness::Readiness;
 use spread::{Dialled, Leader};
+use throttle::Throttle;
 
 /// How often what matters is said again.
 const SECOND: Duration = Duration::from_secs(1);
@@ -185,6 +187,10 @@ pub struct Control {
     balance_is_due: bool,
     /// Statuses have arrived that the next tick evaluates.
     refresh_is_due: bool,
+    /// Of evaluating all statuses, of the balancer's plan, and of sending a new map to all nodes.
+    evaluation: Throttle,
+    planning: Throttle,
+    broadcast: Throttle,
     /// What was told last of [`Action::Voters`].
     voters: usize,
 }
@@ -245,6 +251,9 @@ impl Control {
             state_is_stale: true,
             balance_is_due: false,
             refresh_is_due: false,
+            evaluation: Throttle::default(),
+            planning: Throttle::default(),
+            broadcast: Throttle::default(),
             voters: 0,
             config,
         })
@@ -281,7 +290,7 @@ impl Control {
             }
             ControlInput::Message { from, bytes } => self.heard(from, &bytes, now, actions),
             ControlInput::Clusters { own, foreign } => self.update_conflicts(own, foreign, actions),
-            ControlInput::Tick if self.refresh_is_due => self.refresh_leaders(actions),
+            ControlInput::Tick if self.refresh_is_due => self.evaluation.request(),
             ControlInput::Tick => {}
             ControlInput::Map(map) => {
                 self.map_is_current |= map.epoch >= self.epoch();
@@ -298,10 +307,12 @@ impl Control {
                 self.admin(ticket, command, now, actions);
             }
         }
+        self.evaluate_statuses(actions);
+        self.push_map(actions);
         if now >= self.next_second {
             self.next_second = now + SECOND;
             self.each_second(now, actions);
-        } else if self.balance_is_due {
+        } else if self.balance_is_due || self.planning.is_due(now) {
             self.balance(now, actions);
         }
         if self.cluster.is_none() {

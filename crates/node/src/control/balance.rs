@@ -12,6 +12,7 @@ use shard::{Refusal, Ticket};
 
 use super::action::{Action, ShardOrder};
 use super::message::Message;
+use super::throttle::Throttle;
 use super::{Control, META};
 
 /// So long a change may be under way before it is ordered again.
@@ -75,6 +76,13 @@ impl Control {
             .retain(|_, under_way| now < under_way.until);
         self.balancer.moves.retain(|_, (_, until)| now < *until);
         if !self.knows_the_map() {
+            self.planning = Throttle::default();
+            return;
+        }
+        self.planning.request();
+        let is_planning = self.planning.take(now, self.pause());
+        // The steps of a resize run one after the other, so their pauses would add up.
+        if !is_planning && !self.is_resizing() {
             return;
         }
         let Some(map) = &self.map else { return };
@@ -88,11 +96,12 @@ impl Control {
                 .collect(),
             ..PlanConfig::new(self.config.down_after)
         };
-        let steps = plan(map, &observed, &config);
-        for step in steps {
-            self.carry_out(step, &observed, now, actions);
+        if is_planning {
+            for step in plan(map, &observed, &config) {
+                self.carry_out(step, &observed, now, actions);
+            }
+            self.let_go_of_replaced(&observed, now, actions);
         }
-        self.let_go_of_replaced(&observed, now, actions);
         self.advance_resize(&observed, &config, actions);
     }
 

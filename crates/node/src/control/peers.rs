@@ -24,8 +24,8 @@ pub(super) struct Peer {
     pub(super) introduction: Option<Introduction>,
     /// What it told last; of the life of this connection.
     pub(super) status: Option<NodeStatus>,
-    /// The epoch of this node's map when that status arrived.
-    pub(super) epoch_at_status: u64,
+    /// The epoch of this node's map when an earlier status arrived, and the time from which the peer should have that map.
+    pub(super) expected_epoch: (u64, Duration),
     /// Whether it has sent something that cannot be read.
     pub(super) is_garbled: bool,
 }
@@ -62,7 +62,7 @@ impl Peers {
             lost_at: None,
             introduction: None,
             status: None,
-            epoch_at_status: 0,
+            expected_epoch: (0, now),
             is_garbled: false,
             info,
         };

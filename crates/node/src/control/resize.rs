@@ -48,6 +48,13 @@ impl Control {
         (self.leads_meta() && !is_done).then_some(task)
     }
 
+    /// Whether [`Self::advance_resize`] has anything to look at.
+    pub(super) fn is_resizing(&self) -> bool {
+        self.resizer.request.is_some()
+            || self.resizer.awaits_statuses
+            || self.map.as_ref().is_some_and(|map| map.resize().is_some())
+    }
+
     pub(super) fn task_done(&mut self, number: u64, outcome: Result<(), String>) {
         self.resizer.outcome = Some((number, outcome));
         self.balance_is_due = true;

@@ -1,7 +1,7 @@
 //! What nodes tell each other each second, and what follows from it: the newest map, this node's replicas,
 //! and who leads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::{Format, Incarnation, NodeId, ReplicaId, ShardId};
@@ -86,6 +86,7 @@ impl Control {
         self.reconcile(actions);
         self.welcome(actions);
         if self.leads_meta() {
+            self.broadcast.request();
             self.push_map(actions);
         }
     }
@@ -169,8 +170,11 @@ impl Control {
         }
     }
 
-    /// Sends the map to members that are not known to have it.
-    fn push_map(&self, actions: &mut Vec<Action>) {
+    /// Sends a new map to members that are not known to have it, if that is due.
+    pub(super) fn push_map(&mut self, actions: &mut Vec<Action>) {
+        if !self.broadcast.take(self.now, self.pause()) {
+            return;
+        }
         let Some(map) = &self.map else { return };
         let peers = self.peers.of_cluster(map.cluster);
         let behind =
@@ -212,7 +216,7 @@ impl Control {
             let Some((replica, placement)) = map.placed_on(shard, self.config.local.node) else {
                 continue;
             };
-            let has_one = self.local.iter().any(|&(of, _)| of == shard);
+            let has_one = self.has_replica(shard);
             if placement.role == Role::Learner && !has_one {
                 self.local.insert((shard, replica));
                 actions.push(Action::Shard {
@@ -263,30 +267,42 @@ impl Control {
         status: NodeStatus,
         actions: &mut Vec<Action>,
     ) {
-        let (epoch, own_epoch) = (status.epoch, self.epoch());
+        let (epoch, own_epoch, pause) = (status.epoch, self.epoch(), self.pause());
         let Some(peer) = self.peers.get_mut(from) else {
             return;
         };
         let before = peer.status.as_ref();
         self.balance_is_due |= has_other_voters(before, &status) || self.resizer.awaits_statuses;
         let is_routine = before.is_some_and(|before| has_only_advanced(before, &status));
+        let changed = before.map(|before| shards_with_other_leaders(before, &status));
         // The leader of shard 0 sends each new map to everyone. If all others did so too, one change would cost a map per pair
-        // of nodes, so they step in only for a node that is still behind one status later.
-        let has_missed_map = before.is_none() || epoch < peer.epoch_at_status;
-        (peer.status, peer.epoch_at_status) = (Some(status), own_epoch);
+        // of nodes, so they step in only for a node that is still behind one status and two of the leader's pauses later.
+        let mut has_missed_map = before.is_none();
+        let (expected, from_time) = peer.expected_epoch;
+        if self.now >= from_time {
+            has_missed_map |= epoch < expected;
+            peer.expected_epoch = (own_epoch, self.now + 2 * pause);
+        }
+        peer.status = Some(status);
         if let Some(map) = &self.map {
-            if epoch < map.epoch && (has_missed_map || self.leads_meta()) {
+            let has_broadcast = self.leads_meta() && !self.broadcast.is_requested();
+            if epoch < map.epoch && (has_missed_map || has_broadcast) {
                 self.send(from, &Message::Map(map.clone()), actions);
             } else if epoch == map.epoch && !self.map_is_current {
                 self.map_is_current = true;
                 self.reconcile(actions);
             }
         }
-        // A refresh visits every replica of the cluster, which is too much for each status of each node.
-        if is_routine {
-            self.refresh_is_due = true;
-        } else {
-            self.refresh_leaders(actions);
+        // Visiting every replica of the cluster is too much for each status of each node.
+        match changed {
+            None => self.refresh_leaders(actions),
+            Some(_) if is_routine => self.refresh_is_due = true,
+            Some(shards) => {
+                for shard in shards {
+                    self.refresh_leader(shard, actions);
+                }
+                self.evaluation.request();
+            }
         }
     }
 
@@ -334,52 +350,55 @@ impl Control {
 
     /// Works out who leads, and tells the turns what has changed.
     pub(super) fn refresh_leaders(&mut self, actions: &mut Vec<Action>) {
-        self.refresh_is_due = false;
         let Some(map) = &self.map else { return };
         let mut leaders: BTreeMap<ShardId, Leader> = BTreeMap::new();
         for (node, status) in self.replicas() {
-            if !map.is_current(status.shard, status.replica) {
-                continue;
+            if let Some(leader) = reported_leader(map, node, status) {
+                let best = leaders.entry(status.shard).or_insert(leader);
+                *best = (*best).max(leader);
             }
-            let leader = if status.leads {
-                Leader {
-                    term: status.term,
-                    is_certain: true,
-                    node,
-                    replica: status.replica,
-                }
-            } else {
-                let Some(replica) = status.leader else {
-                    continue;
-                };
-                let placed = map.placements.get(&status.shard);
-                let Some(placement) = placed.and_then(|placed| placed.get(&replica)) else {
-                    continue;
-                };
-                Leader {
-                    term: status.term,
-                    is_certain: false,
-                    node: placement.node,
-                    replica,
-                }
-            };
-            let best = leaders.entry(status.shard).or_insert(leader);
-            *best = (*best).max(leader);
         }
         for shard in map.shard_ids() {
-            let before = self.leaders.get(&shard).map(|leader| leader.node);
-            let after = leaders.get(&shard).map(|leader| leader.node);
-            if before != after {
-                actions.push(Action::Shard {
-                    shard,
-                    order: ShardOrder::Hint { leader: after },
-                });
-            }
+            self.hint(shard, leaders.get(&shard), actions);
         }
         self.leaders = leaders;
-        self.note_led();
-        self.compare_digests(actions);
-        self.state_is_stale = true;
+        self.evaluation.request();
+        self.evaluate_statuses(actions);
+    }
+
+    /// As [`Self::refresh_leaders`], for one shard.
+    fn refresh_leader(&mut self, shard: ShardId, actions: &mut Vec<Action>) {
+        let Some(map) = &self.map else { return };
+        let reported = self.statuses().flat_map(|(node, status)| {
+            let replicas = replicas_of(status, shard);
+            replicas.filter_map(move |replica| reported_leader(map, node, replica))
+        });
+        let leader = reported.max();
+        if shard.0 < map.shards {
+            self.hint(shard, leader.as_ref(), actions);
+        }
+        match leader {
+            Some(leader) => self.leaders.insert(shard, leader),
+            None => self.leaders.remove(&shard),
+        };
+    }
+
+    fn hint(&self, shard: ShardId, leader: Option<&Leader>, actions: &mut Vec<Action>) {
+        let leader = leader.map(|leader| leader.node);
+        if self.leaders.get(&shard).map(|before| before.node) != leader {
+            let order = ShardOrder::Hint { leader };
+            actions.push(Action::Shard { shard, order });
+        }
+    }
+
+    /// Derives the memberships, the results of consistency checks and the cluster state, if that is due.
+    pub(super) fn evaluate_statuses(&mut self, actions: &mut Vec<Action>) {
+        if self.evaluation.take(self.now, self.pause()) {
+            self.refresh_is_due = false;
+            self.note_led();
+            self.compare_digests(actions);
+            self.state_is_stale = true;
+        }
     }
 
     fn note_led(&mut self) {
@@ -482,6 +501,44 @@ fn send_to_all(nodes: impl Iterator<Item = NodeId>, message: &Message, actions: 
         to,
         bytes: bytes.clone(),
     }));
+}
+
+/// The leader according to the status of a replica on that node.
+fn reported_leader(map: &ClusterMap, node: NodeId, status: &ReplicaStatus) -> Option<Leader> {
+    if !map.is_current(status.shard, status.replica) {
+        return None;
+    }
+    let (node, replica) = if status.leads {
+        (node, status.replica)
+    } else {
+        let replica = status.leader?;
+        let placement = map.placements.get(&status.shard)?.get(&replica)?;
+        (placement.node, replica)
+    };
+    Some(Leader {
+        term: status.term,
+        is_certain: status.leads,
+        node,
+        replica,
+    })
+}
+
+fn replicas_of(status: &NodeStatus, shard: ShardId) -> impl Iterator<Item = &ReplicaStatus> {
+    let first = status.replicas.partition_point(|it| it.shard < shard);
+    let rest = status.replicas[first..].iter();
+    rest.take_while(move |it| it.shard == shard)
+}
+
+/// The shards for which two statuses of a node may give different results of [`reported_leader`].
+fn shards_with_other_leaders(before: &NodeStatus, now: &NodeStatus) -> BTreeSet<ShardId> {
+    let facts = |it: &ReplicaStatus| (it.shard, it.replica, it.term, it.leads, it.leader);
+    let mut shards = BTreeSet::new();
+    for (one, other) in [(before, now), (now, before)] {
+        let is_in_other = |it| other.replicas.binary_search_by_key(&it, facts).is_ok();
+        let missing = one.replicas.iter().filter(|it| !is_in_other(facts(it)));
+        shards.extend(missing.map(|it| it.shard));
+    }
+    shards
 }
 
 /// Whether two statuses of a node differ in nothing but log positions and sizes.

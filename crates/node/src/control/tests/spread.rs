@@ -255,6 +255,114 @@ fn a_follower_sends_a_new_map_only_to_a_node_that_stays_behind() {
     assert!(is_sent_map(&mut member));
 }
 
+/// The most shards, so that the throttles of two nodes have a pause.
+const MANY_SHARDS: u32 = meta::SHARDS_MAX;
+
+impl Member {
+    fn hear_status(&mut self, status: &NodeStatus) {
+        let (from, bytes) = (NodeId(1), Message::Status(status.clone()).encode());
+        self.hear(ControlInput::Message { from, bytes });
+    }
+
+    /// The epochs of the maps that were sent since the last call.
+    fn sent_maps(&mut self) -> Vec<u64> {
+        let sent = self.actions.drain(..).filter_map(|action| match action {
+            Action::Send { bytes, .. } => Message::decode(&bytes).unwrap(),
+            _ => None,
+        });
+        let maps = sent.filter_map(|message| match message {
+            Message::Map(map) => Some(map.epoch),
+            _ => None,
+        });
+        maps.collect()
+    }
+
+    /// Makes a new map, and returns its epoch.
+    fn change_map(&mut self) -> u64 {
+        self.map.set_settings(self.map.epoch, Vec::new());
+        self.hear(ControlInput::Map(self.map.clone()));
+        self.map.epoch
+    }
+
+    fn pause(&mut self) {
+        self.now.monotonic += self.control.pause();
+        self.hear(ControlInput::Tick);
+    }
+}
+
+#[test]
+fn the_leader_of_a_large_cluster_plans_and_sends_the_map_once_per_pause() {
+    let mut member = Member::new(MANY_SHARDS, true);
+    let replica = member.allocate();
+    member.hear(ControlInput::Map(member.map.clone()));
+    let mut theirs = status(&[]);
+    theirs.epoch = member.map.epoch;
+    member.hear_status(&theirs);
+    let mut own = status(&[(0, replica.0)]);
+    own.replicas[0].leads = true;
+    own.replicas[0].membership = Some(member.map.membership_at_founding(META));
+    own.replicas[0].membership.as_mut().unwrap().remove(replica);
+    member.hear(ControlInput::Status(own));
+    member.actions.clear();
+    // Each plan asks again for the learner that the shard lacks.
+    let plans = |member: &Member| {
+        let order = ShardOrder::AddLearner {
+            replica,
+            node: NodeId(9),
+        };
+        let action = Action::Shard { shard: META, order };
+        member.actions.iter().filter(|it| **it == action).count()
+    };
+
+    let first = member.change_map();
+    assert_eq!((plans(&member), member.sent_maps()), (1, vec![first]));
+    member.change_map();
+    let last = member.change_map();
+    member.hear_status(&theirs);
+    assert_eq!((plans(&member), member.sent_maps()), (0, vec![]));
+    member.pause();
+    assert_eq!((plans(&member), member.sent_maps()), (1, vec![last]));
+    member.pause();
+    assert_eq!((plans(&member), member.sent_maps()), (0, vec![]));
+}
+
+#[test]
+fn a_follower_in_a_large_cluster_waits_for_the_leaders_pause_before_it_sends_a_map() {
+    let mut member = Member::new(MANY_SHARDS, true);
+    let mut theirs = status(&[]);
+    theirs.epoch = member.map.epoch;
+    member.hear_status(&theirs);
+    let epoch = member.change_map();
+    let sent = [(); 4].map(|()| {
+        member.pause();
+        member.hear_status(&theirs);
+        member.sent_maps()
+    });
+    assert_eq!(sent, [vec![], vec![], vec![], vec![epoch]]);
+}
+
+#[test]
+fn a_large_cluster_passes_on_changes_of_leaders_without_a_pause() {
+    let mut member = Member::new(MANY_SHARDS, true);
+    let (shard, node) = (ShardId(7), NodeId(1));
+    let (replica, _) = member.map.placed_on(shard, node).unwrap();
+    let follows = status(&[(shard.0, replica.0)]);
+    let mut leads = follows.clone();
+    leads.replicas[0].leads = true;
+    member.hear_status(&follows);
+    for (status, leader) in [
+        (&leads, Some(node)),
+        (&follows, None),
+        (&leads, Some(node)),
+        (&status(&[]), None),
+    ] {
+        member.actions.clear();
+        member.hear_status(status);
+        let order = ShardOrder::Hint { leader };
+        assert!(member.actions.contains(&Action::Shard { shard, order }));
+    }
+}
+
 #[test]
 fn strangers_tell_nothing() {
     let mut member = Member::new(1, true);
