@@ -94,9 +94,6 @@ struct ShardHost {
     turn: Turn,
     inputs: Inputs,
     keyspace: Keyspace,
-    is_due: bool,
-    /// See [`Outputs::next_turn`].
-    next_turn: Option<Duration>,
     /// Under way elsewhere.
     job: Option<Job>,
     dispatched: Dispatched,
@@ -117,6 +114,9 @@ pub struct Process {
     known: Arc<KnownSettings>,
     log: Option<NodeLog>,
     shards: BTreeMap<ShardId, ShardHost>,
+    /// The shards that have work now, and those that have a time for their [next turn](Outputs::next_turn).
+    due: BTreeSet<ShardId>,
+    next_turns: BTreeMap<ShardId, Duration>,
     tasks: Option<Box<Tasks>>,
     snapshots: Option<Arc<wal::Snapshots<MemDisk>>>,
     wanted_snapshots: BTreeSet<ShardId>,
@@ -176,6 +176,11 @@ impl Process {
     /// Whether control has reported readiness.
     pub fn is_ready(&self) -> bool {
         self.supervisor.view().is_ready
+    }
+
+    /// The state of the cluster, as this node reports it.
+    pub fn cluster_state(&self) -> node::ClusterState {
+        self.supervisor.view().state
     }
 
     /// Whether it serves clients.
@@ -284,10 +289,11 @@ impl Process {
             if let Some(crash) = scene.reach(self.home.machine, Effect::Synced) {
                 return self.die_at(crash);
             }
-            for host in self.shards.values_mut() {
+            for (&shard, host) in &self.shards {
                 let awaited = host.turn.awaited_of_log();
-                host.is_due |= woken == node::Woken::All
-                    || awaited.is_some_and(|number| number <= log.durable());
+                if woken == node::Woken::All || awaited.is_some_and(|it| it <= log.durable()) {
+                    self.due.insert(shard);
+                }
             }
         }
         self.work(clock, scene);
@@ -320,8 +326,8 @@ impl Process {
         self.stopping = Some(now);
         for host in self.shards.values_mut() {
             host.inputs.orders.push(Order::HandOver);
-            host.is_due = true;
         }
+        self.due.extend(self.shards.keys());
         self.work(clock, scene);
     }
 
@@ -351,6 +357,12 @@ impl Process {
         self.host_of(shard).expect("the shards have started")
     }
 
+    /// The inputs of a shard, which becomes due.
+    fn inputs(&mut self, shard: ShardId) -> &mut Inputs {
+        self.due.insert(shard);
+        &mut self.host(shard).inputs
+    }
+
     /// As in the runtime, a shard has its turn from the moment that anything names it.
     fn host_of(&mut self, shard: ShardId) -> Option<&mut ShardHost> {
         if !self.shards.contains_key(&shard) {
@@ -370,13 +382,12 @@ impl Process {
             turn,
             inputs: Inputs::default(),
             keyspace,
-            is_due: true,
-            next_turn: None,
             job: None,
             dispatched: Dispatched::default(),
             lease: Lease::default(),
         };
         self.shards.insert(shard, host);
+        self.due.insert(shard);
     }
 
     fn turn_config(&self, shard: ShardId, hash_seed: u64) -> node::TurnConfig {
@@ -399,7 +410,7 @@ impl Process {
     fn hear(&mut self, shard: ShardId, news: FromPeer) {
         if let Some(host) = self.shards.get_mut(&shard) {
             host.inputs.from_peers.push(news);
-            host.is_due = true;
+            self.due.insert(shard);
         }
     }
 
@@ -425,12 +436,7 @@ impl Process {
                     return;
                 }
             }
-            let due: Vec<ShardId> = self
-                .shards
-                .iter()
-                .filter(|(_, host)| host.is_due)
-                .map(|(&shard, _)| shard)
-                .collect();
+            let due: Vec<ShardId> = self.due.iter().copied().collect();
             for shard in due {
                 self.turn(shard, clock, scene);
                 is_busy = true;
@@ -470,16 +476,15 @@ impl Process {
     }
 
     fn pass_time(&mut self, now: Moment) {
-        for host in self.shards.values_mut() {
-            host.is_due |= host.next_turn.take_if(|at| *at <= now.monotonic).is_some();
-        }
+        let reached = self.next_turns.extract_if(.., |_, at| *at <= now.monotonic);
+        self.due.extend(reached.map(|(shard, _)| shard));
         if now.monotonic >= self.next_tick {
             // As a timer that is late: it does not ring twice at once.
             self.next_tick = now.monotonic + self.settings.heartbeat / 2;
             for host in self.shards.values_mut() {
                 host.inputs.tick = true;
-                host.is_due = true;
             }
+            self.due = self.shards.keys().copied().collect();
             self.ticks += 1;
             if self.ticks % 2 == 1 {
                 self.tick_control(now.monotonic);
@@ -533,13 +538,13 @@ impl Process {
             Some(self.peers.deadline()),
             self.front.deadline(),
             self.log.as_ref().and_then(|log| log.alarm),
-            self.shards.values().filter_map(|host| host.next_turn).min(),
+            self.next_turns.values().copied().min(),
             self.tasks.as_deref().map(Tasks::due),
         ];
         for other in others.into_iter().flatten() {
             at = at.min(other);
         }
-        let is_due = self.shards.values().any(|host| host.is_due) && self.log.is_some();
+        let is_due = !self.due.is_empty() && self.log.is_some();
         let has_more = is_due || self.halted.is_some();
         // Time must pass, or two that are due at once would never end.
         let soonest = clock.monotonic(scene.now()) + Duration::from_micros(50);

@@ -24,7 +24,7 @@ fn a_cluster_that_doubles_rebalances_and_requests_cost_the_same() {
     );
     let (write, read) = report.messages_per_request();
     assert!(
-        (3.0..11.0).contains(&write) && (1.0..=2.5).contains(&read),
+        (3.0..=10.1).contains(&write) && (1.0..=2.1).contains(&read),
         "{report}"
     );
 }
@@ -54,7 +54,8 @@ fn plan(seed: u64) -> Plan {
     Plan {
         founders: 6,
         machines: 6,
-        shards: 3,
+        // With many shards, the control plane is throttled.
+        shards: if seed % 8 == 0 { 32 } else { 3 },
         replicas: 3,
         zones: 3,
         newer: Machines(0),

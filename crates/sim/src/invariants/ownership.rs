@@ -58,8 +58,8 @@ impl Ownership {
     fn check_slots(&mut self) -> Result<(), Violation> {
         // Nothing changes between two neighbouring bounds.
         let mut bounds = vec![0, Slot::COUNT];
-        for latest in self.shards.values() {
-            let ranges = latest.slots.ranges().map(|(range, _)| range);
+        for (&shard, latest) in &self.shards {
+            let ranges = latest.slots.ranges_of(shard);
             let ranges = ranges.chain(latest.leaving.iter().copied());
             bounds.extend(ranges.flat_map(|range| [range.first.index(), range.last.index() + 1]));
         }

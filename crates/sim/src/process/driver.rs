@@ -68,8 +68,7 @@ impl Driver for SimDriver<'_> {
         {
             crate::planted::clamp_commit(bytes, replica.last_index());
         }
-        host.is_due = true;
-        if let Some(refusal) = host.inputs.admit(shard, message, limit) {
+        if let Some(refusal) = self.process.inputs(shard).admit(shard, message, limit) {
             self.send(refusal);
         }
     }
@@ -92,7 +91,7 @@ impl Driver for SimDriver<'_> {
         }
         if let Some(host) = self.process.host_of(shard) {
             host.inputs.orders.push(order);
-            host.is_due = true;
+            self.process.due.insert(shard);
         }
     }
 

@@ -57,7 +57,7 @@ impl Process {
         let host = self.host(shard);
         if let Some(job) = host.job.take() {
             host.inputs.job = Some(job.run(&mut host.keyspace));
-            host.is_due = true;
+            self.due.insert(shard);
         }
         self.work(clock, scene);
     }

@@ -172,12 +172,10 @@ impl Process {
             }
             return;
         };
-        let host = self.host(shard);
-        host.inputs.leaves.push(Leave {
+        self.inputs(shard).leaves.push(Leave {
             ticket: Ticket(call as u64),
             is_gone: hangs_up,
         });
-        host.is_due = true;
         self.work(clock, scene);
     }
 
@@ -266,15 +264,11 @@ impl Process {
         drop(queues);
         let has_requests = !requests.is_empty() || !leaves.is_empty();
         for (shard, leave) in leaves {
-            let host = self.host(shard);
-            host.inputs.leaves.push(leave);
-            host.is_due = true;
+            self.inputs(shard).leaves.push(leave);
         }
         for (shard, mut request) in requests {
             if self.on_request(shard, &mut request, clock, scene) {
-                let host = self.host(shard);
-                host.inputs.requests.push(request);
-                host.is_due = true;
+                self.inputs(shard).requests.push(request);
             }
         }
         has_requests || has_resized

@@ -207,6 +207,8 @@ impl Process {
             known,
             log: None,
             shards: BTreeMap::new(),
+            due: BTreeSet::new(),
+            next_turns: BTreeMap::new(),
             tasks: None,
             snapshots: None,
             wanted_snapshots: BTreeSet::new(),

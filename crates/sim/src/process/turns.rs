@@ -49,8 +49,13 @@ impl Process {
             chance: &mut self.chance,
             records: Vec::new(),
         };
-        host.is_due = host.turn.run(&mut host.inputs, &mut outside, &mut out);
-        host.next_turn = out.next_turn;
+        if !host.turn.run(&mut host.inputs, &mut outside, &mut out) {
+            self.due.remove(&shard);
+        }
+        match out.next_turn {
+            Some(at) => self.next_turns.insert(shard, at),
+            None => self.next_turns.remove(&shard),
+        };
         let (paused, records) = (outside.paused, outside.records);
         if host.turn.leads() && log.is_full() {
             scene.note_no_room();

@@ -6,6 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use base::{NodeId, Rng};
+use node::ClusterState;
 
 use super::World;
 use crate::fault::Machines;
@@ -14,6 +15,7 @@ use crate::invariants::{Invariant, Violation, violated};
 use crate::network::{Machine, Traffic};
 use crate::op::{Op, QUEUES};
 use crate::plan::{Plan, PlannedRequest, Storage};
+use crate::process::Process;
 use crate::scene::Event;
 
 /// The longest that forming or rebalancing may take.
@@ -21,7 +23,8 @@ const PHASE_LIMIT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(250);
 /// The last moves and snapshots end within this time.
 const SETTLE: Duration = Duration::from_secs(4);
-const IDLE_SECONDS: u32 = 4;
+/// The time for which traffic is counted: without requests, with writes, and with reads.
+const WINDOW_SECONDS: u32 = 3;
 /// Requests of each kind, far enough apart that none are batched.
 const REQUESTS: u32 = 100;
 const REQUEST_GAP: Duration = Duration::from_millis(20);
@@ -42,7 +45,7 @@ pub struct ScaleReport {
     pub moved: u64,
     /// What all nodes sent meanwhile.
     pub rebalancing: Traffic,
-    /// What all nodes sent in [`IDLE_SECONDS`] without requests.
+    /// What all nodes sent in [`WINDOW_SECONDS`] without requests.
     idle: Traffic,
     /// The messages that [`REQUESTS`] writes caused, and as many reads.
     writes: u64,
@@ -62,7 +65,7 @@ impl ScaleReport {
 
     /// The messages and bytes that an idle node sends per second.
     pub fn idle_per_node(&self) -> (u64, u64) {
-        let node_seconds = u64::from(self.nodes) * u64::from(IDLE_SECONDS);
+        let node_seconds = u64::from(self.nodes) * u64::from(WINDOW_SECONDS);
         let messages = self.idle.periodic + self.idle.data;
         (messages / node_seconds, self.idle.bytes / node_seconds)
     }
@@ -106,11 +109,14 @@ pub fn run(nodes: u8, shards: u32, seed: u64) -> Result<ScaleReport, Violation> 
     let rebalancing = world.scene.network.traffic.since(sent);
     world.run_for(SETTLE)?;
     let at_rest = world.map_version();
-    let idle = world.run_for(Duration::from_secs(IDLE_SECONDS.into()))?;
+    let idle = world.run_for(Duration::from_secs(WINDOW_SECONDS.into()))?;
     let writes = world.run_requests(|number| Op::Set(100 + u64::from(number)))?;
     let reads = world.run_requests(|_| Op::Get)?;
     if world.map_version() != at_rest {
         violated(Invariant::Liveness, "the balancer does not rest".into())?;
+    }
+    if let Some(what) = world.imbalance(nodes).or_else(|| world.disagreement()) {
+        violated(Invariant::Liveness, format!("at the end, {what}"))?;
     }
     world.plan.turmoil.1 = world.scene.now();
     world.scene.after(Duration::ZERO, Event::Look);
@@ -123,8 +129,9 @@ pub fn run(nodes: u8, shards: u32, seed: u64) -> Result<ScaleReport, Violation> 
         moved: at_rest.1 - allocated,
         rebalancing,
         idle,
-        writes,
-        reads,
+        // Each node also asks shard 0 for the version of the function libraries once a second.
+        writes: writes.saturating_sub(idle.data),
+        reads: reads.saturating_sub(idle.data),
     })
 }
 
@@ -185,7 +192,7 @@ impl World {
         Ok(self.scene.now().saturating_sub(start))
     }
 
-    /// Returns how many messages the requests caused.
+    /// Returns how many data messages were sent meanwhile.
     fn run_requests(&mut self, op: impl Fn(u32) -> Op) -> Result<u64, Violation> {
         let mut rng = Rng::of(self.plan.seed, 70);
         let (now, machines) = (self.scene.now(), u64::from(self.plan.machines));
@@ -197,7 +204,7 @@ impl World {
             op: op(number),
         });
         self.clients.add(requests, &mut self.scene);
-        let sent = self.run_for(REQUEST_GAP * REQUESTS + POLL)?;
+        let sent = self.run_for(Duration::from_secs(WINDOW_SECONDS.into()))?;
         let mut outcomes = self.history.calls.iter().map(|call| &call.outcome);
         if !self.clients.are_done() || !outcomes.all(|it| matches!(it, Outcome::Answered(..))) {
             violated(Invariant::Liveness, "a request was not answered".into())?;
@@ -214,6 +221,18 @@ impl World {
         maps.map(|map| (map.epoch, map.next_replica))
             .max()
             .unwrap_or_default()
+    }
+
+    /// Names a node that lacks the newest map with all nodes, or does not report a healthy cluster.
+    fn disagreement(&self) -> Option<String> {
+        let newest = self
+            .newest_map()
+            .filter(|map| map.nodes.len() == self.sites.len());
+        let agrees = |it: &Process| it.map() == newest && it.cluster_state() == ClusterState::Ok;
+        let mut sites = self.sites.iter();
+        let site = sites.find(|site| !site.process.as_ref().is_some_and(agrees))?;
+        let machine = site.machine.0;
+        Some(format!("m{machine} has an old map or is not healthy"))
     }
 
     /// Why that many nodes are not balanced: each shard with a voter in each zone, the replicas even within each zone, and the
