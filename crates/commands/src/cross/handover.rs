@@ -20,10 +20,9 @@ use keyspace::{
 };
 
 use super::Halt;
-use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, Vote, may_enter, number};
+use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, Vote, internal, may_enter, number};
 use crate::argument::owned;
-use crate::spec::{Flags, Spec};
-use crate::{Command, CommandId, Handler, Reply, eviction, log};
+use crate::{Command, Handler, Reply, eviction, log};
 
 /// These bits are set in the nonce of every move. They make its decision and commit wait for a sync in every `fsync` mode: a
 /// power failure must not leave a slot with two owners or none.
@@ -38,23 +37,6 @@ const INCOMPLETE: Reply<'static> = Reply::refusal("ERR the copy of the slots is 
 /// The reply of a target that must get the function libraries first.
 pub const LACKS_LIBRARIES: Reply<'static> =
     Reply::refusal("ERR the target shard lacks the latest function libraries");
-
-const fn internal(id: u16, name: &'static str, arity: i16, handler: Handler) -> Command {
-    let flags = match handler {
-        Handler::Read(_) => Flags::READONLY.with(Flags::FAST),
-        _ => Flags::WRITE,
-    };
-    Command {
-        id: CommandId(id),
-        spec: Spec {
-            name,
-            arity,
-            flags,
-            ..Spec::EMPTY
-        },
-        handler,
-    }
-}
 
 /// Takes [`survey_argument`] and returns a [`Survey`].
 pub static SURVEY: Command = internal(

@@ -30,7 +30,7 @@ const HOLDERS_MAX: usize = 1 << 16;
 /// The most decisions that a shard keeps. They accumulate only while a participant is unavailable.
 const DECISIONS_MAX: usize = 1 << 20;
 
-const fn internal(id: u16, name: &'static str, handler: Handler) -> Command {
+pub(super) const fn internal(id: u16, name: &'static str, arity: i16, handler: Handler) -> Command {
     let flags = match handler {
         Handler::Read(_) => Flags::READONLY.with(Flags::FAST),
         _ => Flags::WRITE,
@@ -39,7 +39,7 @@ const fn internal(id: u16, name: &'static str, handler: Handler) -> Command {
         id: CommandId(id),
         spec: Spec {
             name,
-            arity: 2,
+            arity,
             flags,
             ..Spec::EMPTY
         },
@@ -51,12 +51,14 @@ const fn internal(id: u16, name: &'static str, handler: Handler) -> Command {
 pub static LOCK: Command = internal(
     421,
     "lock",
+    2,
     Handler::Write(|keyspace, args, _| or_malformed(lock(keyspace, args[1]))),
 );
 /// Takes [`ids_argument`] with one id, and returns a [`Vote`].
 pub static RENEW: Command = internal(
     441,
     "renew",
+    2,
     Handler::Write(|keyspace, args, _| {
         match ids(args[1]).any(|id| keyspace.locks_mut().renew(id)) {
             true => Vote::Yes(keyspace.stamp(), Vec::new()),
@@ -69,16 +71,18 @@ pub static RENEW: Command = internal(
 pub static PREPARE: Command = internal(
     422,
     "prepare",
+    2,
     Handler::Write(|keyspace, args, _| or_malformed(prepare(keyspace, args[1]))),
 );
 /// Takes a [`Proposal`] and returns a [`Vote`] with the replies.
-pub static DECIDE: Command = internal(423, "decide", Handler::Flush(decide));
+pub static DECIDE: Command = internal(423, "decide", 2, Handler::Flush(decide));
 /// Takes [`commit_argument`]. Returns the replies, or null if the transaction is not here.
-pub static COMMIT: Command = internal(424, "commit", Handler::Flush(commit));
+pub static COMMIT: Command = internal(424, "commit", 2, Handler::Flush(commit));
 /// Takes [`ids_argument`].
 pub static RELEASE: Command = internal(
     425,
     "release",
+    2,
     Handler::Write(|keyspace, args, _| {
         ids(args[1]).for_each(|id| drop(keyspace.locks_mut().remove(id)));
         Reply::Ok
@@ -88,12 +92,14 @@ pub static RELEASE: Command = internal(
 pub static RESOLVE: Command = internal(
     426,
     "resolve",
+    2,
     Handler::Write(|keyspace, args, _| or_malformed(resolve(keyspace, args[1]))),
 );
 /// Takes [`ids_argument`].
 pub static FORGET: Command = internal(
     427,
     "forget",
+    2,
     Handler::Write(|keyspace, args, _| {
         ids(args[1]).for_each(|id| drop(keyspace.locks_mut().decisions.remove(&id)));
         Reply::Ok
@@ -103,6 +109,7 @@ pub static FORGET: Command = internal(
 pub static HOLDING: Command = internal(
     428,
     "holding",
+    2,
     Handler::Read(|keyspace, _, _| {
         owned(ids_argument(
             keyspace.locks().holders().map(|holder| holder.id),
@@ -113,12 +120,14 @@ pub static HOLDING: Command = internal(
 pub static AWAIT: Command = internal(
     429,
     "await",
+    2,
     Handler::Read(|keyspace, args, context| or_malformed(awaited(keyspace, args[1], context))),
 );
 /// Takes a [`Proposal`] and returns a [`Vote`].
 pub static VALIDATE: Command = internal(
     431,
     "validate",
+    2,
     Handler::Read(|keyspace, args, context| {
         or_malformed(Proposal::decode(args[1]).map(|proposal| {
             let checked = proposal.validate(keyspace, &proposal.work.claim(), context.now);
