@@ -135,7 +135,7 @@ pub enum ResizeChange {
     },
     /// Adds empty shards, each with voters on these nodes.
     AddShards(Vec<Vec<NodeId>>),
-    /// Begins a task. A move must be the front of the first remaining one.
+    /// Begins a task. A move must be the front of the first remaining one, whose rest then comes last.
     Begin(Work),
     /// The last attempt at the task failed, for this reason.
     Fail(String),
@@ -359,6 +359,7 @@ impl ClusterMap {
                 } else {
                     whole.first = Slot::new(part.last.number() + 1);
                     whole.bytes = whole.bytes.saturating_sub(part.bytes);
+                    resize.remaining.rotate_left(1);
                 }
             }
             Work::Retire { keep } => require(keep == resize.shards && resize.remaining.is_empty())?,

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId, Slot, SlotMap};
+use base::{
+    ClusterId, Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId, Slot, SlotMap, SlotRange,
+};
 use meta::{
     Change, ClusterMap, Founder, Next, Observed, ObservedShard, PlanConfig, Rejected, ResizeChange,
     SlotMove, Wait, Work, plan_resize,
@@ -243,6 +245,38 @@ fn new_shards_spread_over_all_nodes_and_a_reused_id_begins_above_the_old_shard()
     let new = &cluster.0.resizing.added[&ShardId(5)];
     assert!(new.term > 1_000_007 && new.index > 6_000_000_000);
     assert!(cluster.0.is_current(ShardId(0), ReplicaId(1)));
+}
+
+#[test]
+fn no_node_holds_much_more_during_a_resize_than_before_or_after_it() {
+    let slot_bytes = vec![64 << 10; Slot::COUNT];
+    let held = |map: &ClusterMap| -> Vec<usize> {
+        let slots_of = |shard| map.slots.ranges_of(shard).map(SlotRange::count);
+        let nodes = map.nodes.keys();
+        nodes
+            .map(|node| map.shards_on(*node).into_iter().flat_map(slots_of).sum())
+            .collect()
+    };
+    for (from, shards) in [(2, 4), (2, 3), (3, 5), (6, 4), (1, 6)] {
+        let mut cluster = Cluster::new(6, from, 2);
+        let moves = plan_resize(&cluster.0.future_owners(), &slot_bytes, shards).moves;
+        let mut all = vec![held(&cluster.0)];
+        cluster
+            .apply(ResizeChange::Start { shards, moves })
+            .unwrap();
+        while cluster.step() {
+            all.push(held(&cluster.0));
+        }
+        assert!(all.len() < 500, "{from} to {shards}: {} steps", all.len());
+        for node in 0..6 {
+            let peak = all.iter().map(|held| held[node]).max().unwrap();
+            let ends = all[0][node].max(all[all.len() - 1][node]);
+            assert!(
+                peak <= ends + ends / 16,
+                "{from} to {shards}: {peak} slots instead of {ends}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -10,6 +10,8 @@ use crate::{ClusterMap, Observed, PlanConfig, Role};
 const MOVE_BYTES: u64 = 8 << 20;
 /// The same in slots.
 const MOVE_SLOTS: u64 = 1024;
+/// A smaller part is not worth its two changes of the map.
+const LEAST_MOVE_BYTES: u64 = 1 << 20;
 
 /// The result of [`ClusterMap::next_resize_step`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +57,8 @@ impl ClusterMap {
         } else if !resize.is_equipped {
             begin(Work::Equip)
         } else if let Some(whole) = resize.remaining.first() {
-            begin(Work::Move(front(*whole)))
+            let largest = resize.remaining.iter().map(|it| it.bytes).max();
+            begin(Work::Move(front(*whole, largest.unwrap_or(0))))
         } else if self.shards == resize.shards {
             Next::Change(ResizeChange::Finish)
         } else if resize.is_retired {
@@ -103,9 +106,14 @@ impl ClusterMap {
 }
 
 /// The part of a move that is done at once.
-fn front(whole: SlotMove) -> SlotMove {
+///
+/// Moves take turns, and each advances by the same fraction as the largest one. A node that both gives and receives slots
+/// therefore never holds much more than before or after the resize.
+fn front(whole: SlotMove, largest_bytes: u64) -> SlotMove {
     let all = u64::from(whole.slots());
-    let slots = (all * MOVE_BYTES / whole.bytes.max(1)).clamp(1, all.min(MOVE_SLOTS));
+    let in_step = all * MOVE_BYTES / largest_bytes.max(1);
+    let least = all * LEAST_MOVE_BYTES / whole.bytes.max(1);
+    let slots = in_step.max(least).clamp(1, all.min(MOVE_SLOTS));
     let more = u16::try_from(slots - 1).expect("there are 16384 slots");
     SlotMove {
         last: Slot::new(whole.first.number() + more),
