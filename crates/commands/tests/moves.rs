@@ -9,7 +9,7 @@ use commands::cross::handover::{
 use commands::cross::protocol::{self, COMMIT, RESOLVE, Vote};
 use commands::cross::{EXPECT, GUARD, Guard, Halt, belief};
 use commands::{Command, Reply, WriteContext, apply, by_name, log};
-use keyspace::{Keyspace, PageCursor, TransactionId};
+use keyspace::{Budget, Keyspace, PageCursor, TransactionId};
 
 use crate::determinism::{load, snapshot};
 use crate::random_calls::{Random, RandomCalls};
@@ -293,6 +293,47 @@ fn commands_wait_for_a_move_and_are_then_sent_to_the_target() {
         (Halt::of(&expect(&old)), expect(&new)),
         (Some(Halt::Moved), Reply::Ok)
     );
+}
+
+#[test]
+fn an_old_belief_is_corrected_although_the_next_batch_has_begun() {
+    let (mut source, mut target) = pair();
+    let [first, second] = [(0, 99), (100, 199)].map(|it| SlotRange::new(it.0, it.1).unwrap());
+    move_slots(1, &mut source, &mut target, first);
+    let batch = batch(2, &source, &target, second);
+    leave(&mut source, batch);
+    let present = source.slot_map().clone();
+    let mut expect = |slots| run(&mut source, &EXPECT, &[&belief(slots, ShardId(0))]);
+    let (old, ahead) = (SlotMap::even(1), present.with_owner(second, TARGET));
+    assert_eq!(Halt::slots(&expect(&old)).as_ref(), Some(&present));
+    assert_eq!(expect(&present), Reply::Ok);
+    assert_eq!(Halt::of(&expect(&ahead)), Some(Halt::Locked(batch.id)));
+}
+
+#[test]
+fn a_target_at_its_hard_limit_takes_no_batch() {
+    let (mut source, mut target) = pair();
+    for number in 0..5000 {
+        call(&mut source, &format!("set key:{number} {number:032}"));
+    }
+    let batch = batch(1, &source, &target, SlotRange::ALL);
+    leave(&mut source, batch);
+    let pass = Pass {
+        page_bytes: 512 << 10,
+        ..locked(None)
+    };
+    let (pages, departure) = read_pass(&mut source, batch, pass, |_| {});
+    let args = [&batch.encode()[..], &numbers([0, 0]), &pages[0], &departure];
+    let mut accept_with = |hard_bytes| {
+        target.set_budget(Budget {
+            hard_bytes,
+            ..Budget::UNLIMITED
+        });
+        run(&mut target, &ACCEPT, &args)
+    };
+    // A leader grants this much even if its node has no memory left.
+    assert!(accept_with(1 << 20).is_error());
+    assert!(matches!(Vote::of(accept_with(2 << 20)), Vote::Yes(..)));
 }
 
 #[test]

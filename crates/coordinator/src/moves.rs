@@ -12,8 +12,8 @@
 use base::{Rng, ShardId, SlotRange, Timestamp};
 use commands::cross::Halt;
 use commands::cross::handover::{
-    self, ACCEPT, Batch, KEEP_SCRIPTS, LACKS_LIBRARIES, LEAVE, NONCE_MARK, PAGE, Pass, SCRIPTS,
-    STAGE, SURVEY, Survey, numbers,
+    self, ACCEPT, Batch, KEEP_SCRIPTS, LACKS_LIBRARIES, LACKS_MEMORY, LEAVE, NONCE_MARK, PAGE,
+    Pass, SCRIPTS, STAGE, SURVEY, Survey, numbers,
 };
 use commands::cross::protocol::{self, AWAIT, COMMIT, PENDING, RELEASE, RESOLVE, Vote};
 use commands::libraries::ADVANCE;
@@ -145,6 +145,10 @@ impl<H: Host> Mover<'_, H> {
                 Err(failure) if self.failures + 1 == ATTEMPTS_MAX => return Err(failure),
                 Err(Failure::Refused(refusal)) if refusal != Refusal::Uncertain => {
                     return Err(Failure::Refused(refusal));
+                }
+                // Further attempts would only lock the slots and fill the target's log.
+                Err(Failure::Reply(reply)) if reply == LACKS_MEMORY => {
+                    return Err(Failure::Reply(reply));
                 }
                 Err(failure) => {
                     self.failures += 1;

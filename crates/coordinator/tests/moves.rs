@@ -16,9 +16,9 @@ use base::{Clock, Format, Rng, ShardId, Slot, SlotMap, Timestamp};
 use commands::cross::{self, Guard};
 use commands::{Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
-use coordinator::moves::{Move, move_slots};
+use coordinator::moves::{BATCH_BYTES, Move, move_slots};
 use coordinator::{Freshness, Host, Pool, Replicas, Round, Session, Taken, View};
-use keyspace::{Keyspace, Settings};
+use keyspace::{Budget, Keyspace, Settings};
 use shard::{Commands, Refusal, Response, Ticket};
 
 const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
@@ -398,4 +398,32 @@ fn an_emptied_shard_leaves_its_scripts_to_the_target() {
         Reply::ONE
     );
     assert!(move_all(1, 0, 1).unwrap_err().contains("a later move"));
+}
+
+#[test]
+fn a_move_waits_for_memory_and_leaves_its_slots_in_use() {
+    let cluster = Cluster::new(1);
+    let node = Node {
+        cluster: &cluster,
+        slots: &cluster.truth,
+        moves_per_mille: 0,
+    };
+    let move_with = |hard_bytes| {
+        cluster.shards.borrow_mut()[1].set_budget(Budget {
+            hard_bytes,
+            ..Budget::UNLIMITED
+        });
+        let order = Move {
+            number: 1,
+            from: ShardId(0),
+            to: ShardId(1),
+            range: base::SlotRange::ALL,
+        };
+        finish(move_slots(&node, order, 1, BATCH_BYTES))
+    };
+    node.call("setrange key 99999 x");
+    let reason = move_with(1 << 20).unwrap_err();
+    assert!(reason.contains("is at its memory limit"), "{reason}");
+    assert_eq!(node.call("append key x"), Reply::Integer(100_001));
+    assert_eq!(move_with(2 << 20).unwrap().keys, 1);
 }

@@ -22,7 +22,7 @@ use keyspace::{
 use super::Halt;
 use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, Vote, internal, may_enter, number};
 use crate::argument::owned;
-use crate::{Command, Handler, Reply, eviction, log};
+use crate::{Command, Handler, Reply, log};
 
 /// These bits are set in the nonce of every move. They make its decision and commit wait for a sync in every `fsync` mode: a
 /// power failure must not leave a slot with two owners or none.
@@ -37,6 +37,15 @@ const INCOMPLETE: Reply<'static> = Reply::refusal("ERR the copy of the slots is 
 /// The reply of a target that must get the function libraries first.
 pub const LACKS_LIBRARIES: Reply<'static> =
     Reply::refusal("ERR the target shard lacks the latest function libraries");
+/// The reply of a target that cannot take a page now.
+pub const LACKS_MEMORY: Reply<'static> = Reply::refusal(
+    "ERR a node of the target shard is at its memory limit; delete keys or add memory",
+);
+
+/// Each entry gets this headroom even at the hard limit, so it is no sign of free memory.
+const LEAST_HEADROOM_BYTES: usize = 1 << 20;
+/// A page up to this size may use that headroom, so that nearly empty slots always move.
+const SMALL_PAGE_BYTES: usize = 16 << 10;
 
 /// Takes [`survey_argument`] and returns a [`Survey`].
 pub static SURVEY: Command = internal(
@@ -324,8 +333,9 @@ fn admit_page(keyspace: &mut Keyspace, batch: Batch, page: &[u8]) -> Result<(), 
         return Err(MALFORMED);
     }
     batch.admit(keyspace)?;
-    match page.len().saturating_mul(2) > keyspace.memory_headroom() {
-        true => Err(eviction::NO_MEMORY),
+    let free = (keyspace.memory_headroom()).saturating_sub(LEAST_HEADROOM_BYTES);
+    match page.len() > SMALL_PAGE_BYTES.max(free / 2) {
+        true => Err(LACKS_MEMORY),
         false => Ok(()),
     }
 }

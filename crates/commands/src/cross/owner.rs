@@ -40,20 +40,25 @@ pub fn belief(slots: &SlotMap, shard: ShardId) -> Vec<u8> {
 }
 
 /// Whether the shard owns exactly the ranges of a [`belief`].
-pub(super) fn is_true(keyspace: &Keyspace, mut belief: &[u8]) -> bool {
+pub(super) fn is_true(keyspace: &Keyspace, belief: &[u8]) -> bool {
+    ranges_in(belief).eq(keyspace.slot_map().ranges_of(keyspace.shard()))
+}
+
+fn ranges_in(mut belief: &[u8]) -> impl Iterator<Item = SlotRange> {
     number(&mut belief);
-    let believed = std::iter::from_fn(|| SlotRange::decode(&mut belief));
-    believed.eq(keyspace.slot_map().ranges_of(keyspace.shard()))
+    std::iter::from_fn(move || SlotRange::decode(&mut belief))
 }
 
 /// The halt of a request that relies on a wrong [`belief`].
 pub(super) fn contradict(keyspace: &Keyspace, belief: &[u8]) -> Option<Reply<'static>> {
     let (shards, mut leaving) = (number(&mut { belief })?, keyspace.locks().leaving());
+    let is_believed = |slots| ranges_in(belief).any(|it| it.intersection(slots) == Some(slots));
     let awaited = match is_true(keyspace, belief) {
         // The target may own the slots already. If the request goes there too, the target's own check finds that out.
         true => leaving.find(|(_, id)| u64::from(id.home.0) >= shards)?,
-        // The coordinator may have learnt of this very move from its target.
-        false => match leaving.next() {
+        // The coordinator may have learnt of this very move from its target. Otherwise it is behind, and waiting would not
+        // help: the next batch has its lock by the time that the request comes again.
+        false => match leaving.find(|(slots, _)| !is_believed(*slots)) {
             Some(leaving) => leaving,
             None => return Some(Halt::moved(keyspace)),
         },
