@@ -1,15 +1,21 @@
 """Changing the number of shards while clients work. With `-s`, the first test prints pauses and memory."""
 
 import json
+import re
 import subprocess
+from pathlib import Path
 
 import pytest
 
+from make_fixtures import write_every_type
+from support.content import content
 from support.node import binary, environment
 from support.resizing import MERGE, OTHER, SPLIT, Clients, check_keys, fill
 from support.resp import ReplyError
 from support.sizes import FULL
 from support.waiting import wait_until
+from test_backup import piccolo
+from test_cuts import ACCOUNTS, STEPS, assert_one_moment, count, repeating, transfer
 from test_upgrade import NEW, start, switch, wait_for_format_2
 from test_verify import ask, verify
 
@@ -51,22 +57,26 @@ def snapshot_shards(node):
     return {int(path.name.split("-")[1]) for path in (node.data / "snapshots").glob("snapshot-*")}
 
 
+def peak_memory(node):
+    """The most bytes that were resident since the last call."""
+    process = Path(f"/proc/{node.process.pid}")
+    peak = re.search(r"VmHWM:\s*(\d+)", (process / "status").read_text())
+    (process / "clear_refs").write_text("5")
+    return int(peak[1]) * 1024
+
+
 def measured_resize(cluster, resizer, shards):
-    """Returns the peak of all nodes' resident memory, divided by the larger of that before and after."""
-    samples = []
-
-    def has_ended():
-        samples.append(sum(node.memory for node in cluster.nodes))
-        return process.poll() is not None
-
+    """Returns each node's peak of resident memory, with the larger of its numbers of keys before and after."""
+    before = list(map(local_keys, cluster.nodes))
+    for node in cluster.nodes:
+        peak_memory(node)
     process = resizer(cluster.nodes[0], shards)
-    wait_until(has_ended, f"the resize to {shards} ends", SECONDS, interval=0.05)
-    output, errors = process.communicate()
+    output, errors = process.communicate(timeout=SECONDS)
     assert process.returncode == 0, errors
     assert json.loads(output)["done"]
     for node in cluster.nodes:
         cluster.wait_for(has_shards(shards), f"{shards} shards", node=node)
-    return max(samples) / max(samples[0], samples[-1])
+    return [(peak_memory(node), max(keys, local_keys(node))) for node, keys in zip(cluster.nodes, before, strict=True)]
 
 
 @pytest.mark.parametrize("origin", ["format 1", "format 2"])
@@ -86,6 +96,7 @@ def test_one_shard_on_three_nodes_grows_to_six_of_each_and_back(make_cluster, to
         added = [cluster.add().spawn() for _ in range(3)]
         cluster.wait_until_ok()
         assert "`piccolo shard resize 6`" in ask(first, "status").stdout
+        empty, full = (min(node.memory for node in nodes) for nodes in (added, founders))
 
         clients.phase.value = SPLIT
         split_memory = measured_resize(cluster, resizer, 6)
@@ -105,10 +116,16 @@ def test_one_shard_on_three_nodes_grows_to_six_of_each_and_back(make_cluster, to
         longest = clients.judge()
     check_keys(first, keys)
     assert verify(first) == (0, ["consistent"])
+
+    def ratios(peaks):
+        # Memory after a resize is no yardstick: it includes what the allocator has kept from the peak.
+        return " ".join(f"{peak / (empty + (full - empty) * held / keys):.2f}" for peak, held in peaks)
+
     print(
         f"\n{keys} keys; the fullest of six nodes holds {fullest:.2f}; longest write: {longest[SPLIT] * 1000:.0f} ms in"
-        f" splits, {longest[MERGE] * 1000:.0f} ms in merges, {longest[OTHER] * 1000:.0f} ms otherwise; peak memory:"
-        f" {split_memory:.2f} times in splits, {merge_memory:.2f} in merges"
+        f" splits, {longest[MERGE] * 1000:.0f} ms in merges, {longest[OTHER] * 1000:.0f} ms otherwise\n"
+        f"a node took {empty >> 20} MiB without keys and {full >> 20} MiB with all; each node's peak, divided by what its"
+        f" keys took then: {ratios(split_memory)} in splits, {ratios(merge_memory)} in merges"
     )
 
 
@@ -151,6 +168,76 @@ def test_a_resize_survives_its_cli_and_its_leader_and_a_node_sleeps_through_reus
     assert verify(sleeper)[0] == 0
 
 
+def test_several_shards_that_format_1_wrote_are_resized(make_cluster, tool):
+    cluster = start(make_cluster, tool("PICCOLO_FORMAT1_BIN"), cluster__shards=3)
+    first = cluster.nodes[0]
+    client = first.client()
+    with first.connect() as connection:
+        write_every_type(connection, "snapshot")
+        assert connection.call("SAVE") == "OK"
+        write_every_type(connection, "log")
+    fill(first, 300)
+    client.function_load(LIBRARY)
+    digest = client.script_load("return redis.call('GET', KEYS[1])")
+    cursor, scanned = client.scan(0, "key:*", 150)
+    for node in cluster.nodes:
+        switch(cluster, node, NEW)
+    wait_for_format_2(cluster)
+    client, expected = first.client(), content(first)
+
+    for shards in (5, 2):
+        ended = ask(first, "shard", "resize", shards)
+        assert ended.returncode == 0, ended.stderr
+        assert content(cluster.nodes[1]) == expected
+        for key in (f"key:{number}" for number in range(20)):
+            assert client.fcall("peek", 1, key) == client.evalsha(digest, 1, key) == client.get(key)
+    while cursor:
+        cursor, keys = client.scan(cursor, "key:*", 150)
+        scanned += keys
+    assert len(scanned) == len(set(scanned)) == 300
+
+    # Replay starts from the snapshots of format 1.
+    for node in cluster.nodes:
+        node.kill()
+    cluster.start().wait_until_led()
+    assert content(first) == expected
+    assert verify(first) == (0, ["consistent"] * 2)
+
+
+def test_an_export_during_a_resize_is_one_moment_of_all_shards(make_cluster, make_redis, resizer, tmp_path):
+    cluster = make_cluster(3).start()
+    first, _, exporter = cluster.nodes
+    clients = [node.client(socket_timeout=60) for node in cluster.nodes]
+    fill(first, 2000)
+    clients[0].mset(dict.fromkeys(ACCOUNTS, 0))
+    exports, overlapped = [], set()
+
+    def export_during_resize(shards):
+        process = resizer(first, shards)
+        while process.poll() is None:
+            was_moving = is_moving(cluster.status(exporter))
+            file, counted = tmp_path / f"{len(exports)}.rdb", completed[0]
+            piccolo("export", file, exporter)
+            exports.append((file, counted))
+            if was_moving and is_moving(cluster.status(exporter)):
+                overlapped.add(shards)
+        assert process.returncode == 0, process.stderr.read()
+
+    with repeating(count(clients[0]), transfer(clients[1], 1)) as completed:
+        wait_until(lambda: completed[0] >= len(STEPS), "all steps exist")
+        for shards in (4, 1) * 10:
+            export_during_resize(shards)
+            if overlapped == {4, 1}:
+                break
+    assert overlapped == {4, 1}, "no export ran entirely while slots moved"
+    for file, counted in exports:
+        # Redis refuses a file that has a key twice.
+        redis = make_redis("--dir", str(tmp_path), "--dbfilename", file.name)
+        assert redis.client().dbsize() == 2000 + len(ACCOUNTS) + len(STEPS)
+        assert_one_moment(redis.client(), counted)
+        redis.kill()
+
+
 def test_a_new_target_replaces_the_old_one(make_cluster, resizer):
     cluster = make_cluster(1).start()
     (node,) = cluster.nodes
@@ -189,3 +276,21 @@ def test_a_resize_that_would_overfill_a_node_is_refused_with_the_figures(make_cl
     assert refused.returncode != 0
     assert "would hold 1" in refused.stderr and "its memory limit allows 8.0 MiB" in refused.stderr
     assert has_shards(2)(cluster.status())
+
+
+def test_a_resize_that_would_overfill_a_disk_is_refused_with_the_figures(small_disk, make_cluster):
+    cluster = make_cluster(1, node__data_dir=str(small_disk(32).folder), storage__segment_size="1MiB").start()
+    (node,) = cluster.nodes
+    client, keys = node.client(), [f"key:{number}" for number in range(80)]
+    for key in keys:
+        # It takes no space in the log.
+        client.setrange(key, 500_000, "x")
+    cluster.wait_for(lambda status: status["nodes"][0]["disk_total_bytes"], "the node has measured its disk")
+    for options in ((), ("--dry-run",)):
+        refused = ask(node, "shard", "resize", 2, *options)
+        sizes = re.search(r"node n1 needs (\S+) MiB of disk space .* has (\S+) MiB free", refused.stderr)
+        assert refused.returncode != 0 and sizes, refused.stderr
+        assert 35 < float(sizes[1]) < 55 and float(sizes[2]) <= 32
+    assert has_shards(1)(cluster.status())
+    client.delete(*keys[4:])
+    assert ask(node, "shard", "resize", 2).stdout == "the cluster has 2 shards now\n"

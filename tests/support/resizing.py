@@ -1,16 +1,20 @@
 """Clients that work through a resize, each in its own process. Any error reply ends a client and fails the test."""
 
+import json
 import multiprocessing
 import random
 import time
+from binascii import crc_hqx
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack
 
 from .resp import Connection, command
 
 ACCOUNTS = [f"account:{number}" for number in range(12)]
 QUEUES = [f"queue:{number}" for number in range(4)]
 BALANCE = 1000
+SLOTS = 16384
 OTHER, SPLIT, MERGE = range(1, 4)
 """Phases. The pause of a write counts for the phase in which it began."""
 
@@ -81,13 +85,35 @@ def scan(connection, _, keys):
     return passes
 
 
-def probe(connection, rng):
-    """Writes to random slots. Returns the longest write of each phase, in seconds."""
-    longest = Counter()
-    for _ in rounds(0.001):
-        during, started = phase.value, time.monotonic()
-        connection.call("SET", f"probe:{rng.randrange(50_000)}", 1)
-        longest[during] = max(longest[during], time.monotonic() - started)
+def next_slots(status, during):
+    """The slots with which the next moves begin, in a split of shard 0 or a merge into it."""
+    ranges = [shard["slots"][0] for shard in status["shards"][1:] if shard["slots"]]
+    return [{SPLIT: last + 1, MERGE: first}[during] for first, last in ranges if during != OTHER]
+
+
+def probe(connection, rng, address):
+    """Returns the longest write of each phase, in seconds.
+
+    A batch locks so few slots that random writes would rarely meet it, and then only for part of the time. So further
+    connections keep writing to the slots that move next.
+    """
+    names = (b"probe:%d" % number for number in range(200_000))
+    key_of = {crc_hqx(name, 0) % SLOTS: name for name in names}
+    longest, slots, due = Counter(), [], 0
+    with ExitStack() as stack:
+        lanes = [stack.enter_context(Connection(address, timeout=60)) for _ in range(6)]
+        for _ in rounds(0.003):
+            during = phase.value
+            if time.monotonic() >= due:
+                slots, due = (
+                    next_slots(json.loads(connection.call("PICCOLO", "STATUS")), during),
+                    time.monotonic() + 0.1,
+                )
+            writes, started = list(zip(lanes, [rng.randrange(SLOTS), *slots], strict=False)), time.monotonic()
+            for lane, slot in writes:
+                lane.send(command("SET", key_of[slot % SLOTS], 1))
+            assert all(lane.reply() == "OK" for lane, _ in writes)
+            longest[during] = max(longest[during], time.monotonic() - started)
     return longest
 
 
@@ -124,7 +150,8 @@ class Clients:
             connection.call("MSET", *(word for name in ACCOUNTS for word in (name, BALANCE)))
         context = multiprocessing.get_context("spawn")
         self.phase = context.Value("i", OTHER, lock=False)
-        work = [(transfer, False), (transfer, True), (push,), (pop, QUEUES), (pop, QUEUES[:1]), (scan, keys), (probe,)]
+        work = [(transfer, False), (transfer, True), (push,), (pop, QUEUES), (pop, QUEUES[:1]), (scan, keys)]
+        work.append((probe, self.node.redis_address))
         self.stopping = context.Event()
         self.pool = ProcessPoolExecutor(len(work), context, share, (self.phase, self.stopping))
         self.futures = [
