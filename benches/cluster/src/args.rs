@@ -11,9 +11,11 @@ pub(crate) enum Op {
     TaggedTransaction,
     /// [`PIPELINE`] writes at once, which count as one operation. Only for RESP.
     Pipeline,
+    /// [`PIPELINE`] commands at once on skewed keys, nine in ten of them reads. They count as one operation. Only for RESP.
+    Mix,
 }
 
-/// The number of writes in an [`Op::Pipeline`].
+/// The number of commands in an [`Op::Pipeline`] or [`Op::Mix`].
 pub(crate) const PIPELINE: usize = 16;
 
 /// Whom to talk to.
@@ -35,6 +37,8 @@ pub(crate) struct Args {
     pub(crate) key_size: usize,
     pub(crate) value_size: usize,
     pub(crate) seconds: f64,
+    /// Operations per second of all clients together. None: as many as the servers take.
+    pub(crate) rate: Option<u32>,
     pub(crate) seed: u64,
     pub(crate) fill: bool,
     /// The processes of the servers, whose CPU time is told.
@@ -42,13 +46,14 @@ pub(crate) struct Args {
 }
 
 pub(crate) const USAGE: &str = "\
-cluster-bench --protocol resp|etcd --op put|get|txn|tagged-txn|pipeline --address HOST:PORT [--address ...]
+cluster-bench --protocol resp|etcd --op put|get|txn|tagged-txn|pipeline|mix --address HOST:PORT [--address ...]
   --clients N       how many, each with one operation under way [default: 64]
   --connections N   etcd: HTTP/2 connections to each address [default: 1]
   --keys N          how many keys to choose from [default: 20000]
   --key-size B      [default: 64]
   --value-size B    [default: 64]
   --seconds S       how long it is measured, after a warm-up [default: 3]
+  --rate N          operations per second; latency counts from when each was due [default: no limit]
   --seed N          of the choice of keys [default: 1]
   --fill            write each key once before
   --pid N           a server's process, whose CPU time is counted; as often as wanted";
@@ -69,6 +74,7 @@ impl Args {
             key_size: 64,
             value_size: 64,
             seconds: 3.0,
+            rate: None,
             seed: 1,
             fill: false,
             pids: Vec::new(),
@@ -95,6 +101,7 @@ impl Args {
                         "txn" => Op::Transaction,
                         "tagged-txn" => Op::TaggedTransaction,
                         "pipeline" => Op::Pipeline,
+                        "mix" => Op::Mix,
                         other => return Err(format!("--op does not know `{other}`")),
                     };
                 }
@@ -105,6 +112,7 @@ impl Args {
                 "--key-size" => args.key_size = number(name, value()?)?,
                 "--value-size" => args.value_size = number(name, value()?)?,
                 "--seconds" => args.seconds = number(name, value()?)?,
+                "--rate" => args.rate = Some(number(name, value()?)?),
                 "--seed" => args.seed = number(name, value()?)?,
                 "--fill" => args.fill = true,
                 "--pid" => args.pids.push(number(name, value()?)?),
@@ -114,8 +122,11 @@ impl Args {
         if args.addresses.is_empty() {
             return Err("no --address was given".to_owned());
         }
-        if (args.protocol, args.op) == (Protocol::Etcd, Op::Pipeline) {
-            return Err("--op pipeline needs --protocol resp".to_owned());
+        if args.protocol == Protocol::Etcd && matches!(args.op, Op::Pipeline | Op::Mix) {
+            return Err("--op pipeline and --op mix need --protocol resp".to_owned());
+        }
+        if args.rate == Some(0) {
+            return Err("--rate is at least 1".to_owned());
         }
         if args.clients == 0 || args.connections == 0 || args.keys == 0 {
             return Err("--clients, --connections and --keys are at least 1".to_owned());
@@ -159,6 +170,8 @@ mod tests {
             ("--op get", "--address"),
             ("--address a:1 --op delete", "`delete`"),
             ("--address a:1 --keys 0", "at least 1"),
+            ("--address a:1 --rate 0", "--rate"),
+            ("--address a:1 --protocol etcd --op mix", "resp"),
             ("--address a:1 --seconds NaN", "--seconds"),
             ("--address a:1 --fast", "`--fast`"),
             ("--address", "lacks"),

@@ -1,9 +1,9 @@
-//! Keys of one length, chosen uniformly, and a value.
+//! Keys of one length, chosen uniformly or skewed, and a value.
 
 /// Digits of a key's number, at its end. A key is at least so long.
 pub(crate) const DIGITS: usize = 12;
 
-/// The keys of a run: `kkkk...000000000000` and up.
+/// The keys of a run: `key:kkkk...000000000000` and up. Those of 16 bytes are the keys of `piccolo bench`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Keys {
     count: u64,
@@ -22,6 +22,7 @@ impl Keys {
 
     pub(crate) fn first(self) -> Vec<u8> {
         let mut key = vec![b'k'; self.size];
+        key[..4].copy_from_slice(b"key:");
         self.write(0, &mut key);
         key
     }
@@ -68,6 +69,15 @@ impl Random {
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
+
+    /// From 0 to `bound` - 1 by Zipf's law, in its continuous form: the first `k` ranks get `ln(k + 1) / ln(bound + 1)` of the draws.
+    pub(crate) fn skewed_below(&mut self, bound: u64) -> u64 {
+        /// A prime above any number of keys. It scatters the ranks, so that the hot keys were not written one after another.
+        const SCATTER: u128 = (1 << 61) - 1;
+        let uniform = (self.next() >> 11) as f64 / (1_u64 << 53) as f64;
+        let rank = ((bound + 1) as f64).powf(uniform) as u64;
+        (u128::from(rank) * SCATTER % u128::from(bound)) as u64
+    }
 }
 
 #[cfg(test)]
@@ -78,9 +88,24 @@ mod tests {
     fn keys_have_one_length_and_their_number_at_the_end() {
         let keys = Keys::new(1000, 20);
         let mut key = keys.first();
-        assert_eq!(key, b"kkkkkkkk000000000000");
+        assert_eq!(key, b"key:kkkk000000000000");
         keys.write(987, &mut key);
-        assert_eq!(key, b"kkkkkkkk000000000987");
+        assert_eq!(key, b"key:kkkk000000000987");
+    }
+
+    #[test]
+    fn skewed_numbers_follow_zipfs_law() {
+        let mut random = Random::new(7);
+        let mut counts = [0_u32; 999];
+        for _ in 0..300_000 {
+            counts[random.skewed_below(999) as usize] += 1;
+        }
+        counts.sort_unstable_by(|one, other| other.cmp(one));
+        for (ranks, share) in [(9, 100_000), (99, 200_000)] {
+            let draws: u32 = counts[..ranks].iter().sum();
+            assert!(draws.abs_diff(share) < 2000, "{ranks}: {draws}");
+        }
+        assert!(counts[998] > 0);
     }
 
     #[test]

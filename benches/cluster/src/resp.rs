@@ -42,6 +42,23 @@ impl Client {
         self.send(keys.len()).await
     }
 
+    /// A pipeline that sets the keys for which `is_write` returns true, and gets the others.
+    pub(crate) async fn mix(
+        &mut self,
+        keys: &[Vec<u8>],
+        value: &[u8],
+        mut is_write: impl FnMut() -> bool,
+    ) -> Result<Answer> {
+        for key in keys {
+            if is_write() {
+                self.push(&[b"SET", key, value]);
+            } else {
+                self.push(&[b"GET", key]);
+            }
+        }
+        self.send(keys.len()).await
+    }
+
     pub(crate) async fn transaction(&mut self, keys: &[Vec<u8>], value: &[u8]) -> Result<Answer> {
         self.push(&[b"MULTI"]);
         keys.iter().for_each(|key| self.push(&[b"SET", key, value]));
@@ -50,14 +67,22 @@ impl Client {
     }
 
     fn push(&mut self, words: &[&[u8]]) {
-        self.request
-            .extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
+        self.push_header(b'*', words.len());
         for word in words {
-            self.request
-                .extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+            self.push_header(b'$', word.len());
             self.request.extend_from_slice(word);
             self.request.extend_from_slice(b"\r\n");
         }
+    }
+
+    /// Without `format!`, which would cost more than a pipelined command costs the server.
+    fn push_header(&mut self, kind: u8, length: usize) {
+        self.request.push(kind);
+        for power in (0..=length.checked_ilog10().unwrap_or(0)).rev() {
+            self.request
+                .push(b'0' + (length / 10_usize.pow(power) % 10) as u8);
+        }
+        self.request.extend_from_slice(b"\r\n");
     }
 
     /// Sends the commands and reads so many replies, counting an array's header and each element. A refusal that is not the
@@ -73,7 +98,8 @@ impl Client {
                     _ if replies == 0 && self.received.is_empty() => return Ok(answer),
                     _ if replies == 0 => bail!("it answered more than it was asked"),
                     Answer::Refused(refusal) => bail!("it refused a command: {refusal}"),
-                    _ => {}
+                    Answer::Missing => bail!("a key is missing"),
+                    Answer::Done => {}
                 }
             }
             if self.received.len() > MAX_REPLY_BYTES {

@@ -57,6 +57,7 @@ impl Tally {
             "latency_us": {
                 "p50": self.latency.value_at_quantile(0.5),
                 "p99": self.latency.value_at_quantile(0.99),
+                "p99_9": self.latency.value_at_quantile(0.999),
                 "max": self.latency.max(),
             },
         })
