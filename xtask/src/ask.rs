@@ -44,6 +44,20 @@ impl Connection {
         answer(&mut self.stream).with_context(|| format!("the answer to {words}"))
     }
 
+    /// Sends a command whose arguments may be large or binary, and waits for the answer.
+    pub(crate) fn call(&mut self, words: &[&[u8]]) -> Result<Answer> {
+        let mut stream = io::BufWriter::new(self.stream.get_mut());
+        write!(stream, "*{}\r\n", words.len())?;
+        for word in words {
+            write!(stream, "${}\r\n", word.len())?;
+            stream.write_all(word)?;
+            stream.write_all(b"\r\n")?;
+        }
+        stream.flush()?;
+        drop(stream);
+        answer(&mut self.stream)
+    }
+
     /// Sends inline commands together and waits for all answers, whatever they are but a refusal.
     pub(crate) fn ask_all(&mut self, commands: &[String]) -> Result<()> {
         let mut lines = commands.join("\r\n");

@@ -1,46 +1,100 @@
-//! `cargo xtask bench`: the targets of `docs/benchmarks.md`, each as a ratio to a Redis 7, or for a
-//! cluster to an etcd, that ran in the same minutes on the same machine.
+//! `cargo xtask bench`: the measurements of `docs/benchmarks.md`, each as a ratio to a server that ran in the same minutes on the
+//! same machine: the better of Redis 8.8 and Valkey 9.1, or etcd.
 //!
-//! Servers are fresh for each comparison, in folders under `target/bench` that go when it ends, well or not. The
-//! load comes from `piccolo bench`, or for a cluster from `benches/cluster`, and alternates both servers round by round. What is printed to the standard
-//! output is Markdown, a row as soon as it is measured; what goes on is told on standard error. A target that is
-//! missed is a result, not a failure.
+//! Servers run in directories under `target/bench` that are removed when they end. Standard output is Markdown, and progress goes
+//! to standard error. A missed target is a result, not a failure.
 //!
-//! - [`speed`], [`memory`], [`restart`], [`cluster`], [`shards`], [`failover`], [`snapshots`], [`types`], [`growth`], [`tls`]: the comparisons.
-//! - [`load`]: the load generator. [`crate::servers`]: starting and ending servers. [`bare`]: one that does nothing, to tell
-//!   what is within reach.
+//! - [`SUBJECTS`] lists the measurements.
+//! - [`comparison`] alternates the rounds of Piccolo, a baseline and the peers, which [`sides`] starts and [`load`] drives.
+//! - [`results`] keeps their samples and prints the tables, and [`chart`] draws them.
+//! - [`bare`] is a server that does nothing, which shows what is within reach.
 //! - [`machine`]: what the figures depend on. [`table`]: medians and cells.
 
 mod bare;
+mod bullmq;
+mod chart;
 mod cluster;
+mod comparison;
 mod failover;
 mod growth;
+mod latency;
 mod load;
 mod machine;
 mod memory;
+mod replicated;
 mod restart;
+mod results;
 mod shards;
+mod sides;
 mod snapshots;
 mod speed;
 mod table;
 mod tls;
 mod types;
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
+use std::{env, fs};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
+use self::comparison::Comparison;
+use self::results::{Role, Section};
+use self::sides::Program;
 use crate::run::{Cargo, output, program};
 use crate::tools::Tools;
 use crate::workspace::Workspace;
 
+/// How a subject is measured.
+#[derive(Clone, Copy)]
+enum Kind {
+    /// Against the peers, with the title of its table. Its samples are saved.
+    Compared(&'static str, fn(&mut Comparison<'_>) -> Result<()>),
+    /// It prints a table of its own.
+    Printed(fn(&Bench<'_>) -> Result<()>),
+}
+
+/// The names for `--only`, in the order in which they run.
+const SUBJECTS: [(&str, Kind); 19] = [
+    ("speed", Kind::Compared("One node", speed::run)),
+    (
+        "replicated",
+        Kind::Compared(
+            "Three nodes against a primary with two replicas",
+            replicated::run,
+        ),
+    ),
+    ("publish", Kind::Compared("Pub/sub", replicated::publish)),
+    ("lua", Kind::Compared("Lua", speed::lua)),
+    ("memory", Kind::Compared("Memory per key", memory::run)),
+    ("peak", Kind::Compared("Peak memory", memory::peak)),
+    (
+        "latency",
+        Kind::Compared("Latency during snapshots", latency::run),
+    ),
+    ("values", Kind::Compared("Large values", speed::values)),
+    ("mix", Kind::Compared("Skewed keys", speed::mix)),
+    ("bullmq", Kind::Compared("BullMQ", bullmq::run)),
+    ("keys", Kind::Compared("Number of keys", speed::keys)),
+    ("types", Kind::Compared("Other data types", types::run)),
+    ("tls", Kind::Compared("TLS", tls::run)),
+    ("restart", Kind::Compared("Restart", restart::run)),
+    ("cluster", Kind::Printed(cluster::run)),
+    ("shards", Kind::Printed(shards::run)),
+    ("failover", Kind::Printed(failover::run)),
+    ("snapshots", Kind::Printed(snapshots::run)),
+    ("growth", Kind::Printed(growth::run)),
+];
+
+/// `--only overview` selects the subjects before this one.
+const AFTER_OVERVIEW: &str = "types";
+
 /// What to measure, and how long.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Options {
-    /// None: all of them.
-    only: Option<Subject>,
+    /// Empty: all subjects.
+    only: Vec<&'static str>,
     rounds: u32,
     /// Of a round of the comparison of speed.
     seconds: f64,
@@ -48,22 +102,12 @@ pub(crate) struct Options {
     keys: Option<u64>,
     /// None: it is built.
     binary: Option<PathBuf>,
-    /// Another build, for [`shards`] to compare with.
+    /// Another build, which is measured beside it.
     baseline: Option<PathBuf>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Subject {
-    Speed,
-    Memory,
-    Restart,
-    Cluster,
-    Shards,
-    Failover,
-    Snapshots,
-    Types,
-    Growth,
-    Tls,
+    /// Where samples are saved. None: `target/bench/results`.
+    results: Option<PathBuf>,
+    /// Nothing is measured: the saved samples are printed, and drawn into this file.
+    chart: Option<PathBuf>,
 }
 
 impl Options {
@@ -73,12 +117,14 @@ impl Options {
     /// What is wrong, for the one who wrote it.
     pub(crate) fn parse(arguments: &[&str]) -> std::result::Result<Options, String> {
         let mut options = Options {
-            only: None,
+            only: Vec::new(),
             rounds: 5,
             seconds: 3.0,
             keys: None,
             binary: None,
             baseline: None,
+            results: None,
+            chart: None,
         };
         let mut arguments = arguments.iter();
         while let Some(name) = arguments.next() {
@@ -90,23 +136,9 @@ impl Options {
             };
             match *name {
                 "--only" => {
-                    options.only = Some(match value()? {
-                        "speed" => Subject::Speed,
-                        "memory" => Subject::Memory,
-                        "restart" => Subject::Restart,
-                        "cluster" => Subject::Cluster,
-                        "shards" => Subject::Shards,
-                        "failover" => Subject::Failover,
-                        "snapshots" => Subject::Snapshots,
-                        "types" => Subject::Types,
-                        "growth" => Subject::Growth,
-                        "tls" => Subject::Tls,
-                        other => {
-                            return Err(format!(
-                                "--only is speed, memory, restart, cluster, shards, failover, snapshots, types, growth or tls, not `{other}`"
-                            ));
-                        }
-                    });
+                    for name in value()?.split(',') {
+                        options.only.extend(subjects(name)?);
+                    }
                 }
                 "--rounds" => {
                     options.rounds = number(name, value()?, |rounds| *rounds > 0)?;
@@ -118,14 +150,36 @@ impl Options {
                 "--keys" => options.keys = Some(number(name, value()?, |keys| *keys > 0)?),
                 "--binary" => options.binary = Some(value()?.into()),
                 "--baseline" => options.baseline = Some(value()?.into()),
+                "--results" => options.results = Some(value()?.into()),
+                "--chart" => options.chart = Some(value()?.into()),
                 other => return Err(format!("`{other}` is no option of it")),
             }
         }
         Ok(options)
     }
 
-    fn wants(&self, subject: Subject) -> bool {
-        self.only.is_none_or(|only| only == subject)
+    /// The selected subjects.
+    fn subjects(&self) -> impl Iterator<Item = (&'static str, Kind)> {
+        let all = SUBJECTS.into_iter();
+        all.filter(|(name, _)| self.only.is_empty() || self.only.contains(name))
+    }
+}
+
+/// The subjects that one name of `--only` stands for.
+fn subjects(name: &str) -> std::result::Result<Vec<&'static str>, String> {
+    let names = SUBJECTS.map(|(name, _)| name);
+    if name == "overview" {
+        return Ok(names
+            .into_iter()
+            .take_while(|name| *name != AFTER_OVERVIEW)
+            .collect());
+    }
+    match names.into_iter().find(|known| *known == name) {
+        Some(known) => Ok(vec![known]),
+        None => Err(format!(
+            "--only takes overview, {}; not `{name}`",
+            names.join(", ")
+        )),
     }
 }
 
@@ -168,60 +222,133 @@ impl Bench<'_> {
     }
 }
 
-/// Measures and prints.
+/// Measures and prints, or with `--chart` draws what earlier runs have saved.
 ///
 /// # Errors
-/// There is no Redis to compare with, Piccolo does not build, or a server does not do what it was started for.
+/// A peer is not available, Piccolo does not build, or a subject failed. The other subjects still run then.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let workspace = Workspace::load()?;
-    let redis = match options.only {
-        Some(
-            Subject::Cluster
-            | Subject::Shards
-            | Subject::Failover
-            | Subject::Snapshots
-            | Subject::Tls,
-        ) => None,
-        _ => Some(Tools::redis_server(&workspace).context("redis-server is not to be had")?),
-    };
-    let piccolo = match &options.binary {
-        Some(path) => fs::canonicalize(path)
-            .with_context(|| format!("there is no binary {}", path.display()))?,
-        None => built(&workspace)?,
-    };
     let home = workspace.target.join("bench");
+    let results = options
+        .results
+        .clone()
+        .unwrap_or_else(|| home.join("results"));
+    if let Some(path) = &options.chart {
+        return draw(options, &results, path);
+    }
     fs::create_dir_all(&home).with_context(|| format!("cannot make {}", home.display()))?;
-    let bench = Bench {
+    let mut bench = Bench {
         options,
-        piccolo,
-        redis,
+        piccolo: match &options.binary {
+            Some(path) => path.clone(),
+            None => built(&workspace)?,
+        },
+        redis: None,
         home,
     };
-    println!("{}", machine::facts(&bench, &commit(&workspace.root))?);
-    let touched = machine::touch_memory();
+    let links = bench.folder()?;
+    let programs = programs(&mut bench, &workspace, links.path())?;
+    let origin = machine::origin(&bench, &commit(&workspace.root))?;
+    println!("- {origin}\n{}", machine::facts(&bench)?);
+    let touched = machine::touch_memory(options.keys);
     println!(
         "- memory: {:.1} GiB were touched once and freed before anything was measured, so that no server is charged for \
          pages that the host has yet to provide\n",
         touched as f64 / f64::from(1 << 30)
     );
-    for (subject, measure) in [
-        (Subject::Speed, speed::run as fn(&Bench<'_>) -> Result<()>),
-        (Subject::Memory, memory::run),
-        (Subject::Restart, restart::run),
-        (Subject::Cluster, cluster::run),
-        (Subject::Shards, shards::run),
-        (Subject::Failover, failover::run),
-        (Subject::Snapshots, snapshots::run),
-        (Subject::Types, types::run),
-        (Subject::Growth, growth::run),
-        (Subject::Tls, tls::run),
-    ] {
-        if options.wants(subject) {
-            measure(&bench)?;
-            println!();
+    let mut failed = Vec::new();
+    for (name, kind) in options.subjects() {
+        let start = Instant::now();
+        let outcome = match kind {
+            Kind::Printed(measure) => measure(&bench),
+            Kind::Compared(title, measure) => {
+                let mut comparison = Comparison {
+                    bench: &bench,
+                    programs: &programs,
+                    conditions: String::new(),
+                    rows: Vec::new(),
+                };
+                let outcome = measure(&mut comparison);
+                let section = Section {
+                    title: title.to_owned(),
+                    conditions: comparison.conditions,
+                    origin: origin.clone(),
+                    rows: comparison.rows,
+                };
+                if !section.rows.is_empty() {
+                    print!("{section}");
+                }
+                // A chart must not silently lack the rows after a failure.
+                outcome.and_then(|()| section.save(&results, name))
+            }
+        };
+        println!();
+        eprintln!("{name}: took {:.0} s", start.elapsed().as_secs_f64());
+        if let Err(error) = outcome {
+            eprintln!("FAILED {name}: {error:#}");
+            failed.push(name);
         }
     }
+    ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
+}
+
+/// Finds the programs that the selected subjects need, and enters them in `bench`.
+fn programs(bench: &mut Bench<'_>, workspace: &Workspace, links: &Path) -> Result<Vec<Program>> {
+    let mut programs = vec![Program::build(
+        "Piccolo",
+        Role::Piccolo,
+        &bench.piccolo,
+        links,
+    )?];
+    bench.piccolo.clone_from(&programs[0].path);
+    if let Some(baseline) = &bench.options.baseline {
+        programs.push(Program::build("baseline", Role::Baseline, baseline, links)?);
+    }
+    let mut subjects = bench.options.subjects();
+    if subjects.any(|(name, kind)| name == "growth" || matches!(kind, Kind::Compared(..))) {
+        let redis =
+            given("PICCOLO_ORACLE_8")?.map_or_else(|| Tools::redis_server_8(workspace), Ok)?;
+        let valkey =
+            given("PICCOLO_VALKEY")?.map_or_else(|| Tools::valkey_server(workspace), Ok)?;
+        bench.redis = Some(redis.clone());
+        programs.extend([Program::peer(redis)?, Program::peer(valkey)?]);
+    }
+    Ok(programs)
+}
+
+/// The path in an environment variable, if it is set.
+fn given(variable: &str) -> Result<Option<PathBuf>> {
+    let path = env::var_os(variable).filter(|path| !path.is_empty());
+    path.map(|path| {
+        fs::canonicalize(&path)
+            .with_context(|| format!("{variable}: cannot find {}", path.display()))
+    })
+    .transpose()
+}
+
+/// Prints the saved tables of the selected subjects, and draws their chart.
+fn draw(options: &Options, results: &Path, chart: &Path) -> Result<()> {
+    let mut sections = Vec::new();
+    for (name, kind) in options.subjects() {
+        match Section::load(results, name)? {
+            Some(section) => sections.push(section),
+            None if matches!(kind, Kind::Compared(..)) => {
+                eprintln!("SKIPPED {name}: no saved results")
+            }
+            None => {}
+        }
+    }
+    ensure!(
+        !sections.is_empty(),
+        "{} has no results to draw: measure first, without --chart",
+        results.display()
+    );
+    for section in &sections {
+        println!("{section}");
+    }
+    fs::write(chart, chart::draw(&sections))
+        .with_context(|| format!("cannot write {}", chart.display()))
 }
 
 fn built(workspace: &Workspace) -> Result<PathBuf> {
@@ -261,16 +388,34 @@ mod tests {
             "a/b",
         ]);
         let expected = Options {
-            only: Some(Subject::Memory),
+            only: vec!["memory"],
             rounds: 2,
             seconds: 0.5,
             keys: Some(10),
             binary: Some("a/b".into()),
             baseline: None,
+            results: None,
+            chart: None,
         };
         assert_eq!(options, Ok(expected));
-        let options = Options::parse(&[]).unwrap();
-        assert!(options.wants(Subject::Speed) && options.wants(Subject::Restart));
+    }
+
+    #[test]
+    fn only_selects_subjects_in_their_usual_order() {
+        let selected = |arguments: &[&str]| -> Vec<&str> {
+            let options = Options::parse(arguments).unwrap();
+            options.subjects().map(|(name, _)| name).collect()
+        };
+        assert_eq!(selected(&[]).len(), SUBJECTS.len());
+        assert_eq!(
+            selected(&["--only", "tls,lua", "--only", "speed"]),
+            ["speed", "lua", "tls"]
+        );
+        let overview = selected(&["--only", "overview"]);
+        assert_eq!(
+            (overview.first(), overview.last()),
+            (Some(&"speed"), Some(&"keys"))
+        );
     }
 
     #[test]

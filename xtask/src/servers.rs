@@ -23,6 +23,9 @@ const START: Duration = Duration::from_secs(300);
 /// How long a server may take to stop in order.
 const STOP: Duration = Duration::from_secs(60);
 
+/// Keeps a node off the default HTTP port. It is a variable because format 1 rejects the setting.
+pub(crate) const NO_HTTP: [(&str, &str); 1] = [("PICCOLO_HTTP_ENABLED", "false")];
+
 /// When a write is forced to the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fsync {
@@ -162,6 +165,7 @@ impl Recipe {
             .expect("a recipe says where the port goes");
         command
             .current_dir(&self.folder)
+            .envs(NO_HTTP)
             .args(&self.arguments)
             .args(before)
             .arg(format!("{last}{port}"));
@@ -190,6 +194,7 @@ impl Recipe {
             port,
             started_in: Duration::ZERO,
             child,
+            log: log_path.clone(),
         };
         let served = server.wait_until_it_serves(keys, start);
         served.with_context(|| {
@@ -212,11 +217,25 @@ pub(crate) struct Server {
     /// From its start until it served what it was to serve.
     pub(crate) started_in: Duration,
     child: Child,
+    log: PathBuf,
 }
 
 impl Server {
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.child), signal)?)
+    }
+
+    /// All that it has logged so far.
+    pub(crate) fn log(&self) -> Result<String> {
+        fs::read_to_string(&self.log).with_context(|| format!("cannot read {}", self.log.display()))
     }
 
     /// Ends it and waits until it is gone.
@@ -229,8 +248,7 @@ impl Server {
             self.child.wait()?;
             return Ok(());
         }
-        let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
-        kill_process(pid.context("a child has a process id")?, Signal::TERM)?;
+        self.signal(Signal::TERM)?;
         let deadline = Instant::now() + STOP;
         while Instant::now() < deadline {
             match self.child.try_wait()? {

@@ -87,17 +87,7 @@ impl Tools {
         node::bring(workspace, &workspace.target.join("test-tools"))
     }
 
-    /// The redis-server alone, found or brought; without it there is nothing to compare with.
-    pub(crate) fn redis_server(workspace: &Workspace) -> Result<PathBuf> {
-        let programs = redis::bring(&workspace.target.join("test-tools"))?;
-        let (_, server) = programs
-            .into_iter()
-            .find(|(variable, _)| *variable == "PICCOLO_ORACLE")
-            .context("there is no redis-server")?;
-        Ok(server)
-    }
-
-    /// Redis 8.8, the baseline of the conformance suites.
+    /// Redis 8.8, for the conformance suites and benchmarks.
     pub(crate) fn redis_server_8(workspace: &Workspace) -> Result<PathBuf> {
         conda::bring(&workspace.target.join("test-tools"), "redis-server", "8.8")
             .context("redis-server 8.8 is not available")

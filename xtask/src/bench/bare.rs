@@ -82,11 +82,11 @@ fn serve(listener: &TcpListener, is_over: &AtomicBool) -> io::Result<()> {
     let mut input = vec![0; INPUT_BYTES];
     let replies = REPLY.repeat(INPUT_BYTES);
     while !is_over.load(Ordering::Relaxed) {
-        epoll::wait(
-            &watched,
-            rustix::buffer::spare_capacity(&mut events),
-            Some(&look_every),
-        )?;
+        let buffer = rustix::buffer::spare_capacity(&mut events);
+        match epoll::wait(&watched, buffer, Some(&look_every)) {
+            Err(rustix::io::Errno::INTR) => continue,
+            outcome => outcome?,
+        };
         for event in events.drain(..) {
             if event.data.u64() == LISTENER {
                 let (stream, _) = listener.accept()?;

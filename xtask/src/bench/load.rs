@@ -1,14 +1,136 @@
-//! The load generator: `piccolo bench`, in a process of its own, and what it found.
+//! The load generators, each in a process of its own, and their results: `piccolo bench`, and `benches/cluster` for the loads
+//! that it lacks.
 
-use anyhow::{Context, Result, bail};
+use std::fmt;
+use std::path::Path;
+
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::Bench;
+use super::results::Sample;
+use super::sides::{Side, TIMEOUT};
+use crate::ask::{Answer, Connection};
 use crate::run::{output, program};
 use crate::servers::Server;
 
 /// Bytes of a value; keys have 16.
 pub(super) const VALUE_BYTES: u64 = 64;
+/// The usual number of keys.
+pub(super) const KEYS: u64 = 1_000_000;
+const CLIENTS: u32 = 50;
+
+/// What `piccolo bench` sends. It displays as the start of a row's name.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load<'a> {
+    /// `--op` or `--command`, and its value.
+    pub(super) work: [&'a str; 2],
+    pub(super) pipeline: u32,
+    pub(super) clients: u32,
+    pub(super) keys: u64,
+    pub(super) value_bytes: u64,
+    pub(super) cacert: Option<&'a Path>,
+}
+
+impl<'a> Load<'a> {
+    /// `get` or `set`, on keys that exist.
+    pub(super) fn op(op: &'a str, pipeline: u32, keys: u64) -> Load<'a> {
+        Load {
+            work: ["--op", op],
+            pipeline,
+            clients: CLIENTS,
+            keys,
+            value_bytes: VALUE_BYTES,
+            cacert: None,
+        }
+    }
+
+    /// A template of commands.
+    pub(super) fn command(template: &'a str, pipeline: u32, keys: u64) -> Load<'a> {
+        Load {
+            work: ["--command", template],
+            ..Load::op("", pipeline, keys)
+        }
+    }
+
+    /// One round on a node of a side.
+    pub(super) fn run_on(self, bench: &Bench<'_>, side: &Side, node: &Server) -> Result<Sample> {
+        let mut sample = self.run(bench, &node.address())?;
+        // The generator only knows the process that it talks to.
+        sample.cpu_microseconds.take_if(|_| side.nodes.len() > 1);
+        Ok(sample)
+    }
+
+    /// One round, in commands per second. A refusal is an error, and so is a miss of `get`.
+    pub(super) fn run(self, bench: &Bench<'_>, address: &str) -> Result<Sample> {
+        let mut command = program(&bench.piccolo);
+        command
+            .args(["bench", "--json", "--no-fill", "--address", address])
+            .args(self.work)
+            .args(["--pipeline", &self.pipeline.to_string()])
+            .args(["--clients", &self.clients.to_string()])
+            .args(["--keys", &self.keys.to_string()])
+            .args(["--value-size", &self.value_bytes.to_string()])
+            .args(["--seconds", &bench.options.seconds.to_string()]);
+        if let Some(cacert) = self.cacert {
+            command.arg("--cacert").arg(cacert);
+        }
+        let result = parse(&output(&mut command)?)?;
+        match self.work {
+            ["--op", _] => must_be_clean(&result)?,
+            _ => must_be_served(&result)?,
+        }
+        let round = &result["servers"][0]["median"];
+        Ok(Sample {
+            value: figure(round, "/commands_per_second")?,
+            cpu_microseconds: round["server_cpu_seconds_per_million"].as_f64(),
+            generator_share: round["generator_cpu_share"].as_f64(),
+        })
+    }
+}
+
+impl fmt::Display for Load<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}, pipeline {}",
+            self.work[1].to_uppercase(),
+            self.pipeline
+        )
+    }
+}
+
+/// One round of `benches/cluster` on the keys of [`fill`]. The arguments are separated by spaces.
+pub(super) fn drive(generator: &Path, node: &Server, keys: u64, arguments: &str) -> Result<Value> {
+    let mut command = program(generator);
+    command
+        .args([
+            "--address",
+            &node.address(),
+            "--pid",
+            &node.pid().to_string(),
+        ])
+        .args(["--clients", &CLIENTS.to_string()])
+        .args(["--keys", &keys.to_string(), "--key-size", "16"])
+        .args(["--value-size", &VALUE_BYTES.to_string()])
+        .args(arguments.split(' '));
+    let round: Value = serde_json::from_str(&output(&mut command)?)?;
+    ensure!(
+        round["refused"] == 0,
+        "commands were refused: {}",
+        round["first_refusal"]
+    );
+    ensure!(round["missing"] == 0, "keys are missing");
+    Ok(round)
+}
+
+/// Loads a script and returns its digest.
+pub(super) fn script(node: &Server, source: &str) -> Result<String> {
+    match Connection::open(node.port, TIMEOUT)?.call(&[b"SCRIPT", b"LOAD", source.as_bytes()])? {
+        Answer::Bulk(digest) => Ok(digest),
+        other => bail!("SCRIPT LOAD was answered with {other:?}"),
+    }
+}
 
 /// Runs it on two servers, at their addresses, and gives what it printed. Ratios are the first one's to the second's.
 ///
@@ -30,15 +152,20 @@ pub(super) fn compare(
     parse(&output(&mut command)?)
 }
 
-/// Sets each key once on one server.
-pub(super) fn fill(bench: &Bench<'_>, server: &Server, keys: u64) -> Result<()> {
+/// Sets each key once on one server, and gives what the generator printed.
+pub(super) fn fill(
+    bench: &Bench<'_>,
+    server: &Server,
+    keys: u64,
+    value_bytes: u64,
+) -> Result<Value> {
     let mut command = program(&bench.piccolo);
     command
         .args(["bench", "--json", "--op", "fill"])
         .args(["--address", &server.address()])
         .args(["--keys", &keys.to_string()])
-        .args(["--value-size", &VALUE_BYTES.to_string()]);
-    output(&mut command).map(|_| ())
+        .args(["--value-size", &value_bytes.to_string()]);
+    parse(&output(&mut command)?)
 }
 
 fn parse(text: &str) -> Result<Value> {
@@ -52,15 +179,6 @@ pub(super) fn figure(of: &Value, pointer: &str) -> Result<f64> {
         .with_context(|| format!("piccolo bench did not tell {pointer}"))
 }
 
-/// A ratio of each round.
-pub(super) fn ratios(of: &Value, name: &str) -> Result<Vec<f64>> {
-    let rounds = of["ratios"].as_array().context("it told no ratios")?;
-    rounds
-        .iter()
-        .map(|round| figure(round, &format!("/{name}")))
-        .collect()
-}
-
 /// A comparison in which commands failed says nothing.
 pub(super) fn must_be_served(of: &Value) -> Result<()> {
     for server in of["servers"].as_array().context("it told no servers")? {
@@ -72,7 +190,7 @@ pub(super) fn must_be_served(of: &Value) -> Result<()> {
 }
 
 /// Nor does one in which they read nothing.
-pub(super) fn must_be_clean(of: &Value) -> Result<()> {
+fn must_be_clean(of: &Value) -> Result<()> {
     must_be_served(of)?;
     for server in of["servers"].as_array().context("it told no servers")? {
         let median = &server["median"];
@@ -91,14 +209,6 @@ pub(super) fn must_be_clean(of: &Value) -> Result<()> {
 mod tests {
     use super::*;
     use serde_json::json;
-
-    #[test]
-    fn ratios_of_rounds_are_read() {
-        let result = json!({ "ratios": [{ "server_cpu": 0.5 }, { "server_cpu": 0.75 }] });
-        assert_eq!(ratios(&result, "server_cpu").unwrap(), [0.5, 0.75]);
-        let error = ratios(&result, "throughput").unwrap_err();
-        assert!(error.to_string().contains("/throughput"), "{error}");
-    }
 
     #[test]
     fn errors_and_misses_spoil_a_comparison() {

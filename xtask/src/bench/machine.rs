@@ -15,29 +15,32 @@ use crate::run::{output, program};
 const PAGE_BYTES: usize = 4096;
 /// What the largest comparison needs, with room.
 const TOUCHED_BYTES: u64 = 6 << 30;
+/// With `--keys`: the largest comparison holds 11 times as many keys on each of four servers.
+const TOUCHED_BYTES_PER_KEY: u64 = 6 << 10;
 const SYNCS: usize = 100;
 
-/// A list of facts, in Markdown.
-pub(super) fn facts(bench: &Bench<'_>, commit: &str) -> Result<String> {
-    let version = |path: &std::path::Path| -> Result<String> {
-        Ok(output(program(path).arg("--version"))?.trim().to_owned())
-    };
-    let redis = match &bench.redis {
-        None => String::new(),
-        Some(redis) => {
-            let told = version(redis)?;
-            let number = told
-                .split_whitespace()
-                .find_map(|word| word.strip_prefix("v="));
-            format!("\n- redis: {}", number.unwrap_or(&told))
-        }
-    };
+/// The date, the machine, the sources and the length of the rounds, in one line.
+pub(super) fn origin(bench: &Bench<'_>, commit: &str) -> Result<String> {
     Ok(format!(
-        "- date: {}\n- processor: {}, {} cores; {} GiB of memory; load average before: {}\n- kernel: {}\n- piccolo: {} ({}){redis}\n\
-         - disk: fdatasync of an appended page takes {:.3} ms (median of {SYNCS})",
+        "{}; {}, {} cores; {} {commit}; {} rounds of {} s",
         output(program("date").args(["-u", "+%F"]))?.trim(),
-        field("/proc/cpuinfo", "model name").unwrap_or_else(|| "unknown".to_owned()),
+        field("/proc/cpuinfo", "model name").unwrap_or_else(|| "unknown processor".to_owned()),
         thread::available_parallelism()?,
+        if bench.options.binary.is_some() {
+            "a given binary, harness at"
+        } else {
+            "commit"
+        },
+        bench.options.rounds,
+        bench.options.seconds,
+    ))
+}
+
+/// More facts, as a Markdown list.
+pub(super) fn facts(bench: &Bench<'_>) -> Result<String> {
+    Ok(format!(
+        "- {} GiB of memory; load average before: {}\n- kernel: {}\n- piccolo: {}\n\
+         - disk: fdatasync of an appended page takes {:.3} ms (median of {SYNCS})",
         (meminfo("MemTotal").unwrap_or(0) + (1 << 29)) >> 30,
         read("/proc/loadavg")
             .split(' ')
@@ -45,22 +48,43 @@ pub(super) fn facts(bench: &Bench<'_>, commit: &str) -> Result<String> {
             .collect::<Vec<_>>()
             .join(", "),
         read("/proc/sys/kernel/osrelease"),
-        version(&bench.piccolo)?,
-        match bench.options.binary {
-            Some(_) => "a given binary; the sources are at ".to_owned() + commit,
-            None => commit.to_owned(),
-        },
+        output(program(&bench.piccolo).arg("--version"))?.trim(),
         sync_millis(bench).context("measuring the disk")?,
     ))
+}
+
+/// The user and system time of a process so far.
+pub(super) fn cpu_seconds(pid: u32) -> Result<f64> {
+    let path = format!("/proc/{pid}/stat");
+    let stat = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+    // proc(5): fields 14 and 15, after a name in parentheses that may hold anything.
+    let ticks = stat.rsplit_once(')').and_then(|(_, fields)| {
+        let mut fields = fields.split_ascii_whitespace().skip(11);
+        let user: u64 = fields.next()?.parse().ok()?;
+        let system: u64 = fields.next()?.parse().ok()?;
+        Some(user + system)
+    });
+    let ticks = ticks.with_context(|| format!("{path} has another form than expected"))?;
+    Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
+}
+
+/// The most resident memory that a process had at any time.
+pub(super) fn peak_bytes(pid: u32) -> Result<f64> {
+    let path = format!("/proc/{pid}/status");
+    let bytes = size(&path, "VmHWM").with_context(|| format!("{path} has no VmHWM"))?;
+    Ok(bytes as f64)
 }
 
 /// Touches each page of much memory, but at most half of what is free, and frees it; gives how much.
 ///
 /// On a virtual machine the first touch of a page may make the host provide it, which can take 15 us: whichever
 /// server came first would pay for both.
-pub(super) fn touch_memory() -> u64 {
+pub(super) fn touch_memory(keys: Option<u64>) -> u64 {
     let free = meminfo("MemAvailable").unwrap_or(0);
-    let bytes = TOUCHED_BYTES.min(free / 2);
+    let needed = keys.map_or(TOUCHED_BYTES, |keys| {
+        keys.saturating_mul(TOUCHED_BYTES_PER_KEY)
+    });
+    let bytes = needed.min(TOUCHED_BYTES).min(free / 2);
     eprintln!("touching {} MiB of memory", bytes >> 20);
     let mut memory = vec![0_u8; usize::try_from(bytes).unwrap_or(0)];
     for byte in memory.iter_mut().step_by(PAGE_BYTES) {
@@ -97,9 +121,13 @@ fn field(path: &str, name: &str) -> Option<String> {
         .map(|(_, value)| value.trim().to_owned())
 }
 
-/// A line of `/proc/meminfo`, which counts in KiB, in bytes.
 fn meminfo(name: &str) -> Option<u64> {
-    let kib = field("/proc/meminfo", name)?;
+    size("/proc/meminfo", name)
+}
+
+/// A field that counts in KiB, in bytes.
+fn size(path: &str, name: &str) -> Option<u64> {
+    let kib = field(path, name)?;
     Some(kib.strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
 }
 

@@ -12,124 +12,103 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use super::Bench;
-use super::load;
-use super::table::{Target, median, thousands};
+use super::comparison::Comparison;
+use super::load::{self, VALUE_BYTES};
+use super::results::{Metric, Role, Unit, select};
+use super::sides::Program;
+use super::table::thousands;
 use crate::ask::{Answer, Connection};
 use crate::servers::{Fsync, Recipe, Server, Stop};
 
 const KEYS: u64 = 5_000_000;
-const TARGET: Target = Target::Below(1.0);
 /// How long Redis may take to rewrite its AOF.
 const REWRITE: Duration = Duration::from_secs(300);
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A server that holds the keys, and how long it took to start in each round.
+/// A program with two directories that hold the keys.
 struct Subject {
-    name: &'static str,
-    recipe: Recipe,
-    /// What is restored before each start.
-    restored_from: Option<std::path::PathBuf>,
-    seconds: Vec<f64>,
+    program: Program,
+    /// Piccolo: stopped in order after the load, and killed. A peer: with an AOF of commands, and with a rewritten one.
+    recipes: [Recipe; 2],
+}
+
+impl AsRef<Program> for Subject {
+    fn as_ref(&self) -> &Program {
+        &self.program
+    }
 }
 
 impl Subject {
-    fn new(name: &'static str, recipe: Recipe) -> Subject {
-        Subject {
-            name,
-            recipe,
-            restored_from: None,
-            seconds: Vec::new(),
-        }
-    }
-
-    /// A start in a copy of its folder.
-    fn restored(name: &'static str, recipe: &Recipe) -> Subject {
-        let folder = recipe.folder.with_extension("copy");
-        Subject {
-            restored_from: Some(recipe.folder.clone()),
-            ..Subject::new(name, recipe.with_folder(folder))
-        }
-    }
-
-    fn start(&mut self, keys: u64) -> Result<()> {
-        if let Some(from) = &self.restored_from {
-            let folder = &self.recipe.folder;
-            if folder.exists() {
-                fs::remove_dir_all(folder)?;
+    fn prepare(bench: &Bench<'_>, program: &Program, home: &Path, keys: u64) -> Result<Subject> {
+        eprintln!("restart: filling {}", program.name);
+        let recipe =
+            |name: &str| program.recipe(&home.join(&program.name).join(name), Fsync::EverySecond);
+        let recipes = [recipe("first")?, recipe("second")?];
+        for (recipe, is_second) in recipes.iter().zip([false, true]) {
+            let server = recipe.start(0)?;
+            load::fill(bench, &server, keys, VALUE_BYTES)?;
+            match (program.role, is_second) {
+                (_, false) => server.stop(Stop::Term)?,
+                (Role::Peer, true) => rewrite(&server).and_then(|()| server.stop(Stop::Term))?,
+                (_, true) => server.stop(Stop::Kill)?,
             }
-            copy(from, folder)
-                .with_context(|| format!("copying {} to {}", from.display(), folder.display()))?;
         }
-        let server = self.recipe.start(keys).context(self.name)?;
-        self.seconds.push(server.started_in.as_secs_f64());
-        server.stop(Stop::Kill)
+        let program = program.clone();
+        Ok(Subject { program, recipes })
+    }
+
+    /// The seconds of one start.
+    fn start(&self, recipe: &Recipe, keys: u64) -> Result<f64> {
+        let server = if self.program.role == Role::Peer {
+            recipe.start(keys)?
+        } else {
+            let (from, to) = (&recipe.folder, recipe.folder.with_extension("copy"));
+            if to.exists() {
+                fs::remove_dir_all(&to)?;
+            }
+            copy(from, &to)
+                .with_context(|| format!("copying {} to {}", from.display(), to.display()))?;
+            recipe.with_folder(to).start(keys)?
+        };
+        let seconds = server.started_in.as_secs_f64();
+        server.stop(Stop::Kill)?;
+        Ok(seconds)
     }
 }
 
-/// Prints the table.
-pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
+/// Each of Piccolo's starts against each of the peers'.
+pub(super) fn run(comparison: &mut Comparison<'_>) -> Result<()> {
+    let bench = comparison.bench;
     let keys = bench.keys(KEYS);
-    println!(
-        "{} keys of 16 B with values of {} B; fsync `everysec` for both; from the start of the process until PING and \
-         DBSIZE are answered with all keys there; {} rounds, alternating: medians, and the least and the greatest ratio.\n",
-        thousands(keys),
-        load::VALUE_BYTES,
-        bench.options.rounds
+    comparison.conditions = format!(
+        "From the start of the process until PING and DBSIZE show all {} keys; fsync everysec.",
+        thousands(keys)
     );
-    let folder = bench.folder()?;
-    let [mut plain, mut preamble] = redis(bench, folder.path(), keys)?;
-    let [mut stopped, mut killed] = piccolo(bench, folder.path(), keys)?;
-    for round in 1..=bench.options.rounds {
-        eprintln!("restart: round {round}");
-        let mut order = [&mut plain, &mut stopped, &mut killed, &mut preamble];
-        if round % 2 == 0 {
-            order.reverse();
-        }
-        for subject in order {
-            subject.start(keys)?;
-        }
-    }
-    println!("| Piccolo | Redis | Piccolo, s | Redis, s | ratio | target | reached |");
-    println!("| --- | --- | --: | --: | --: | --- | --- |");
-    for redis in [&plain, &preamble] {
-        for piccolo in [&stopped, &killed] {
-            println!("{}", row(piccolo, redis));
-        }
+    let home = bench.folder()?;
+    let programs = comparison.programs.iter();
+    let subjects = programs.map(|program| Subject::prepare(bench, program, home.path(), keys));
+    let subjects: Vec<Subject> = subjects.collect::<Result<_>>()?;
+    let series = comparison.rounds(&subjects, |subject| {
+        let [first, second] = &subject.recipes;
+        let (first, second) = (subject.start(first, keys)?, subject.start(second, keys)?);
+        Ok(match subject.program.role {
+            Role::Peer => [first, first, second, second],
+            _ => [first, second, first, second],
+        })
+    })?;
+    let names = [
+        "after SIGTERM, against an AOF of commands",
+        "after `kill -9`, against an AOF of commands",
+        "after SIGTERM, against a rewritten AOF",
+        "after `kill -9`, against a rewritten AOF",
+    ];
+    for (index, name) in names.into_iter().enumerate() {
+        comparison.add(
+            Metric::new(name, Unit::Seconds).aiming_at(1.0),
+            select(&series, index),
+        );
     }
     Ok(())
-}
-
-fn row(piccolo: &Subject, redis: &Subject) -> String {
-    let rounds = piccolo.seconds.iter().zip(&redis.seconds);
-    let ratios: Vec<f64> = rounds.map(|(piccolo, redis)| piccolo / redis).collect();
-    let middle = |subject: &Subject| median(&subject.seconds).unwrap_or(f64::NAN);
-    format!(
-        "| {} | {} | {:.2} | {:.2} | {} |",
-        piccolo.name,
-        redis.name,
-        middle(piccolo),
-        middle(redis),
-        TARGET.cells(&ratios)
-    )
-}
-
-/// A Redis whose AOF holds the commands as they came, and one whose AOF was rewritten: its snapshot, so to speak.
-fn redis(bench: &Bench<'_>, home: &Path, keys: u64) -> Result<[Subject; 2]> {
-    eprintln!("restart: filling redis");
-    let recipe = Recipe::redis(bench.redis()?, home.join("redis-plain"), Fsync::EverySecond);
-    let server = recipe.start(0)?;
-    load::fill(bench, &server, keys)?;
-    server.stop(Stop::Term)?;
-    eprintln!("restart: rewriting the AOF of another one");
-    let rewritten = recipe.with_folder(home.join("redis-preamble"));
-    copy(&recipe.folder, &rewritten.folder)?;
-    let server = rewritten.start(keys)?;
-    rewrite(&server)?;
-    server.stop(Stop::Term)?;
-    Ok([
-        Subject::new("AOF of commands", recipe),
-        Subject::new("AOF rewritten, with RDB preamble", rewritten),
-    ])
 }
 
 fn rewrite(server: &Server) -> Result<()> {
@@ -154,24 +133,6 @@ fn rewrite(server: &Server) -> Result<()> {
         bail!("redis could not rewrite its AOF: {status}");
     }
     Ok(())
-}
-
-/// One that was stopped in order after the load, and one that was killed.
-fn piccolo(bench: &Bench<'_>, home: &Path, keys: u64) -> Result<[Subject; 2]> {
-    let mut subjects = Vec::new();
-    for (name, folder, stop) in [
-        ("after SIGTERM", "piccolo-stopped", Stop::Term),
-        ("after `kill -9`", "piccolo-killed", Stop::Kill),
-    ] {
-        eprintln!("restart: filling piccolo, to start it {name}");
-        let recipe = Recipe::piccolo(&bench.piccolo, home.join(folder), Fsync::EverySecond)?;
-        let server = recipe.start(0)?;
-        load::fill(bench, &server, keys)?;
-        server.stop(stop)?;
-        subjects.push(Subject::restored(name, &recipe));
-    }
-    let subjects: [Subject; 2] = subjects.try_into().ok().context("there are two")?;
-    Ok(subjects)
 }
 
 /// Copies a folder with all that is in it, and syncs the files: what is still to be written would be written while

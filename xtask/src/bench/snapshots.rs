@@ -1,13 +1,12 @@
 //! What snapshots cost those who write meanwhile: two clusters of Piccolo that hold the same keys, one of which makes one after
 //! the other while the other one makes none.
 
-use std::fs;
-
 use anyhow::{Context, Result};
 
 use super::Bench;
 use super::cluster::Cluster;
 use super::load::{self, figure};
+use super::machine::peak_bytes;
 use super::table::{Target, thousands};
 
 const KEYS: u64 = 5_000_000;
@@ -90,13 +89,4 @@ pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
         clusters[0].count_in_logs("made a snapshot")?
     );
     Ok(())
-}
-
-/// The most memory that a process had at any time.
-fn peak_bytes(pid: u32) -> Result<f64> {
-    let path = format!("/proc/{pid}/status");
-    let status = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let kib = line.and_then(|line| line.trim().strip_suffix("kB")?.trim().parse::<f64>().ok());
-    Ok(1024.0 * kib.with_context(|| format!("{path} does not tell the peak"))?)
 }

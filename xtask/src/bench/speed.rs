@@ -1,131 +1,142 @@
-//! Throughput and CPU per command: GET and SET, at three depths of pipelining, for each fsync setting.
+//! Throughput of one node: GET and SET by pipeline depth, fsync setting, value size and number of keys, a skewed mix, and Lua.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 
-use super::Bench;
-use super::load;
-use super::table::{Target, thousands};
-use crate::servers::{Fsync, Recipe};
+use super::cluster::generator;
+use super::comparison::Comparison;
+use super::load::{self, KEYS, Load, VALUE_BYTES, figure};
+use super::results::{Metric, Sample, Unit};
+use super::sides::{Layout, Side, TIMEOUT};
+use super::table::thousands;
+use crate::ask::{Answer, Connection};
+use crate::servers::Fsync;
+use crate::workspace::Workspace;
 
-const KEYS: u64 = 1_000_000;
-const CLIENTS: &str = "50";
+const UNSYNCED: Layout = Layout::Single(Fsync::Never);
+const PIPELINES: [u32; 3] = [1, 16, 64];
 
-/// A depth of pipelining and its targets.
-struct Depth {
-    pipeline: u32,
-    throughput: f64,
-    cpu: f64,
-}
-
-const DEPTHS: [Depth; 3] = [
-    Depth {
-        pipeline: 1,
-        throughput: 1.2,
-        cpu: 0.85,
-    },
-    Depth {
-        pipeline: 16,
-        throughput: 2.0,
-        cpu: 0.6,
-    },
-    Depth {
-        pipeline: 64,
-        throughput: 2.5,
-        cpu: 0.5,
-    },
-];
-
-/// A GET does not meet the disk, so one setting tells it for all.
-const SUBJECTS: [(Fsync, &str); 4] = [
-    (Fsync::Never, "get"),
-    (Fsync::Never, "set"),
-    (Fsync::EverySecond, "set"),
-    (Fsync::Always, "set"),
-];
-
-/// Prints the table.
-pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
-    println!(
-        "{} keys of 16 B with values of {} B, {CLIENTS} clients; {} rounds of {} s on each server, alternating; ratios \
-         are Piccolo's to Redis's: the median of the rounds, and the least and the greatest.\n",
-        thousands(bench.keys(KEYS)),
-        load::VALUE_BYTES,
-        bench.options.rounds,
-        bench.options.seconds
+/// GET and SET for each fsync setting. A GET does not touch the disk, so it runs with only one of them.
+pub(super) fn run(comparison: &mut Comparison<'_>) -> Result<()> {
+    let keys = comparison.bench.keys(KEYS);
+    comparison.conditions = format!(
+        "{} keys with values of {VALUE_BYTES} bytes.",
+        thousands(keys)
     );
-    println!(
-        "| fsync | command | pipeline | Piccolo, commands/s | Redis, commands/s | ratio | target | reached \
-         | Piccolo, CPU µs per command | Redis, CPU µs per command | CPU ratio | target | reached | load generator, share of a core |"
-    );
-    println!(
-        "| --- | --- | --: | --: | --: | --: | --- | --- | --: | --: | --: | --- | --- | --- |"
-    );
-    for (fsync, op) in SUBJECTS {
-        for depth in &DEPTHS {
-            let row = compare(bench, fsync, op, depth).with_context(|| {
-                format!(
-                    "{op} at pipeline {}, fsync {}",
-                    depth.pipeline,
-                    fsync.name()
-                )
-            })?;
-            println!("{row}");
+    for (fsync, ops, targets) in [
+        (Fsync::Never, &["get", "set"][..], [1.0, 2.0, 2.5]),
+        (Fsync::EverySecond, &["set"], [1.0, 2.0, 2.5]),
+        (Fsync::Always, &["set"], [1.0, 3.0, 3.5]),
+    ] {
+        let sides = comparison.start(Layout::Single(fsync))?;
+        comparison.fill(&sides, keys, VALUE_BYTES)?;
+        for op in ops {
+            for (pipeline, target) in PIPELINES.into_iter().zip(targets) {
+                let load = Load::op(op, pipeline, keys);
+                let name = format!("{load}, fsync {}", fsync.name());
+                let metric = Metric::new(name, Unit::Commands).aiming_at(target);
+                comparison.throughput(metric, &sides, load)?;
+            }
         }
     }
     Ok(())
 }
 
-/// Starts both servers, and gives the row.
-fn compare(bench: &Bench<'_>, fsync: Fsync, op: &str, depth: &Depth) -> Result<String> {
-    let pipeline = depth.pipeline.to_string();
-    eprintln!("speed: {op}, pipeline {pipeline}, fsync {}", fsync.name());
-    // Declared before the servers, so that it goes after them.
-    let folder = bench.folder()?;
-    let redis = Recipe::redis(bench.redis()?, folder.path().join("redis"), fsync).start(0)?;
-    let piccolo =
-        Recipe::piccolo(&bench.piccolo, folder.path().join("piccolo"), fsync)?.start(0)?;
-    let rounds = bench.options.rounds.to_string();
-    let seconds = bench.options.seconds.to_string();
-    let arguments = [
-        "--op",
-        op,
-        "--pipeline",
-        &pipeline,
-        "--clients",
-        CLIENTS,
-        "--rounds",
-        &rounds,
-        "--seconds",
-        &seconds,
-    ];
-    let result = load::compare(
-        bench,
-        [&piccolo.address(), &redis.address()],
-        bench.keys(KEYS),
-        &arguments,
-    )?;
-    load::must_be_clean(&result)?;
-    let median = |server: usize, name: &str| {
-        load::figure(&result, &format!("/servers/{server}/median/{name}"))
-    };
-    let throughput = |server| Ok(thousands(median(server, "commands_per_second")? as u64));
-    let cpu = |server| median(server, "server_cpu_seconds_per_million");
-    let generator = |server| Ok(100.0 * median(server, "generator_cpu_share")?);
-    let (piccolo_throughput, redis_throughput): (Result<_>, Result<_>) =
-        (throughput(0), throughput(1));
-    let (piccolo_generator, redis_generator): (Result<f64>, Result<f64>) =
-        (generator(0), generator(1));
-    Ok(format!(
-        "| {} | {} | {pipeline} | {} | {} | {} | {:.2} | {:.2} | {} | {:.0} %, {:.0} % |",
-        fsync.name(),
-        op.to_uppercase(),
-        piccolo_throughput?,
-        redis_throughput?,
-        Target::AtLeast(depth.throughput).cells(&load::ratios(&result, "throughput")?),
-        cpu(0)?,
-        cpu(1)?,
-        Target::AtMost(depth.cpu).cells(&load::ratios(&result, "server_cpu")?),
-        piccolo_generator?,
-        redis_generator?,
-    ))
+/// Values of 1 KB and 100 KB, with about the same amount of data.
+pub(super) fn values(comparison: &mut Comparison<'_>) -> Result<()> {
+    let keys_of = |kilobytes: u64| comparison.bench.keys(KEYS).div_ceil(10 * kilobytes);
+    let cases = [(1, keys_of(1), 16), (100, keys_of(100), 1)];
+    comparison.conditions = format!(
+        "No fsync; {} keys of 1 KB, and {} of 100 KB.",
+        thousands(cases[0].1),
+        thousands(cases[1].1)
+    );
+    for (kilobytes, keys, pipeline) in cases {
+        let value_bytes = 1000 * kilobytes;
+        let sides = comparison.start(UNSYNCED)?;
+        comparison.fill(&sides, keys, value_bytes)?;
+        for op in ["get", "set"] {
+            let load = Load {
+                value_bytes,
+                ..Load::op(op, pipeline, keys)
+            };
+            let metric = Metric::new(format!("{load}, {kilobytes} KB"), Unit::Commands);
+            comparison.throughput(metric, &sides, load)?;
+        }
+    }
+    Ok(())
+}
+
+/// The usual number of keys and ten times as many. Both sizes run in the same rounds, so their rows can be compared too.
+pub(super) fn keys(comparison: &mut Comparison<'_>) -> Result<()> {
+    let bench = comparison.bench;
+    comparison.conditions = format!("No fsync; values of {VALUE_BYTES} bytes.");
+    let sizes = [bench.keys(KEYS), bench.keys(KEYS).saturating_mul(10)];
+    let mut sides: Vec<Side> = Vec::new();
+    for keys in sizes {
+        let started = comparison.start(UNSYNCED)?;
+        comparison.fill(&started, keys, VALUE_BYTES)?;
+        sides.extend(started);
+    }
+    for op in ["get", "set"] {
+        let mut small = comparison.rounds(&sides, |side| {
+            side.round(|| {
+                let node = side.leader()?;
+                let Answer::Integer(keys) = Connection::open(node.port, TIMEOUT)?.ask("DBSIZE")?
+                else {
+                    bail!("DBSIZE was refused");
+                };
+                Load::op(op, 16, keys).run_on(bench, side, node)
+            })
+        })?;
+        let large = small.split_off(sides.len() / 2);
+        for (keys, series) in sizes.into_iter().zip([small, large]) {
+            let name = format!("{}, {} keys", Load::op(op, 16, keys), thousands(keys));
+            comparison.add(Metric::new(name, Unit::Commands), series);
+        }
+    }
+    Ok(())
+}
+
+/// Nine GETs to one SET, on skewed keys.
+pub(super) fn mix(comparison: &mut Comparison<'_>) -> Result<()> {
+    /// The commands in one operation of the generator.
+    const PIPELINE: f64 = 16.0;
+    let bench = comparison.bench;
+    let generator = generator(&Workspace::load()?)?;
+    let keys = bench.keys(KEYS);
+    comparison.conditions = format!(
+        "fsync everysec; {} keys with values of {VALUE_BYTES} bytes, chosen by Zipf's law.",
+        thousands(keys)
+    );
+    let sides = comparison.start(Layout::Single(Fsync::EverySecond))?;
+    comparison.fill(&sides, keys, VALUE_BYTES)?;
+    let arguments = format!("--op mix --seconds {}", bench.options.seconds);
+    let metric = Metric::new("90 % GET, 10 % SET, pipeline 16", Unit::Commands);
+    comparison.measure(metric, &sides, |side| {
+        let round = load::drive(&generator, side.leader()?, keys, &arguments)?;
+        Ok(Sample {
+            value: figure(&round, "/per_second")? * PIPELINE,
+            cpu_microseconds: Some(figure(&round, "/server_cpu_seconds_per_million")? / PIPELINE),
+            generator_share: Some(figure(&round, "/generator_cpu_share")?),
+        })
+    })
+}
+
+/// The CPU time of a script that only computes.
+pub(super) fn lua(comparison: &mut Comparison<'_>) -> Result<()> {
+    const SCRIPT: &str = "local x = 0 for i = 1, 100000 do x = (x * 31 + i) % 1000003 end return x";
+    let bench = comparison.bench;
+    comparison.conditions = format!("One client calls `{SCRIPT}`.");
+    let sides = comparison.start(UNSYNCED)?;
+    let metric = Metric::new("arithmetic, CPU per call", Unit::CpuMicroseconds).aiming_at(1.3);
+    comparison.measure(metric, &sides, |side| {
+        let node = side.leader()?;
+        let command = format!("EVALSHA {} 0", load::script(node, SCRIPT)?);
+        let load = Load {
+            clients: 1,
+            ..Load::command(&command, 1, 1)
+        };
+        let cpu = load.run_on(bench, side, node)?.cpu_microseconds;
+        Ok(cpu.context("the server's CPU time is unknown")?.into())
+    })
 }

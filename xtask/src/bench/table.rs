@@ -1,5 +1,7 @@
 //! Medians, and how figures stand in the cells of a Markdown table.
 
+use serde::{Deserialize, Serialize};
+
 /// The middle value, or the mean of the two middle ones; none of nothing.
 pub(super) fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
@@ -11,8 +13,19 @@ pub(super) fn median(values: &[f64]) -> Option<f64> {
     })
 }
 
+/// The median, and the range if there is more than one value; none of nothing.
+pub(super) fn spread(values: &[f64], decimals: usize) -> Option<String> {
+    let middle = median(values)?;
+    let least = values.iter().copied().fold(f64::INFINITY, f64::min);
+    let greatest = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
+    Some(match values.len() {
+        1 => format!("{middle:.decimals$}"),
+        _ => format!("{middle:.decimals$} ({least:.decimals$} to {greatest:.decimals$})"),
+    })
+}
+
 /// What a ratio is held to.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Target {
     AtLeast(f64),
     AtMost(f64),
@@ -28,22 +41,19 @@ impl Target {
 
     /// The same with so many decimals.
     pub(super) fn cells_of(self, ratios: &[f64], decimals: usize) -> String {
-        let Some(ratio) = median(ratios) else {
+        let Some((ratio, spread)) = median(ratios).zip(spread(ratios, decimals)) else {
             return format!("? | {self} | not measured");
         };
-        let reached = match self {
+        let reached = if self.is_met(ratio) { "yes" } else { "**no**" };
+        format!("{spread} | {self} | {reached}")
+    }
+
+    pub(super) fn is_met(self, ratio: f64) -> bool {
+        match self {
             Target::AtLeast(bound) => ratio >= bound,
             Target::AtMost(bound) => ratio <= bound,
             Target::Below(bound) => ratio < bound,
-        };
-        let least = ratios.iter().copied().fold(f64::INFINITY, f64::min);
-        let greatest = ratios.iter().copied().fold(f64::NEG_INFINITY, f64::max);
-        let spread = match ratios.len() {
-            1 => String::new(),
-            _ => format!(" ({least:.decimals$} to {greatest:.decimals$})"),
-        };
-        let reached = if reached { "yes" } else { "**no**" };
-        format!("{ratio:.decimals$}{spread} | {self} | {reached}")
+        }
     }
 }
 

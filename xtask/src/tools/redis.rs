@@ -17,7 +17,7 @@ const PROGRAMS: [(&str, &str); 3] = [
     ("PICCOLO_REDIS_BENCHMARK", "redis-benchmark"),
 ];
 
-/// The version that Piccolo is measured against.
+/// The version of the oracle for format 1.
 const MAJOR: &str = "v=7.";
 
 /// Each program that is there, by the variable that tests find it by.

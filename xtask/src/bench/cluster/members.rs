@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::super::Bench;
+use super::super::{Bench, machine};
 use crate::ask::Connection;
 use crate::run::program;
-use crate::servers::{end_of, free_port};
+use crate::servers::{NO_HTTP, end_of, free_port};
 
 const NODES: usize = 3;
 /// How long a cluster may take until all its nodes serve.
@@ -57,7 +57,7 @@ impl Cluster {
         let start = |&(port, peer): &(u16, u16)| {
             let home = folder.join(peer.to_string());
             let mut command = program(&bench.piccolo);
-            command.arg("start");
+            command.arg("start").envs(NO_HTTP);
             for setting in [
                 format!("discovery.hosts=[{}]", hosts.join(",")),
                 "discovery.bind_host=127.0.0.1".to_owned(),
@@ -168,7 +168,8 @@ impl Cluster {
 
     /// CPU time of each node so far.
     pub(super) fn cpu_seconds(&self) -> Result<Vec<f64>> {
-        self.nodes.iter().map(Node::cpu_seconds).collect()
+        let nodes = self.nodes.iter();
+        nodes.map(|node| machine::cpu_seconds(node.pid())).collect()
     }
 
     /// How many lines of its logs have these words.
@@ -241,20 +242,6 @@ impl Node {
 
     pub(in crate::bench) fn pid(&self) -> u32 {
         self.child.id()
-    }
-
-    fn cpu_seconds(&self) -> Result<f64> {
-        let path = format!("/proc/{}/stat", self.pid());
-        let stat = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-        // proc(5): fields 14 and 15, after a name in parentheses that may hold anything.
-        let ticks = stat.rsplit_once(')').and_then(|(_, fields)| {
-            let mut fields = fields.split_ascii_whitespace().skip(11);
-            let user: u64 = fields.next()?.parse().ok()?;
-            let system: u64 = fields.next()?.parse().ok()?;
-            Some(user + system)
-        });
-        let ticks = ticks.with_context(|| format!("{path} has another form than expected"))?;
-        Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
     }
 }
 
