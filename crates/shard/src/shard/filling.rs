@@ -43,7 +43,7 @@ const FORGIVING: u32 = 10;
 /// A look that comes later than this says nothing about the time before it.
 const LOOK_MOST: Duration = Duration::from_secs(1);
 
-/// So much of the log is kept in memory for followers that lag behind.
+/// A leader keeps at most so much of the log in memory for followers that lag behind.
 const KEPT_BYTES: usize = 16 << 20;
 /// The disk is told to let go of entries when that is worth a record.
 const PURGE_BYTES: u64 = 16 << 20;
@@ -168,14 +168,24 @@ impl Shard {
         let log = self.raft.store();
         let is_alone = is_sole_voter(log.membership(), self.config.replica)
             && log.membership().members().len() == 1;
-        let limit = if is_alone { 0 } else { self.kept_bytes() };
-        let mut excess = log.bytes().saturating_sub(limit);
+        // The newest entries stay everywhere, as a new leader is likely to send them.
+        let newest = if is_alone { 0 } else { self.kept_bytes() / 16 };
+        let mut bytes = log.bytes();
+        if bytes <= newest {
+            return;
+        }
+        let replicas = log.membership().members().iter();
+        let matched = replicas.map(|member| self.matched(member.replica.0));
+        let unwanted = match self.is_leader() && !is_alone {
+            true => matched.min().unwrap_or(0),
+            false => u64::MAX,
+        };
         let mut upto = log.stored();
-        while excess > 0
-            && upto < self.applied
+        while upto < self.applied
+            && (bytes > self.kept_bytes() || bytes > newest && upto < unwanted)
             && let Some(entry) = log.get(upto + 1)
         {
-            excess = excess.saturating_sub(entry::payload(entry).len().max(1));
+            bytes = bytes.saturating_sub(entry::payload(entry).len().max(1));
             upto += 1;
         }
         self.raft.mut_store().compact(upto);
