@@ -11,8 +11,8 @@ use keyspace::Keyspace;
 /// The bits of a cursor that hold the tag of its scope. They replace the last bits of a hash, so a scan may repeat a key, but
 /// skips none.
 const TAG_MASK: u64 = (1 << 10) - 1;
-/// The number of scopes that a node remembers.
-const SCOPES_MAX: usize = 64;
+/// The number of scopes that a node remembers; each batch of a resize makes one. It is below the number of tags.
+const SCOPES_MAX: usize = 1000;
 
 /// A set of slots, as ascending ranges that do not touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -264,10 +264,10 @@ fn a_scan_keeps_the_scope_in_which_it_began() {
     assert_eq!(scan.scope.seek(at(60)), None);
     let cursor = scan.cursor(at(12) + 5000).unwrap();
 
-    for slot in 100..163 {
+    for slot in 100..1099 {
         scopes.enter(Scope::new([slot..=slot]));
     }
-    assert_eq!(scopes.scan(0).scope, Scope::new([162..=162]));
+    assert_eq!(scopes.scan(0).scope, Scope::new([1098..=1098]));
     let scan = scopes.scan(cursor);
     assert_eq!((&scan.scope, scan.start), (&first, at(12) + 4096));
     assert_eq!(scan.cursor(at(12) + 5001), None, "it would never advance");

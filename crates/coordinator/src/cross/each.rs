@@ -11,8 +11,10 @@ use super::{Call, Context, send};
 use crate::Host;
 use crate::host::join_all;
 
-/// How often a command is sent again. A read then takes locks, which stop slots from moving.
-const HALTS_MAX: u32 = 8;
+/// How often a read is sent again. It then takes locks, which stop slots from moving.
+const READ_HALTS_MAX: u32 = 8;
+/// The same for a write or a page of SCAN, which is refused then.
+const HALTS_MAX: u32 = 32;
 
 /// The parts of a call that need nothing from each other. A script counts if its declared keys are in one shard.
 pub(super) fn route_of_parts<'c>(call: &'c Call<'_>, slots: &base::SlotMap) -> Option<Route<'c>> {
@@ -36,7 +38,7 @@ pub(super) async fn run<H: Host>(
         return scan(context, call).await;
     }
     let (is_write, mut has_written) = (call.command.handler.is_write(), false);
-    for _ in 0..HALTS_MAX {
+    for _ in 0..if is_write { HALTS_MAX } else { READ_HALTS_MAX } {
         let Some(route) = route_of_parts(call, &context.slots) else {
             break;
         };
@@ -112,7 +114,7 @@ async fn scan<H: Host>(
     call: &Call<'_>,
 ) -> Result<Reply<'static>, Refusal> {
     let (mut scan, mut halts) = (Scan::new(&call.args), 0);
-    while halts < 4 * HALTS_MAX {
+    while halts < HALTS_MAX {
         let (shard, args) = scan.call(&context.slots);
         let mut commands = Commands::at_once(call.command, call.db, &args);
         context.attach(&mut commands, shard);

@@ -65,10 +65,11 @@ impl Store {
             remote: BTreeSet::new(),
         };
         for _ in 0..ROUNDS_MAX {
-            let failed = capture.remote.len();
+            let before = (capture.remote.len(), self.shards());
             match capture.round(rng.draw()) {
                 Ok(Some(shards)) => return Ok(shards),
-                Err(error) if capture.remote.len() == failed => return Err(error),
+                // Otherwise a local replica has failed, or a resize has removed a shard.
+                Err(error) if (capture.remote.len(), self.shards()) == before => return Err(error),
                 _ => std::thread::sleep(rng.between(Duration::ZERO, BACKOFF_MAX)),
             }
         }
