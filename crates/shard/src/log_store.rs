@@ -50,7 +50,8 @@ const SPAN_BYTES: u64 = 1 << 20;
 /// What an entry takes beside its payload, about.
 const ENTRY_BYTES: usize = 96;
 
-fn size_of(entry: &Entry) -> usize {
+/// What an entry adds to [`LogStore::bytes`].
+pub(crate) fn size_of(entry: &Entry) -> usize {
     ENTRY_BYTES + entry::payload(entry).len()
 }
 

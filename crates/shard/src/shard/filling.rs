@@ -27,7 +27,7 @@ use wal::Body;
 
 use super::{Shard, is_sole_voter};
 use crate::effects::Effects;
-use crate::entry;
+use crate::log_store;
 
 /// So long nothing may move before a replica is let go.
 const STALLED: Duration = Duration::from_secs(15);
@@ -185,7 +185,7 @@ impl Shard {
             && (bytes > self.kept_bytes() || bytes > newest && upto < unwanted)
             && let Some(entry) = log.get(upto + 1)
         {
-            bytes = bytes.saturating_sub(entry::payload(entry).len().max(1));
+            bytes -= log_store::size_of(entry);
             upto += 1;
         }
         self.raft.mut_store().compact(upto);
