@@ -182,12 +182,12 @@ impl Plan {
         plan.requests = plan.requests();
         plan.pipelines = pipeline::generate(&plan);
         if has_transactions {
-            plan.work = workload::generate(&plan);
             plan.faults.extend(faults::at_steps(&plan));
             if has_resizes {
                 plan.faults.extend(resizes::of(&plan));
             }
             plan.faults.sort_by_key(|(at, _)| *at);
+            plan.work = workload::generate(&plan);
         }
         if let Some(mut queued) = queues::of(&plan) {
             plan.requests.append(&mut queued);
