@@ -103,3 +103,24 @@ fn a_key_that_an_exclusive_reader_saw_expired_does_not_return() {
     assert_eq!(shard.propose(&DECIDE, 1, 300, None), yes(300, Reply::Null));
     assert!(shard.0.entry(Db::default(), b"key").is_none());
 }
+
+#[test]
+fn the_expiry_of_a_hash_field_counts_too() {
+    let mut shard = Shard::new();
+    let expiry = EXPIRY.to_string();
+    shard.run(by_name(b"del").unwrap(), &[b"key"]);
+    let args = [
+        &b"key"[..],
+        b"pxat",
+        expiry.as_bytes(),
+        b"fields",
+        b"1",
+        b"field",
+        b"value",
+    ];
+    assert_eq!(
+        shard.run(by_name(b"hsetex").unwrap(), &args),
+        Reply::Integer(1)
+    );
+    assert_eq!(shard.propose(&DECIDE, 1, EXPIRY, None), Vote::Expiring);
+}

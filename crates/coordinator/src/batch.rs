@@ -140,10 +140,10 @@ impl Batch {
         self.parts[0].commands.call()
     }
 
-    /// If a command spans shards, marks the events of the batch as that client's and returns true.
-    pub fn mark_transactions(&mut self, id: u64) -> bool {
+    /// If it is one command that spans shards, marks its events as that client's and returns true.
+    pub fn mark_transaction(&mut self, id: u64) -> bool {
         let client = self.shared.client.as_mut();
-        let client = client.filter(|_| self.pipeline.has_transaction());
+        let client = client.filter(|_| self.pipeline.is_one_transaction());
         client
             .map(|client| client.caller.marks_writes = Some(id))
             .is_some()

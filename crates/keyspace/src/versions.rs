@@ -291,14 +291,14 @@ impl Keyspace {
 
     /// Whether the key, or one of its fields, expires at or before `time`, unless it had by the stamp.
     pub fn expires_by(&self, db: Db, key: &[u8], time: Timestamp) -> bool {
-        let expiries = self
-            .entry(db, key)
-            .map(|entry| [entry.expires_at(), entry.first_field_expiry()]);
-        expiries
-            .into_iter()
-            .flatten()
-            .flatten()
-            .any(|at| at <= time)
+        self.first_expiry(db, key).is_some_and(|at| at <= time)
+    }
+
+    /// When the key or the first of its fields expires, unless the key had by the stamp.
+    pub fn first_expiry(&self, db: Db, key: &[u8]) -> Option<Timestamp> {
+        let entry = self.entry(db, key)?;
+        let expiries = [entry.expires_at(), entry.first_field_expiry()];
+        expiries.into_iter().flatten().min()
     }
 
     /// Whether nothing has happened to a key since it stood so: no write, no removal, no expiry of what was there. Where

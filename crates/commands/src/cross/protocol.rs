@@ -339,8 +339,10 @@ impl Proposal {
         let mut note = |db, key: &[u8]| {
             let is_exclusive = |claim: &Claim| claim.covers(Some(key), Mode::Exclusive);
             if !is_exclusive(claim) && !held.is_some_and(|held| is_exclusive(&held.claim)) {
-                let expiry = keyspace.entry(db, key).and_then(|it| it.expires_at());
-                first = first.into_iter().chain(expiry).min();
+                first = first
+                    .into_iter()
+                    .chain(keyspace.first_expiry(db, key))
+                    .min();
             }
         };
         work::for_each(&self.work.ops, |command, db, args| {

@@ -7,6 +7,7 @@ use keyspace::{Claim, Keyspace, Mode, Version};
 
 use super::handover::DROP;
 use super::{decode, spans_keyspace};
+use crate::libraries::ADVANCE;
 use crate::transaction::{self, EXEC};
 use crate::{Command, Flags, WriteContext, cost, log};
 
@@ -117,7 +118,8 @@ impl Work {
                 true => Mode::Exclusive,
                 false => Mode::Shared,
             };
-            if spans_keyspace(&command.spec) {
+            // Function libraries have no lock of their own.
+            if spans_keyspace(&command.spec) || command.id == ADVANCE.id {
                 claim.add(None, mode);
             }
             command

@@ -126,10 +126,9 @@ impl Pipeline {
         self.scopes.is_empty()
     }
 
-    /// Whether one of its commands is known to need a transaction.
-    pub(crate) fn has_transaction(&self) -> bool {
-        let mut scopes = self.scopes.iter();
-        scopes.any(|scope| matches!(scope, Scope::Split | Scope::Transaction))
+    /// Whether it is one command, which is known to need a transaction.
+    pub(crate) fn is_one_transaction(&self) -> bool {
+        matches!(self.scopes[..], [Scope::Split | Scope::Transaction])
     }
 
     pub(crate) fn size_bytes(&self) -> usize {

@@ -208,7 +208,7 @@ impl<'t> Transaction<'t> {
         id: TransactionId,
     ) -> Result<Option<Timestamp>, Failure> {
         let shards: Vec<ShardId> = self.claims.keys().copied().collect();
-        let (mut next, mut latest) = (0, None);
+        let (mut next, mut latest, mut has_waited) = (0, None, false);
         while next < shards.len() {
             // Most competitors meet at the first shard, so the other locks tend to be free after that one.
             let end = shards.len().min(if next == 0 { 1 } else { next + WINDOW });
@@ -232,7 +232,8 @@ impl<'t> Transaction<'t> {
                     outcome.map_err(failure_of_vote)?;
                 }
                 self.holding.truncate(next);
-                latest = latest.max(Some(self.await_turn(context, id, shards[at]).await?));
+                let granted = self.await_turn(context, id, shards[at], has_waited).await?;
+                (latest, has_waited) = (latest.max(Some(granted)), true);
             }
         }
         Ok(latest)
@@ -244,15 +245,18 @@ impl<'t> Transaction<'t> {
         context: &mut Context<'_, H>,
         id: TransactionId,
         shard: ShardId,
+        mut has_waited: bool,
     ) -> Result<Timestamp, Failure> {
         let _timer = context.host.time_lock_wait();
         loop {
+            if std::mem::replace(&mut has_waited, true) {
+                let renewed = tell(context.host, &RENEW, id, &self.holding).await;
+                for reply in renewed.into_iter().flatten() {
+                    self.accept(context, Vote::of(reply))?;
+                }
+            }
             if let Some(now) = context.poll_locks(shard, id, true).await? {
                 return Ok(now);
-            }
-            let renewed = tell(context.host, &RENEW, id, &self.holding).await;
-            for reply in renewed.into_iter().flatten() {
-                self.accept(context, Vote::of(reply))?;
             }
         }
     }

@@ -174,7 +174,7 @@ impl Session {
     /// Makes the shards' invalidations for a batch arrive as those of one server. The result must live while the batch runs.
     #[inline]
     pub(crate) fn gather_invalidations(&self, batch: &mut Batch) -> Option<Gathering> {
-        (self.shared.tracking.any() && batch.mark_transactions(self.client.id()))
+        (self.shared.tracking.any() && batch.mark_transaction(self.client.id()))
             .then(|| Gathering::begin(&self.shared, self.client.id()))
     }
 
