@@ -12,10 +12,10 @@
 use base::{Rng, ShardId, SlotRange, Timestamp};
 use commands::cross::Halt;
 use commands::cross::handover::{
-    self, ACCEPT, Batch, KEEP_SCRIPTS, LACKS_LIBRARIES, LACKS_MEMORY, LEAVE, NONCE_MARK, PAGE,
-    Pass, SCRIPTS, STAGE, SURVEY, Survey, numbers,
+    self, ACCEPT, Batch, KEEP_SCRIPTS, LACKS_LIBRARIES, LACKS_MEMORY, LEAVE, LOCK_LOST, NONCE_MARK,
+    PAGE, Pass, SCRIPTS, STAGE, SURVEY, Survey, numbers,
 };
-use commands::cross::protocol::{self, AWAIT, COMMIT, PENDING, RELEASE, RESOLVE, Vote};
+use commands::cross::protocol::{self, AWAIT, COMMIT, PENDING, RELEASE, RENEW, RESOLVE, Vote};
 use commands::libraries::ADVANCE;
 use commands::{Command, Reply};
 use keyspace::{PageCursor, TransactionId};
@@ -28,7 +28,7 @@ use crate::{Host, libraries, refusals};
 pub const BATCH_BYTES: usize = 512 << 10;
 /// After this many failed attempts in a row, the move returns the reason.
 const ATTEMPTS_MAX: u32 = 4;
-/// How long the lock outlives a dead mover, plus 1 ms for so many bytes of the batch. Each failed attempt doubles it.
+/// How long the lock outlives a dead mover, plus 1 ms for so many bytes of the batch. It doubles when a live mover has lost it.
 const TIMEOUT_MS: u64 = 1500;
 const BYTES_PER_MS: usize = 100_000;
 /// How often an attempt waits for another transaction in vain, 500 ms each time.
@@ -74,6 +74,7 @@ pub async fn move_slots(
         rng: Rng::new(seed),
         epoch: 0,
         failures: 0,
+        expirations: 0,
         staged: 0,
     };
     mover.run().await.map_err(|failure| {
@@ -108,6 +109,8 @@ struct Mover<'h, H> {
     epoch: u64,
     /// The failed attempts of the current batch.
     failures: u32,
+    /// Those of them that outlived their timeout.
+    expirations: u32,
     /// The pages that the current attempt has staged.
     staged: u64,
 }
@@ -140,7 +143,7 @@ impl<H: Host> Mover<'_, H> {
                 Ok(None) => {}
                 Ok(Some((keys, bytes))) => {
                     (moved.keys, moved.bytes) = (moved.keys + keys, moved.bytes + bytes);
-                    self.failures = 0;
+                    (self.failures, self.expirations) = (0, 0);
                 }
                 Err(failure) if self.failures + 1 == ATTEMPTS_MAX => return Err(failure),
                 Err(Failure::Refused(refusal)) if refusal != Refusal::Uncertain => {
@@ -158,9 +161,10 @@ impl<H: Host> Mover<'_, H> {
                             call(self.host, META, &ADVANCE, &[]).await;
                             libraries::distribute(self.host, [to].into_iter()).await;
                         }
+                        Failure::Reply(reply) if reply == LOCK_LOST => self.expirations += 1,
                         Failure::Reply(reply) => {
                             if let Vote::Stale(epoch) = Vote::of(reply) {
-                                self.epoch = epoch;
+                                (self.epoch, self.expirations) = (epoch, self.expirations + 1);
                             }
                         }
                         _ => {}
@@ -215,7 +219,7 @@ impl<H: Host> Mover<'_, H> {
             let (last, _) = self.copy(batch, false, None).await?;
             self.stage(batch, &last).await?;
         }
-        let timeout_ms = (TIMEOUT_MS + (bytes / BYTES_PER_MS) as u64) << self.failures;
+        let timeout_ms = (TIMEOUT_MS + (bytes / BYTES_PER_MS) as u64) << self.expirations;
         let (early, since) = (self.staged, is_large.then_some(version));
         let failure = match self.lock_and_copy(batch, timeout_ms, since).await {
             Ok(end) => match self.accept(batch, early, end).await {
@@ -325,7 +329,7 @@ impl<H: Host> Mover<'_, H> {
         Ok(())
     }
 
-    /// Waits until a transaction is gone from a shard, or with `or_granted` has its locks there.
+    /// Waits until a transaction is gone from a shard, or with `or_granted` until this mover's has its lock there.
     async fn wait(
         &self,
         shard: ShardId,
@@ -336,6 +340,10 @@ impl<H: Host> Mover<'_, H> {
         for _ in 0..WAITS_MAX {
             if self.ask(shard, &AWAIT, &[&argument]).await? != PENDING {
                 return Ok(());
+            }
+            if or_granted {
+                self.ask(shard, &RENEW, &[&protocol::ids_argument([id])])
+                    .await?;
             }
         }
         Err(Failure::Locked(None))

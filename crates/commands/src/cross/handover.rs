@@ -32,7 +32,8 @@ const SUPERSEDED: Reply<'static> = Reply::refusal("ERR a later move of slots has
 const IMPORTING: Reply<'static> =
     Reply::refusal("ERR an import is running; slots move again when it has ended");
 const NOT_OWNER: Reply<'static> = Reply::refusal("ERR the slots have moved already");
-const LOCK_LOST: Reply<'static> = Reply::refusal("ERR the lock of the slots has timed out");
+/// The reply of [`PAGE`] once recovery has ended the move's transaction.
+pub const LOCK_LOST: Reply<'static> = Reply::refusal("ERR the lock of the slots has timed out");
 const INCOMPLETE: Reply<'static> = Reply::refusal("ERR the copy of the slots is incomplete");
 /// The reply of a target that must get the function libraries first.
 pub const LACKS_LIBRARIES: Reply<'static> =
