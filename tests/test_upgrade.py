@@ -17,7 +17,7 @@ from support.content import content
 from support.errors import is_outage
 from support.node import environment
 from support.waiting import wait_until
-from test_programs import PROGRAMS, Workers, patient
+from test_programs import PROGRAMS, PYTHON, Workers, patient
 from test_verify import ask, verify
 
 NEW = None
@@ -86,7 +86,8 @@ def test_a_rolling_upgrade_and_a_rollback_under_load_keep_all_data(make_cluster,
     cluster.stop(last)
     last.program = old
     assert last.spawn().wait(60) != 0
-    assert "newer" in last.log_text()
+    # It stops at the first thing that it cannot read, in the log or in a snapshot.
+    assert "newer" in last.log_text() or "of no known kind" in last.log_text()
     last.program = NEW
     last.start()
     cluster.wait_until_ok()
@@ -105,8 +106,8 @@ def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_clust
     rq, celery = Queue("default", connection=client), Celery(broker=url)
     producers = {"rq": lambda job: rq.enqueue("jobs.note", job), "celery": lambda job: celery.send_task("note", [job])}
     commands = {
-        "rq": ("-m", "rq.cli", "worker", "--url", url, "--worker-class", "rq.worker.SimpleWorker"),
-        "celery": ("-m", "celery", "-A", "jobs", "worker", "--pool", "solo"),
+        "rq": (*PYTHON, "rq.cli", "worker", "--url", url, "--worker-class", "rq.worker.SimpleWorker"),
+        "celery": (*PYTHON, "celery", "-A", "jobs", "worker", "--pool", "solo"),
     }
     workers = [Workers(tmp_path / name, url, *command) for name, command in commands.items()]
 
