@@ -37,6 +37,15 @@ struct Request {
     shards: u32,
     slot_bytes: Vec<u64>,
     until: Duration,
+    /// The term of shard 0 in which this node took it.
+    term: Option<u64>,
+}
+
+impl Request {
+    /// `target` is that of the map's resize. After a change of term, another leader may have run this request and later ones.
+    fn is_over(&self, now: Duration, term: Option<u64>, target: Option<u32>) -> bool {
+        now >= self.until || term != self.term || target == Some(self.shards)
+    }
 }
 
 impl Control {
@@ -55,6 +64,10 @@ impl Control {
             || self.map.as_ref().is_some_and(|map| map.resize().is_some())
     }
 
+    fn meta_term(&self) -> Option<u64> {
+        self.leading(super::META).map(|(_, leader)| leader.term)
+    }
+
     pub(super) fn task_done(&mut self, number: u64, outcome: Result<(), String>) {
         self.resizer.outcome = Some((number, outcome));
         self.balance_is_due = true;
@@ -70,8 +83,10 @@ impl Control {
         let Some(map) = &self.map else { return };
         let (version, now) = (map.resizing.version, self.now);
         let target = map.resize().map(|resize| resize.shards);
-        let is_over = |it: &mut Request| now >= it.until || target == Some(it.shards);
-        self.resizer.request.take_if(is_over);
+        let term = self.meta_term();
+        self.resizer
+            .request
+            .take_if(|it| it.is_over(now, term, target));
         self.resizer.awaits_statuses = false;
         // Of several steps for one version, only the first would take effect.
         let is_pending = |(of, at)| of == version && now < at + super::SECOND;
@@ -203,4 +218,23 @@ impl Control {
 pub(super) fn ranges_report(ranges: impl Iterator<Item = SlotRange>) -> Value {
     let ends = ranges.map(|range| json!([range.first.number(), range.last.number()]));
     ends.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_that_returns_does_not_repeat_its_old_request() {
+        let request = Request {
+            shards: 5,
+            slot_bytes: Vec::new(),
+            until: Duration::from_secs(15),
+            term: Some(3),
+        };
+        let now = Duration::from_secs(4);
+        assert!(!request.is_over(now, Some(3), Some(2)));
+        assert!(request.is_over(now, Some(3), Some(5)));
+        assert!(request.is_over(now, Some(5), None));
+    }
 }

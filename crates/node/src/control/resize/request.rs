@@ -109,6 +109,7 @@ impl Control {
                 shards,
                 slot_bytes,
                 until: self.now + REQUEST_TIMEOUT,
+                term: self.meta_term(),
             });
             self.balance_is_due = true;
         }
