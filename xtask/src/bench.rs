@@ -334,7 +334,7 @@ fn draw(options: &Options, results: &Path, chart: &Path) -> Result<()> {
         match Section::load(results, name)? {
             Some(section) => sections.push(section),
             None if matches!(kind, Kind::Compared(..)) => {
-                eprintln!("SKIPPED {name}: no saved results")
+                eprintln!("SKIPPED {name}: no saved results");
             }
             None => {}
         }

@@ -55,7 +55,7 @@ fn plan(seed: u64) -> Plan {
         founders: 6,
         machines: 6,
         // With many shards, the control plane is throttled.
-        shards: if seed % 8 == 0 { 32 } else { 3 },
+        shards: if seed.is_multiple_of(8) { 32 } else { 3 },
         replicas: 3,
         zones: 3,
         newer: Machines(0),
