@@ -77,7 +77,11 @@ impl Store {
     /// Tells the shards which notices are wanted.
     pub(crate) fn order_notices(&self) {
         let classes = Classes::of_bits(self.notices.wanted.load(Ordering::Relaxed));
-        self.for_each_cell(|cell| cell.keyspace.want_notices(classes));
+        self.for_each_cell(|cell| {
+            cell.keyspace.want_notices(classes);
+            // A shard without a replica here subscribes in its next turn, for which a client waits.
+            cell.note_work();
+        });
     }
 
     /// Hands out what a turn had to tell.
