@@ -386,7 +386,8 @@ impl Control {
         if is_done {
             self.balancer.end_move(shard);
         } else {
-            self.balancer.want_move(shard, wanted, now);
+            let term = self.meta_term();
+            self.balancer.want_move(shard, wanted, now, term);
         }
         Ok(answer)
     }

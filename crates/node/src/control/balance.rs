@@ -50,17 +50,25 @@ struct UnderWay {
 pub(super) struct Balancer {
     changes: BTreeMap<u64, UnderWay>,
     next_ticket: u64,
-    moves: BTreeMap<ShardId, (Move, Duration)>,
+    moves: BTreeMap<ShardId, (Move, Duration, Option<u64>)>,
 }
 
 impl Balancer {
-    /// An operator wants this, now at least.
-    pub(super) fn want_move(&mut self, shard: ShardId, wanted: Move, now: Duration) {
-        self.moves.insert(shard, (wanted, now + MOVE_PATIENCE));
+    /// An operator wants this, now at least. It holds for that term of shard 0: leaders with different wishes would keep handing
+    /// shard 0 to each other.
+    pub(super) fn want_move(
+        &mut self,
+        shard: ShardId,
+        wanted: Move,
+        now: Duration,
+        term: Option<u64>,
+    ) {
+        self.moves
+            .insert(shard, (wanted, now + MOVE_PATIENCE, term));
     }
 
     pub(super) fn wanted_move(&self, shard: ShardId) -> Option<Move> {
-        self.moves.get(&shard).map(|(wanted, _)| *wanted)
+        self.moves.get(&shard).map(|(wanted, ..)| *wanted)
     }
 
     pub(super) fn end_move(&mut self, shard: ShardId) {
@@ -74,7 +82,10 @@ impl Control {
         self.balancer
             .changes
             .retain(|_, under_way| now < under_way.until);
-        self.balancer.moves.retain(|_, (_, until)| now < *until);
+        let term = self.meta_term();
+        self.balancer
+            .moves
+            .retain(|_, (_, until, of)| now < *until && *of == term);
         if !self.knows_the_map() {
             self.planning = Throttle::default();
             return;
@@ -92,7 +103,7 @@ impl Control {
                 .balancer
                 .moves
                 .iter()
-                .map(|(&shard, (wanted, _))| (shard, *wanted))
+                .map(|(&shard, (wanted, ..))| (shard, *wanted))
                 .collect(),
             ..PlanConfig::new(self.config.down_after)
         };
@@ -103,6 +114,11 @@ impl Control {
             self.let_go_of_replaced(&observed, now, actions);
         }
         self.advance_resize(&observed, &config, actions);
+    }
+
+    /// The term of the leader of shard 0.
+    pub(super) fn meta_term(&self) -> Option<u64> {
+        self.leading(META).map(|(_, leader)| leader.term)
     }
 
     /// Whether this node leads shard 0 and its map has all that was decided before. With an older one a

@@ -64,10 +64,6 @@ impl Control {
             || self.map.as_ref().is_some_and(|map| map.resize().is_some())
     }
 
-    fn meta_term(&self) -> Option<u64> {
-        self.leading(super::META).map(|(_, leader)| leader.term)
-    }
-
     pub(super) fn task_done(&mut self, number: u64, outcome: Result<(), String>) {
         self.resizer.outcome = Some((number, outcome));
         self.balance_is_due = true;
