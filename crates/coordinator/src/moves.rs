@@ -164,7 +164,7 @@ impl<H: Host> Mover<'_, H> {
                         Failure::Reply(reply) if reply == LOCK_LOST => self.expirations += 1,
                         Failure::Reply(reply) => {
                             if let Vote::Stale(epoch) = Vote::of(reply) {
-                                (self.epoch, self.expirations) = (epoch, self.expirations + 1);
+                                self.epoch = epoch;
                             }
                         }
                         _ => {}

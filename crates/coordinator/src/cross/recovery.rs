@@ -38,6 +38,9 @@ impl Recovery {
     /// The pause before a sweep is repeated that may have failed.
     const RETRY: Duration = Duration::from_secs(1);
 
+    /// How long a former leader remembers an overdue transaction, in case it leads again.
+    const KEPT: Duration = Duration::from_secs(5);
+
     /// Returns what is to be done, if anything. `now` is monotonic. Sweeps may overlap.
     pub fn look(&mut self, replicas: &impl Replicas, now: Duration) -> Option<Sweep> {
         // Even the only shard can get a lock, from a node that does not know yet that the others are gone.
@@ -49,13 +52,16 @@ impl Recovery {
         if probes {
             self.next_probe = now + Recovery::RETRY;
         }
-        for shard in (0..replicas.shards())
-            .map(ShardId)
-            .filter(|shard| replicas.leads(*shard))
-        {
+        for shard in (0..replicas.shards()).map(ShardId) {
+            let own = before.iter().filter(|((of, _), _)| *of == shard);
+            if !replicas.leads(shard) {
+                // Otherwise a leadership that keeps changing hands would restart the timeouts for ever.
+                self.due
+                    .extend(own.filter(|(_, (due, _))| now < *due + Recovery::KEPT));
+                continue;
+            }
             let Some(view) = replicas.read(shard, Freshness::Estimate) else {
                 // A worker has the keyspace, so no coordinator can proceed. That time does not count.
-                let own = before.iter().filter(|((of, _), _)| *of == shard);
                 let later = own
                     .map(|(key, (due, renewals))| (*key, (*due + Recovery::INTERVAL, *renewals)));
                 self.due.extend(later);
@@ -171,8 +177,8 @@ mod tests {
     use super::*;
     use crate::View;
 
-    /// Leads shard 0, and has no replica of shard 1.
-    struct Node(Keyspace, Lease);
+    /// Leads shard 0 while its flag is set, and has no replica of shard 1.
+    struct Node(Keyspace, Lease, bool);
 
     struct Stopped;
 
@@ -202,7 +208,7 @@ mod tests {
             Format::V2
         }
         fn leads(&self, shard: ShardId) -> bool {
-            shard.0 == 0
+            shard.0 == 0 && self.2
         }
         fn has_leader(&self, shard: ShardId) -> bool {
             self.leads(shard)
@@ -235,7 +241,7 @@ mod tests {
                 seed: 0,
             };
             commands::apply(&mut keyspace, &protocol::LOCK, &[b"lock", &lock], context);
-            Node(keyspace, Lease::default())
+            Node(keyspace, Lease::default(), true)
         }
     }
 
@@ -256,6 +262,16 @@ mod tests {
             checked.extend(sweep.decided.iter().map(|_| ms));
         }
         assert_eq!((resolved, checked), (vec![1500, 2500], vec![0, 1000, 2000]));
+    }
+
+    #[test]
+    fn a_leadership_that_comes_and_goes_keeps_its_timeouts() {
+        let (mut node, mut recovery) = (Node::with_lock(), Recovery::default());
+        let first_resolved = (0..9000).step_by(250).find(|ms| {
+            node.2 = ms % 1000 < 500;
+            recovery.look(&node, Duration::from_millis(*ms)).is_some()
+        });
+        assert_eq!(first_resolved, Some(2000));
     }
 
     #[test]

@@ -79,6 +79,8 @@ struct Transaction<'t> {
     /// The epoch of the slot map by which they are grouped.
     routed_at: u64,
     timeout_ms: u64,
+    /// A shard has reported that the current attempt lost its locks. Several may do so.
+    has_expired: bool,
     /// How later attempts lock the keys that are only read; see [`Terms::expires_at`].
     read_mode: Mode,
     /// The shards on which the current attempt may hold locks.
@@ -93,6 +95,7 @@ impl<'t> Transaction<'t> {
             claims: BTreeMap::new(),
             routed_at: 0,
             timeout_ms: TIMEOUT_MS,
+            has_expired: false,
             read_mode: Mode::Shared,
             holding: Vec::new(),
         }
@@ -110,6 +113,9 @@ impl<'t> Transaction<'t> {
             epoch: *context.epoch,
         };
         let outcome = self.commit(context, &mut id).await;
+        if std::mem::take(&mut self.has_expired) {
+            self.timeout_ms = TIMEOUT_MS_MAX.min(2 * self.timeout_ms);
+        }
         if let Err(Failure::Conflict) = outcome {
             context.host.note(Event::Conflict);
         }
@@ -274,7 +280,7 @@ impl<'t> Transaction<'t> {
                 Err(Failure::Conflict)
             }
             Vote::Expired => {
-                self.timeout_ms = TIMEOUT_MS_MAX.min(2 * self.timeout_ms);
+                self.has_expired = true;
                 Err(Failure::Conflict)
             }
             Vote::Expiring => {
