@@ -366,6 +366,7 @@ fn only_the_steps_that_decide_ownership_wait_for_a_sync() {
         log::encode(&mut bytes, command.id, Db::default(), &[&id]);
         must_be_synced(&bytes)
     };
+    assert!(is_synced(&commands::resize::LIMIT, 5));
     for command in [&LEAVE, &ACCEPT, &COMMIT, &RESOLVE] {
         assert!(is_synced(command, NONCE_MARK | 5));
     }

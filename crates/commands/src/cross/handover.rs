@@ -22,6 +22,7 @@ use keyspace::{
 use super::Halt;
 use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, Vote, internal, may_enter, number};
 use crate::argument::owned;
+use crate::resize::LIMIT;
 use crate::{Command, Handler, Reply, log};
 
 /// These bits are set in the nonce of every move. They make its decision and commit wait for a sync in every `fsync` mode: a
@@ -415,7 +416,7 @@ pub(crate) fn cost(command: &Command, args: &[&[u8]], keyspace: &Keyspace) -> us
     }
 }
 
-/// Whether the first of these encoded commands decides who owns slots; see [`NONCE_MARK`].
+/// Whether the first of these encoded commands decides who owns slots or may get them; see [`NONCE_MARK`].
 #[inline]
 pub fn must_be_synced(mut writes: &[u8]) -> bool {
     let is = |command: &Command, id| u64::from(command.id.0) == id;
@@ -425,6 +426,6 @@ pub fn must_be_synced(mut writes: &[u8]) -> bool {
             let nonce = std::iter::from_fn(|| number(&mut writes)).nth(3);
             nonce.is_some_and(|nonce| nonce & NONCE_MARK == NONCE_MARK)
         }
-        id => id.is_some_and(|id| is(&LEAVE, id) || is(&ACCEPT, id)),
+        id => id.is_some_and(|id| is(&LEAVE, id) || is(&ACCEPT, id) || is(&LIMIT, id)),
     }
 }
