@@ -536,7 +536,8 @@ impl Routes {
             Format::V1 => commands.encode(out),
             Format::V2 => commands.encode_with_caller(out),
         });
-        waiting.hops += 1;
+        // Ticks do not reset the count of a probe that is in flight at each of them.
+        waiting.hops = waiting.hops.saturating_add(1);
         let outstanding = Outstanding {
             waiting,
             to,
