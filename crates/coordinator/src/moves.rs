@@ -25,7 +25,7 @@ use crate::host::{META, call};
 use crate::{Host, libraries, refusals};
 
 /// The data of a batch, and the size of a page.
-pub const BATCH_BYTES: usize = 256 << 10;
+pub const BATCH_BYTES: usize = 512 << 10;
 /// After this many failed attempts in a row, the move returns the reason.
 const ATTEMPTS_MAX: u32 = 4;
 /// How long the lock outlives a dead mover, plus 1 ms for so many bytes of the batch. It doubles when a live mover has lost it.
