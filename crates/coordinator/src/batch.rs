@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use std::vec;
 
-use base::{Db, ShardId, SlotMap};
+use base::{Db, Format, ShardId, SlotMap};
 use commands::blocking::{ENDS, Wait};
 use commands::cross::{Halt, belief};
 use commands::split::{self, Gather, Route};
@@ -19,7 +19,10 @@ use shard::{Commands, Refusal};
 
 use crate::cross::{Client, Context, Pipeline, Shared, blocking};
 use crate::host::{META, join_all};
-use crate::{Host, libraries, refusals};
+use crate::idle_time::IdleTime;
+use crate::local_reads::{LocalReads, Reads};
+use crate::read_index::{ReadHost, ReadIndexes};
+use crate::{Host, Replicas, libraries, refusals};
 
 /// Memory for batches that the connections of one thread share, so that an idle connection holds none.
 #[derive(Default)]
@@ -79,6 +82,8 @@ pub struct Batch {
     /// A batch has either parts or a pipeline.
     parts: Vec<Part>,
     pipeline: Pipeline,
+    local_reads: LocalReads,
+    pub(crate) idle_time: Option<Box<IdleTime>>,
     pub(crate) shared: Shared,
     /// The map by which the commands were routed, and its number of shards.
     slots: Rc<SlotMap>,
@@ -303,9 +308,49 @@ impl Batch {
         part
     }
 
+    /// If the batch only reads, serves what this node's replicas may. While it returns true, call it again after
+    /// [`Batch::await_read_indexes`]. [`Batch::submit`] does the rest.
+    pub fn read_locally(&mut self, replicas: &impl Replicas, indexes: &ReadIndexes) -> bool {
+        let (bytes, replies) = match &mut self.parts[..] {
+            [] => self.pipeline.as_reads(),
+            [
+                Part {
+                    commands,
+                    outcome: Ok(replies),
+                    ..
+                },
+            ] => (commands.as_reads(), replies),
+            _ => return false,
+        };
+        let (Some(bytes), Some(client)) = (bytes, &self.shared.client) else {
+            return false;
+        };
+        if client.stale || self.kind != Kind::Plain || replicas.format() == Format::V1 {
+            return false;
+        }
+        let reads = Reads {
+            bytes,
+            slots: &self.slots,
+            no_touch: client.no_touch,
+            replies,
+        };
+        let goes_on = self.local_reads.advance(reads, replicas, indexes);
+        if !goes_on {
+            self.local_reads.clear();
+        }
+        goes_on
+    }
+
+    /// Waits until this node's replicas have all that clients had seen when it was called, or are unlikely to get it soon.
+    pub async fn await_read_indexes(&mut self, host: &impl ReadHost, indexes: &ReadIndexes) {
+        self.local_reads.confirm(host, indexes).await;
+    }
+
     /// Sends each shard its part and waits for all. The commands may take effect even if the future is dropped.
     pub async fn submit(&mut self, host: &impl Host) {
         match (self.kind, &mut self.parts[..]) {
+            (_, []) if self.pipeline.replies.len() == self.len => {}
+            (_, [part]) if part.outcome.as_ref().is_ok_and(|it| it.len() == self.len) => {}
             // Boxed, so that they do not enlarge every connection's future.
             (_, []) => {
                 Box::pin(
@@ -339,6 +384,9 @@ impl Batch {
             (_, parts) => {
                 join_all(parts.iter_mut().map(|part| part.submit(host))).await;
             }
+        }
+        if let Some(call) = self.idle_time.take() {
+            Box::pin(call.complete(host, self.only_reply())).await;
         }
     }
 

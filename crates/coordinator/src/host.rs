@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::rc::Rc;
 use std::task::Poll;
 
-use base::{Clock, Db, Format, ShardId, SlotMap};
+use base::{Clock, Db, Format, NodeId, ShardId, SlotMap};
 use commands::{Command, Reply};
 use keyspace::{Keyspace, Settings};
 use node::ReadView;
@@ -49,8 +49,12 @@ pub trait Replicas {
     fn format(&self) -> Format;
     /// Whether this node leads the shard.
     fn leads(&self, shard: ShardId) -> bool;
+    /// The node that leads the shard, as far as this one knows.
+    fn leader(&self, shard: ShardId) -> Option<NodeId>;
     /// Whether this node knows a leader of the shard.
-    fn has_leader(&self, shard: ShardId) -> bool;
+    fn has_leader(&self, shard: ShardId) -> bool {
+        self.leader(shard).is_some()
+    }
     /// The shard's keyspace, if the local replica can give that guarantee now.
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>>;
     /// A seed for a read that picks at random.

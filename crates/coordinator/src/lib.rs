@@ -4,13 +4,13 @@
 //! A front end keeps one [`Session`] per connection and repeats these steps:
 //! 1. Start a [`Round`] and pass it the commands that have arrived, each after [`acl::Access::check`]. Reads under a lease
 //!    return their reply at once; everything else is added to the round's [`Batch`].
-//! 2. [`Batch::submit`] sends each shard its part and waits. A connection has at most one batch in flight, which keeps its
-//!    commands in order.
+//! 2. [`Batch::read_locally`] serves reads from followers, after [`Batch::await_read_indexes`]. [`Batch::submit`] sends each
+//!    shard its part of the rest and waits. A connection has at most one batch in flight, which keeps its commands in order.
 //! 3. [`Session::complete`] yields the replies in order. If a shard refused its part, the [`Fence`] refuses the rest of the
 //!    pipeline.
 //!
-//! This crate does no I/O and reads no clock. It reaches its node through [`Replicas`] and [`Host`], which the runtime and the
-//! simulator implement, and its futures wait for nothing else.
+//! This crate does no I/O and reads no clock. It reaches its node through [`Replicas`], [`Host`] and [`read_index::ReadHost`], which
+//! the runtime and the simulator implement, and its futures wait for nothing else.
 
 pub mod acl;
 mod batch;
@@ -18,10 +18,13 @@ pub mod cluster;
 mod cross;
 mod fence;
 mod host;
+pub mod idle_time;
 pub mod libraries;
+mod local_reads;
 pub mod message;
 pub mod moves;
 pub mod pause;
+pub mod read_index;
 pub mod refusals;
 pub mod resize;
 mod round;

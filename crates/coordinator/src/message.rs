@@ -8,6 +8,7 @@
 //! | 1 publish | per message: sharded u8, channel, payload | receivers, u32 each |
 //! | 2 names | topic kind u8, then 1 and a pattern, or 0 | the names |
 //! | 3 counts | topic kind u8, names | subscribers, u32 each |
+//! | 34 read index | see [`crate::read_index`] | |
 //! | 56 announce | [`Announcement`] | empty |
 //! | 57 referral | an IPv6 or IPv4-mapped address, 16 bytes | 1 |
 //! | 64 settings | [`keyspace::Settings::encode`] | empty |
@@ -16,11 +17,13 @@
 //! | 67 pause | [`PauseAnnouncement`] | empty |
 //! | 68 monitor | | empty |
 //! | 69 call | a line for `MONITOR` | empty |
+//! | 70 idle time | shard u32, database u8, key | seconds as a varint, or empty |
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use base::field::{Fields, put_record, put_u32, put_u64};
+use base::{Db, ShardId};
 
 use crate::pause::PauseAnnouncement;
 use crate::sentinel::Announcement;
@@ -36,6 +39,7 @@ const CLIENTS: u8 = 66;
 const PAUSE: u8 = 67;
 const MONITOR: u8 = 68;
 const CALL: u8 = 69;
+const IDLE_TIME: u8 = 70;
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +66,8 @@ pub enum Message<'m> {
     Monitor,
     /// Show this line to your monitors.
     Call(&'m [u8]),
+    /// Tell how long your replica of the shard has not used the key.
+    IdleTime(ShardId, Db, &'m [u8]),
 }
 
 /// The answer to [`Message::Clients`]: a kind, then the fields.
@@ -185,6 +191,15 @@ impl<'m> Message<'m> {
             }
             Message::Monitor => out.push(MONITOR),
             Message::Call(line) => out = [&[CALL], *line].concat(),
+            Message::IdleTime(shard, db, key) => {
+                out = [
+                    &[IDLE_TIME],
+                    &shard.0.to_le_bytes()[..],
+                    &[db.number()],
+                    key,
+                ]
+                .concat();
+            }
         }
         out
     }
@@ -230,6 +245,11 @@ impl<'m> Message<'m> {
             [PAUSE, rest @ ..] => Message::Pause(PauseAnnouncement::decode(rest)?),
             [MONITOR, ..] => Message::Monitor,
             [CALL, line @ ..] => Message::Call(line),
+            [IDLE_TIME, rest @ ..] => {
+                let (shard, rest) = rest.split_first_chunk()?;
+                let (db, key) = rest.split_first()?;
+                Message::IdleTime(ShardId(u32::from_le_bytes(*shard)), Db::new(*db).ok()?, key)
+            }
             _ => return None,
         })
     }

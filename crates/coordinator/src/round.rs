@@ -21,6 +21,7 @@ use keyspace::{Keyspace, NoTouch};
 use crate::batch::Kind;
 use crate::cross::Client;
 use crate::host::META;
+use crate::idle_time::IdleTime;
 use crate::refusals::{self, text};
 use crate::transaction::Transaction;
 use crate::{Batch, Freshness, LocalCall, Pool, Replicas, Session, View};
@@ -236,11 +237,14 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
                 Some(Kind::Blocking(wait.timeout)),
             );
         }
+        if IdleTime::is_asked(command, args) && !session.stale {
+            return self.idle_time(shard, command, session.db, args);
+        }
         if let Some(read) = self.local_read(command)
             && let Some(context) = self.begin_read(session, shard, command, args, mark)
         {
             let reading = self.reading.as_ref().expect("the read has begun");
-            let _no_touch = no_touch(session, command);
+            let _no_touch = no_touch(session.no_touch, command);
             return Taken::Reply(read(&reading.view, args, context));
         }
         if !self.end_reading() {
@@ -260,6 +264,22 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             args,
             alone.then_some(Kind::Plain),
         )
+    }
+
+    #[cold]
+    fn idle_time(
+        &mut self,
+        shard: ShardId,
+        command: &'static Command,
+        db: Db,
+        args: &[&[u8]],
+    ) -> Taken<'static> {
+        let taken = self.push(shard, command, db, args, Some(Kind::Plain));
+        if matches!(taken, Taken::Batched) && self.replicas.format() > Format::V1 {
+            let call = IdleTime::new(self.replicas, shard, db, args[2]);
+            self.batch.idle_time = Some(Box::new(call));
+        }
+        taken
     }
 
     /// `MULTI`.
@@ -620,7 +640,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         let view = self.view(session, shard)?;
         let context = self.context(session, &view);
         add_effort(0, session, command, args, &view, context)?;
-        let _no_touch = no_touch(session, command);
+        let _no_touch = no_touch(session.no_touch, command);
         let reply = read(&view, args, context).into_owned();
         (session.stale || (self.validate)(&view)).then_some(reply)
     }
@@ -669,8 +689,8 @@ fn add_effort(
 }
 
 #[inline]
-fn no_touch(session: &Session, command: &Command) -> Option<NoTouch> {
-    (session.no_touch && command.spec.name != "touch").then(NoTouch::begin)
+pub(crate) fn no_touch(is_on: bool, command: &Command) -> Option<NoTouch> {
+    (is_on && command.spec.name != "touch").then(NoTouch::begin)
 }
 
 #[inline]

@@ -195,8 +195,8 @@ impl Replicas for Node<'_> {
         false
     }
 
-    fn has_leader(&self, _: ShardId) -> bool {
-        true
+    fn leader(&self, _: ShardId) -> Option<base::NodeId> {
+        Some(base::NodeId(1))
     }
 
     fn read(&self, _: ShardId, _: Freshness) -> Option<View<'_, Self>> {

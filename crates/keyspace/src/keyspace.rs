@@ -64,6 +64,8 @@ pub struct Keyspace {
     pub(crate) staging: Staging,
     pub(crate) imports: Imports,
     pub(crate) locks: Locks,
+    /// Not part of the state.
+    pub(crate) position: Option<crate::LogPosition>,
     pub(crate) undo: Undo,
     /// Not part of the state.
     pub(crate) notices: Notices,
@@ -149,6 +151,7 @@ impl Keyspace {
             staging: Staging::default(),
             imports: Imports::default(),
             locks: Locks::default(),
+            position: None,
             undo: Undo::default(),
             notices: Notices::default(),
             figures: Figures::default(),

@@ -25,6 +25,7 @@ mod locks;
 mod memory;
 mod moves;
 mod notices;
+mod position;
 mod scripts;
 mod settings;
 mod share;
@@ -53,6 +54,7 @@ pub use moves::{Departure, PageCursor, Pages};
 pub use notices::{
     ALL_CHANGED, CLIENT_EVENT, Class, Classes, FieldNames, Notice, REPLICA_GONE, called_args,
 };
+pub use position::LogPosition;
 pub use scripts::{Digest, FunctionIndex};
 pub use settings::{Settings, SettingsFull};
 pub use snapshot::digest::StateDigest;

@@ -587,6 +587,7 @@ impl Turn {
                         shard.propose(now, outside.draw(), Vec::new(), |_| None, effects);
                     }
                 }
+                shard.defer_apply(self.worker != Worker::Idle && !shard.is_applying());
                 shard.advance(effects);
                 has_committed = shard.has_committed() && self.worker == Worker::Idle;
             }

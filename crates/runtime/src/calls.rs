@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use base::NodeId;
+use coordinator::read_index;
 use node::wire::{Kind, Outbox};
 use tokio::sync::oneshot;
 use tracing::debug;
@@ -179,6 +180,11 @@ impl Store {
         let Some((number, question)) = split_number(bytes) else {
             return;
         };
+        if let [read_index::KIND, ..] = question {
+            let answer = read_index::answer(question, |shard| self.read(shard.0 as usize));
+            self.say(from, Kind::Answer, number, &answer);
+            return;
+        }
         if let [POSITIONS | SAVE, ..] = question {
             return Arc::clone(self).answer_later(from, number, question.to_vec());
         }

@@ -48,6 +48,8 @@ pub(crate) struct Cell {
     leader: AtomicU64,
     term: AtomicU64,
     applied: AtomicU64,
+    /// Wakes the reads that wait for `applied` to grow.
+    has_applied: Notify,
     snapshot_index: AtomicU64,
     voters: AtomicUsize,
     quarantined: AtomicBool,
@@ -173,6 +175,7 @@ impl Cell {
             leader: AtomicU64::new(0),
             term: AtomicU64::new(0),
             applied: AtomicU64::new(0),
+            has_applied: Notify::new(),
             snapshot_index: AtomicU64::new(0),
             voters: AtomicUsize::new(0),
             quarantined: AtomicBool::new(false),
@@ -213,6 +216,17 @@ impl Cell {
                 return;
             }
             began_to_serve.await;
+        }
+    }
+
+    /// Waits until the replica has applied that entry.
+    pub(crate) async fn applied(&self, index: u64) {
+        loop {
+            let has_applied = self.has_applied.notified();
+            if self.applied.load(Ordering::Acquire) >= index {
+                return;
+            }
+            has_applied.await;
         }
     }
 
@@ -515,8 +529,10 @@ impl Cell {
         self.leader.store(leader_id, Ordering::Relaxed);
         self.term
             .store(shard.map_or(0, Shard::term), Ordering::Relaxed);
-        self.applied
-            .store(shard.map_or(0, Shard::applied), Ordering::Relaxed);
+        let applied = shard.map_or(0, Shard::applied);
+        if self.applied.swap(applied, Ordering::AcqRel) != applied && !led {
+            self.has_applied.notify_waiters();
+        }
         self.quarantined
             .store(shard.is_some_and(Shard::is_quarantined), Ordering::Relaxed);
         let serves = match led {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use base::{Rng, SlotMap};
+use coordinator::read_index::ReadIndexes;
 use node::{Leave, Outputs};
 use shard::{Commands, Request, Response, Ticket};
 
@@ -34,6 +35,7 @@ pub struct Core {
     pub(crate) rng: RefCell<Rng>,
     /// A copy of the node's slot map, with its version.
     pub(crate) slots: RefCell<(u64, Rc<SlotMap>)>,
+    pub(crate) read_indexes: ReadIndexes,
 }
 
 /// The ticket of a request tells its core and its slot there. That of a command that waits for a key also has a
@@ -59,6 +61,7 @@ impl Core {
             woken: Cell::new(false),
             waits: Cell::new(0),
             slots: RefCell::default(),
+            read_indexes: ReadIndexes::default(),
         })
     }
 

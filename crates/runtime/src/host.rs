@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Instant;
 
-use base::{Format, ShardId, SlotMap};
+use base::{Format, NodeId, ShardId, SlotMap};
 use coordinator::libraries::Repair;
 use coordinator::{Event, Freshness, Host, Recovery, Replicas};
 use keyspace::Settings;
@@ -44,12 +44,8 @@ impl Replicas for Core {
         self.store().cell(shard.0 as usize).status().led
     }
 
-    fn has_leader(&self, shard: ShardId) -> bool {
-        self.store()
-            .cell(shard.0 as usize)
-            .status()
-            .leader
-            .is_some()
+    fn leader(&self, shard: ShardId) -> Option<NodeId> {
+        self.store().cell(shard.0 as usize).status().leader
     }
 
     #[inline]

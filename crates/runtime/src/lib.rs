@@ -23,6 +23,7 @@ mod cells;
 mod clock;
 mod core;
 mod driver;
+mod follower_reads;
 mod host;
 mod log;
 mod mailbox;

@@ -277,7 +277,7 @@ async fn run(
             Step::NeedsInput => input = &[],
             Step::Submit(mut batch) => {
                 {
-                    let mut submitted = pin!(batch.submit(&*core.core));
+                    let mut submitted = pin!(core.core.run_batch(&mut batch));
                     if link.unless_closed(&mut submitted).await.is_err() {
                         session.state.hang_up.set();
                         submitted.await;

@@ -21,6 +21,11 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
             return message::encode_done(shared.clients.act_on(id, action));
         }
         Message::Clients(args) => return answer_clients(&args, shared),
+        Message::IdleTime(shard, db, key) => {
+            if let Some(view) = shared.store().read_stale(shard.0 as usize) {
+                return coordinator::idle_time::answer(&view, db, key, view.now());
+            }
+        }
         Message::Referral(host) => {
             shared.sentinel.expect_client(host);
             return message::encode_done(true);

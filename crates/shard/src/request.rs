@@ -315,6 +315,11 @@ impl Commands {
         !self.writes.is_empty()
     }
 
+    /// Their log encoding, if none of them writes.
+    pub fn as_reads(&self) -> Option<&[u8]> {
+        (!self.has_writes()).then_some(&self.reads)
+    }
+
     /// Appends the form in which they travel to the node of the leader: the length of the writes and
     /// they, the length of the reads and they (lengths of 8 bytes, little-endian), and a byte for each
     /// command, 0 for a read, 1 for a write, 2 for a read after [`Commands::set_no_touch`].

@@ -2,6 +2,7 @@
 
 mod disks;
 mod filling;
+mod follower_reads;
 mod lost_tail;
 mod members;
 mod messages;
@@ -58,6 +59,7 @@ pub struct Shard {
     applied_term: u64,
     in_flight: InFlight,
     reads: Reads,
+    follower_reads: follower_reads::FollowerReads,
     /// The term in which the replica last led or not, and whether it did.
     led: (u64, bool),
     /// The last term in which the leadership was offered to another: no lease in it.
@@ -166,6 +168,7 @@ impl Shard {
             applied_term: 0,
             in_flight: InFlight::default(),
             reads: Reads::default(),
+            follower_reads: follower_reads::FollowerReads::default(),
             led: (0, false),
             offered_in: 0,
             time: LogTime::new(stamp, now),
@@ -624,7 +627,8 @@ impl Shard {
         assert!(!self.is_applying(), "entries are applied in order");
         self.finish_install(keyspace, effects);
         keyspace.heed(self.committed.heeded);
-        self.thrift.is_watched = keyspace.wanted_notices() != Classes::default();
+        self.thrift.is_watched =
+            keyspace.wanted_notices() != Classes::default() || self.has_waiting_reads();
         keyspace.answer_clients(self.is_leader());
         let data_bytes = keyspace.data_bytes();
         let mut job = None;
@@ -726,6 +730,7 @@ impl Shard {
         effects.touched.append(&mut keyspace.take_touched());
         effects.swapped |= keyspace.take_swapped();
         self.time.note(keyspace.stamp(), self.now);
+        keyspace.set_position(self.readable_position());
         self.raft.advance_apply_to(self.applied);
         self.compact();
         effects.map_changed |= std::mem::take(&mut self.map_changed);

@@ -40,6 +40,9 @@ pub struct Plan {
     pub zones: u8,
     /// Whether reads are served under a lease.
     pub lease: bool,
+    /// Whether followers also serve single reads, so that the checks of single keys cover them.
+    #[serde(default)]
+    pub lone_follower_reads: bool,
     /// Whether every read that a shard is asked for takes long.
     pub long_reads: bool,
     /// If set, commands beyond this small cost are applied by a worker, and some of them slowly.
@@ -150,6 +153,7 @@ impl Plan {
             replicas,
             zones: 0,
             lease: chance.per_mille(850),
+            lone_follower_reads: Rng::of(seed, 97).per_mille(500),
             long_reads,
             apply_allowance: apply_allowance(seed).filter(|_| !long_reads),
             // Mixed versions use format 1, which has no transactions across shards.

@@ -81,11 +81,13 @@ pub enum Planted {
     AbortedAfterAccepted,
     /// A shard serves a read for a slot that it has given away.
     ReadAtFormerOwner,
+    /// A follower reads without waiting until it has applied its log up to the read index.
+    FollowerReadsTooEarly,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 34] = [
+    pub const ALL: [Planted; 35] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -120,6 +122,7 @@ impl Planted {
         Planted::DroppedBeforeAccepted,
         Planted::AbortedAfterAccepted,
         Planted::ReadAtFormerOwner,
+        Planted::FollowerReadsTooEarly,
     ];
 
     /// Whether a run of that plan could show the bug at all; others need not be tried.
@@ -164,6 +167,7 @@ impl Planted {
             Planted::ReadWithoutLease => {
                 several && plan.strikes_leader(|fault| is_partition(fault) || is_pause(fault))
             }
+            Planted::FollowerReadsTooEarly => several && plan.lease,
             Planted::LeaseAsFlag => several && plan.lease && plan.strikes_leader(is_pause),
             Planted::LeaseOnStaleClock => {
                 several && plan.lease && plan.strikes_leader(is_partition)
@@ -207,4 +211,14 @@ pub(crate) fn clamp_commit(message: &mut Vec<u8>, last_index: u64) {
         base::varint::put(&mut clamped, field.min(limit));
     }
     *message = [&clamped, rest].concat();
+}
+
+/// [`Planted::FollowerReadsTooEarly`]: zeroes the indexes in an answer of [`coordinator::read_index`].
+pub(crate) fn lower_read_indexes(mut answer: &[u8]) -> Vec<u8> {
+    let mut lowered = Vec::new();
+    let numbers = std::iter::from_fn(|| base::varint::take(&mut answer).ok());
+    for (number, keeps) in numbers.zip([1, 1, 0, 1].into_iter().cycle()) {
+        base::varint::put(&mut lowered, number * keeps);
+    }
+    lowered
 }

@@ -3,6 +3,7 @@
 
 mod connection;
 mod driver;
+mod follower_reads;
 mod host;
 mod jobs;
 pub mod log;
@@ -56,6 +57,8 @@ pub struct Settings {
     pub down_after: Duration,
     /// Whether reads are served under a lease.
     pub lease: bool,
+    /// See [`Plan::lone_follower_reads`](crate::plan::Plan::lone_follower_reads).
+    pub lone_follower_reads: bool,
     /// Reads that may look at more run elsewhere.
     pub short_read_bytes: usize,
     /// See [`node::TurnConfig::apply_allowance`].
@@ -426,7 +429,7 @@ impl Process {
             self.tell_hosts();
             let mut is_busy = false;
             while let Some(event) = self.peers.events.pop_front() {
-                self.hear_peer(event, scene);
+                self.hear_peer(event, clock, scene);
                 is_busy = true;
             }
             while let Some(input) = self.control_inputs.pop_front() {

@@ -156,6 +156,7 @@ impl World {
             patience: Duration::from_secs(2),
             down_after: Duration::from_secs(4),
             lease: plan.lease,
+            lone_follower_reads: plan.lone_follower_reads,
             short_read_bytes: match plan.long_reads {
                 true => 0,
                 false => commands::SHORT_BYTES,

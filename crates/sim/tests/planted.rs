@@ -51,6 +51,7 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::DecisionDroppedEarly => &[130],
         Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => &[3, 13, 23],
         Planted::ReadAtFormerOwner => &[13],
+        Planted::FollowerReadsTooEarly => &[59, 88, 112],
     }
 }
 
@@ -69,6 +70,7 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
             // These also break other promises, and must show the damage that they are named for.
             let wanted = match bug {
                 Planted::VotesWithLostTail => Invariant::LeaderCompleteness,
+                Planted::FollowerReadsTooEarly => Invariant::Linearizability,
                 Planted::ClampedCommit => Invariant::StateMachineSafety,
                 Planted::CommitBeforePrepared
                 | Planted::ReadPastLock

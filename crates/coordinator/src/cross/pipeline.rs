@@ -106,6 +106,7 @@ pub(crate) struct Pipeline {
     /// In their log encoding.
     bytes: Vec<u8>,
     scopes: Vec<Scope>,
+    has_writes: bool,
     /// There are fewer than commands after a refusal, or if they grew too large.
     pub(crate) replies: Vec<Reply<'static>>,
     /// Why the next commands have no reply, and how many of them it concerns. Later ones were not sent.
@@ -144,6 +145,12 @@ impl Pipeline {
     ) {
         commands::log::encode(&mut self.bytes, command.id, db, &args[1..]);
         self.scopes.push(Scope::of(command, args, slots));
+        self.has_writes |= command.handler.is_write();
+    }
+
+    /// The encoded commands if none of them writes, and the replies so far.
+    pub(crate) fn as_reads(&mut self) -> (Option<&[u8]>, &mut Vec<Reply<'static>>) {
+        ((!self.has_writes).then_some(&self.bytes), &mut self.replies)
     }
 
     /// Shows each reply and empties the pipeline; see [`Replies::for_each`](crate::Replies::for_each).
@@ -160,6 +167,7 @@ impl Pipeline {
         }
         self.replies = Vec::new();
         self.scopes.clear();
+        self.has_writes = false;
         self.bytes.clear();
         self.bytes.shrink_to(Pipeline::KEPT_BYTES);
     }

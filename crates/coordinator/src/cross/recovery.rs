@@ -210,8 +210,8 @@ mod tests {
         fn leads(&self, shard: ShardId) -> bool {
             shard.0 == 0 && self.2
         }
-        fn has_leader(&self, shard: ShardId) -> bool {
-            self.leads(shard)
+        fn leader(&self, shard: ShardId) -> Option<base::NodeId> {
+            self.leads(shard).then_some(base::NodeId(1))
         }
         fn read(&self, _: ShardId, _: Freshness) -> Option<View<'_, Self>> {
             Some(self.1.read_stale(&self.0, Stopped))

@@ -181,6 +181,8 @@ pub enum Order {
     Format(Format),
     /// If this node leads: the replicas compute digests of their state.
     Check(CheckRequest),
+    /// Reads on this node wait until the replica has applied more, so its leader should hold nothing back.
+    ReadsWait,
     /// The state of this replica differs from the majority's: it stops serving.
     Quarantine(ReplicaId),
     /// A snapshot of the replica is complete on this node's disk.

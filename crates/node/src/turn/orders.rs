@@ -42,6 +42,11 @@ impl Turn {
                     shard.request_check(request);
                 }
             }
+            Order::ReadsWait => {
+                if let Some(shard) = &mut self.shard {
+                    shard.note_waiting_reads(now);
+                }
+            }
             Order::Quarantine(replica) => {
                 if self.is_here(replica)
                     && let Some(shard) = &mut self.shard

@@ -47,7 +47,7 @@ impl Serving<'_, '_, '_> {
     /// have closed only its sending side.
     pub(super) async fn submit(&mut self, batch: &mut Batch, session: &Session) {
         let _gathering = session.gather_invalidations(batch);
-        let mut submitted = pin!(batch.submit(&*self.server.core));
+        let mut submitted = pin!(self.server.core.run_batch(batch));
         tokio::select! {
             biased;
             () = &mut submitted => return,

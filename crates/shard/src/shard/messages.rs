@@ -158,6 +158,7 @@ impl Shard {
         self.pacing.pace(&mut outgoing);
         for message in &mut outgoing {
             self.annotate(message);
+            self.limit_commit(message);
             match message.get_msg_type() {
                 MessageType::MsgHeartbeatResponse => {
                     message.reject_hint = self.config.election.as_millis() as u64;

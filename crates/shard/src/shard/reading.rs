@@ -26,7 +26,7 @@ impl Shard {
             Duration::ZERO
         } else if is_sole_voter(self.membership(), self.config.replica) {
             Duration::MAX
-        } else if !self.config.lease || self.offered_in == self.term() {
+        } else if !self.config.lease || self.offered_in == self.term() || self.lags_followers() {
             Duration::ZERO
         } else {
             self.reads.lease_until()

@@ -42,6 +42,8 @@ pub(super) struct Connection {
     /// Whether the client has hung up.
     pub(super) is_closed: bool,
     in_flight: Option<Task<Batch>>,
+    /// The batch in flight waits for read indexes.
+    is_reading: bool,
     /// When its blocking command times out, and whether it has.
     pub(super) blocked_until: Option<Duration>,
     is_over: Rc<Cell<bool>>,
@@ -61,6 +63,7 @@ impl Connection {
             delivered: 0,
             is_closed: false,
             in_flight: None,
+            is_reading: false,
             blocked_until: None,
             is_over: Rc::default(),
             held_until: None,
@@ -78,6 +81,10 @@ impl Connection {
                     return None;
                 };
                 (self.in_flight, self.blocked_until) = (None, None);
+                if self.is_reading {
+                    self.submit(batch, local, now);
+                    continue;
+                }
                 self.session.complete(batch).for_each(pool, |reply| {
                     self.output
                         .push(reply.expect("replies are small").clone().into_owned());
@@ -98,23 +105,30 @@ impl Connection {
                 return Some(hold);
             }
             self.taken_at = now;
-            if let Some(mut batch) = self.round(local, pool) {
-                let (port, is_over) = (self.port.clone(), Rc::clone(&self.is_over));
-                self.blocked_until = batch.blocks().flatten().map(|timeout| now + timeout);
-                is_over.set(false);
-                let over = poll_fn(move |_| match is_over.get() {
-                    true => Poll::Ready(Reply::NullArray),
-                    false => Poll::Pending,
-                });
-                self.in_flight = Some(Box::pin(async move {
-                    match batch.blocks() {
-                        Some(_) => batch.wait(&port, over).await,
-                        None => batch.submit(&port).await,
-                    }
-                    batch
-                }));
+            if let Some(batch) = self.round(local, pool) {
+                self.submit(batch, local, now);
             }
         }
+    }
+
+    fn submit(&mut self, mut batch: Batch, local: &Local<'_>, now: Duration) {
+        let (port, is_over) = (self.port.clone(), Rc::clone(&self.is_over));
+        let is_reading = batch.read_locally(local, &port.read_indexes);
+        self.is_reading = is_reading;
+        self.blocked_until = batch.blocks().flatten().map(|timeout| now + timeout);
+        is_over.set(false);
+        let over = poll_fn(move |_| match is_over.get() {
+            true => Poll::Ready(Reply::NullArray),
+            false => Poll::Pending,
+        });
+        self.in_flight = Some(Box::pin(async move {
+            match batch.blocks() {
+                Some(_) => batch.wait(&port, over).await,
+                None if is_reading => batch.await_read_indexes(&port, &port.read_indexes).await,
+                None => batch.submit(&port).await,
+            }
+            batch
+        }));
     }
 
     fn round(&mut self, local: &Local<'_>, pool: &Pool) -> Option<Batch> {

@@ -11,9 +11,12 @@ use std::task::Poll;
 use base::{ShardId, SlotMap};
 use commands::cross::Halt;
 use coordinator::Host;
+use coordinator::read_index::ReadIndexes;
 use keyspace::Settings;
 use node::{KnownSettings, Leave};
 use shard::{Commands, Request, Response, Ticket};
+
+use super::follower_reads::ReadQueues;
 
 /// Shared by all futures of a process.
 #[derive(Default)]
@@ -33,6 +36,8 @@ pub(super) struct Queues {
 #[derive(Clone, Default)]
 pub(super) struct Port {
     pub(super) queues: Rc<RefCell<Queues>>,
+    pub(super) reads: Rc<RefCell<ReadQueues>>,
+    pub(super) read_indexes: Rc<ReadIndexes>,
     pub(super) known: Arc<KnownSettings>,
     /// The ticket of its blocking command, if the process ends that by an event.
     pub(super) blocking: Option<u64>,

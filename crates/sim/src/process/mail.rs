@@ -7,6 +7,7 @@ use node::{ControlInput, PeerInfo};
 use peer::Event as PeerEvent;
 
 use super::{Process, orders};
+use crate::clock::MachineClock;
 use crate::planted::Planted;
 use crate::scene::{Event, Scene};
 
@@ -26,7 +27,7 @@ impl Process {
         self.control_inputs.push_back(ControlInput::Hosts(views));
     }
 
-    pub(super) fn hear_peer(&mut self, event: PeerEvent, scene: &mut Scene) {
+    pub(super) fn hear_peer(&mut self, event: PeerEvent, clock: &MachineClock, scene: &mut Scene) {
         let driver = &mut self.driver(scene);
         match event {
             PeerEvent::Greeted(peer) => {
@@ -44,16 +45,30 @@ impl Process {
                 cluster_id: cluster,
             } => driver.control(ControlInput::PeerCluster { node, cluster }),
             PeerEvent::Lost { node_id, .. } => dispatch::lost(driver, node_id),
-            PeerEvent::Payload { from, bytes } => self.hear_payload(from, &bytes, scene),
+            PeerEvent::Payload { from, bytes } => self.hear_payload(from, &bytes, clock, scene),
         }
     }
 
-    fn hear_payload(&mut self, from: NodeId, payload: &[u8], scene: &mut Scene) {
+    fn hear_payload(
+        &mut self,
+        from: NodeId,
+        payload: &[u8],
+        clock: &MachineClock,
+        scene: &mut Scene,
+    ) {
         for item in items(payload).expect(UNDERSTOOD) {
             let item = item.expect(UNDERSTOOD);
             let times = match (item, scene.planted) {
                 (Item::Raft { shard, bytes }, _) => {
                     u8::from(self.passes_noise(shard, from, bytes, scene))
+                }
+                (Item::Question(body), _) => {
+                    self.answer_read_question(from, body, clock, scene);
+                    0
+                }
+                (Item::Answer(body), _) => {
+                    self.take_read_answer(body);
+                    0
                 }
                 (Item::Chunk(_), Some(Planted::LostPieces)) => 0,
                 (Item::Forward { .. }, Some(Planted::RetriedForward)) => 2,

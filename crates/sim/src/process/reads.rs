@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use base::{Clock, Format, Rng, ShardId, SlotMap, Timestamp};
+use base::{Clock, Format, NodeId, Rng, ShardId, SlotMap, Timestamp};
 use coordinator::{Freshness, Replicas, View};
 use keyspace::Keyspace;
 
@@ -89,10 +89,8 @@ impl Replicas for Local<'_> {
             .is_some_and(|(turn, _)| turn.leads())
     }
 
-    fn has_leader(&self, shard: ShardId) -> bool {
-        self.process
-            .shard(shard)
-            .is_some_and(|(turn, _)| turn.leader().is_some())
+    fn leader(&self, shard: ShardId) -> Option<NodeId> {
+        self.process.shard(shard)?.0.leader()
     }
 
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>> {

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use base::{Db, ShardId, Timestamp};
 use commands::Reply;
 use coordinator::Recovery;
 use coordinator::libraries::Repair;
+use coordinator::read_index::ReadIndexes;
 use coordinator::{Freshness, Hold, Pool, Replicas};
 use node::{KnownSettings, Leave};
 use shard::{Refusal, Response, Ticket};
@@ -52,13 +54,16 @@ pub struct FrontEnd {
     /// How many random numbers the coordinator has drawn.
     pub(super) draws: Cell<u64>,
     /// Input or a response has arrived.
-    is_due: bool,
+    pub(super) is_due: bool,
 }
 
 impl FrontEnd {
     /// The front end of a node that knows this about its cluster.
-    pub(super) fn new(known: &Arc<KnownSettings>) -> FrontEnd {
+    pub(super) fn new(known: &Arc<KnownSettings>, lone_follower_reads: bool) -> FrontEnd {
         let mut front = FrontEnd::default();
+        if lone_follower_reads {
+            front.port.read_indexes = Rc::new(ReadIndexes::for_at_least(1));
+        }
         front.port.known = Arc::clone(known);
         front
     }
@@ -101,6 +106,7 @@ impl FrontEnd {
         self.connections
             .values()
             .flat_map(|connection| [connection.held_until, connection.blocked_until])
+            .chain([self.port.reads.borrow().next_alarm])
             .flatten()
             .min()
     }
@@ -241,6 +247,7 @@ impl Process {
         {
             return false;
         }
+        self.inform_reads(now);
         self.front
             .sweeps
             .retain_mut(|sweep| poll(sweep).is_pending());
@@ -271,7 +278,7 @@ impl Process {
                 self.inputs(shard).requests.push(request);
             }
         }
-        has_requests || has_resized
+        self.carry_out_reads(now, scene) || has_requests || has_resized
     }
 
     /// Returns whether the connection stays open.

@@ -203,7 +203,7 @@ impl Process {
             settings: settings.clone(),
             peers: Peers::start(home.machine, home.process, is_newer, &peer_config, local),
             supervisor,
-            front: super::FrontEnd::new(&known),
+            front: super::FrontEnd::new(&known, settings.lone_follower_reads),
             known,
             log: None,
             shards: BTreeMap::new(),

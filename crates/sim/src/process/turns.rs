@@ -92,6 +92,7 @@ impl Process {
             scene.judge(judged);
         }
         host.lease.set(lease_until);
+        self.front.is_due |= self.front.port.reads.borrow().awaits_apply;
         if (host.turn.leads(), host.turn.leader()) != led {
             let (leads, term) = (host.turn.leads(), host.turn.shard().map(shard::Shard::term));
             if leads && scene.has(Planted::LocksLostByNewLeader) && host.job.is_none() {

@@ -143,6 +143,7 @@ fn plan(founders: u8, machines: u8, shards: u32, seed: u64) -> Plan {
         replicas: 3,
         zones: ZONES,
         lease: true,
+        lone_follower_reads: false,
         long_reads: false,
         apply_allowance: None,
         newer: Machines(0),

@@ -42,13 +42,17 @@ fn nothing_is_applied_while_they_run_and_all_else_goes_on() {
     world.pass(20 * ELECTION);
     assert_eq!(world.leaders(), [leader]);
     assert_eq!(world.nodes[leader].turn.shard().unwrap().term(), term);
-    assert_eq!(world.number(follower, "n"), 2, "it is committed");
-    assert_eq!(world.number(leader, "n"), 1);
+    let shard = world.nodes[leader].turn.shard().unwrap();
+    assert_eq!(shard.committed(), shard.applied() + 1);
+    assert!(shard.lease_until() > world.now, "short reads go on");
+    // A read on a follower must not see more than a later one on the leader.
+    assert_eq!([0, 1, 2].map(|at| world.number(at, "n")), [1; 3]);
     assert_eq!(world.answer(write), None);
     finish(&mut world, leader, reads);
     world.settle();
     assert_eq!(world.replies(read), [Reply::Bulk(b"1"[..].into())]);
     assert_eq!(world.replies(write), [Reply::Integer(2)]);
+    assert_eq!([0, 1, 2].map(|at| world.number(at, "n")), [2; 3]);
 }
 
 #[test]

@@ -56,6 +56,27 @@ fn clients_wait_and_the_leader_stays() {
 }
 
 #[test]
+fn a_leader_reads_nothing_older_than_its_followers_have() {
+    let (mut world, leader, follower) = world();
+    world.ask(leader, &[SLOW]);
+    world.turn(leader);
+    world.ask(leader, &[&["set", "k", &"v".repeat(200)], &["incr", "n"]]);
+    world.pass(ELECTION);
+    assert_eq!(world.nodes[follower].outside.keyspace.position(), None);
+    finish(&mut world, follower);
+    assert_eq!(world.number(follower, "n"), 3);
+    // A snapshot keeps the leader between the two entries.
+    world.nodes[leader].outside.is_keyspace_wanted = true;
+    finish(&mut world, leader);
+    let read = world.ask(leader, &[&["get", "n"]]);
+    world.settle();
+    assert_eq!((world.number(leader, "n"), world.answer(read)), (2, None));
+    world.nodes[leader].outside.is_keyspace_wanted = false;
+    world.settle();
+    assert_eq!(world.replies(read), [Reply::Bulk(b"3".into())]);
+}
+
+#[test]
 fn a_short_script_needs_no_worker() {
     let (mut world, leader, _) = world();
     let short = world.ask(leader, &[&["eval", "return redis.call('incr', 'n')", "0"]]);

@@ -6,6 +6,7 @@ use commands::Reply;
 use keyspace::Classes;
 
 use super::world::{At, World};
+use crate::Order;
 
 /// Two clients write at once; the ticket of the second.
 fn write_twice(world: &mut World, leader: At) -> u64 {
@@ -97,6 +98,22 @@ fn nothing_is_held_back_from_nodes_that_tell_their_clients_of_changes() {
     write_twice(&mut world, leader);
     write_twice(&mut world, leader);
     assert_eq!([0, 1, 2].map(|at| world.number(at, "n")), [6; 3]);
+}
+
+#[test]
+fn nothing_is_held_back_from_followers_while_reads_wait_for_them() {
+    let (mut world, leader) = World::led(3, 3);
+    (0..3).for_each(|at| world.order(at, Order::ReadsWait));
+    write_twice(&mut world, leader);
+    ring(&mut world, leader);
+    write_twice(&mut world, leader);
+    write_twice(&mut world, leader);
+    assert_eq!([0, 1, 2].map(|at| world.number(at, "n")), [6; 3]);
+    world.pass(Duration::from_secs(1));
+    for _ in 0..4 {
+        write_twice(&mut world, leader);
+    }
+    assert_eq!(behind(&world, leader).len(), 1);
 }
 
 #[test]

@@ -1,0 +1,413 @@
+//! Serves a batch that only reads from this node's replicas, whether they lead or follow. See ADR 37.
+//!
+//! 1. If the batch spans shards, the versions of its keys are noted.
+//! 2. Each shard's leader gives its [`ReadIndex`], and the replica here applies its log up to that.
+//! 3. The commands run in order. A key that still has its version had that value when step 2 began, so all such reads share
+//!    that moment. A read of a changed key is later, and only reads of the same shard may follow it.
+//!
+//! The remaining commands start over, or go to the leaders.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use base::{Db, NodeId, ShardId, SlotMap, Timestamp};
+use commands::cross::{halts_local_read, runs_script};
+use commands::split::{self, Gather, Part, Route, Split};
+use commands::{Command, Handler, ReadContext, Reply, SHORT_BYTES, effort, hangs_on_clock};
+use keyspace::{Keyspace, LogPosition, Lookups, Policy, Sought, Version};
+use shard::Response;
+
+use crate::host::join_all;
+use crate::read_index::{ReadHost, ReadIndex, ReadIndexes, within};
+use crate::round::no_touch;
+use crate::{Freshness, Replicas, View};
+
+/// How long reads wait for the replica here. Beyond that, the leader is faster.
+const APPLY_WAIT: Duration = Duration::from_millis(5);
+/// How long a shard's reads go to its leader after the replica here was too slow, and after the leader gave no index.
+const SUSPENDED_BY_LAG: Duration = Duration::from_millis(100);
+const SUSPENDED_BY_LEADER: Duration = Duration::from_secs(1);
+/// How often a batch starts over.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// The commands of a batch, and their replies so far.
+pub(crate) struct Reads<'b> {
+    /// In their log encoding.
+    pub(crate) bytes: &'b [u8],
+    pub(crate) slots: &'b SlotMap,
+    pub(crate) no_touch: bool,
+    pub(crate) replies: &'b mut Vec<Reply<'static>>,
+}
+
+/// The progress of one batch.
+#[derive(Default)]
+pub(crate) struct LocalReads {
+    attempts: u32,
+    /// The shards of the current attempt.
+    sources: Vec<Source>,
+    /// For each of its commands the position of its shard among them; `None` if it has several.
+    routes: Vec<Option<usize>>,
+    /// The versions of its keys in the order of the commands and their parts, unless there is one shard.
+    versions: Vec<Version>,
+}
+
+struct Source {
+    shard: ShardId,
+    /// The node that leads, unless it is this one.
+    leader: Option<NodeId>,
+    /// Where the replica here stood when the attempt began.
+    began: Option<LogPosition>,
+    index: Option<ReadIndex>,
+}
+
+/// Decoded commands.
+struct Calls<'b> {
+    calls: Vec<(&'static Command, Db, Range<usize>)>,
+    args: Vec<&'b [u8]>,
+}
+
+/// A command, or its part for one shard.
+#[derive(Clone, Copy)]
+struct Call<'c> {
+    command: &'static Command,
+    db: Db,
+    args: &'c [&'c [u8]],
+}
+
+impl<'b> Calls<'b> {
+    /// `None` unless each one is a read of the keys that it names.
+    fn decode(mut bytes: &'b [u8]) -> Option<Calls<'b>> {
+        let (mut calls, mut args) = (Vec::with_capacity(16), Vec::with_capacity(32));
+        while !bytes.is_empty() {
+            let start = args.len();
+            let (command, db) = commands::log::decode_logged(&mut bytes, &mut args).ok()?;
+            let spec = &command.spec;
+            let is_plain = matches!(command.handler, Handler::Read(_))
+                && matches!(spec.split, Split::Never | Split::ByKey(_))
+                && !spec.keys.is_empty()
+                && !runs_script(spec)
+                && command.id != commands::transaction::WATCH.id;
+            is_plain.then_some(())?;
+            calls.push((command, db, start..args.len()));
+        }
+        Some(Calls { calls, args })
+    }
+
+    fn from(&self, first: usize) -> impl Iterator<Item = Call<'_>> {
+        self.calls[first..].iter().map(|(command, db, args)| Call {
+            command,
+            db: *db,
+            args: &self.args[args.clone()],
+        })
+    }
+}
+
+impl<'c> Call<'c> {
+    fn keys(self) -> impl Iterator<Item = &'c [u8]> {
+        let positions = self.command.spec.key_positions(self.args);
+        positions.map(move |at| self.args[at])
+    }
+
+    /// Its parts, if it has keys of several shards and no data flows between them.
+    fn parts(self, slots: &SlotMap) -> Option<(Vec<Part<'c>>, Gather)> {
+        match split::route(&self.command.spec, self.args, slots) {
+            Route::Several(parts, gather) => Some((parts, gather)),
+            _ => None,
+        }
+    }
+
+    fn with(self, part: &'c Part<'c>) -> Call<'c> {
+        let args = &part.args;
+        Call { args, ..self }
+    }
+
+    fn note_versions(self, keyspace: &Keyspace, versions: &mut Vec<Version>) {
+        let version = |key| keyspace.version(self.db, key, keyspace.stamp());
+        versions.extend(self.keys().map(version));
+    }
+
+    fn sought(self) -> Sought<'c> {
+        let [key, next @ ..] = [1, 2, 3].map(|at| self.args.get(at).copied().unwrap_or_default());
+        let db = self.db;
+        Sought { db, key, next }
+    }
+}
+
+impl LocalReads {
+    /// Forgets the batch and keeps the memory.
+    pub(crate) fn clear(&mut self) {
+        const KEPT: usize = 1024;
+        self.attempts = 0;
+        self.sources.clear();
+        self.routes.clear();
+        self.routes.shrink_to(KEPT);
+        self.versions.clear();
+        self.versions.shrink_to(KEPT);
+    }
+
+    /// Serves what the last [`LocalReads::confirm`] allows. Returns whether another one is to follow.
+    pub(crate) fn advance(
+        &mut self,
+        mut reads: Reads<'_>,
+        replicas: &impl Replicas,
+        indexes: &ReadIndexes,
+    ) -> bool {
+        let Some(calls) = Calls::decode(reads.bytes) else {
+            return false;
+        };
+        loop {
+            if self.attempts > 0 {
+                let is_final = self.serve(&calls, &mut reads, replicas).is_none();
+                if is_final {
+                    self.suspend_failed(replicas, indexes);
+                }
+                let is_done = reads.replies.len() == calls.calls.len();
+                if is_final || is_done || self.attempts == ATTEMPTS_MAX {
+                    return false;
+                }
+            }
+            self.attempts += 1;
+            if self.begin(&calls, &reads, replicas, indexes).is_none() {
+                return false;
+            }
+            if self.sources.iter().any(|source| source.leader.is_some()) {
+                return true;
+            }
+        }
+    }
+
+    /// Step 1, and step 2 for the shards that this node leads. `None` if the commands go to the leaders.
+    fn begin<R: Replicas>(
+        &mut self,
+        calls: &Calls<'_>,
+        reads: &Reads<'_>,
+        replicas: &R,
+        indexes: &ReadIndexes,
+    ) -> Option<()> {
+        self.sources.clear();
+        self.routes.clear();
+        self.versions.clear();
+        let rest = || calls.from(reads.replies.len());
+        if reads.slots.shards() == 1 {
+            self.routes.resize(rest().count(), Some(0));
+            self.source(ShardId(0), replicas, indexes)?;
+        }
+        for call in rest().skip(self.routes.len()) {
+            let route = match split::route(&call.command.spec, call.args, reads.slots) {
+                Route::One(shard) => Some(self.source(shard, replicas, indexes)?),
+                Route::Several(parts, _) => {
+                    for part in parts {
+                        self.source(part.shard, replicas, indexes)?;
+                    }
+                    None
+                }
+                Route::Walk(_) | Route::Refused(_) => return None,
+            };
+            self.routes.push(route);
+        }
+        if let [only] = &self.sources[..] {
+            // On its leader, the round has tried already.
+            return (only.leader.is_some() && self.routes.len() >= indexes.reads_min).then_some(());
+        }
+        let view = |shard| replicas.read(shard, Freshness::Estimate);
+        for (call, route) in rest().zip(&self.routes) {
+            if let Some(at) = route {
+                call.note_versions(&*view(self.sources[*at].shard)?, &mut self.versions);
+                continue;
+            }
+            for part in &call.parts(reads.slots)?.0 {
+                (call.with(part)).note_versions(&*view(part.shard)?, &mut self.versions);
+            }
+        }
+        for source in self.sources.iter_mut().filter(|it| it.leader.is_none()) {
+            let view = replicas.read(source.shard, Freshness::Linearizable)?;
+            source.index = Some(ReadIndex::of(&view)?);
+        }
+        Some(())
+    }
+
+    /// The position of a shard among the sources; `None` if this node cannot serve it.
+    fn source(
+        &mut self,
+        shard: ShardId,
+        replicas: &impl Replicas,
+        indexes: &ReadIndexes,
+    ) -> Option<usize> {
+        if let Some(at) = self.position_of(shard) {
+            return Some(at);
+        }
+        let view = replicas.read(shard, Freshness::Stale)?;
+        let leader = Some(replicas.leader(shard)?).filter(|_| !replicas.leads(shard));
+        // The leader chooses what to evict, by the reads that it has seen.
+        let needs_uses = matches!(view.eviction().policy, Policy::Lru(_) | Policy::Lfu(_));
+        if leader.is_some() && (needs_uses || indexes.is_suspended(shard, view.now())) {
+            return None;
+        }
+        self.sources.push(Source {
+            shard,
+            leader,
+            began: Some(view.position()?),
+            index: None,
+        });
+        Some(self.sources.len() - 1)
+    }
+
+    fn position_of(&self, shard: ShardId) -> Option<usize> {
+        self.sources.iter().position(|source| source.shard == shard)
+    }
+
+    /// Step 2 for the other shards.
+    pub(crate) async fn confirm(&mut self, host: &impl ReadHost, indexes: &ReadIndexes) {
+        let mut begun = Vec::new();
+        let join = |source: &Source| Some(indexes.join(source.leader?, source.shard, &mut begun));
+        let questions: Vec<_> = self.sources.iter().map(join).collect();
+        if !begun.is_empty() {
+            host.yield_now().await;
+            join_all(begun.into_iter().map(|question| question.send(host))).await;
+        }
+        for (source, question) in self.sources.iter_mut().zip(questions) {
+            if let Some(question) = question {
+                source.index = question.index_of(source.shard).await;
+            }
+        }
+        let behind = self.sources.iter().filter_map(|source| {
+            let index = source.index?.position.index;
+            let lags = source.leader.is_some() && source.began?.index < index;
+            lags.then(|| host.applied(source.shard, index))
+        });
+        within(host, APPLY_WAIT, join_all(behind)).await;
+    }
+
+    /// Step 3. `None` if another attempt would get no further.
+    fn serve<R: Replicas>(
+        &self,
+        calls: &Calls<'_>,
+        reads: &mut Reads<'_>,
+        replicas: &R,
+    ) -> Option<()> {
+        let mut reader = Reader {
+            replicas,
+            sources: &self.sources,
+            versions: &self.versions,
+            no_touch: reads.no_touch,
+            open: None,
+            effort: 0,
+            reply_bytes: 0,
+        };
+        // The only shard that may still be read, once a read has seen a later moment.
+        let mut later = (self.sources.len() == 1).then_some(0);
+        let first = reads.replies.len();
+        reads.replies.reserve(self.routes.len());
+        for (done, (call, route)) in calls.from(first).zip(&self.routes).enumerate() {
+            let reply = match *route {
+                _ if later.is_some() && later != *route => break,
+                Some(at) => {
+                    if self.sources.len() == 1 && done % Keyspace::PREFETCHED == 0 {
+                        let sought = calls.from(first + done).map(Call::sought);
+                        reader.open(at)?.prefetch(sought);
+                    }
+                    if later.is_none() && !reader.is_unchanged(at, call)? {
+                        later = Some(at);
+                    }
+                    reader.read(at, call, self.sources[at].index?.now)?
+                }
+                None => {
+                    let (parts, gather) = call.parts(reads.slots)?;
+                    // One command judges expiry by one time.
+                    let indexes = self.sources.iter().filter_map(|source| source.index);
+                    let now = indexes.map(|index| index.now).max()?;
+                    let mut replies = Vec::with_capacity(parts.len());
+                    for part in &parts {
+                        let (at, call) = (self.position_of(part.shard)?, call.with(part));
+                        if !reader.is_unchanged(at, call)? {
+                            return Some(());
+                        }
+                        replies.push((part.places.clone(), reader.read(at, call, now)?));
+                    }
+                    gather.gather(replies, replicas.random())
+                }
+            };
+            reads.replies.push(reply);
+        }
+        Some(())
+    }
+
+    fn suspend_failed(&self, replicas: &impl Replicas, indexes: &ReadIndexes) {
+        for source in &self.sources {
+            if let Some(view) = replicas.read(source.shard, Freshness::Stale)
+                && !source.is_reached(&view)
+            {
+                let time = source
+                    .index
+                    .map_or(SUSPENDED_BY_LEADER, |_| SUSPENDED_BY_LAG);
+                indexes.suspend(source.shard, view.now(), time);
+            }
+        }
+    }
+}
+
+impl Source {
+    /// Whether the keyspace has all that clients had seen. Equal terms rule out a log that has forked or was replaced.
+    fn is_reached(&self, keyspace: &Keyspace) -> bool {
+        let positions = (self.began, self.index, keyspace.position());
+        matches!(positions, (Some(began), Some(ReadIndex { position, .. }), Some(own))
+            if began.term == position.term && own.term == position.term && own.index >= position.index)
+    }
+}
+
+/// Runs reads with one view at a time.
+struct Reader<'r, R: Replicas> {
+    replicas: &'r R,
+    sources: &'r [Source],
+    /// Those of the keys that are yet to be read.
+    versions: &'r [Version],
+    no_touch: bool,
+    open: Option<(usize, View<'r, R>)>,
+    effort: usize,
+    reply_bytes: usize,
+}
+
+impl<R: Replicas> Reader<'_, R> {
+    /// The keyspace of a source; `None` if it has not reached its read index.
+    fn open(&mut self, at: usize) -> Option<&Keyspace> {
+        self.open.take_if(|(open, _)| *open != at);
+        if self.open.is_none() {
+            let source = &self.sources[at];
+            let view = self.replicas.read(source.shard, Freshness::Stale)?;
+            self.open = source.is_reached(&view).then_some((at, view));
+        }
+        self.open.as_ref().map(|(_, view)| &**view)
+    }
+
+    fn is_unchanged(&mut self, at: usize, call: Call<'_>) -> Option<bool> {
+        let versions = self.versions.split_off(..call.keys().count())?;
+        let began = self.sources[at].began;
+        let keyspace = self.open(at)?;
+        let is_at = |(key, version): (_, &Version)| keyspace.is_at(call.db, key, *version);
+        Some(keyspace.position() == began || call.keys().zip(versions).all(is_at))
+    }
+
+    /// `None` if the read needs the leader: it is long, its key is locked or has moved, or only an entry can judge its expiry.
+    fn read(&mut self, at: usize, call: Call<'_>, now: Timestamp) -> Option<Reply<'static>> {
+        let Call { command, db, args } = call;
+        let Handler::Read(read) = command.handler else {
+            return None;
+        };
+        let (spent, random) = (self.effort, self.replicas.random());
+        let _no_touch = no_touch(self.no_touch, command);
+        let keyspace = self.open(at)?;
+        let now = now.max(keyspace.stamp());
+        let spent = spent.saturating_add(effort(&command.spec, args, keyspace, db));
+        if spent > SHORT_BYTES
+            || halts_local_read(keyspace, command, args, false)
+            || hangs_on_clock(&command.spec, args, keyspace, db, now)
+        {
+            return None;
+        }
+        let before = Lookups::of_thread();
+        let reply = read(keyspace, args, ReadContext { db, now, random }).into_owned();
+        keyspace.note_lookups(Lookups::of_thread().since(before));
+        (self.effort, self.reply_bytes) = (spent, self.reply_bytes + reply.size_bytes());
+        (self.reply_bytes <= Response::LIMIT_BYTES).then_some(reply)
+    }
+}

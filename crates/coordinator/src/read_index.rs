@@ -1,0 +1,227 @@
+//! Asks leaders how far a follower must have applied its log before it may serve a linearizable read. See ADR 37.
+//!
+//! The connections of a thread share one question per node, for all shards that it leads. A connection joins a question only
+//! before that is sent, so the answer is younger than its commands.
+//!
+//! A question is [`KIND`] and shard ids. The answer has the id, term, index and time of each shard whose lease holds. All numbers
+//! are varints.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::ops::Deref;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use base::{Clock, NodeId, ShardId, Timestamp, varint};
+use keyspace::{Keyspace, LogPosition};
+use node::ReadView;
+
+/// The first byte of a question, among the kinds of [`crate::message`].
+pub const KIND: u8 = 34;
+
+/// What a follower read needs of its node.
+pub trait ReadHost {
+    /// Lets the other connections of this thread run.
+    fn yield_now(&self) -> impl Future<Output = ()>;
+    /// Resolves after that time.
+    fn sleep(&self, time: Duration) -> impl Future<Output = ()>;
+    /// The interval between a leader's heartbeats.
+    fn heartbeat(&self) -> Duration;
+    /// Has a node [`answer`] a question. `None` if it certainly will not.
+    fn ask(&self, node: NodeId, question: Vec<u8>) -> impl Future<Output = Option<Vec<u8>>>;
+    /// Resolves once the local replica has applied that entry. If it has not yet, it gets [`node::Order::ReadsWait`].
+    fn applied(&self, shard: ShardId, index: u64) -> impl Future<Output = ()>;
+}
+
+/// How a shard stood at its leader.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadIndex {
+    /// No client had seen a later entry.
+    pub(crate) position: LogPosition,
+    /// The time by which the leader judged expiry.
+    pub(crate) now: Timestamp,
+}
+
+impl ReadIndex {
+    /// `view` is for linearizable reads.
+    pub(crate) fn of<K, C>(view: &ReadView<'_, K, C>) -> Option<ReadIndex>
+    where
+        K: Deref<Target = Keyspace>,
+        C: Clock,
+    {
+        let (position, now) = (view.position()?, view.now());
+        view.still_valid().then_some(ReadIndex { position, now })
+    }
+}
+
+/// The answer to a question. `read` gives a shard's view for linearizable reads.
+pub fn answer<'l, K, C>(
+    question: &[u8],
+    read: impl Fn(ShardId) -> Option<ReadView<'l, K, C>>,
+) -> Vec<u8>
+where
+    K: Deref<Target = Keyspace>,
+    C: Clock,
+{
+    let (mut shards, mut out) = (question.get(1..).unwrap_or_default(), Vec::new());
+    while let Some(shard) = take_shard(&mut shards) {
+        if let Some(ReadIndex { position, now }) = read(shard).as_ref().and_then(ReadIndex::of) {
+            for number in [shard.0.into(), position.term, position.index, now.millis()] {
+                varint::put(&mut out, number);
+            }
+        }
+    }
+    out
+}
+
+fn take_shard(bytes: &mut &[u8]) -> Option<ShardId> {
+    varint::take(bytes).ok()?.try_into().ok().map(ShardId)
+}
+
+fn take_index(bytes: &mut &[u8]) -> Option<(ShardId, ReadIndex)> {
+    let shard = take_shard(bytes)?;
+    let mut number = || varint::take(bytes).ok();
+    let (term, index, now) = (number()?, number()?, Timestamp::from_millis(number()?));
+    let position = LogPosition { term, index };
+    Some((shard, ReadIndex { position, now }))
+}
+
+/// The state of follower reads that the connections of one thread share.
+pub struct ReadIndexes {
+    /// A batch with fewer reads of one shard goes to the leader.
+    pub(crate) reads_min: usize,
+    unsent: RefCell<BTreeMap<NodeId, Rc<Question>>>,
+    /// Shards whose reads go to the leader for now: since when, and for how long.
+    suspended: RefCell<BTreeMap<ShardId, (Timestamp, Duration)>>,
+}
+
+impl Default for ReadIndexes {
+    /// A single read costs its leader little, and is answered sooner there if the follower's disk is slow.
+    fn default() -> ReadIndexes {
+        ReadIndexes::for_at_least(2)
+    }
+}
+
+impl ReadIndexes {
+    /// Followers serve batches of at least so many reads.
+    pub fn for_at_least(reads_min: usize) -> ReadIndexes {
+        ReadIndexes {
+            reads_min,
+            unsent: RefCell::default(),
+            suspended: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn suspend(&self, shard: ShardId, now: Timestamp, time: Duration) {
+        self.suspended.borrow_mut().insert(shard, (now, time));
+    }
+
+    /// A clock that is set back ends a suspension.
+    pub(crate) fn is_suspended(&self, shard: ShardId, now: Timestamp) -> bool {
+        let suspended = self.suspended.borrow();
+        (suspended.get(&shard))
+            .is_some_and(|&(since, time)| since <= now && now.since(since) < time)
+    }
+
+    /// Adds a shard to the next question for its leader. The caller that begins a question must send it.
+    pub(crate) fn join<'r>(
+        &'r self,
+        leader: NodeId,
+        shard: ShardId,
+        begun: &mut Vec<Unsent<'r>>,
+    ) -> Rc<Question> {
+        let mut unsent = self.unsent.borrow_mut();
+        let question = unsent.entry(leader).or_insert_with(|| {
+            let question = Rc::default();
+            begun.push(Unsent {
+                indexes: self,
+                leader,
+                question: Rc::clone(&question),
+            });
+            question
+        });
+        let mut shards = question.shards.borrow_mut();
+        if !shards.contains(&shard) {
+            shards.push(shard);
+        }
+        Rc::clone(question)
+    }
+}
+
+/// One message to a leader, and its answer.
+#[derive(Default)]
+pub(crate) struct Question {
+    shards: RefCell<Vec<ShardId>>,
+    answer: OnceCell<Vec<(ShardId, ReadIndex)>>,
+    waiting: RefCell<Vec<Waker>>,
+}
+
+impl Question {
+    /// `None` if the node has no lease of the shard, or has not answered in time.
+    pub(crate) async fn index_of(&self, shard: ShardId) -> Option<ReadIndex> {
+        let answer = poll_fn(|context| {
+            let mut waiting = self.waiting.borrow_mut();
+            if self.answer.get().is_none() {
+                waiting.push(context.waker().clone());
+            }
+            self.answer.get().map_or(Poll::Pending, Poll::Ready)
+        });
+        let found = answer.await.iter().find(|(other, _)| *other == shard);
+        found.map(|(_, index)| *index)
+    }
+}
+
+/// The duty to send a question. Dropping it wakes those who wait, with or without an answer.
+pub(crate) struct Unsent<'r> {
+    indexes: &'r ReadIndexes,
+    leader: NodeId,
+    question: Rc<Question>,
+}
+
+impl Unsent<'_> {
+    pub(crate) async fn send(self, host: &impl ReadHost) {
+        self.close();
+        let mut bytes = vec![KIND];
+        for shard in self.question.shards.take() {
+            varint::put(&mut bytes, shard.0.into());
+        }
+        let answer = within(host, host.heartbeat(), host.ask(self.leader, bytes)).await;
+        if let Some(mut answer) = answer.flatten().as_deref() {
+            let indexes = std::iter::from_fn(|| take_index(&mut answer));
+            self.question.answer.get_or_init(|| indexes.collect());
+        }
+    }
+
+    /// Later readers begin another question.
+    fn close(&self) {
+        let mut unsent = self.indexes.unsent.borrow_mut();
+        if (unsent.get(&self.leader)).is_some_and(|next| Rc::ptr_eq(next, &self.question)) {
+            unsent.remove(&self.leader);
+        }
+    }
+}
+
+impl Drop for Unsent<'_> {
+    fn drop(&mut self) {
+        self.close();
+        self.question.answer.get_or_init(Vec::new);
+        (self.question.waiting.take().into_iter()).for_each(Waker::wake);
+    }
+}
+
+/// The output of `future`, unless `time` passes first.
+pub(crate) async fn within<T>(
+    host: &impl ReadHost,
+    time: Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    let (mut future, mut timeout) = (pin!(future), pin!(host.sleep(time)));
+    poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending => timeout.as_mut().poll(context).map(|()| None),
+    })
+    .await
+}

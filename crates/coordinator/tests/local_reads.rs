@@ -1,0 +1,334 @@
+//! A node that follows two shards serves reads that are as fresh as the leaders', and in order.
+
+#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
+
+use std::cell::{Cell, Ref, RefCell};
+use std::future::{pending, poll_fn};
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::LazyLock;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use base::{Clock, Db, Format, NodeId, ShardId, SlotMap, Timestamp};
+use commands::{Reply, WriteContext, apply};
+use coordinator::acl::{Catalog, Users};
+use coordinator::read_index::{self, ReadHost, ReadIndexes};
+use coordinator::{Batch, Freshness, Pool, Replicas, Round, Session, Taken, View};
+use keyspace::{Keyspace, LogPosition};
+use node::Lease;
+
+const START: u64 = 1_750_000_000_000;
+
+static CATALOG: LazyLock<Catalog> = LazyLock::new(|| Catalog::new(std::iter::empty()));
+static USERS: LazyLock<Users> = LazyLock::new(|| Users::new(&CATALOG));
+
+struct At(u64);
+
+impl Clock for At {
+    fn now(&self) -> Timestamp {
+        Timestamp::from_millis(self.0)
+    }
+
+    fn monotonic(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+/// Shard 0 has the key `b`, and shard 1 has `a` and `d`. Each has a leader on a node of its own.
+struct Cluster {
+    leaders: [RefCell<Keyspace>; 2],
+    followers: [RefCell<Keyspace>; 2],
+    logs: [RefCell<Vec<&'static str>>; 2],
+    lease: Lease,
+    indexes: ReadIndexes,
+    /// The clock of the followers' node.
+    now: Cell<u64>,
+    /// The followers apply nothing.
+    is_stuck: Cell<bool>,
+    questions: Cell<u32>,
+    /// Writes that reach all replicas after the next answer.
+    after_answer: RefCell<Vec<&'static str>>,
+}
+
+fn words(call: &str) -> Vec<&[u8]> {
+    call.split(' ').map(str::as_bytes).collect()
+}
+
+fn run(keyspace: &RefCell<Keyspace>, call: &str) {
+    let (keyspace, args) = (&mut *keyspace.borrow_mut(), words(call));
+    let (db, stamp) = (Db::default(), Timestamp::from_millis(START));
+    keyspace.set_stamp(stamp);
+    let command = commands::by_name(args[0]).unwrap();
+    apply(
+        keyspace,
+        command,
+        &args,
+        WriteContext { db, stamp, seed: 1 },
+    );
+    let index = keyspace.position().map_or(0, |it| it.index) + 1;
+    keyspace.set_position(Some(LogPosition { term: 1, index }));
+}
+
+fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {
+    future.poll(&mut Context::from_waker(Waker::noop()))
+}
+
+/// Pending so many times.
+async fn polls(mut left: u32) {
+    poll_fn(|_| match left.checked_sub(1) {
+        Some(fewer) => {
+            left = fewer;
+            Poll::Pending
+        }
+        None => Poll::Ready(()),
+    })
+    .await;
+}
+
+impl Cluster {
+    fn new() -> Cluster {
+        let cluster = Cluster {
+            leaders: [0, 1].map(|seed| Keyspace::new(seed).into()),
+            followers: [0, 1].map(|seed| Keyspace::new(seed).into()),
+            logs: Default::default(),
+            lease: Lease::default(),
+            indexes: ReadIndexes::default(),
+            now: Cell::new(START),
+            is_stuck: Cell::new(false),
+            questions: Cell::new(0),
+            after_answer: RefCell::default(),
+        };
+        cluster.lease.set(Duration::MAX);
+        for call in ["set a 1", "set b 1"] {
+            cluster.catch_up(cluster.write(call));
+        }
+        cluster
+    }
+
+    /// Acknowledges a write that the follower has not applied.
+    fn write(&self, call: &'static str) -> usize {
+        let shard = self.slot_map().owner_of_key(words(call)[1]).0 as usize;
+        run(&self.leaders[shard], call);
+        self.logs[shard].borrow_mut().push(call);
+        shard
+    }
+
+    fn catch_up(&self, shard: usize) {
+        for call in self.logs[shard].take() {
+            run(&self.followers[shard], call);
+        }
+    }
+
+    fn batch(&self, calls: &[&str]) -> Batch {
+        let (pool, mut session) = (Pool::default(), Session::new(&USERS));
+        let mut round: Round<'_, _, ()> = Round::new(self, &pool, |_| true);
+        for args in calls.iter().map(|call| words(call)) {
+            let taken = round.execute(&mut session, commands::by_name(args[0]).unwrap(), &args, ());
+            assert!(matches!(taken, Taken::Batched));
+        }
+        round.finish(&mut session).unwrap()
+    }
+
+    /// The replies of the local replicas, up to the first command that needs a leader.
+    async fn serve(&self, calls: &[&str]) -> String {
+        fn show(reply: &Reply<'_>) -> String {
+            match reply {
+                Reply::Bulk(bytes) => String::from_utf8(bytes.to_vec()).unwrap(),
+                Reply::Integer(number) => number.to_string(),
+                Reply::Array(all) => all.iter().map(show).collect::<Vec<_>>().join(","),
+                other => format!("{other:?}"),
+            }
+        }
+        let (mut batch, mut shown) = (self.batch(calls), Vec::new());
+        while batch.read_locally(self, &self.indexes) {
+            batch.await_read_indexes(self, &self.indexes).await;
+        }
+        let replies = Session::new(&USERS).complete(batch);
+        replies.for_each(&Pool::default(), |reply| shown.extend(reply.map(show)));
+        shown.join(" ")
+    }
+
+    fn read_all(&self, calls: &[&str]) -> String {
+        let mut served = pin!(self.serve(calls));
+        let ready = |_| match poll(served.as_mut()) {
+            Poll::Ready(replies) => Some(replies),
+            Poll::Pending => None,
+        };
+        (0..100).find_map(ready).unwrap()
+    }
+}
+
+impl Replicas for Cluster {
+    type Guard<'r> = Ref<'r, Keyspace>;
+    type Clock = At;
+
+    fn shards(&self) -> u32 {
+        2
+    }
+
+    fn slot_map(&self) -> Rc<SlotMap> {
+        Rc::new(SlotMap::even(2))
+    }
+
+    fn unavailable(&self) -> String {
+        String::new()
+    }
+
+    fn format(&self) -> Format {
+        Format::V2
+    }
+
+    fn leads(&self, _: ShardId) -> bool {
+        false
+    }
+
+    fn leader(&self, shard: ShardId) -> Option<NodeId> {
+        Some(NodeId(u64::from(shard.0) + 1))
+    }
+
+    fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>> {
+        let keyspace = self.followers[shard.0 as usize].borrow();
+        let view = self.lease.read_stale(keyspace, At(self.now.get()));
+        (freshness != Freshness::Linearizable).then_some(view)
+    }
+
+    fn random(&self) -> u64 {
+        1
+    }
+}
+
+impl ReadHost for Cluster {
+    fn yield_now(&self) -> impl Future<Output = ()> {
+        polls(1)
+    }
+
+    fn sleep(&self, _: Duration) -> impl Future<Output = ()> {
+        polls(10)
+    }
+
+    fn heartbeat(&self) -> Duration {
+        Duration::from_millis(100)
+    }
+
+    async fn ask(&self, _: NodeId, question: Vec<u8>) -> Option<Vec<u8>> {
+        self.questions.set(self.questions.get() + 1);
+        let answer = read_index::answer(&question, |shard| {
+            (self.lease).read(self.leaders[shard.0 as usize].borrow(), At(START))
+        });
+        polls(1).await;
+        // The follower of shard 0 lags, as it may.
+        for call in self.after_answer.take() {
+            self.write(call);
+            self.catch_up(1);
+        }
+        Some(answer)
+    }
+
+    async fn applied(&self, shard: ShardId, _: u64) {
+        if self.is_stuck.get() {
+            pending::<()>().await;
+        }
+        self.catch_up(shard.0 as usize);
+    }
+}
+
+#[test]
+fn acknowledged_writes_are_seen() {
+    let cluster = Cluster::new();
+    cluster.write("set a 2");
+    assert_eq!(cluster.read_all(&["get a", "exists d"]), "2 0");
+    cluster.write("set b 3");
+    cluster.write("del a");
+    assert_eq!(cluster.read_all(&["get b", "mget a b"]), "3 Null,3");
+}
+
+#[test]
+fn a_later_read_of_another_shard_sees_no_earlier_moment() {
+    for (write, calls, replies) in [
+        ("set a 2", &["get a", "get b"][..], "2 2"),
+        ("del a", &["get a", "get b"], "Null 2"),
+        ("set d 2", &["get d", "get a", "get b"], "2 1 2"),
+        ("set a 2", &["mget b a"], "2,2"),
+        ("set a 2", &["get b", "get a", "get b"], "1 2 2"),
+        // Nothing shows that time has passed.
+        ("set d 2", &["get a", "get b"], "1 1"),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.indexes = ReadIndexes::for_at_least(1);
+        cluster.after_answer.replace(vec!["set b 2", write]);
+        assert_eq!(cluster.read_all(calls), replies, "{write}, {calls:?}");
+    }
+}
+
+#[test]
+fn a_follower_that_lags_leaves_reads_to_the_leader_for_a_while() {
+    let cluster = Cluster::new();
+    cluster.write("set a 2");
+    cluster.is_stuck.set(true);
+    assert_eq!(cluster.read_all(&["get b", "get a", "get b"]), "1");
+    cluster.is_stuck.set(false);
+    assert_eq!(cluster.read_all(&["get a", "get a"]), "");
+    assert_eq!(cluster.read_all(&["get b", "get b"]), "1 1");
+    cluster.now.set(START + 100);
+    assert_eq!(cluster.read_all(&["get a", "get a"]), "2 2");
+}
+
+#[test]
+fn reads_need_a_lease_and_a_replica_of_the_leaders_term() {
+    let cluster = Cluster::new();
+    cluster.lease.set(Duration::ZERO);
+    assert_eq!(cluster.read_all(&["get a", "get a"]), "");
+    let cluster = Cluster::new();
+    let later = LogPosition { term: 2, index: 1 };
+    cluster.leaders[1].borrow_mut().set_position(Some(later));
+    assert_eq!(cluster.read_all(&["get a", "get a"]), "");
+}
+
+#[test]
+fn the_leaders_clock_judges_expiry() {
+    let cluster = Cluster::new();
+    cluster.write("pexpire a 5000");
+    cluster.now.set(START + 3_600_000);
+    assert_eq!(cluster.read_all(&["pttl a", "get a"]), "5000 1");
+}
+
+#[test]
+fn single_reads_and_those_that_eviction_counts_go_to_the_leader() {
+    let cluster = Cluster::new();
+    assert_eq!(cluster.read_all(&["get a"]), "");
+    assert_eq!(cluster.read_all(&["get a", "incr a"]), "");
+    let policy = [("maxmemory-policy", Some(&b"allkeys-lru"[..]))];
+    cluster.followers[1]
+        .borrow_mut()
+        .change_settings(&policy)
+        .unwrap();
+    assert_eq!(cluster.read_all(&["get a", "get a"]), "");
+    assert_eq!(cluster.questions.get(), 0);
+}
+
+#[test]
+fn connections_share_a_question_only_until_it_is_sent() {
+    let cluster = Cluster::new();
+    let [mut first, mut second, mut late] =
+        [(); 3].map(|()| Box::pin(cluster.serve(&["get a", "get a"])));
+    assert!(poll(first.as_mut()).is_pending() && poll(second.as_mut()).is_pending());
+    assert!(poll(first.as_mut()).is_pending());
+    assert_eq!(cluster.questions.get(), 1);
+    cluster.write("set a 2");
+    assert!(poll(late.as_mut()).is_pending());
+    assert_eq!(poll(first.as_mut()), Poll::Ready("1 1".into()));
+    assert_eq!(poll(second.as_mut()), Poll::Ready("1 1".into()));
+    assert!(poll(late.as_mut()).is_pending());
+    assert_eq!(poll(late.as_mut()), Poll::Ready("2 2".into()));
+    assert_eq!(cluster.questions.get(), 2);
+}
+
+#[test]
+fn nobody_waits_for_a_connection_that_was_closed() {
+    let cluster = Cluster::new();
+    let [mut closed, mut other] = [(); 2].map(|()| Box::pin(cluster.serve(&["get a", "get a"])));
+    assert!(poll(closed.as_mut()).is_pending() && poll(other.as_mut()).is_pending());
+    drop(closed);
+    assert_eq!(poll(other.as_mut()), Poll::Ready(String::new()));
+}

@@ -1,0 +1,99 @@
+"""Followers serve pipelined reads themselves, with the guarantees of the leader."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from support.waiting import wait_until
+
+KEYS = [f"key:{number}" for number in range(8)]
+
+
+def get_all(client, keys=KEYS):
+    pipeline = client.pipeline(transaction=False)
+    for key in keys:
+        pipeline.get(key)
+    return pipeline.execute()
+
+
+def hits(node):
+    return node.client().info("stats")["keyspace_hits"]
+
+
+def serves_alone(cluster, node, read):
+    """Whether no other node looks up a key for the read."""
+    before = [hits(other) for other in cluster.others(node)]
+    assert read(node.client()) == ["1"] * len(KEYS)
+    return before == [hits(other) for other in cluster.others(node)]
+
+
+@pytest.mark.parametrize("shards", [1, 16])
+def test_every_node_serves_pipelines_and_sees_all_acknowledged_writes_in_order(make_cluster, shards):
+    cluster = make_cluster(3, **{"cluster.shards": shards}).start()
+    writer = cluster.nodes[0].client()
+    writer.mset(dict.fromkeys(KEYS, 1))
+    for node in cluster.nodes:
+        wait_until(lambda node=node: serves_alone(cluster, node, get_all), "the node serves a pipeline")
+        if shards > 1:
+            wait_until(lambda node=node: serves_alone(cluster, node, lambda it: it.mget(KEYS)), "it serves MGET")
+    acknowledged, last = 1, 40
+
+    def read(node):
+        client = node.client()
+        while not writing.done():
+            least = acknowledged
+            # The keys are written in the opposite order.
+            values = [int(value) for value in get_all(client, reversed(KEYS))]
+            assert values == sorted(values)
+            assert values[0] >= least
+
+    def write():
+        nonlocal acknowledged
+        for value in range(2, last + 1):
+            for key in KEYS:
+                writer.set(key, value)
+            acknowledged = value
+
+    with ThreadPoolExecutor(4) as pool:
+        writing = pool.submit(write)
+        list(pool.map(read, cluster.nodes))
+    assert acknowledged == last, writing.exception()
+
+
+def test_a_follower_serves_no_old_value_after_a_pause_and_reads_outlive_the_leader(make_cluster):
+    cluster = make_cluster(3).start()
+    leader = cluster.leader()
+    follower = cluster.others(leader)[0]
+    leader.client().mset(dict.fromkeys(KEYS, 1))
+    wait_until(lambda: serves_alone(cluster, follower, get_all), "the follower serves a pipeline")
+    with follower.connect() as connection:
+        follower.pause()
+        leader.client().mset(dict.fromkeys(KEYS, 2))
+        connection.send(b"GET key:0\r\nGET key:1\r\n")
+        follower.resume()
+        assert [connection.reply(), connection.reply()] == [b"2", b"2"]
+    leader.pause()
+    assert get_all(follower.client()) == ["2"] * len(KEYS)
+
+
+def test_idle_time_and_eviction_count_reads_through_followers(make_cluster):
+    cluster = make_cluster(3).start()
+    leader = cluster.leader()
+    follower, client = cluster.others(leader)[0], leader.client()
+    client.set("model", 1)
+    payload = leader.client(decode_responses=False).dump("model")
+
+    def idle_times():
+        return [node.client().object("idletime", KEYS[0]) for node in cluster.nodes]
+
+    def follower_reads_idle_keys():
+        for key in KEYS:
+            client.restore(key, 0, payload, replace=True, idletime=10_000)
+        cluster.wait_until_caught_up()
+        return min(idle_times()) >= 10_000 and serves_alone(cluster, follower, get_all)
+
+    wait_until(follower_reads_idle_keys, "the follower serves a pipeline")
+    assert max(idle_times()) < 1000
+    client.config_set("maxmemory-policy", "allkeys-lfu")
+    cluster.wait_until_caught_up()
+    assert not serves_alone(cluster, follower, get_all)
