@@ -38,7 +38,7 @@ pub trait ReadHost {
 
 /// How a shard stood at its leader.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadIndex {
+pub struct ReadIndex {
     /// No client had seen a later entry.
     pub(crate) position: LogPosition,
     /// The time by which the leader judged expiry.
@@ -66,8 +66,8 @@ where
     K: Deref<Target = Keyspace>,
     C: Clock,
 {
-    let (mut shards, mut out) = (question.get(1..).unwrap_or_default(), Vec::new());
-    while let Some(shard) = take_shard(&mut shards) {
+    let mut out = Vec::new();
+    for shard in shards_in(question) {
         if let Some(ReadIndex { position, now }) = read(shard).as_ref().and_then(ReadIndex::of) {
             for number in [shard.0.into(), position.term, position.index, now.millis()] {
                 varint::put(&mut out, number);
@@ -77,16 +77,25 @@ where
     out
 }
 
-fn take_shard(bytes: &mut &[u8]) -> Option<ShardId> {
-    varint::take(bytes).ok()?.try_into().ok().map(ShardId)
+/// The shards of a question, up to the first malformed one.
+pub fn shards_in(question: &[u8]) -> impl Iterator<Item = ShardId> {
+    let mut rest = question.get(1..).unwrap_or_default();
+    std::iter::from_fn(move || take_shard(&mut rest))
 }
 
-fn take_index(bytes: &mut &[u8]) -> Option<(ShardId, ReadIndex)> {
-    let shard = take_shard(bytes)?;
-    let mut number = || varint::take(bytes).ok();
-    let (term, index, now) = (number()?, number()?, Timestamp::from_millis(number()?));
-    let position = LogPosition { term, index };
-    Some((shard, ReadIndex { position, now }))
+/// The indexes in an answer, up to the first malformed one.
+pub fn indexes_in(mut answer: &[u8]) -> impl Iterator<Item = (ShardId, ReadIndex)> {
+    std::iter::from_fn(move || {
+        let shard = take_shard(&mut answer)?;
+        let mut number = || varint::take(&mut answer).ok();
+        let (term, index, now) = (number()?, number()?, Timestamp::from_millis(number()?));
+        let position = LogPosition { term, index };
+        Some((shard, ReadIndex { position, now }))
+    })
+}
+
+fn take_shard(bytes: &mut &[u8]) -> Option<ShardId> {
+    varint::take(bytes).ok()?.try_into().ok().map(ShardId)
 }
 
 /// The state of follower reads that the connections of one thread share.
@@ -189,9 +198,8 @@ impl Unsent<'_> {
             varint::put(&mut bytes, shard.0.into());
         }
         let answer = within(host, host.heartbeat(), host.ask(self.leader, bytes)).await;
-        if let Some(mut answer) = answer.flatten().as_deref() {
-            let indexes = std::iter::from_fn(|| take_index(&mut answer));
-            self.question.answer.get_or_init(|| indexes.collect());
+        if let Some(answer) = answer.flatten() {
+            (self.question.answer).get_or_init(|| indexes_in(&answer).collect());
         }
     }
 
