@@ -89,11 +89,19 @@ def test_idle_time_and_eviction_count_reads_through_followers(make_cluster):
     def follower_reads_idle_keys():
         for key in KEYS:
             client.restore(key, 0, payload, replace=True, idletime=10_000)
-        cluster.wait_until_caught_up()
-        return min(idle_times()) >= 10_000 and serves_alone(cluster, follower, get_all)
+        assert min(idle_times()) >= 10_000
+        return serves_alone(cluster, follower, get_all)
 
     wait_until(follower_reads_idle_keys, "the follower serves a pipeline")
     assert max(idle_times()) < 1000
+    # A replica that has loaded a snapshot knows no earlier access times.
+    client.restore(KEYS[0], 0, payload, replace=True, idletime=10_000)
+    cluster.wait_until_caught_up()
+    client.save()
+    cluster.restart(follower)
+    client.set("model", 2)
+    cluster.wait_until_caught_up()
+    assert min(idle_times()) >= 10_000
     client.config_set("maxmemory-policy", "allkeys-lfu")
     cluster.wait_until_caught_up()
     assert not serves_alone(cluster, follower, get_all)

@@ -348,6 +348,13 @@ impl Batch {
 
     /// Sends each shard its part and waits for all. The commands may take effect even if the future is dropped.
     pub async fn submit(&mut self, host: &impl Host) {
+        self.submit_parts(host).await;
+        if let Some(call) = self.idle_time.take() {
+            Box::pin(call.complete(host, self.only_reply())).await;
+        }
+    }
+
+    async fn submit_parts(&mut self, host: &impl Host) {
         match (self.kind, &mut self.parts[..]) {
             (_, []) if self.pipeline.replies.len() == self.len => {}
             (_, [part]) if part.outcome.as_ref().is_ok_and(|it| it.len() == self.len) => {}
@@ -384,9 +391,6 @@ impl Batch {
             (_, parts) => {
                 join_all(parts.iter_mut().map(|part| part.submit(host))).await;
             }
-        }
-        if let Some(call) = self.idle_time.take() {
-            Box::pin(call.complete(host, self.only_reply())).await;
         }
     }
 

@@ -2,7 +2,7 @@
 
 use base::{Db, ShardId, Timestamp, varint};
 use commands::{Command, Reply};
-use keyspace::Keyspace;
+use keyspace::{Keyspace, Version};
 
 use crate::message::Message;
 use crate::{Freshness, Host, Replicas};
@@ -33,17 +33,39 @@ impl IdleTime {
         if let Some(Reply::Integer(seconds @ 1..)) = reply {
             let answers = host.broadcast(&self.question).await;
             let answers = answers.iter().chain([&self.own]);
-            let others = answers.filter_map(|it| varint::take(&mut &it[..]).ok()?.try_into().ok());
+            let uses: Vec<_> = answers.filter_map(|answer| decode(answer)).collect();
+            // A replica that lags may have an earlier value under that key.
+            let newest = uses
+                .iter()
+                .map(|[index, version, _]| (index, version))
+                .max();
+            let current = uses
+                .iter()
+                .filter(|[_, version, _]| newest.is_some_and(|it| it.1 == version));
+            let others = current.filter_map(|[.., idle]| i64::try_from(*idle).ok());
             *seconds = others.fold(*seconds, i64::min);
         }
     }
 }
 
-/// A replica's answer to [`Message::IdleTime`].
+/// A replica's answer to [`Message::IdleTime`]: its log index, the key's version, and its idle seconds or `u64::MAX` if it has not
+/// been used since a snapshot was loaded. It is empty without the key.
 pub fn answer(keyspace: &Keyspace, db: Db, key: &[u8], now: Timestamp) -> Vec<u8> {
     let mut out = Vec::new();
-    if let Some(entry) = keyspace.entry(db, key) {
-        varint::put(&mut out, entry.idle_seconds(now));
+    if let (Some(position), Some(entry)) = (keyspace.position(), keyspace.entry(db, key))
+        && let Version::Present(version) = keyspace.version(db, key, keyspace.stamp())
+    {
+        let idle = entry.idle_seconds(now);
+        let is_known = now.seconds().saturating_sub(idle) > keyspace.loaded_at().seconds();
+        let idle = if is_known { idle } else { u64::MAX };
+        for number in [position.index, version.into(), idle] {
+            varint::put(&mut out, number);
+        }
     }
     out
+}
+
+fn decode(mut answer: &[u8]) -> Option<[u64; 3]> {
+    let mut number = || varint::take(&mut answer).ok();
+    Some([number()?, number()?, number()?])
 }

@@ -17,7 +17,7 @@
 //! | 67 pause | [`PauseAnnouncement`] | empty |
 //! | 68 monitor | | empty |
 //! | 69 call | a line for `MONITOR` | empty |
-//! | 70 idle time | shard u32, database u8, key | seconds as a varint, or empty |
+//! | 70 idle time | shard u32, database u8, key | [`crate::idle_time::answer`] |
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

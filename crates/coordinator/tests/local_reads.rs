@@ -13,10 +13,12 @@ use std::time::Duration;
 use base::{Clock, Db, Format, NodeId, ShardId, SlotMap, Timestamp};
 use commands::{Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
+use coordinator::idle_time;
 use coordinator::read_index::{self, ReadHost, ReadIndexes};
-use coordinator::{Batch, Freshness, Pool, Replicas, Round, Session, Taken, View};
-use keyspace::{Keyspace, LogPosition};
+use coordinator::{Batch, Freshness, Host, Pool, Replicas, Round, Session, Taken, View};
+use keyspace::{Keyspace, LogPosition, Settings};
 use node::Lease;
+use shard::{Commands, Refusal, Response, Ticket};
 
 const START: u64 = 1_750_000_000_000;
 
@@ -40,6 +42,9 @@ struct Cluster {
     leaders: [RefCell<Keyspace>; 2],
     followers: [RefCell<Keyspace>; 2],
     logs: [RefCell<Vec<&'static str>>; 2],
+    shards: u32,
+    /// The outcome of each request to a leader.
+    outcome: RefCell<Result<Vec<Reply<'static>>, Refusal>>,
     lease: Lease,
     indexes: ReadIndexes,
     /// The clock of the followers' node.
@@ -92,6 +97,8 @@ impl Cluster {
             leaders: [0, 1].map(|seed| Keyspace::new(seed).into()),
             followers: [0, 1].map(|seed| Keyspace::new(seed).into()),
             logs: Default::default(),
+            shards: 2,
+            outcome: Err(Refusal::Unreachable).into(),
             lease: Lease::default(),
             indexes: ReadIndexes::default(),
             now: Cell::new(START),
@@ -120,9 +127,9 @@ impl Cluster {
         }
     }
 
-    fn batch(&self, calls: &[&str]) -> Batch {
-        let (pool, mut session) = (Pool::default(), Session::new(&USERS));
-        let mut round: Round<'_, _, ()> = Round::new(self, &pool, |_| true);
+    fn batch(&self, calls: &[&str], pool: &Pool) -> Batch {
+        let mut session = Session::new(&USERS);
+        let mut round: Round<'_, _, ()> = Round::new(self, pool, |_| true);
         for args in calls.iter().map(|call| words(call)) {
             let taken = round.execute(&mut session, commands::by_name(args[0]).unwrap(), &args, ());
             assert!(matches!(taken, Taken::Batched));
@@ -140,7 +147,7 @@ impl Cluster {
                 other => format!("{other:?}"),
             }
         }
-        let (mut batch, mut shown) = (self.batch(calls), Vec::new());
+        let (mut batch, mut shown) = (self.batch(calls, &Pool::default()), Vec::new());
         while batch.read_locally(self, &self.indexes) {
             batch.await_read_indexes(self, &self.indexes).await;
         }
@@ -164,11 +171,11 @@ impl Replicas for Cluster {
     type Clock = At;
 
     fn shards(&self) -> u32 {
-        2
+        self.shards
     }
 
     fn slot_map(&self) -> Rc<SlotMap> {
-        Rc::new(SlotMap::even(2))
+        Rc::new(SlotMap::even(self.shards))
     }
 
     fn unavailable(&self) -> String {
@@ -196,6 +203,38 @@ impl Replicas for Cluster {
     fn random(&self) -> u64 {
         1
     }
+}
+
+impl Host for Cluster {
+    async fn submit(&self, _: ShardId, commands: Commands) -> Response {
+        Response {
+            ticket: Ticket(0),
+            outcome: self.outcome.borrow().clone(),
+            commands,
+        }
+    }
+
+    async fn wait(&self, _: ShardId, _: Commands, _: impl Future<Output = ()>) -> Response {
+        pending().await
+    }
+
+    async fn broadcast(&self, _: &[u8]) -> Vec<Vec<u8>> {
+        let leader = self.leaders[0].borrow();
+        vec![idle_time::answer(
+            &leader,
+            Db::default(),
+            b"b",
+            At(START + 60_000).now(),
+        )]
+    }
+
+    fn adopt_settings(&self, _: Settings) {}
+
+    fn routing(&self) -> Rc<SlotMap> {
+        self.slot_map()
+    }
+
+    fn adopt_slots(&self, _: &SlotMap) {}
 }
 
 impl ReadHost for Cluster {
@@ -331,4 +370,32 @@ fn nobody_waits_for_a_connection_that_was_closed() {
     assert!(poll(closed.as_mut()).is_pending() && poll(other.as_mut()).is_pending());
     drop(closed);
     assert_eq!(poll(other.as_mut()), Poll::Ready(String::new()));
+}
+
+#[test]
+fn idle_time_is_the_least_among_the_replicas_that_have_the_same_value() {
+    let (mut cluster, pool) = (Cluster::new(), Pool::default());
+    cluster.shards = 1;
+    let call = |call: &str, outcome: Result<i64, Refusal>| {
+        cluster
+            .outcome
+            .replace(outcome.map(|it| vec![Reply::Integer(it)]))
+            .ok();
+        let (mut batch, mut reply) = (cluster.batch(&[call], &pool), None);
+        assert!(poll(pin!(batch.submit(&cluster))).is_ready());
+        let replies = Session::new(&USERS).complete(batch);
+        replies.for_each(&pool, |it| reply = it.cloned().map(Reply::into_owned));
+        reply.unwrap()
+    };
+    cluster.now.set(START + 5000);
+    assert_eq!(call("object idletime b", Ok(60)), Reply::Integer(5));
+    let refused = call("object idletime b", Err(Refusal::Busy));
+    assert!(matches!(refused, Reply::Error(_)));
+    assert_eq!(
+        call("incr b", Ok(60)),
+        Reply::Integer(60),
+        "it reuses the batch"
+    );
+    cluster.write("set b 2");
+    assert_eq!(call("object idletime b", Ok(60)), Reply::Integer(60));
 }

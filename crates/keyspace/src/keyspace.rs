@@ -66,6 +66,8 @@ pub struct Keyspace {
     pub(crate) locks: Locks,
     /// Not part of the state.
     pub(crate) position: Option<crate::LogPosition>,
+    /// Not part of the state.
+    pub(crate) loaded_at: Timestamp,
     pub(crate) undo: Undo,
     /// Not part of the state.
     pub(crate) notices: Notices,
@@ -152,6 +154,7 @@ impl Keyspace {
             imports: Imports::default(),
             locks: Locks::default(),
             position: None,
+            loaded_at: Timestamp::ZERO,
             undo: Undo::default(),
             notices: Notices::default(),
             figures: Figures::default(),
@@ -175,6 +178,11 @@ impl Keyspace {
     /// The stamp of the last applied entry. Part of the state.
     pub fn stamp(&self) -> Timestamp {
         self.stamp
+    }
+
+    /// The stamp of the snapshot that it was loaded from, which is the access time of the keys that were not used since.
+    pub fn loaded_at(&self) -> Timestamp {
+        self.loaded_at
     }
 
     /// Sets the stamp by which the following writes are judged.

@@ -198,6 +198,7 @@ impl SnapshotLoader {
         }
         let mut keyspace = Keyspace::new(header.hash_seed);
         keyspace.set_stamp(header.stamp);
+        keyspace.loaded_at = header.stamp;
         self.keyspace = Some(keyspace);
         Ok(Some(StreamHeader::BYTES + CRC_BYTES))
     }

@@ -24,6 +24,9 @@ impl Shard {
     pub fn lease_until(&self) -> Duration {
         if !self.is_leader() || self.applied_term != self.term() {
             Duration::ZERO
+        } else if self.lags_followers() && self.raft.raft.has_pending_conf() {
+            // A learner may have applied its promotion, and serve reads.
+            Duration::ZERO
         } else if is_sole_voter(self.membership(), self.config.replica) {
             Duration::MAX
         } else if !self.config.lease || self.offered_in == self.term() || self.lags_followers() {
