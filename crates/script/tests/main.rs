@@ -6,5 +6,6 @@ mod feed;
 mod holes;
 mod inputs;
 mod language;
+mod replay;
 mod replicas;
 mod support;
