@@ -147,6 +147,7 @@ impl Heap {
     }
 
     /// What a table holds at a name.
+    #[inline(always)]
     pub fn get_field(&self, table: TableRef, name: &str) -> Value {
         let table = &self.tables[table.0];
         table.get_text(&self.strings, name.as_bytes())
@@ -171,8 +172,24 @@ impl Heap {
     /// When the script has no memory left.
     #[inline]
     pub fn set(&mut self, table: TableRef, key: Value, value: Value) -> Result<(), Error> {
-        let at = &mut self.tables[table.0];
-        match at.set(&self.strings, key, value) {
+        match self.tables[table.0].slot(&self.strings, &key) {
+            Some(slot) => {
+                *slot = value;
+                Ok(())
+            }
+            None => self.insert(table, key, value),
+        }
+    }
+
+    /// Adds a key for which a table has no slot.
+    #[inline(never)]
+    pub(crate) fn insert(
+        &mut self,
+        table: TableRef,
+        key: Value,
+        value: Value,
+    ) -> Result<(), Error> {
+        match self.tables[table.0].insert(&self.strings, key, value) {
             Change::Done => Ok(()),
             Change::TooLarge => Err(Error::text("table overflow")),
             Change::Resized(steps) => self.note_size(table, steps),
@@ -214,6 +231,7 @@ impl Heap {
     }
 
     /// Sets a field that a table has, even if that is protected.
+    #[inline]
     pub(crate) fn replace_field(&mut self, table: TableRef, name: &str, value: Value) {
         self.tables[table.0].replace_text(&self.strings, name.as_bytes(), value);
     }

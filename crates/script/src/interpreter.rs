@@ -12,8 +12,9 @@ use crate::host::Host;
 use crate::library::{self, ERROR_FIELD, JsonSettings};
 use crate::machine::Machine;
 use crate::program::Program;
+use crate::strings::Interned;
 use crate::thread::{MIN_STACK, Thread};
-use crate::value::{Closure, Value};
+use crate::value::{Closure, StringRef, Value};
 
 /// What a script may take.
 #[derive(Clone, Copy, Debug)]
@@ -105,6 +106,8 @@ pub struct Interpreter {
     /// By digest, and what their texts are called.
     programs: BTreeMap<([u8; 20], &'static str), Rc<Program>>,
     program_bytes: usize,
+    /// The names in the libraries and the constants of `programs`.
+    interned: Interned,
 }
 
 impl Default for Interpreter {
@@ -123,12 +126,17 @@ impl Interpreter {
         let mut machine = Machine::default();
         machine.heap.reset(usize::MAX);
         library::open(&mut machine, format).expect("without a limit there is memory");
+        let mut interned = Interned::default();
+        for number in (0..).take(machine.heap.strings.store.len()) {
+            interned.intern(&machine.heap.strings, StringRef(number));
+        }
         machine.heap.fix();
         Interpreter {
             machine,
             format,
             programs: BTreeMap::new(),
             program_bytes: 0,
+            interned,
         }
     }
 
@@ -178,13 +186,14 @@ impl Interpreter {
             true => memchr::memchr(b'\n', text).unwrap_or(text.len()),
             false => 0,
         };
-        let program = match compile(&text[start..], source, &mut self.machine.heap) {
+        let mut program = match compile(&text[start..], source, &mut self.machine.heap) {
             Ok(program) => program,
             Err(CompileError::Syntax(why)) => return Err(Failure::Syntax(why)),
             Err(CompileError::Run(error)) => return Err(self.failure(error)),
         };
         // What it needs of the heap stays there.
         self.machine.heap.fix();
+        Program::intern(&mut program, &mut self.interned, &self.machine.heap.strings);
         self.program_bytes += program.size_bytes() + text.len();
         self.programs.insert((digest, source), Rc::clone(&program));
         self.begin(limits);
@@ -370,10 +379,10 @@ impl Interpreter {
 impl Machine {
     /// A table of strings.
     fn strings(&mut self, strings: &[&[u8]]) -> Result<Value, Error> {
-        let strings: Result<Vec<Value>, Error> = strings
-            .iter()
-            .map(|string| self.heap.string(string))
-            .collect();
-        self.heap.array(strings?)
+        let mut values = Vec::with_capacity(strings.len());
+        for string in strings {
+            values.push(self.heap.string(string)?);
+        }
+        self.heap.array(values)
     }
 }

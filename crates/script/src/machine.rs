@@ -4,6 +4,7 @@
 //! [`Machine::out`]. What it calls itself runs above its arguments. Both nest to [`MAX_DEPTH`].
 
 mod operators;
+mod registers;
 mod steps;
 
 use std::rc::Rc;
@@ -49,6 +50,8 @@ pub(crate) struct Machine {
     pub(crate) out: Vec<Value>,
     /// Values that a library's function holds while it calls others.
     pub(crate) held: Vec<Value>,
+    /// A buffer for joining short strings, kept to save an allocation.
+    joined: Vec<u8>,
     /// How many steps may still be taken, and how many were to be had.
     pub(crate) fuel: u64,
     pub(crate) budget: u64,
@@ -96,11 +99,18 @@ impl Machine {
         }
     }
 
+    #[inline]
     pub(crate) fn reach(&mut self, end: usize) -> Result<(), Error> {
-        match self.thread.reach(end)? {
-            0 => Ok(()),
-            new => self.heap.take(new * size_of::<Value>()),
+        match end <= self.thread.stack.len() {
+            true => Ok(()),
+            false => self.grow_stack(end),
         }
+    }
+
+    #[cold]
+    fn grow_stack(&mut self, end: usize) -> Result<(), Error> {
+        let new = self.thread.reach(end)?;
+        self.heap.take(new * size_of::<Value>())
     }
 
     pub(crate) fn check_depth(&self) -> Result<(), Error> {
@@ -112,6 +122,7 @@ impl Machine {
 
     /// Calls anything from a library's function or an operator. The results are in `out` from the number on that is
     /// returned; the caller takes them away.
+    #[inline(always)]
     pub(crate) fn call(
         &mut self,
         host: &mut dyn Host,
@@ -133,6 +144,7 @@ impl Machine {
     }
 
     /// As [`Machine::call`], for those who want one result.
+    #[inline(always)]
     pub(crate) fn call_for_one(
         &mut self,
         host: &mut dyn Host,
@@ -192,7 +204,7 @@ impl Machine {
 
     /// What is to run for a value that is called. One that is no function is moved on by one place, for the function that
     /// its metatable has. An error tells its name if an instruction calls it.
-    #[inline]
+    #[inline(always)]
     fn callable(
         &mut self,
         at: usize,
@@ -209,17 +221,23 @@ impl Machine {
                 Ok((Callable::Native(number), count))
             }
             other => {
-                let handler = self.metamethod(other, "__call");
-                self.reach(at + count + 2)?;
-                self.thread.stack.copy_within(at..=at + count, at + 1);
-                self.thread.stack[at] = handler;
-                match handler {
+                self.insert_call_handler(at, count)?;
+                match self.thread.stack[at] {
                     Value::Closure(closure) => Ok((self.callable_closure(closure), count + 1)),
                     Value::Native(number) => Ok((Callable::Native(number), count + 1)),
                     _ => Err(self.type_error("call", other, by_name.then_some(0))),
                 }
             }
         }
+    }
+
+    #[cold]
+    fn insert_call_handler(&mut self, at: usize, count: usize) -> Result<(), Error> {
+        let handler = self.metamethod(self.thread.stack[at], "__call");
+        self.reach(at + count + 2)?;
+        self.thread.stack.copy_within(at..=at + count, at + 1);
+        self.thread.stack[at] = handler;
+        Ok(())
     }
 
     #[inline]
@@ -249,7 +267,7 @@ impl Machine {
         native(self, host, Args { start, count })
     }
 
-    #[inline]
+    #[inline(always)]
     fn push_frame(
         &mut self,
         closure: ClosureRef,
@@ -318,6 +336,7 @@ impl Machine {
     }
 
     /// Gives an error its place: the last frame is where it was raised, or what called the library that raised it.
+    #[cold]
     fn settle(&mut self, mut error: Error) -> Error {
         self.heap.strings.owe(ERROR);
         let Some(frame) = self.thread.frames.last() else {
@@ -385,6 +404,7 @@ impl Machine {
             .map_or(String::new(), Frame::place)
     }
 
+    #[cold]
     pub(crate) fn sweep(&mut self) -> Result<(), Error> {
         let mut roots = vec![Value::Table(self.globals)];
         roots.extend(self.callee.map(Value::Closure));

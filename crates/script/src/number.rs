@@ -4,6 +4,11 @@ use std::fmt::Write;
 
 /// A number as Lua reads it: decimal or hexadecimal, blanks around it.
 pub(crate) fn parse(text: &[u8]) -> Option<f64> {
+    // Integers of up to 15 digits are exact.
+    if (1..=15).contains(&text.len()) && text.iter().all(u8::is_ascii_digit) {
+        let append = |number: i64, digit: &u8| number * 10 + i64::from(digit - b'0');
+        return Some(text.iter().fold(0, append) as f64);
+    }
     let is_blank = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c);
     let start = text.iter().position(|byte| !is_blank(byte))?;
     let end = text.iter().rposition(|byte| !is_blank(byte))?;
@@ -35,6 +40,21 @@ fn parse_hex(digits: &[u8]) -> Option<f64> {
     })
 }
 
+/// From here to twice as much, consecutive doubles are consecutive integers. Adding it rounds a smaller number.
+pub(crate) const TWO_POW_52: f64 = 4_503_599_627_370_496.0;
+
+/// [`f64::floor`], which is a library call on baseline x86-64.
+#[inline(always)]
+pub(crate) fn floor(number: f64) -> f64 {
+    if number.to_bits() >= TWO_POW_52.to_bits() {
+        // Negative, huge or NaN.
+        std::hint::cold_path();
+        return number.floor();
+    }
+    let nearest = number + TWO_POW_52 - TWO_POW_52;
+    nearest - if nearest > number { 1.0 } else { 0.0 }
+}
+
 /// The bits of a number. Which ones a NaN has depends on the processor that made it, so all have the same here.
 pub(crate) fn bits(number: f64) -> u64 {
     match number.is_nan() {
@@ -49,7 +69,7 @@ pub(crate) const SHOWN_DIGITS: usize = 14;
 /// Appends a number as `tostring` shows it.
 pub(crate) fn write(number: f64, out: &mut Vec<u8>) {
     if number.abs() < 1e14
-        && number == number.trunc()
+        && number == number as i64 as f64
         && (number != 0.0 || !number.is_sign_negative())
     {
         out.extend_from_slice(itoa::Buffer::new().format(number as i64).as_bytes());
@@ -149,6 +169,18 @@ mod tests {
         ] {
             assert_eq!(shown(number), text);
         }
+    }
+
+    #[test]
+    fn floor_agrees_with_the_standard_library() {
+        let powers = (-3..=54).map(|power| libm::ldexp(1.0, power));
+        for near in powers.chain([0.0, 2.5, 3.5, f64::MAX, f64::INFINITY]) {
+            for number in [near.next_down(), near, near.next_up(), near + 0.5] {
+                assert_eq!(floor(number).to_bits(), number.floor().to_bits());
+                assert_eq!(floor(-number).to_bits(), (-number).floor().to_bits());
+            }
+        }
+        assert!(floor(f64::NAN).is_nan());
     }
 
     #[test]

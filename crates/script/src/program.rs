@@ -6,6 +6,7 @@
 
 use std::rc::Rc;
 
+use crate::strings::{Interned, Strings};
 use crate::value::Value;
 
 /// A register, by its place in the window.
@@ -272,6 +273,19 @@ impl Program {
             .names
             .binary_search_by_key(&key, |(op, operand, _)| (*op, *operand));
         found.ok().map(|at| &self.names[at].2)
+    }
+
+    /// Interns the constants of a program that was just compiled and will be cached.
+    pub(crate) fn intern(program: &mut Rc<Program>, interned: &mut Interned, strings: &Strings) {
+        let program = Rc::get_mut(program).expect("it was just made");
+        for constant in &mut program.constants {
+            if let Value::String(string) = constant {
+                *string = interned.intern(strings, *string);
+            }
+        }
+        for inner in &mut program.programs {
+            Program::intern(inner, interned, strings);
+        }
     }
 
     /// The memory that it takes, with the functions inside.

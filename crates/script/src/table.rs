@@ -5,8 +5,9 @@
 //! when none is free, both parts get the size that fits what they hold. What is hashed by address there is hashed by
 //! number here, which is the same on every replica.
 
+use crate::number::TWO_POW_52;
 use crate::strings::{Strings, hash};
-use crate::value::{TableRef, Value};
+use crate::value::{StringRef, TableRef, Value};
 
 const NONE: u32 = u32::MAX;
 /// No part has more than two to the power of this.
@@ -30,12 +31,15 @@ struct Node {
     key: Value,
     value: Value,
     next: u32,
+    /// The hash of the key, if that is a string.
+    hash: u32,
 }
 
 const EMPTY: Node = Node {
     key: Value::Nil,
     value: Value::Nil,
     next: NONE,
+    hash: 0,
 };
 
 /// What a change of a table came to.
@@ -57,14 +61,19 @@ pub(crate) enum Next {
     Unknown,
 }
 
-/// The place of a key in the array, counted from 0, if it can be there.
-#[inline]
-fn array_place(key: Value) -> Option<usize> {
-    let Value::Number(number) = key else {
-        return None;
+/// The place of a key in the array, counted from 0. A key that cannot be there gets a place beyond any array.
+#[inline(always)]
+fn array_place(key: &Value) -> usize {
+    let Value::Number(number) = *key else {
+        return usize::MAX;
     };
-    let place = number as u32;
-    (place > 0 && f64::from(place) == number).then(|| place as usize - 1)
+    // This puts a positive integer into the low bits, and is faster than a saturating cast.
+    let shifted = number + TWO_POW_52;
+    if shifted - TWO_POW_52 != number {
+        return usize::MAX;
+    }
+    let place = shifted.to_bits().wrapping_sub(TWO_POW_52.to_bits() + 1);
+    usize::try_from(place).unwrap_or(usize::MAX)
 }
 
 impl Table {
@@ -100,7 +109,7 @@ impl Table {
     #[inline]
     fn main_place(&self, strings: &Strings, key: Value) -> usize {
         let size = self.nodes.len();
-        let odd = |hash: u32| hash as usize % ((size - 1) | 1);
+        let odd = |hash: u32| (hash % ((size as u32 - 1) | 1)) as usize;
         match key {
             Value::String(string) => strings.hash(string) as usize & (size - 1),
             Value::Number(0.0) => 0,
@@ -118,19 +127,39 @@ impl Table {
         }
     }
 
-    #[inline]
-    fn find(&self, strings: &Strings, key: Value) -> Option<usize> {
-        if self.nodes.is_empty() {
-            return None;
+    /// The node of a key. Each other node on the way costs a step.
+    #[inline(always)]
+    fn find(&self, strings: &Strings, key: &Value) -> Option<usize> {
+        match *key {
+            _ if self.nodes.is_empty() => None,
+            Value::String(string) => self.find_string(strings, string),
+            _ => self.find_other(strings, key),
         }
-        let mut place = self.main_place(strings, key) as u32;
+    }
+
+    #[inline(always)]
+    fn find_string(&self, strings: &Strings, key: StringRef) -> Option<usize> {
+        let hash = strings.hash(key);
+        let mut place = hash as usize & (self.nodes.len() - 1);
+        loop {
+            let node = self.nodes.get(place)?;
+            if node.hash == hash
+                && let Value::String(other) = node.key
+                && strings.equal(other, key)
+            {
+                return Some(place);
+            }
+            strings.owe(1);
+            place = node.next as usize;
+        }
+    }
+
+    #[inline(never)]
+    fn find_other(&self, strings: &Strings, key: &Value) -> Option<usize> {
+        let mut place = self.main_place(strings, *key) as u32;
         while place != NONE {
             let node = &self.nodes[place as usize];
-            let same = match (node.key, key) {
-                (Value::String(one), Value::String(other)) => {
-                    one == other
-                        || strings.hash(one) == strings.hash(other) && strings.equal(one, other)
-                }
+            let same = match (&node.key, key) {
                 (Value::Number(one), Value::Number(other)) => one == other,
                 (Value::Boolean(one), Value::Boolean(other)) => one == other,
                 (Value::Null, Value::Null) => true,
@@ -151,40 +180,58 @@ impl Table {
 
     #[inline]
     pub(crate) fn get(&self, strings: &Strings, key: Value) -> Value {
-        if let Some(place) = array_place(key)
-            && let Some(value) = self.array.get(place)
-        {
-            return *value;
+        *self.lookup(strings, &key)
+    }
+
+    /// [`Table::get`] without copies.
+    #[inline(always)]
+    pub(crate) fn lookup(&self, strings: &Strings, key: &Value) -> &Value {
+        if let Some(value) = self.array.get(array_place(key)) {
+            return value;
         }
-        self.find(strings, key)
-            .map_or(Value::Nil, |place| self.nodes[place].value)
+        match self.find(strings, key) {
+            Some(place) => &self.nodes[place].value,
+            None => &Value::Nil,
+        }
+    }
+
+    /// The storage for the value of a key. Without one, the key needs [`Table::insert`].
+    #[inline(always)]
+    pub(crate) fn slot(&mut self, strings: &Strings, key: &Value) -> Option<&mut Value> {
+        let place = array_place(key);
+        if place < self.array.len() {
+            return Some(&mut self.array[place]);
+        }
+        let place = self.find(strings, key)?;
+        Some(&mut self.nodes[place].value)
     }
 
     /// The place of a name.
+    #[inline(always)]
     fn find_text(&self, strings: &Strings, name: &[u8]) -> Option<usize> {
-        if self.nodes.is_empty() {
-            return None;
-        }
-        let mut place = hash(name) & (self.nodes.len() as u32 - 1);
-        while place != NONE {
-            let node = &self.nodes[place as usize];
-            if let Value::String(key) = node.key
+        let hash = hash(name);
+        let mut place = hash as usize & self.nodes.len().checked_sub(1)?;
+        loop {
+            let node = self.nodes.get(place)?;
+            if node.hash == hash
+                && let Value::String(key) = node.key
                 && strings.bytes(key) == name
             {
-                return Some(place as usize);
+                return Some(place);
             }
-            place = node.next;
+            place = node.next as usize;
         }
-        None
     }
 
     /// The value of a name.
+    #[inline(always)]
     pub(crate) fn get_text(&self, strings: &Strings, name: &[u8]) -> Value {
         let place = self.find_text(strings, name);
         place.map_or(Value::Nil, |place| self.nodes[place].value)
     }
 
     /// Sets the value of a name that is there.
+    #[inline]
     pub(crate) fn replace_text(&mut self, strings: &Strings, name: &[u8], value: Value) {
         if let Some(place) = self.find_text(strings, name) {
             self.nodes[place].value = value;
@@ -203,20 +250,17 @@ impl Table {
     /// Sets a key that is neither nil nor NaN.
     #[inline]
     pub(crate) fn set(&mut self, strings: &Strings, key: Value, value: Value) -> Change {
-        if let Some(place) = array_place(key)
-            && let Some(slot) = self.array.get_mut(place)
-        {
-            *slot = value;
-            return Change::Done;
+        match self.slot(strings, &key) {
+            Some(slot) => {
+                *slot = value;
+                Change::Done
+            }
+            None => self.insert(strings, key, value),
         }
-        if let Some(place) = self.find(strings, key) {
-            self.nodes[place].value = value;
-            return Change::Done;
-        }
-        self.insert(strings, key, value)
     }
 
-    fn insert(&mut self, strings: &Strings, key: Value, value: Value) -> Change {
+    /// Adds a key that has no [`Table::slot`].
+    pub(crate) fn insert(&mut self, strings: &Strings, key: Value, value: Value) -> Change {
         if self.place(strings, key, value) {
             return Change::Done;
         }
@@ -255,8 +299,11 @@ impl Table {
                 self.nodes[main].next = NONE;
             }
         }
-        self.nodes[main].key = key;
-        self.nodes[main].value = value;
+        let node = &mut self.nodes[main];
+        (node.key, node.value) = (key, value);
+        if let Value::String(string) = key {
+            node.hash = strings.hash(string);
+        }
         true
     }
 
@@ -274,23 +321,26 @@ impl Table {
     fn fitting_sizes(&self, key: Value) -> Option<(usize, usize)> {
         // How many keys lie between two powers of two.
         let mut counts = [0_usize; MAX_BITS + 1];
-        let mut total = 1;
-        let mut count = |key: Value| match array_place(key) {
-            Some(place) if place < 1 << MAX_BITS => {
-                counts[(place as u32)
-                    .checked_ilog2()
-                    .map_or(0, |bits| bits as usize + 1)] += 1;
+        let mut numbers = 0;
+        let mut start = 0;
+        for (bits, count) in counts.iter_mut().enumerate() {
+            if start == self.array.len() {
+                break;
+            }
+            let end = self.array.len().min(1 << bits);
+            *count = count_present(&self.array[start..end]);
+            numbers += *count;
+            start = end;
+        }
+        let mut total = 1 + numbers + count_present(&self.array[start..]);
+        let mut count = |key: Value| match array_place(&key) {
+            place if place < 1 << MAX_BITS => {
+                counts[place.checked_ilog2().map_or(0, |bits| bits as usize + 1)] += 1;
                 1
             }
             _ => 0,
         };
-        let mut numbers = count(key);
-        for (place, value) in self.array.iter().enumerate() {
-            if !value.is_nil() {
-                numbers += count(Value::Number((place + 1) as f64));
-                total += 1;
-            }
-        }
+        numbers += count(key);
         for node in &self.nodes {
             if !node.value.is_nil() {
                 numbers += count(node.key);
@@ -343,10 +393,10 @@ impl Table {
 
     /// The pair after that of a key; nil begins. `steps` grows by what was passed over.
     pub(crate) fn next(&self, strings: &Strings, key: Value, steps: &mut usize) -> Next {
-        let start = match array_place(key) {
+        let start = match array_place(&key) {
             _ if key.is_nil() => 0,
-            Some(place) if place < self.array.len() => place + 1,
-            _ => match self.find(strings, key) {
+            place if place < self.array.len() => place + 1,
+            _ => match self.find(strings, &key) {
                 Some(place) => self.array.len() + place + 1,
                 None => return Next::Unknown,
             },
@@ -371,7 +421,7 @@ impl Table {
     pub(crate) fn length(&self, strings: &Strings) -> usize {
         let is_there = |index: usize| !self.at(strings, index).is_nil();
         let (mut there, mut missing) = match self.array.last() {
-            Some(last) if last.is_nil() => (0, self.array.len()),
+            Some(last) if last.is_nil() => return self.length_in_array(),
             _ if self.nodes.is_empty() => return self.array.len(),
             _ => {
                 let (mut there, mut missing) = (self.array.len(), self.array.len() + 1);
@@ -392,6 +442,20 @@ impl Table {
                 there = middle;
             } else {
                 missing = middle;
+            }
+        }
+        there
+    }
+
+    /// [`Table::length`] if the array ends in nil. With holes, the result depends on the order of these probes.
+    fn length_in_array(&self) -> usize {
+        let (mut there, mut missing) = (0, self.array.len());
+        while missing - there > 1 {
+            let middle = there + (missing - there) / 2;
+            if self.array[middle - 1].is_nil() {
+                missing = middle;
+            } else {
+                there = middle;
             }
         }
         there
@@ -420,6 +484,10 @@ impl Table {
             visit(node.value);
         }
     }
+}
+
+fn count_present(values: &[Value]) -> usize {
+    values.iter().filter(|value| !value.is_nil()).count()
 }
 
 fn nodes_for(hash: usize) -> Vec<Node> {

@@ -37,6 +37,7 @@ reference!(
 
 /// A value of Lua. Strings that are equal may be at different places: see [`Heap::equal`].
 #[derive(Clone, Copy, Debug, Default)]
+#[repr(u32)]
 pub enum Value {
     /// Nothing.
     #[default]
@@ -62,6 +63,18 @@ pub enum Value {
     Cell(CellRef),
 }
 
+/// `$to = $from` for a value that may have just been computed. A number is stored as a tag and a payload, and a
+/// processor stalls if it loads both at once right afterwards, so numbers are copied in those two parts.
+macro_rules! assign {
+    ($to:expr, $from:expr) => {
+        match &$from {
+            &Value::Number(number) => $to = Value::Number(number),
+            &other => $to = other,
+        }
+    };
+}
+pub(crate) use assign;
+
 impl Value {
     /// Whether a condition takes it for true.
     pub fn is_true(self) -> bool {
@@ -71,6 +84,16 @@ impl Value {
     /// Whether it is nil.
     pub fn is_nil(self) -> bool {
         matches!(self, Value::Nil)
+    }
+
+    /// Whether a table can have it as a key.
+    #[inline]
+    pub(crate) fn is_key(&self) -> bool {
+        match self {
+            Value::Nil => false,
+            Value::Number(number) => !number.is_nan(),
+            _ => true,
+        }
     }
 
     /// The name of its type.

@@ -24,6 +24,7 @@ impl Machine {
     }
 
     /// An argument that must be there, whatever it is.
+    #[inline]
     pub(super) fn any_arg(&self, args: Args, index: usize) -> Result<Value, Error> {
         match index < args.count {
             true => Ok(self.arg(args, index)),
@@ -44,17 +45,20 @@ impl Machine {
         }
     }
 
+    #[inline]
     pub(super) fn number_arg(&self, args: Args, index: usize) -> Result<f64, Error> {
         let number = self.to_number(self.arg(args, index));
         number.ok_or_else(|| self.expected(args, index, "number"))
     }
 
     /// A whole number; what stands after the point is left out.
+    #[inline]
     pub(super) fn integer_arg(&self, args: Args, index: usize) -> Result<i64, Error> {
         self.number_arg(args, index).map(|number| number as i64)
     }
 
     /// A whole number that may be left out.
+    #[inline]
     pub(super) fn integer_or(&self, args: Args, index: usize, or: i64) -> Result<i64, Error> {
         match self.arg(args, index) {
             Value::Nil => Ok(or),
@@ -62,6 +66,7 @@ impl Machine {
         }
     }
 
+    #[inline]
     pub(super) fn table_arg(&self, args: Args, index: usize) -> Result<TableRef, Error> {
         match self.arg(args, index) {
             Value::Table(table) => Ok(table),
@@ -93,6 +98,7 @@ impl Machine {
     }
 
     /// Adds a number to the results.
+    #[inline]
     pub(super) fn give_number(&mut self, number: f64) -> Result<(), Error> {
         self.out.push(Value::Number(number));
         Ok(())

@@ -42,7 +42,7 @@ pub(super) const FUNCTIONS: &[Named] = &[
         of_one!(|number: f64| number / (std::f64::consts::PI / 180.0)),
     ),
     ("exp", of_one!(libm::exp)),
-    ("floor", of_one!(f64::floor)),
+    ("floor", of_one!(crate::number::floor)),
     ("fmod", of_two!(|one: f64, other: f64| one % other)),
     ("mod", of_two!(|one: f64, other: f64| one % other)),
     ("frexp", frexp),

@@ -9,6 +9,9 @@ use crate::value::{TableRef, Value};
 /// So many `__index` may lead to each other.
 const MAX_CHAIN: usize = 100;
 
+/// Strings up to this length are joined in a buffer that the machine keeps.
+const SHORT_JOIN_BYTES: usize = 1024;
+
 /// An operator on two numbers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Arithmetic {
@@ -22,13 +25,14 @@ pub(crate) enum Arithmetic {
 }
 
 impl Arithmetic {
+    #[inline(always)]
     pub(crate) fn of(self, one: f64, other: f64) -> f64 {
         match self {
             Arithmetic::Add => one + other,
             Arithmetic::Sub => one - other,
             Arithmetic::Mul => one * other,
             Arithmetic::Div => one / other,
-            Arithmetic::Mod => one - (one / other).floor() * other,
+            Arithmetic::Mod => one - number::floor(one / other) * other,
             Arithmetic::Pow => libm::pow(one, other),
             Arithmetic::Minus => -one,
         }
@@ -56,9 +60,13 @@ impl Machine {
         }
     }
 
+    /// Inlined, so that the hash of the event is a constant.
+    #[inline(always)]
     pub(crate) fn metamethod(&self, value: Value, event: &str) -> Value {
-        let metatable = self.metatable(value);
-        metatable.map_or(Value::Nil, |table| self.heap.get_field(table, event))
+        match self.metatable(value) {
+            Some(table) => self.heap.get_field(table, event),
+            None => Value::Nil,
+        }
     }
 
     /// The number that a value is or stands for.
@@ -341,26 +349,20 @@ impl Machine {
         let values = &self.thread.stack[at..at + count];
         let length = values.iter().map(length).sum();
         self.heap.may_take(length)?;
-        let mut text = Vec::with_capacity(length);
+        let mut long = Vec::new();
+        let text = match length <= SHORT_JOIN_BYTES {
+            true => &mut self.joined,
+            false => &mut long,
+        };
+        text.clear();
+        text.reserve(length);
         for value in values {
             match value {
                 Value::String(string) => text.extend_from_slice(self.heap.bytes(*string)),
-                Value::Number(number) => number::write(*number, &mut text),
+                Value::Number(number) => number::write(*number, text),
                 _ => unreachable!("the caller has looked"),
             }
         }
-        self.heap.string(&text)
-    }
-
-    /// `#value`
-    pub(crate) fn length(&self, value: Value) -> Result<Value, Error> {
-        match value {
-            Value::String(string) => Ok(Value::Number(self.heap.bytes(string).len() as f64)),
-            Value::Table(table) => {
-                let length = self.heap.tables[table.0].length(&self.heap.strings);
-                Ok(Value::Number(length as f64))
-            }
-            _ => Err(self.type_error("get length of", value, Some(0))),
-        }
+        self.heap.string(text)
     }
 }

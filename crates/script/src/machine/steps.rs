@@ -1,391 +1,288 @@
-//! The loop that carries out instructions.
-
-use std::rc::Rc;
+//! The outer loop: calls, returns, and the other instructions that the inner loop in `registers` hands off.
 
 use super::operators::Arithmetic;
+use super::registers::{branch, is_in_range};
 use super::{Callable, Machine};
 use crate::error::Error;
 use crate::host::Host;
-use crate::program::{CapturedFrom, OPEN, Op, Operand, Program};
+use crate::program::{OPEN, Op, Operand, Register};
 use crate::table::Table;
-use crate::value::{CellRef, Closure, Value};
+use crate::thread::Frame;
+use crate::value::{Value, assign};
 
 impl Machine {
     /// Runs the last frame until it returns, with all that it calls in Lua.
     pub(super) fn steps(&mut self, host: &mut dyn Host) -> Result<(), Error> {
-        let (mut program, mut base, mut at) = self.present();
-        /// Goes on with the last frame.
-        macro_rules! switch {
-            () => {
-                (program, base, at) = self.present()
-            };
-        }
-        macro_rules! register {
-            ($register:expr) => {
-                self.thread.stack[base + usize::from($register)]
-            };
-        }
-        macro_rules! value {
-            ($operand:expr) => {
-                match $operand {
-                    Operand(number) if number < Operand::CONSTANTS => {
-                        self.thread.stack[base + usize::from(number)]
-                    }
-                    Operand(number) => program.constants[usize::from(number - Operand::CONSTANTS)],
-                }
-            };
-        }
-        /// What may fail or call something: the frame tells where it was, and what is free.
-        macro_rules! outside {
-            ($result:expr) => {{
-                self.note_place(&program, base, at);
-                $result?
-            }};
-        }
-        macro_rules! arithmetic {
-            ($to:expr, $one:expr, $other:expr, $operator:expr) => {{
-                let (one, other) = (value!($one), value!($other));
-                register!($to) = match (one, other) {
-                    (Value::Number(one), Value::Number(other)) => {
-                        Value::Number($operator.of(one, other))
-                    }
-                    _ => outside!(self.arithmetic(host, $operator, one, other)),
-                };
-            }};
-        }
-        /// Takes the jump that follows if a comparison came to what it asks for.
-        macro_rules! branch {
-            ($met:expr) => {
-                match program.ops[at] {
-                    Op::Jump { to } if $met => at = to as usize,
-                    _ => at += 1,
-                }
-            };
-        }
         loop {
-            let op = program.ops[at];
-            at += 1;
-            if self.fuel <= self.heap.strings.owed() {
-                outside!(self.pay(1));
-            }
-            self.fuel -= 1;
+            let op = self.run_in_frame()?;
+            let base = self.frame().base;
             match op {
-                Op::Move { to, from } => register!(to) = register!(from),
-                Op::Constant { to, constant } => {
-                    register!(to) = program.constants[constant as usize];
-                }
-                Op::Boolean { to, truth } => register!(to) = Value::Boolean(truth),
-                Op::Nil { to, count } => {
-                    let first = base + usize::from(to);
-                    self.thread.stack[first..first + usize::from(count)].fill(Value::Nil);
-                }
-                Op::MakeCell { at: place } => {
-                    let cell = outside!(self.heap.add_cell(register!(place)));
-                    register!(place) = Value::Cell(cell);
-                }
-                Op::GetCell { to, from } => {
-                    register!(to) = self.heap.cells[cell(register!(from)).0];
-                }
-                Op::SetCell { at: place, value } => {
-                    let value = value!(value);
-                    self.heap.cells[cell(register!(place)).0] = value;
-                }
-                Op::GetCaptured { to, capture } => {
-                    register!(to) = self.heap.cells[self.captured(capture).0];
-                }
-                Op::SetCaptured { capture, value } => {
-                    let (cell, value) = (self.captured(capture), value!(value));
-                    self.heap.cells[cell.0] = value;
-                }
-                Op::GetGlobal { to, name } => {
-                    let name = program.constants[name as usize];
-                    let value = self.heap.get(self.globals, name);
-                    register!(to) = match value {
-                        Value::Nil => {
-                            outside!(self.index(host, Value::Table(self.globals), name))
-                        }
-                        value => value,
-                    };
-                }
-                Op::SetGlobal { name, value } => {
-                    let (name, value) = (program.constants[name as usize], register!(value));
-                    outside!(self.set_index(host, Value::Table(self.globals), name, value));
-                }
-                Op::Get { to, table, key } => {
-                    let (object, key) = (register!(table), value!(key));
-                    let found = match object {
-                        Value::Table(table) => self.heap.get(table, key),
-                        _ => Value::Nil,
-                    };
-                    register!(to) = match found {
-                        Value::Nil => outside!(self.index(host, object, key)),
-                        value => value,
-                    };
-                }
-                Op::Set { table, key, value } => {
-                    let (object, key, value) = (register!(table), value!(key), value!(value));
-                    outside!(self.set_index(host, object, key, value));
-                }
-                Op::Method { to, table, key } => {
-                    let (object, key) = (register!(table), value!(key));
-                    let method = outside!(self.index(host, object, key));
-                    register!(to) = method;
-                    register!(to + 1) = object;
-                }
-                Op::NewTable { to, array, hash } => {
-                    if self.heap.wants_sweep() {
-                        outside!(self.sweep());
-                    }
-                    let table = Table::with_room(usize::from(array), usize::from(hash));
-                    let table = outside!(self.heap.add_table(table));
-                    register!(to) = Value::Table(table);
-                }
-                Op::SetList {
-                    table,
-                    count,
-                    after,
-                } => {
-                    let first = base + usize::from(table) + 1;
-                    let count = match count {
-                        OPEN => self.thread.top - first,
-                        count => usize::from(count),
-                    };
-                    outside!(self.set_list(register!(table), first, count, after as usize));
-                }
-                Op::Add { to, one, other } => arithmetic!(to, one, other, Arithmetic::Add),
-                Op::Sub { to, one, other } => arithmetic!(to, one, other, Arithmetic::Sub),
-                Op::Mul { to, one, other } => arithmetic!(to, one, other, Arithmetic::Mul),
-                Op::Div { to, one, other } => arithmetic!(to, one, other, Arithmetic::Div),
-                Op::Mod { to, one, other } => arithmetic!(to, one, other, Arithmetic::Mod),
-                Op::Pow { to, one, other } => arithmetic!(to, one, other, Arithmetic::Pow),
-                Op::Minus { to, from } => {
-                    let from = Operand::register(from);
-                    arithmetic!(to, from, from, Arithmetic::Minus);
-                }
-                Op::Not { to, from } => {
-                    register!(to) = Value::Boolean(!register!(from).is_true());
-                }
-                Op::Length { to, from } => {
-                    register!(to) = outside!(self.length(register!(from)));
-                }
-                Op::Concat { to, count } => {
-                    if self.heap.wants_sweep() {
-                        outside!(self.sweep());
-                    }
-                    let first = base + usize::from(to);
-                    let joined = outside!(self.concat(host, first, usize::from(count)));
-                    register!(to) = joined;
-                }
-                Op::Jump { to } => at = to as usize,
-                Op::Equal { when, one, other } => {
-                    let (one, other) = (value!(one), value!(other));
-                    let equal = outside!(self.equals(host, one, other));
-                    branch!(equal == when);
-                }
-                Op::Less { when, one, other } => {
-                    let (one, other) = (value!(one), value!(other));
-                    let less = outside!(self.is_less(host, one, other, false));
-                    branch!(less == when);
-                }
-                Op::LessEqual { when, one, other } => {
-                    let (one, other) = (value!(one), value!(other));
-                    let less = outside!(self.is_less(host, one, other, true));
-                    branch!(less == when);
-                }
-                Op::JumpIf { value, when, to } => {
-                    if register!(value).is_true() == when {
-                        at = to as usize;
-                    }
-                }
                 Op::Call {
                     function,
                     args,
                     results,
                 } => {
                     let place = base + usize::from(function);
-                    let count = match args {
-                        OPEN => self.thread.top - place - 1,
-                        args => usize::from(args),
-                    };
-                    let called = outside!(self.callable(place, count, true));
-                    match called {
-                        (Callable::Lua(closure, program), count) => {
-                            self.push_frame(closure, program, place, count, results, false)?;
-                            switch!();
-                        }
-                        (Callable::Native(number), count) => {
-                            let mark = self.out.len();
-                            self.call_native(host, number, place + 1, count)?;
-                            self.hand_over(place, results, mark)?;
-                        }
-                    }
-                    if self.heap.wants_sweep() {
-                        self.sweep()?;
-                    }
+                    self.begin_call(host, place, self.count_from(place + 1, args), results)?;
+                    self.sweep_if_due()?;
                 }
-                Op::TailCall { function, args } => {
-                    let place = base + usize::from(function);
-                    let count = match args {
-                        OPEN => self.thread.top - place - 1,
-                        args => usize::from(args),
-                    };
-                    let called = outside!(self.callable(place, count, true));
-                    match called {
-                        (Callable::Lua(closure, program), count) => {
-                            let frame = self.thread.frames.pop().expect("it is running");
-                            let values = place..=place + count;
-                            self.thread.stack.copy_within(values, frame.function);
-                            let (results, is_entry) = (frame.results, frame.is_entry);
-                            let pushed = self.push_frame(
-                                closure,
-                                program,
-                                frame.function,
-                                count,
-                                results,
-                                is_entry,
-                            );
-                            if let Err(error) = pushed {
-                                self.thread.frames.push(frame);
-                                return Err(error);
-                            }
-                            switch!();
-                        }
-                        (Callable::Native(number), count) => {
-                            let mark = self.out.len();
-                            self.call_native(host, number, place + 1, count)?;
-                            // The instruction after this one returns them.
-                            self.hand_over(place, OPEN, mark)?;
-                        }
-                    }
+                Op::CallFor { at, results } => {
+                    let first = base + usize::from(at);
+                    let values = &mut self.thread.stack[first..first + 6];
+                    values.copy_within(..2, 3);
+                    assign!(values[5], values[2]);
+                    self.begin_call(host, first + 3, 2, results)?;
                 }
                 Op::Return { from, count } => {
                     let first = base + usize::from(from);
-                    let count = match count {
-                        OPEN => self.thread.top - first,
-                        count => usize::from(count),
-                    };
-                    let frame = self.thread.frames.pop().expect("it is running");
-                    if frame.is_entry {
-                        let results = &self.thread.stack[first..first + count];
-                        self.out.extend_from_slice(results);
+                    let count = self.count_from(first, count);
+                    let Frame {
+                        function,
+                        results,
+                        is_entry,
+                        ..
+                    } = self.thread.frames.pop().expect("it is running");
+                    let stack = &mut self.thread.stack;
+                    if is_entry {
+                        match &stack[first..first + count] {
+                            [result] => self.out.push(*result),
+                            results => self.out.extend_from_slice(results),
+                        }
                         return Ok(());
                     }
-                    let to = frame.function;
-                    self.thread.stack.copy_within(first..first + count, to);
-                    switch!();
-                    self.finish_results(to, count, frame.results);
-                }
-                Op::BeginFor { at: place, to } => {
-                    outside!(self.begin_for(base + usize::from(place)));
-                    if !self.goes_on(base + usize::from(place)) {
-                        at = to as usize;
+                    match count {
+                        0 => {}
+                        1 => assign!(stack[function], stack[first]),
+                        _ => stack.copy_within(first..first + count, function),
                     }
+                    self.finish_results(function, count, results);
                 }
-                Op::NextFor { at: place, to } => {
-                    let place = base + usize::from(place);
-                    if let (Value::Number(number), Value::Number(step)) =
-                        (self.thread.stack[place], self.thread.stack[place + 2])
-                    {
-                        self.thread.stack[place] = Value::Number(number + step);
-                    }
-                    if self.goes_on(place) {
-                        at = to as usize;
-                    }
-                }
-                Op::CallFor { at: place, results } => {
-                    let first = base + usize::from(place);
-                    self.thread.stack.copy_within(first..first + 3, first + 3);
-                    let called = outside!(self.callable(first + 3, 2, true));
-                    match called {
-                        (Callable::Lua(closure, program), count) => {
-                            self.push_frame(closure, program, first + 3, count, results, false)?;
-                            switch!();
-                        }
-                        (Callable::Native(number), count) => {
-                            let mark = self.out.len();
-                            self.call_native(host, number, first + 4, count)?;
-                            self.hand_over(first + 3, results, mark)?;
-                        }
-                    }
-                }
-                Op::TestFor { at: place, to } => {
-                    let first = register!(place + 3);
-                    if !first.is_nil() {
-                        register!(place + 2) = first;
-                        at = to as usize;
-                    }
-                }
-                Op::Closure { to, program: inner } => {
-                    if self.heap.wants_sweep() {
-                        outside!(self.sweep());
-                    }
-                    let inner = Rc::clone(&program.programs[inner as usize]);
-                    let captured = |from: &CapturedFrom| match *from {
-                        CapturedFrom::Register(register) => cell(register!(register)),
-                        CapturedFrom::Capture(capture) => self.captured(capture),
-                    };
-                    let closure = Closure {
-                        captures: inner.captures.iter().map(captured).collect(),
-                        program: Some(inner),
-                        native: 0,
-                    };
-                    let closure = outside!(self.heap.add_closure(closure));
-                    register!(to) = Value::Closure(closure);
-                }
-                Op::VarArgs { to, count } => {
-                    let varargs = self.thread.frames.last().map_or(0, |frame| frame.varargs);
-                    let to = base + usize::from(to);
-                    let wanted = match count {
-                        OPEN => varargs,
-                        count => usize::from(count),
-                    };
-                    outside!(self.reach(to + wanted + 4));
-                    let first = base - varargs;
-                    let given = wanted.min(varargs);
-                    self.heap.strings.owe(given as u64 / 8);
-                    self.thread.stack.copy_within(first..first + given, to);
-                    self.thread.stack[to + given..to + wanted].fill(Value::Nil);
-                    self.thread.top = to + wanted;
-                }
-                Op::ArgTable { to } => {
-                    let varargs = self.thread.frames.last().map_or(0, |frame| frame.varargs);
-                    let values = self.thread.stack[base - varargs..base].to_vec();
-                    let table = outside!(self.heap.add_table(Table::of_array(values)));
-                    register!(to) = Value::Table(table);
-                    let count = Value::Number(varargs as f64);
-                    outside!(self.heap.set_field(table, "n", count));
-                }
+                _ => self.finish(host, op, base)?,
             }
         }
     }
 
-    /// Where the last frame goes on.
-    #[inline]
-    fn present(&self) -> (Rc<Program>, usize, usize) {
-        let frame = self.thread.frames.last().expect("something is running");
-        (Rc::clone(&frame.program), frame.base, frame.at)
+    /// Finishes any other instruction, in the frame whose registers begin at `base`.
+    #[inline(never)]
+    fn finish(&mut self, host: &mut dyn Host, op: Op, base: usize) -> Result<(), Error> {
+        macro_rules! register {
+            ($register:expr) => {
+                self.thread.stack[base + usize::from($register)]
+            };
+        }
+        match op {
+            Op::GetGlobal { to, name } => {
+                let name = self.frame().program.constants[name as usize];
+                register!(to) = self.index(host, Value::Table(self.globals), name)?;
+            }
+            Op::SetGlobal { name, value } => {
+                let name = self.frame().program.constants[name as usize];
+                self.set_index(host, Value::Table(self.globals), name, register!(value))?;
+            }
+            Op::Get { to, table, key } => {
+                register!(to) = self.index(host, register!(table), self.operand(key))?;
+            }
+            Op::Set { table, key, value } => {
+                let (key, value) = (self.operand(key), self.operand(value));
+                self.set_index(host, register!(table), key, value)?;
+            }
+            Op::Method { to, table, key } => {
+                let object = register!(table);
+                register!(to) = self.index(host, object, self.operand(key))?;
+                register!(to + 1) = object;
+            }
+            Op::NewTable { to, array, hash } => {
+                self.sweep_if_due()?;
+                let table = Table::with_room(usize::from(array), usize::from(hash));
+                register!(to) = Value::Table(self.heap.add_table(table)?);
+            }
+            Op::SetList {
+                table,
+                count,
+                after,
+            } => {
+                let first = base + usize::from(table) + 1;
+                let count = self.count_from(first, count);
+                self.set_list(register!(table), first, count, after as usize)?;
+            }
+            Op::Add { to, one, other } => self.compute(host, Arithmetic::Add, to, one, other)?,
+            Op::Sub { to, one, other } => self.compute(host, Arithmetic::Sub, to, one, other)?,
+            Op::Mul { to, one, other } => self.compute(host, Arithmetic::Mul, to, one, other)?,
+            Op::Div { to, one, other } => self.compute(host, Arithmetic::Div, to, one, other)?,
+            Op::Mod { to, one, other } => self.compute(host, Arithmetic::Mod, to, one, other)?,
+            Op::Pow { to, one, other } => self.compute(host, Arithmetic::Pow, to, one, other)?,
+            Op::Minus { to, from } => {
+                let from = Operand::register(from);
+                self.compute(host, Arithmetic::Minus, to, from, from)?;
+            }
+            Op::Length { from, .. } => {
+                return Err(self.type_error("get length of", register!(from), Some(0)));
+            }
+            Op::Concat { to, count } => {
+                self.sweep_if_due()?;
+                register!(to) = self.concat(host, base + usize::from(to), usize::from(count))?;
+            }
+            Op::Equal { when, one, other } => {
+                let equal = self.equals(host, self.operand(one), self.operand(other))?;
+                self.branch(equal == when);
+            }
+            Op::Less { when, one, other } | Op::LessEqual { when, one, other } => {
+                let or_equal = matches!(op, Op::LessEqual { .. });
+                let less = self.is_less(host, self.operand(one), self.operand(other), or_equal)?;
+                self.branch(less == when);
+            }
+            Op::TailCall { function, args } => {
+                let place = base + usize::from(function);
+                self.tail_call(host, place, self.count_from(place + 1, args))?;
+            }
+            Op::BeginFor { at, to } => {
+                if !self.begin_for(base + usize::from(at))? {
+                    self.frame_mut().at = to as usize;
+                }
+            }
+            Op::Closure { to, program } => {
+                self.sweep_if_due()?;
+                register!(to) = Value::Closure(self.make_closure(program)?);
+            }
+            Op::VarArgs { to, count } => self.copy_varargs(base + usize::from(to), count)?,
+            Op::ArgTable { to } => {
+                let varargs = self.frame().varargs;
+                let values = self.thread.stack[base - varargs..base].to_vec();
+                let table = self.heap.add_table(Table::of_array(values))?;
+                register!(to) = Value::Table(table);
+                self.heap
+                    .set_field(table, "n", Value::Number(varargs as f64))?;
+            }
+            _ => unreachable!("the loops finish all other instructions"),
+        }
+        Ok(())
     }
 
     #[inline]
-    fn note_place(&mut self, program: &Program, base: usize, at: usize) {
-        self.thread.free = base + usize::from(program.registers);
-        if let Some(frame) = self.thread.frames.last_mut() {
-            frame.at = at;
+    pub(super) fn frame(&self) -> &Frame {
+        self.thread.frames.last().expect("something is running")
+    }
+
+    #[inline]
+    fn frame_mut(&mut self) -> &mut Frame {
+        self.thread.frames.last_mut().expect("something is running")
+    }
+
+    #[inline]
+    fn operand(&self, operand: Operand) -> Value {
+        let frame = self.frame();
+        match operand.0.checked_sub(Operand::CONSTANTS) {
+            None => self.thread.stack[frame.base + usize::from(operand.0)],
+            Some(constant) => frame.program.constants[usize::from(constant)],
+        }
+    }
+
+    /// The length of a list that begins at `first` on the stack and may be [`OPEN`].
+    #[inline]
+    fn count_from(&self, first: usize, count: u8) -> usize {
+        match count {
+            OPEN => self.thread.top - first,
+            count => usize::from(count),
         }
     }
 
     #[inline]
-    fn captured(&self, capture: u8) -> CellRef {
-        let frame = self.thread.frames.last().expect("something is running");
-        self.heap.closures[frame.closure.0].captures[usize::from(capture)]
+    fn sweep_if_due(&mut self) -> Result<(), Error> {
+        match self.heap.wants_sweep() {
+            true => self.sweep(),
+            false => Ok(()),
+        }
+    }
+
+    fn branch(&mut self, is_met: bool) {
+        let frame = self.frame_mut();
+        frame.at = branch(&frame.program.ops, frame.at, is_met);
+    }
+
+    /// Arithmetic on operands that are not both numbers.
+    fn compute(
+        &mut self,
+        host: &mut dyn Host,
+        operator: Arithmetic,
+        to: Register,
+        one: Operand,
+        other: Operand,
+    ) -> Result<(), Error> {
+        let to = self.frame().base + usize::from(to);
+        let (one, other) = (self.operand(one), self.operand(other));
+        self.thread.stack[to] = self.arithmetic(host, operator, one, other)?;
+        Ok(())
+    }
+
+    /// Pushes the frame of a Lua function, or runs a library function to its end.
+    #[inline(always)]
+    fn begin_call(
+        &mut self,
+        host: &mut dyn Host,
+        place: usize,
+        count: usize,
+        results: u8,
+    ) -> Result<(), Error> {
+        match self.callable(place, count, true)? {
+            (Callable::Lua(closure, program), count) => {
+                self.push_frame(closure, program, place, count, results, false)
+            }
+            (Callable::Native(number), count) => {
+                let mark = self.out.len();
+                self.call_native(host, number, place + 1, count)?;
+                self.hand_over(place, results, mark)
+            }
+        }
+    }
+
+    fn tail_call(&mut self, host: &mut dyn Host, place: usize, count: usize) -> Result<(), Error> {
+        match self.callable(place, count, true)? {
+            (Callable::Lua(closure, program), count) => {
+                let frame = self.thread.frames.pop().expect("it is running");
+                let (to, results, is_entry) = (frame.function, frame.results, frame.is_entry);
+                self.thread.stack.copy_within(place..=place + count, to);
+                self.push_frame(closure, program, to, count, results, is_entry)
+                    .inspect_err(|_| self.thread.frames.push(frame))
+            }
+            (Callable::Native(number), count) => {
+                let mark = self.out.len();
+                self.call_native(host, number, place + 1, count)?;
+                // The instruction after this one returns them.
+                self.hand_over(place, OPEN, mark)
+            }
+        }
+    }
+
+    fn copy_varargs(&mut self, to: usize, count: u8) -> Result<(), Error> {
+        let Frame { base, varargs, .. } = *self.frame();
+        let wanted = match count {
+            OPEN => varargs,
+            count => usize::from(count),
+        };
+        self.reach(to + wanted + 4)?;
+        let first = base - varargs;
+        let given = wanted.min(varargs);
+        self.heap.strings.owe(given as u64 / 8);
+        self.thread.stack.copy_within(first..first + given, to);
+        self.thread.stack[to + given..to + wanted].fill(Value::Nil);
+        self.thread.top = to + wanted;
+        Ok(())
     }
 
     /// Moves the results of a library's function to where the instruction that called it wants them.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn hand_over(&mut self, to: usize, wanted: u8, mark: usize) -> Result<(), Error> {
         let count = self.out.len() - mark;
         self.reach(to + count + 4)?;
-        self.thread.stack[to..to + count].copy_from_slice(&self.out[mark..]);
+        let stack = &mut self.thread.stack;
+        match &self.out[mark..] {
+            [result] => assign!(stack[to], *result),
+            [first, second] => {
+                assign!(stack[to], *first);
+                assign!(stack[to + 1], *second);
+            }
+            results => stack[to..to + count].copy_from_slice(results),
+        }
         self.out.truncate(mark);
         self.finish_results(to, count, wanted);
         Ok(())
@@ -426,41 +323,21 @@ impl Machine {
         Ok(())
     }
 
-    fn begin_for(&mut self, place: usize) -> Result<(), Error> {
+    /// Converts the three values of a numeric loop. Returns whether its body runs, and sets its variable if so.
+    fn begin_for(&mut self, place: usize) -> Result<bool, Error> {
+        let mut numbers = [0.0; 3];
         for (offset, what) in ["initial value", "limit", "step"].into_iter().enumerate() {
             let Some(number) = self.to_number(self.thread.stack[place + offset]) else {
                 return Err(Error::text(format!("'for' {what} must be a number")));
             };
             self.thread.stack[place + offset] = Value::Number(number);
+            numbers[offset] = number;
         }
-        Ok(())
-    }
-
-    /// Whether a loop has another number, which is then in its own register.
-    #[inline]
-    fn goes_on(&mut self, place: usize) -> bool {
-        let stack = &mut self.thread.stack;
-        let (Value::Number(number), Value::Number(limit), Value::Number(step)) =
-            (stack[place], stack[place + 1], stack[place + 2])
-        else {
-            unreachable!("the loop has begun with numbers");
-        };
-        let goes_on = if step > 0.0 {
-            number <= limit
-        } else {
-            limit <= number
-        };
-        if goes_on {
-            stack[place + 3] = Value::Number(number);
+        let [number, limit, step] = numbers;
+        let runs = is_in_range(number, limit, step);
+        if runs {
+            self.thread.stack[place + 3] = Value::Number(number);
         }
-        goes_on
-    }
-}
-
-#[inline]
-fn cell(value: Value) -> CellRef {
-    match value {
-        Value::Cell(cell) => cell,
-        other => unreachable!("a captured local is in a cell, not {other:?}"),
+        Ok(runs)
     }
 }
