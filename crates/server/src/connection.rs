@@ -39,7 +39,7 @@ const INPUT_KEPT_BYTES: usize = 1 << 20;
 /// After so many bytes of commands it is the turn of others: a client that never stops sending must not keep them waiting.
 const TURN_BYTES: usize = 64 << 10;
 
-/// So much of the commands that wait for their replies is kept as it came.
+/// So much of the commands that wait for their replies is copied, if their input buffer cannot be kept instead.
 const TAKEN_KEPT_BYTES: usize = 64 << 10;
 
 const CUT_OFF: &str = "the node is cut off, and its client uses Sentinel discovery";
@@ -468,7 +468,7 @@ impl Serving<'_, '_, '_> {
     /// them are answered; of very many, only the first.
     fn take_taken(&mut self, bytes: usize) -> (Vec<u8>, usize) {
         let from = self.taken;
-        if from + bytes == self.input.len() && bytes <= TAKEN_KEPT_BYTES {
+        if from + bytes == self.input.len() && self.input.capacity() <= KEPT_BYTES {
             self.taken = 0;
             return (std::mem::take(&mut self.input), from);
         }
@@ -484,6 +484,9 @@ impl Serving<'_, '_, '_> {
         if self.taken == self.input.len() {
             self.taken = 0;
             self.server.buffers.give(std::mem::take(&mut self.input));
+        } else if self.taken > INPUT_KEPT_BYTES.max(4 * (self.input.len() - self.taken)) {
+            // A large command is not kept for the sake of the few bytes behind it.
+            self.compact();
         }
     }
 
