@@ -1,6 +1,7 @@
 """maxmemory per command, the guard that keeps a process alive, and the return of freed memory."""
 
 import os
+import random
 import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
@@ -243,3 +244,17 @@ def test_every_node_refuses_to_queue_a_write_if_even_an_empty_node_is_full(make_
             connection.call("MULTI")
             with pytest.raises(ReplyError, match=r"^OOM"):
                 connection.call("SET", "key", 1)
+
+
+@pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")
+def test_a_large_write_is_in_memory_about_twice(make_cluster):
+    cluster = make_cluster(3).start()
+    value = random.randbytes(MIB + 1) * 96
+    before = [peak(node) for node in cluster.nodes]
+    leader = cluster.leader()
+    # The second command keeps the input buffer from being empty after the first.
+    assert leader.client().pipeline(transaction=False).set("large", value).strlen("large").execute()[0]
+    wait_until(lambda: all(used(node) > len(value) for node in cluster.nodes), "every node has the value")
+    copies = [(peak(node) - base) / len(value) for node, base in zip(cluster.nodes, before)]
+    assert max(copies) < 2.8, copies
+    assert leader.client().get("large") == value

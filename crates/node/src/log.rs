@@ -10,12 +10,13 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::{ReplicaId, ShardId};
-use wal::{Disk, RoomOnDisk, SyncJob, Wal, WalError};
+use wal::{Disk, Records, RoomOnDisk, SyncJob, Wal, WalError};
 
 use crate::LogNumber;
 use crate::startup::UnsyncedMarker;
@@ -110,7 +111,7 @@ impl<D: Disk> LogSync<D> {
 
 #[derive(Default)]
 struct Queue {
-    records: Vec<u8>,
+    records: Records,
     /// Where each unwritten append ends.
     ends: VecDeque<usize>,
 }
@@ -171,21 +172,17 @@ impl<D: Disk> NodeLog<D> {
     ///
     /// # Errors
     /// With [`WalError::NoRoom`] nothing was taken, and the call may be repeated.
-    pub fn append(&self, records: &mut Vec<u8>) -> Result<(LogNumber, bool), WalError> {
+    pub fn append(&self, records: &mut Records) -> Result<(LogNumber, bool), WalError> {
         let is_large = records.len() as u64 > self.limits.congested_bytes / 2;
         if self.fsync != Fsync::Always && !is_large && !self.has_queued() {
-            self.write(records)?;
-            records.clear();
-            records.shrink_to(KEPT_BYTES);
+            self.write(records, 0..records.len())?;
+            records.clear(KEPT_BYTES);
             return Ok((LogNumber(0), true));
         }
         let queue = &mut *lock(&self.queue);
         self.queued_bytes
             .fetch_add(records.len() as u64, Ordering::Relaxed);
-        match queue.records.is_empty() {
-            true => std::mem::swap(&mut queue.records, records),
-            false => queue.records.append(records),
-        }
+        queue.records.append(records);
         queue.ends.push_back(queue.records.len());
         Ok((self.issue(), false))
     }
@@ -253,8 +250,8 @@ impl<D: Disk> NodeLog<D> {
         outcome
     }
 
-    fn write(&self, records: &[u8]) -> Result<(), WalError> {
-        let outcome = self.with_wal(|wal| wal.append([records]));
+    fn write(&self, records: &Records, range: Range<usize>) -> Result<(), WalError> {
+        let outcome = self.with_wal(|wal| wal.append_range(records, range));
         if let Err(WalError::NoRoom { .. }) = outcome {
             self.full.store(true, Ordering::Relaxed);
         }
@@ -317,12 +314,11 @@ impl<D: Disk> NodeLog<D> {
         let limit = start + self.limits.part_bytes;
         let count = group.ends.partition_point(|end| *end <= limit).max(1);
         let end = group.ends[count - 1];
-        self.write(&group.records[start..end])?;
+        self.write(&group.records, start..end)?;
         group.ends.drain(..count);
         cursor.written_bytes = end;
         if group.ends.is_empty() {
-            group.records.clear();
-            group.records.shrink_to(KEPT_BYTES);
+            group.records.clear(KEPT_BYTES);
             cursor.written_bytes = 0;
         }
         let queued = self
@@ -480,7 +476,7 @@ mod tests {
             body,
         }
         .encode(&mut records);
-        log.append(&mut records).unwrap().1
+        log.append(&mut records.into()).unwrap().1
     }
 
     fn sync(log: &NodeLog<MemDisk>, cursor: &mut LogCursor, now: Duration) -> Option<Woken> {

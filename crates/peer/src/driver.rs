@@ -129,7 +129,7 @@ impl Peers {
     ///
     /// # Errors
     /// Each of [`SendError`]; nothing was queued then.
-    pub fn send(&self, to: NodeId, payload: Vec<u8>) -> Result<(), SendError> {
+    pub fn send(&self, to: NodeId, payload: impl Into<crate::Payload>) -> Result<(), SendError> {
         self.shared.send(to, payload, false)
     }
 

@@ -69,6 +69,7 @@ pub use hang_up::{HangUp, Refusal};
 pub use host_addr::{HostAddr, HostAddrError};
 pub use link::Link;
 pub use listener::CONNECTIONS_LIMIT;
+pub use outbox::Payload;
 pub use secret::Secret;
 pub use status::{
     Config, Event, HostState, HostStatus, LocalNode, PeerState, PeerStatus, SEND_LIMIT,

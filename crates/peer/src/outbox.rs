@@ -7,11 +7,11 @@
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
-use std::ops::Range;
-use std::sync::Arc;
 
-use crate::frame::{self, HEADER_LEN, Kind};
-use crate::parts::{LENGTH_LEN, PART_SIZE};
+use bytes::Bytes;
+
+use crate::frame::{self, Kind};
+use crate::parts::PART_SIZE;
 use crate::status::SEND_QUEUE_LIMIT;
 
 /// Payloads are framed while less than this waits to be written.
@@ -55,6 +55,35 @@ pub fn has_urgent_room(queued: usize, length: usize) -> bool {
     queued.saturating_add(cost(length)) <= SEND_QUEUE_LIMIT + URGENT_ROOM
 }
 
+/// The bytes of a message to a peer. Its end may be shared with other messages.
+#[derive(Debug)]
+pub struct Payload {
+    head: Vec<u8>,
+    tail: Bytes,
+}
+
+impl Payload {
+    /// The peer receives `head` and `tail` as one payload.
+    pub fn new(head: Vec<u8>, tail: Bytes) -> Payload {
+        Payload { head, tail }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.head.len() + self.tail.len()
+    }
+
+    pub(crate) fn joined(mut self) -> Vec<u8> {
+        self.head.extend_from_slice(&self.tail);
+        self.head
+    }
+}
+
+impl From<Vec<u8>> for Payload {
+    fn from(bytes: Vec<u8>) -> Payload {
+        Payload::new(bytes, Bytes::new())
+    }
+}
+
 /// Frames in the order in which they will be written, and payloads behind them.
 #[derive(Debug, Default)]
 pub struct Outbox {
@@ -65,7 +94,7 @@ pub struct Outbox {
     total: usize,
     /// Not yet framed.
     urgent: VecDeque<Vec<u8>>,
-    payloads: VecDeque<Vec<u8>>,
+    payloads: VecDeque<Payload>,
     cutting: Option<Cutting>,
     /// By [`cost`]: what was framed since it was last asked.
     framed_cost: usize,
@@ -78,14 +107,14 @@ enum Chunk {
     /// Whole frames, or a header, or a payload.
     Own(Vec<u8>),
     /// A part of a long payload.
-    Part(Arc<Vec<u8>>, Range<usize>),
+    Part(Bytes),
 }
 
 impl Chunk {
     fn bytes(&self) -> &[u8] {
         match self {
             Chunk::Own(bytes) => bytes,
-            Chunk::Part(payload, range) => &payload[range.clone()],
+            Chunk::Part(bytes) => bytes,
         }
     }
 }
@@ -93,8 +122,9 @@ impl Chunk {
 /// A long payload, of which some parts are framed.
 #[derive(Debug)]
 struct Cutting {
-    payload: Arc<Vec<u8>>,
-    next: usize,
+    /// What is left of its head and its tail. No part spans both.
+    rest: [Bytes; 2],
+    length: usize,
 }
 
 impl Outbox {
@@ -106,8 +136,8 @@ impl Outbox {
     }
 
     /// Adds a payload.
-    pub fn push_payload(&mut self, payload: Vec<u8>) {
-        self.payloads.push_back(payload);
+    pub fn push_payload(&mut self, payload: impl Into<Payload>) {
+        self.payloads.push_back(payload.into());
         self.frame_payloads();
     }
 
@@ -116,14 +146,14 @@ impl Outbox {
         for payload in payloads.drain(..) {
             match payload.len() <= URGENT_LIMIT {
                 true => self.urgent.push_back(payload),
-                false => self.payloads.push_back(payload),
+                false => self.payloads.push_back(payload.into()),
             }
         }
         self.frame_payloads();
     }
 
     /// Adds payloads; the queue is empty afterwards.
-    pub fn push_payloads(&mut self, payloads: &mut VecDeque<Vec<u8>>) {
+    pub fn push_payloads(&mut self, payloads: &mut VecDeque<Payload>) {
         if self.payloads.is_empty() {
             std::mem::swap(&mut self.payloads, payloads);
         } else {
@@ -147,12 +177,12 @@ impl Outbox {
             };
             if payload.len() > PART_SIZE {
                 self.cutting = Some(Cutting {
-                    payload: Arc::new(payload),
-                    next: 0,
+                    length: payload.len(),
+                    rest: [payload.head.into(), payload.tail],
                 });
                 continue;
             }
-            self.frame_whole(Kind::PAYLOAD, payload);
+            self.frame_whole(Kind::PAYLOAD, payload.joined());
         }
     }
 
@@ -168,29 +198,23 @@ impl Outbox {
     }
 
     fn frame_part(&mut self) {
-        let Some(Cutting { payload, next }) = &mut self.cutting else {
+        let Some(Cutting { rest, length }) = &mut self.cutting else {
             return;
         };
-        let range = *next..payload.len().min(*next + PART_SIZE);
-        let part = &payload[range.clone()];
-        let mut head = [0; HEADER_LEN + LENGTH_LEN];
-        let mut head_len = HEADER_LEN;
-        if range.start == 0 {
-            let length = (payload.len() as u32).to_le_bytes();
-            head[..HEADER_LEN].copy_from_slice(&frame::header(Kind::FIRST_PART, &[&length, part]));
-            head[HEADER_LEN..].copy_from_slice(&length);
-            head_len += LENGTH_LEN;
+        let (length, left) = (*length, rest[0].len() + rest[1].len());
+        let piece = &mut rest[usize::from(rest[0].is_empty())];
+        let part = piece.split_to(piece.len().min(PART_SIZE));
+        if left == length {
+            let length = (length as u32).to_le_bytes();
+            self.copy(&[&frame::header(Kind::FIRST_PART, &[&length, &part]), &length]);
         } else {
-            head[..HEADER_LEN].copy_from_slice(&frame::header(Kind::NEXT_PART, &[part]));
+            self.copy(&[&frame::header(Kind::NEXT_PART, &[&part])]);
         }
-        let chunk = Chunk::Part(Arc::clone(payload), range.clone());
-        *next = range.end;
-        if range.end == payload.len() {
-            self.framed_cost += cost(payload.len());
+        if part.len() == left {
+            self.framed_cost += cost(length);
             self.cutting = None;
         }
-        self.copy(&[&head[..head_len]]);
-        self.push(chunk);
+        self.push(Chunk::Part(part));
     }
 
     /// Appends bytes to the last chunk if they fit there, else in a chunk of their own.
@@ -384,6 +408,25 @@ mod tests {
                 [joined, part.clone()].concat()
             });
         assert!(parts == long);
+    }
+
+    #[test]
+    fn head_and_tail_arrive_as_one_payload() {
+        let sizes = [0, 1, PART_SIZE, 2 * PART_SIZE + 1];
+        for (head, tail) in sizes.into_iter().flat_map(|a| sizes.map(|b| (a, b))) {
+            let whole: Vec<u8> = (0..=250).cycle().take(head + tail).collect();
+            let (mut outbox, mut joiner) = (Outbox::default(), crate::parts::Joiner::default());
+            let tail = whole[head..].to_vec().into();
+            outbox.push_payload(Payload::new(whole[..head].to_vec(), tail));
+            let frames = frames(&mut outbox, 50_000).into_iter();
+            let received = frames.filter_map(|(kind, bytes)| match kind {
+                Kind::FIRST_PART => joiner.first(&bytes).map(|()| None).expect("a first part"),
+                Kind::NEXT_PART => joiner.next(&bytes).expect("a part"),
+                _ => Some(bytes),
+            });
+            assert_eq!(outbox.take_framed_cost(), cost(whole.len()));
+            assert!(received.eq([whole]));
+        }
     }
 
     #[test]

@@ -63,7 +63,7 @@ pub(crate) struct Mail {
     pub(crate) hang_up: Option<HangUp>,
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) introductions: Vec<Vec<Introduction>>,
-    pub(crate) payloads: VecDeque<Vec<u8>>,
+    pub(crate) payloads: VecDeque<outbox::Payload>,
     /// Those that overtake others.
     pub(crate) urgent: VecDeque<Vec<u8>>,
 }
@@ -243,9 +243,10 @@ impl Shared {
     pub(crate) fn send(
         &self,
         to: NodeId,
-        payload: Vec<u8>,
+        payload: impl Into<outbox::Payload>,
         is_urgent: bool,
     ) -> Result<(), SendError> {
+        let payload = payload.into();
         let length = payload.len();
         if length > SEND_LIMIT {
             return Err(SendError::TooLarge(length));
@@ -269,7 +270,7 @@ impl Shared {
         let mail = &mut mailbox.mail;
         let was_empty = mail.payloads.is_empty() && mail.urgent.is_empty();
         match is_urgent {
-            true => mail.urgent.push_back(payload),
+            true => mail.urgent.push_back(payload.joined()),
             false => mail.payloads.push_back(payload),
         }
         // Who has payloads in the mail was told of the first and takes all of them.

@@ -1,6 +1,7 @@
 //! What a shard wants done.
 
 use base::{Db, NodeId, ReplicaId};
+use bytes::Bytes;
 use commands::Reply;
 use keyspace::{Discarded, Keyspace, Notice};
 use meta::{Outcome, Rejected};
@@ -15,7 +16,7 @@ pub struct Mark(pub(crate) u64);
 #[derive(Default)]
 pub struct Effects {
     /// Encoded [`wal::Record`]s, to be made durable together and in this order.
-    pub records: Vec<u8>,
+    pub records: wal::Records,
     /// The records count as durable only after a sync, whatever `storage.fsync` says.
     pub must_sync: bool,
     /// To be handed to [`Shard::persisted`](crate::Shard::persisted) once all records so far are
@@ -35,8 +36,8 @@ pub struct Effects {
     /// The keyspace that a snapshot from another replica has replaced, to be dropped elsewhere too.
     pub replaced: Option<Box<Keyspace>>,
     /// Messages for the replicas on other nodes, each for [`Shard::step`](crate::Shard::step) there. One
-    /// that is lost does no harm.
-    pub messages: Vec<(NodeId, Vec<u8>)>,
+    /// that is lost does no harm. Each is its two parts joined; the second is empty, or a large entry that the log shares.
+    pub messages: Vec<(NodeId, Vec<u8>, Bytes)>,
     /// What became of changes to the map.
     pub changes: Vec<(Ticket, ChangeOutcome)>,
     /// The map is another one than before.

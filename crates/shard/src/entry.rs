@@ -12,6 +12,7 @@
 //! | 0xE1 | a [`CheckEntry`] |
 
 use base::{NodeId, ReplicaId, Timestamp};
+use bytes::Bytes;
 use commands::cross::handover::must_be_synced;
 use commands::log::BatchHeader;
 use meta::Change;
@@ -186,6 +187,11 @@ fn configures(mut writes: &[u8]) -> bool {
 
 /// An entry as it stands on disk and on the wire.
 pub(crate) fn payload(entry: &Entry) -> &[u8] {
+    payload_bytes(entry)
+}
+
+/// The same, to be shared.
+pub(crate) fn payload_bytes(entry: &Entry) -> &Bytes {
     match entry.get_entry_type() {
         // What Raft makes of it for itself is in its data.
         EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => &entry.context,

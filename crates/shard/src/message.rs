@@ -20,6 +20,7 @@
 //! What follows is of newer minor versions and is ignored.
 
 use base::varint::{VarintError, put, put_bytes, take, take_bytes};
+use bytes::Bytes;
 use meta::Membership;
 use raft::eraftpb::{Message, MessageType};
 use thiserror::Error;
@@ -33,6 +34,8 @@ const FORMAT: u8 = 1;
 const HEAD_BYTES: usize = 48;
 /// More than what an entry takes beside its payload.
 const ENTRY_HEAD_BYTES: usize = 30;
+/// A payload of this size that ends its message is not copied. Raft puts no entry behind a very large one.
+const SHARED_BYTES: usize = 128 << 10;
 
 /// The types that travel, by their number.
 const TYPES: [MessageType; 13] = [
@@ -96,15 +99,19 @@ pub fn is_urgent(message: &[u8]) -> bool {
     )
 }
 
-/// Appends the message. `offer` is what a message of the type snapshot is about.
-pub(crate) fn encode(message: &Message, offer: Option<&Offer>, out: &mut Vec<u8>) {
+/// Appends the message and returns the rest of it, which is empty or the payload of its last entry. `offer` is what a message
+/// of the type snapshot is about.
+#[must_use]
+pub(crate) fn encode(message: &Message, offer: Option<&Offer>, out: &mut Vec<u8>) -> Bytes {
     let kind = TYPES
         .iter()
         .position(|&kind| kind == message.get_msg_type())
         .expect("Raft sends no other type");
     let payloads = message.entries.iter().map(entry::payload);
     let entries = payloads.map(|payload| payload.len() + ENTRY_HEAD_BYTES);
-    out.reserve(HEAD_BYTES + entries.sum::<usize>());
+    let last = message.entries.last().map(entry::payload_bytes);
+    let tail = last.filter(|payload| payload.len() >= SHARED_BYTES && offer.is_none());
+    out.reserve(HEAD_BYTES + entries.sum::<usize>() - tail.map_or(0, Bytes::len));
     out.extend_from_slice(&[FORMAT, kind as u8]);
     for number in [
         message.to,
@@ -121,9 +128,13 @@ pub(crate) fn encode(message: &Message, offer: Option<&Offer>, out: &mut Vec<u8>
     }
     put_bytes(out, &message.context);
     put(out, message.entries.len() as u64);
-    for entry in &message.entries {
+    for (count, entry) in (1..).zip(&message.entries) {
         put(out, entry.term);
         put(out, entry.index);
+        if let Some(tail) = tail.filter(|_| count == message.entries.len()) {
+            put(out, tail.len() as u64);
+            return tail.clone();
+        }
         put_bytes(out, entry::payload(entry));
     }
     if let Some(offer) = offer {
@@ -134,6 +145,7 @@ pub(crate) fn encode(message: &Message, offer: Option<&Offer>, out: &mut Vec<u8>
         offer.membership.encode(&mut members);
         put_bytes(out, &members);
     }
+    Bytes::new()
 }
 
 /// Reads what [`encode`] wrote.
@@ -276,7 +288,7 @@ mod tests {
                 membership: Membership::new([Member { replica: ReplicaId(4), node: NodeId(5), role: Role::Learner }]),
             });
             let mut bytes = Vec::new();
-            encode(&message, offer.as_ref(), &mut bytes);
+            prop_assert!(encode(&message, offer.as_ref(), &mut bytes).is_empty());
             let type_name = format!("{:?}", message.get_msg_type());
             let is_small = type_name.contains("Heartbeat") || type_name.contains("Vote");
             prop_assert_eq!(is_urgent(&bytes), is_small, "{}", type_name);
@@ -300,11 +312,22 @@ mod tests {
         let mut message = message((0, [1; 8], false, Vec::new(), vec![vec![1], vec![2]]));
         message.entries[1].index = 9;
         let mut bytes = Vec::new();
-        encode(&message, None, &mut bytes);
+        assert!(encode(&message, None, &mut bytes).is_empty());
         assert_eq!(
             decode(&bytes),
             Err(MessageError::Field("sequence of entries"))
         );
+    }
+
+    #[test]
+    fn a_large_last_entry_is_shared() {
+        let payloads = vec![vec![1; SHARED_BYTES], vec![2], vec![3; SHARED_BYTES]];
+        let message = message((0, [1; 8], false, Vec::new(), payloads));
+        let mut bytes = Vec::new();
+        let tail = encode(&message, None, &mut bytes);
+        assert_eq!(tail.as_ptr(), message.entries[2].data.as_ptr());
+        bytes.extend_from_slice(&tail);
+        assert!(decode(&bytes) == Ok((message, None)));
     }
 
     #[test]

@@ -1,9 +1,11 @@
 //! What a session hands to a shard, and what it gets back.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{Db, NodeId};
+use bytes::Bytes;
 use commands::blocking::{Wait, may_serve};
 use commands::cross::{EXPECT, GUARD, protocol};
 use commands::log::{LogError, decode};
@@ -100,7 +102,7 @@ const AT_ONCE: u8 = 4;
 #[derive(Debug, Default)]
 pub struct Commands {
     /// The writes as they stand in a log entry.
-    pub(crate) writes: Vec<u8>,
+    pub(crate) writes: Writes,
     /// The reads, in the same encoding; they never reach the log.
     pub(crate) reads: Vec<u8>,
     /// Which of the two each command is.
@@ -123,6 +125,56 @@ pub struct Commands {
     pub(crate) caller: Caller,
 }
 
+/// Encoded writes. They are needed until the request is answered: it may have to be sent elsewhere.
+#[derive(Clone, Debug)]
+pub(crate) enum Writes {
+    Own(Vec<u8>),
+    /// A part of the log entry that holds them; boxed, so that the type is no larger than a `Vec`.
+    Shared(Box<Bytes>),
+}
+
+impl Default for Writes {
+    fn default() -> Writes {
+        Writes::Own(Vec::new())
+    }
+}
+
+impl Deref for Writes {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Writes::Own(bytes) => bytes,
+            Writes::Shared(bytes) => bytes,
+        }
+    }
+}
+
+impl Writes {
+    /// Frees these bytes and uses `same`, which are equal.
+    pub(crate) fn share(&mut self, same: Bytes) {
+        debug_assert!(**self == *same);
+        *self = Writes::Shared(Box::new(same));
+    }
+
+    #[inline]
+    fn to_mut(&mut self) -> &mut Vec<u8> {
+        if let Writes::Shared(_) = self {
+            self.unshare();
+        }
+        match self {
+            Writes::Own(bytes) => bytes,
+            Writes::Shared(_) => unreachable!("they were copied"),
+        }
+    }
+
+    #[cold]
+    fn unshare(&mut self) {
+        *self = Writes::Own(self.to_vec());
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     Write,
@@ -143,7 +195,7 @@ impl Commands {
         self.grows |= may_grow(command, args);
         self.amplifies |= growth::is_predicted(command);
         let (access, out) = if command.handler.is_write() {
-            (Access::Write, &mut self.writes)
+            (Access::Write, self.writes.to_mut())
         } else {
             (Access::Read, &mut self.reads)
         };
@@ -163,7 +215,7 @@ impl Commands {
     pub fn prepend(&mut self, command: &Command) {
         let mut write = Vec::new();
         commands::log::encode(&mut write, command.id, Db::default(), &[]);
-        self.writes.splice(..0, write);
+        self.writes.to_mut().splice(..0, write);
         self.order.insert(0, Access::Write);
     }
 
@@ -193,7 +245,7 @@ impl Commands {
             Db::default(),
             &[&self.count_writes().to_le_bytes(), &self.reads],
         );
-        self.writes.splice(..0, guard);
+        self.writes.to_mut().splice(..0, guard);
         self.order.insert(0, Access::Write);
         true
     }
@@ -352,7 +404,7 @@ impl Commands {
 
     fn encode_calls(&self, out: &mut Vec<u8>) {
         out.reserve(16 + self.size_bytes() + self.len());
-        for part in [&self.writes, &self.reads] {
+        for part in [&self.writes[..], &self.reads] {
             out.extend_from_slice(&(part.len() as u64).to_le_bytes());
             out.extend_from_slice(part);
         }
@@ -414,7 +466,7 @@ impl Commands {
             }
         }
         Ok(Commands {
-            writes: writes.to_vec(),
+            writes: Writes::Own(writes.to_vec()),
             reads: reads.to_vec(),
             order,
             waits: waits && !is_at_once,
@@ -449,7 +501,7 @@ impl Commands {
         Commands {
             hang_up: self.hang_up.clone(),
             caller: self.caller.clone(),
-            writes: Vec::new(),
+            writes: Writes::default(),
             reads: self.reads.clone(),
             order: self.order.clone(),
             ..*self
@@ -486,7 +538,10 @@ impl Commands {
     /// Forgets the commands and keeps their memory, up to a bound.
     pub fn clear(&mut self) {
         const KEPT_BYTES: usize = 64 << 10;
-        for buffer in [&mut self.writes, &mut self.reads] {
+        if let Writes::Shared(_) = self.writes {
+            self.writes = Writes::default();
+        }
+        for buffer in [self.writes.to_mut(), &mut self.reads] {
             buffer.clear();
             buffer.shrink_to(KEPT_BYTES);
         }

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use base::{Format, Moment, NodeId, ReplicaId, ShardId, Timestamp};
+use bytes::Bytes;
 use commands::log::BatchHeader;
 use keyspace::{Budget, Classes, Keyspace, REPLICA_GONE};
 use meta::{Change, ClusterMap, Member, Membership, Outcome, Rejected, ReplicaDigest, Role};
@@ -48,6 +49,9 @@ pub use stored::WantedEntries;
 /// After entries that free this much, the commit index is recorded at once. A restart then applies them before the
 /// entries of other shards that reuse the memory.
 const FREED_BYTES: usize = 4 << 20;
+
+/// See [`share_writes`]. The buffers of smaller requests are reused.
+const SHARED_BYTES: usize = 1 << 20;
 
 /// One replica of a shard.
 pub struct Shard {
@@ -490,12 +494,17 @@ impl Shard {
         }
     }
 
-    fn propose_data(&mut self, data: Vec<u8>, waiting: Waiting, effects: &mut Effects) -> bool {
+    fn propose_data(&mut self, data: Vec<u8>, mut waiting: Waiting, effects: &mut Effects) -> bool {
         let size = data.len();
         // A leader drops proposals while it hands over; nothing is appended then.
         if !self.is_leader() || self.raft.propose(Vec::new(), data).is_err() {
             waiting.refuse(self.not_leader(), effects);
             return false;
+        }
+        if let Waiting::Requests(requests) = &mut waiting
+            && let Some(entry) = self.raft.raft.raft_log.unstable_entries().last()
+        {
+            share_writes(requests, &entry.data);
         }
         let (index, term) = (self.last_index(), self.term());
         self.in_flight.push(index, term, size, waiting);
@@ -532,14 +541,13 @@ impl Shard {
                 if let Some(stamp) = entry::stamp(entry) {
                     self.time.note(stamp, self.now);
                 }
-                self.record(
-                    Body::Entry {
-                        term: entry.term,
-                        index: entry.index,
-                        payload: entry::payload(entry),
-                    },
-                    effects,
-                );
+                let payload = entry::payload_bytes(entry);
+                let record = self.record_of(Body::Entry {
+                    term: entry.term,
+                    index: entry.index,
+                    payload,
+                });
+                effects.records.push_shared(&record, payload);
             }
             if let Some(hard_state) = ready.hs() {
                 self.raft.mut_store().set_hard_state(hard_state.clone());
@@ -825,12 +833,15 @@ impl Shard {
     }
 
     fn record(&self, body: Body<'_>, effects: &mut Effects) {
-        let record = Record {
+        effects.records.push(&self.record_of(body));
+    }
+
+    fn record_of<'b>(&self, body: Body<'b>) -> Record<'b> {
+        Record {
             shard: self.config.shard,
             replica: self.config.replica,
             body,
-        };
-        record.encode(&mut effects.records);
+        }
     }
 }
 
@@ -863,6 +874,23 @@ pub(crate) fn apply_change(
     let change = Change::decode(bytes)
         .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
     map.apply(&change)
+}
+
+/// Has a request that takes most of its entry, whose payload is `data`, give up its own copy of its writes. A smaller one
+/// would keep much more memory alive than it frees.
+fn share_writes(requests: &mut [Request], data: &Bytes) {
+    if data.len() < SHARED_BYTES {
+        return;
+    }
+    let mut end = data.len();
+    for request in requests.iter_mut().rev() {
+        let writes = &mut request.commands.writes;
+        let start = end - writes.len();
+        if writes.len() > data.len() / 2 {
+            writes.share(data.slice(start..end));
+        }
+        end = start;
+    }
 }
 
 /// The payload of a batch.

@@ -20,7 +20,7 @@
 //! It leaves out: Raft, when to sync, when to take a snapshot, what a payload means.
 //!
 //! # A life of an append
-//! 1. A core encodes its records ([`Record::encode`]), outside any lock.
+//! 1. A core encodes its records ([`Records`]), outside any lock.
 //! 2. [`Wal::append`] writes them as one block; in `always` mode [`Wal::sync`] follows, in the other
 //!    modes another thread runs a [`SyncJob`] now and then and tells [`Wal::synced`].
 //! 3. When nothing has been pending for a while, [`Wal::mark_synced`] notes on disk that all is durable.
@@ -36,6 +36,7 @@ mod identity;
 mod kept;
 mod ledger;
 mod record;
+mod records;
 mod recovery;
 mod segment;
 mod snapshot;
@@ -52,6 +53,7 @@ pub use error::{ReplayError, WalError};
 pub use identity::{Identity, RunId, RunIdError};
 pub use kept::KeptFile;
 pub use record::{Body, Record, RecordError};
+pub use records::Records;
 pub use recovery::{Progress, Recovery, TornTail};
 pub use snapshot::{
     SealedSnapshot, SnapshotError, SnapshotId, SnapshotReader, SnapshotWriter, Snapshots,

@@ -3,6 +3,8 @@
 use base::varint::{VarintError, put, take, take_bytes};
 use base::{ReplicaId, ShardId};
 
+use crate::records::Run;
+
 /// One fact about one replica. Borrowed from the bytes it was decoded from, or from its owner
 /// while it is encoded.
 ///
@@ -105,10 +107,18 @@ impl<'a> Record<'a> {
 
     /// Appends the record to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        if let Body::Entry { payload, .. } = self.body {
-            // With room for the records that follow: a large entry is not to be moved for those.
-            out.reserve(payload.len() + SMALL_BYTES);
-        }
+        let payload = match self.body {
+            Body::Entry { payload, .. } => payload,
+            _ => &[],
+        };
+        // With room for the records that follow: a large entry is not to be moved for those.
+        out.reserve(payload.len() + SMALL_BYTES);
+        self.encode_head(out);
+        out.extend_from_slice(payload);
+    }
+
+    /// Appends all of the record but the bytes of an entry's payload.
+    pub(crate) fn encode_head(&self, out: &mut Vec<u8>) {
         out.push(match self.body {
             Body::Entry { .. } => ENTRY,
             Body::HardState { .. } => HARD_STATE,
@@ -129,7 +139,6 @@ impl<'a> Record<'a> {
                 put(out, term);
                 put(out, index);
                 put(out, payload.len() as u64);
-                out.extend_from_slice(payload);
             }
             Body::HardState { term, vote, commit } => {
                 put(out, term);
@@ -154,6 +163,25 @@ impl<'a> Record<'a> {
     /// # Errors
     /// [`RecordError`] when the front is no record; `bytes` is then left somewhere inside it.
     pub fn decode(bytes: &mut &'a [u8]) -> Result<Record<'a>, RecordError> {
+        Record::decode_with(bytes, take_bytes)
+    }
+
+    /// Takes one record off the front of a run.
+    pub(crate) fn decode_run(run: &mut Run<'a>) -> Result<Record<'a>, RecordError> {
+        Record::decode_with(&mut run.front, |bytes| {
+            let mut rest = *bytes;
+            if take(&mut rest)? == run.payload.len() as u64 && rest.is_empty() {
+                *bytes = rest;
+                return Ok(std::mem::take(&mut run.payload));
+            }
+            take_bytes(bytes)
+        })
+    }
+
+    fn decode_with(
+        bytes: &mut &'a [u8],
+        take_payload: impl FnOnce(&mut &'a [u8]) -> Result<&'a [u8], VarintError>,
+    ) -> Result<Record<'a>, RecordError> {
         let (&kind, rest) = bytes.split_first().ok_or(RecordError::Truncated)?;
         *bytes = rest;
         let shard = u32::try_from(take(bytes)?).map_err(|_| RecordError::Number)?;
@@ -165,7 +193,7 @@ impl<'a> Record<'a> {
                 Body::Entry {
                     term,
                     index,
-                    payload: take_bytes(bytes)?,
+                    payload: take_payload(bytes)?,
                 }
             }
             HARD_STATE => Body::HardState {

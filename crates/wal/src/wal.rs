@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ pub use self::carry::Carry;
 use crate::block::{self, BlockHeader};
 use crate::entries::EntryReader;
 use crate::ledger::Ledger;
+use crate::records::{Records, Run};
 use crate::segment::{self, Segment, SegmentHeader};
 use crate::stock::Stock;
 use crate::{Disk, DiskFile, Progress, Record, Recovery, ReplayError, Upkeep, WalError, recovery};
@@ -21,7 +23,7 @@ mod carry;
 pub const MAX_APPEND_BYTES: u64 = 1 << 30;
 
 /// What one append takes is copied behind the header of its block, to be written at once, up to this size.
-const COPIED_BYTES: u64 = 64 << 10;
+const COPIED_BYTES: usize = 64 << 10;
 
 /// A place in the log, counted in bytes over all segments that there ever were.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -190,9 +192,30 @@ impl<D: Disk> Wal<D> {
         &mut self,
         batches: impl IntoIterator<Item = &'a [u8]>,
     ) -> Result<LogPosition, WalError> {
+        let payload = &[];
+        self.append_runs(batches.into_iter().map(|front| Run { front, payload }))
+    }
+
+    /// As [`Wal::append`], for the bytes of `records` in `range`, which begins and ends between records.
+    ///
+    /// # Errors
+    /// Those of [`Wal::append`].
+    pub fn append_range(
+        &mut self,
+        records: &Records,
+        range: Range<usize>,
+    ) -> Result<LogPosition, WalError> {
+        self.append_runs(records.runs(range))
+    }
+
+    fn append_runs<'a>(
+        &mut self,
+        runs: impl Iterator<Item = Run<'a>>,
+    ) -> Result<LogPosition, WalError> {
         self.stock.check()?;
-        let batches: Vec<&[u8]> = batches.into_iter().collect();
-        let bytes: u64 = batches.iter().map(|batch| batch.len() as u64).sum();
+        let runs: Vec<Run<'a>> = runs.collect();
+        let sizes = runs.iter().map(|run| run.front.len() + run.payload.len());
+        let bytes = sizes.sum::<usize>() as u64;
         if bytes == 0 {
             return Ok(self.end);
         }
@@ -203,17 +226,17 @@ impl<D: Disk> Wal<D> {
             });
         }
         let mut block = std::mem::take(&mut self.buffer);
-        let result = self.append_block(&mut block, &batches, bytes);
+        let result = self.append_block(&mut block, &runs, bytes);
         block.clear();
         self.buffer = block;
         result.map(|()| self.end)
     }
 
-    /// Appends the batches, which have so many bytes; `block` is empty.
+    /// Appends the runs, which have so many bytes; `block` is empty.
     fn append_block(
         &mut self,
         block: &mut Vec<u8>,
-        batches: &[&[u8]],
+        runs: &[Run<'_>],
         bytes: u64,
     ) -> Result<(), WalError> {
         block.resize(block::HEADER_BYTES, 0);
@@ -231,20 +254,22 @@ impl<D: Disk> Wal<D> {
         }
         let start = self.current.position(self.offset);
         let end = LogPosition(start.0 + length);
-        for mut records in batches.iter().copied() {
-            while !records.is_empty() {
-                let record = Record::decode(&mut records).expect("batches hold whole records");
+        for mut run in runs.iter().copied() {
+            while !run.front.is_empty() {
+                let record = Record::decode_run(&mut run).expect("batches hold whole records");
                 self.ledger.note(&record, start..end);
             }
         }
         let previous = previous.unwrap_or(self.end);
-        if bytes > COPIED_BYTES {
-            return self.write(block, batches, previous);
+        let mut others = Vec::new();
+        for piece in runs.iter().flat_map(|run| [run.front, run.payload]) {
+            if others.is_empty() && block.len() + piece.len() <= COPIED_BYTES {
+                block.extend_from_slice(piece);
+            } else if !piece.is_empty() {
+                others.push(piece);
+            }
         }
-        batches
-            .iter()
-            .for_each(|batch| block.extend_from_slice(batch));
-        self.write(block, &[], previous)
+        self.write(block, &others, previous)
     }
 
     /// Goes on in another segment; where the log ended before.

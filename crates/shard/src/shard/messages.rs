@@ -189,15 +189,15 @@ impl Shard {
                 continue;
             };
             let mut bytes = Vec::new();
-            if kind == MessageType::MsgSnapshot {
+            let tail = if kind == MessageType::MsgSnapshot {
                 let Some(offer) = self.offer_for(message) else {
                     continue;
                 };
-                message::encode(message, Some(&offer), &mut bytes);
+                message::encode(message, Some(&offer), &mut bytes)
             } else {
-                message::encode(message, None, &mut bytes);
-            }
-            effects.messages.push((node, bytes));
+                message::encode(message, None, &mut bytes)
+            };
+            effects.messages.push((node, bytes, tail));
         }
         outgoing.clear();
         self.outgoing = outgoing;

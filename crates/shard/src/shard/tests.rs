@@ -66,3 +66,28 @@ fn leaders_of_a_node_beat_in_the_same_moments() {
         assert_eq!(shard.next_beat, Duration::from_millis(300));
     }
 }
+
+#[test]
+fn a_request_that_fills_its_entry_shares_it_and_can_still_be_changed() {
+    let (set, db) = (commands::by_name(b"set").unwrap(), base::Db::default());
+    let request = |(ticket, size)| {
+        let mut commands = Commands::default();
+        commands.push(set, db, &[b"set", b"key", &vec![7; size]]);
+        let ticket = Ticket(ticket);
+        Request { ticket, commands }
+    };
+    let mut requests = [(0, 10), (1, SHARED_BYTES), (2, 20)].map(request);
+    let writes = requests.iter().map(|request| &request.commands.writes[..]);
+    let data = batch(&[], BatchHeader::new(Timestamp::ZERO, 1), writes).into();
+    share_writes(&mut requests, &data);
+    let is_shared = |request: &Request| {
+        let writes = request.commands.writes.as_ptr();
+        data.as_ptr_range().contains(&writes)
+    };
+    assert_eq!(requests.each_ref().map(is_shared), [false, true, false]);
+    let (commands, mut sizes) = (&mut requests[1].commands, Vec::new());
+    commands.push(set, db, &[b"set", b"key", b"1"]);
+    commands.for_each(|_, _, args| sizes.push(args[2].len()));
+    assert_eq!(sizes, [SHARED_BYTES, 1]);
+    assert!(data.is_unique());
+}

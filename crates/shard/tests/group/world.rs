@@ -235,7 +235,7 @@ impl World {
         loop {
             shard.advance(effects);
             if let Some(mark) = effects.mark.take() {
-                let records = std::mem::take(&mut effects.records);
+                let records = std::mem::take(&mut effects.records).to_vec();
                 replica.pending.push_back((mark, records));
             }
             assert!(effects.records.is_empty());
@@ -273,7 +273,8 @@ impl World {
         }
         replica.responses.append(&mut effects.responses);
         replica.changes.append(&mut effects.changes);
-        for (to, bytes) in effects.messages.drain(..) {
+        for (to, mut bytes, tail) in effects.messages.drain(..) {
+            bytes.extend_from_slice(&tail);
             self.wire.push_back((id, to.0, bytes));
         }
     }

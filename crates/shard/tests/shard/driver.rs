@@ -201,7 +201,7 @@ impl Driver {
     pub(crate) fn advance(&mut self) {
         self.shard.advance(&mut self.effects);
         if let Some(mark) = self.effects.mark.take() {
-            let records = std::mem::take(&mut self.effects.records);
+            let records = std::mem::take(&mut self.effects.records).to_vec();
             assert!(!records.is_empty(), "a mark stands for records");
             let mark = Some(mark);
             self.disk.append(Batch { mark, records });
