@@ -686,8 +686,8 @@ impl Turn {
     fn hand_out(&mut self, clock: &mut TurnClock, outside: &mut impl Outside, out: &mut Outputs) {
         let shard = self.config.shard;
         self.hand_out_events(clock, outside, out);
-        for (to, message) in self.effects.messages.drain(..) {
-            out.outbox.put_raft(to, shard, message);
+        for (to, message, tail) in self.effects.messages.drain(..) {
+            out.outbox.put_raft_with_tail(to, shard, message, tail);
         }
         if !self.effects.responses.is_empty() {
             let mut responses = std::mem::take(&mut self.effects.responses);

@@ -598,7 +598,7 @@ impl Outside for Surroundings<'_> {
         self.random.draw()
     }
 
-    fn append(&mut self, records: &mut Vec<u8>) -> Result<(LogNumber, bool), WalError> {
+    fn append(&mut self, records: &mut wal::Records) -> Result<(LogNumber, bool), WalError> {
         self.log.append(records)
     }
 

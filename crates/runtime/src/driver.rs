@@ -92,7 +92,7 @@ impl Driver for StoreDriver<'_> {
     fn send(&mut self, parcel: Parcel) -> bool {
         let sent = match self.store.traffic.peers.get() {
             Some(peers) if parcel.is_urgent => peers.send_urgent(parcel.to, parcel.payload),
-            Some(peers) => peers.send(parcel.to, parcel.payload),
+            Some(peers) => peers.send(parcel.to, peer::Payload::new(parcel.payload, parcel.tail)),
             None => Err(peer::SendError::NotConnected),
         };
         if let Err(error) = &sent {
@@ -139,12 +139,12 @@ impl Storage for StoreDriver<'_> {
     fn append_if(
         &mut self,
         shard: ShardId,
-        mut records: Vec<u8>,
+        records: Vec<u8>,
         check: impl FnOnce(&Shard) -> bool,
     ) -> Option<Result<(), WalError>> {
         let (cell, log) = (self.cell(shard), self.log());
         let appended = cell.between_turns(|replica, _| {
-            check(replica?).then(|| log.append(&mut records).map(drop))
+            check(replica?).then(|| log.append(&mut records.into()).map(drop))
         });
         log.flush();
         log.wake_shards();

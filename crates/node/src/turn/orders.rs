@@ -260,7 +260,7 @@ impl Turn {
             replica,
             body: Body::Forget,
         };
-        record.encode(&mut self.effects.records);
+        self.effects.records.push(&record);
         self.effects.must_sync = true;
         self.forgotten.push(replica);
         let mut state = Keyspace::new(self.config.hash_seed);

@@ -76,7 +76,7 @@ pub trait Outside {
     /// # Errors
     /// With [`WalError::NoRoom`] nothing was taken and the same may be tried again. After any other
     /// error, [`Outside::fail`] is told.
-    fn append(&mut self, records: &mut Vec<u8>) -> Result<(LogNumber, bool), WalError>;
+    fn append(&mut self, records: &mut wal::Records) -> Result<(LogNumber, bool), WalError>;
     /// Asks for a sync of all records so far, whatever the setting. Returns the number that is durable after it.
     fn request_sync(&mut self) -> LogNumber;
     /// All records up to here are durable.

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use base::{NodeId, ShardId};
+use bytes::Bytes;
 
 use crate::wire::outcome;
 use crate::wire::{Feed, Kind, Outcome, VERSION, WaitNews};
@@ -26,6 +27,8 @@ pub struct Parcel {
     pub to: NodeId,
     /// The payload.
     pub payload: Vec<u8>,
+    /// The end of the payload, if that is a large log entry: it is shared with the log, not copied.
+    pub tail: Bytes,
     /// The ids of the forwards in it lie in this range, and no others that go to this node do. If the
     /// payload cannot be sent, [`FromPeer::Unsent`](crate::FromPeer::Unsent) tells so.
     pub forwards: Range<u64>,
@@ -34,6 +37,12 @@ pub struct Parcel {
 }
 
 impl Parcel {
+    /// Copies the tail into the payload.
+    pub fn join(&mut self) {
+        self.payload
+            .extend_from_slice(&std::mem::take(&mut self.tail));
+    }
+
     fn note_forward(&mut self, id: u64) {
         if self.forwards.is_empty() {
             self.forwards.start = id;
@@ -77,25 +86,39 @@ impl Outbox {
 
     /// Adds a message between two replicas.
     pub fn put_raft(&mut self, to: NodeId, shard: ShardId, mut message: Vec<u8>) {
-        if message.len() >= PARCEL_BYTES {
-            // Shifting it within its buffer is several times faster than copying it to fresh pages.
-            let length = u32::try_from(4 + message.len()).expect("an item is below 4 GiB");
-            let head = [
-                &[VERSION, Kind::Raft as u8][..],
-                &length.to_le_bytes(),
-                &shard.0.to_le_bytes(),
-            ];
-            message.splice(..0, head.concat());
-            return self.parcels.push(Parcel {
-                to,
-                payload: message,
-                forwards: 0..0,
-                is_urgent: false,
-            });
-        }
         self.put_in(to, shard::is_urgent(&message), Kind::Raft, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
-            out.extend_from_slice(&message);
+            out.append(&mut message);
+        });
+    }
+
+    /// Adds a message between two replicas that ends with `tail`. Unless that is empty, it gets a payload of its own.
+    ///
+    /// # Panics
+    /// As [`Outbox::put`].
+    pub fn put_raft_with_tail(
+        &mut self,
+        to: NodeId,
+        shard: ShardId,
+        message: Vec<u8>,
+        tail: Bytes,
+    ) {
+        if tail.is_empty() {
+            return self.put_raft(to, shard, message);
+        }
+        let length = u32::try_from(4 + message.len() + tail.len()).expect("an item is below 4 GiB");
+        let payload = [
+            &[VERSION, Kind::Raft as u8][..],
+            &length.to_le_bytes(),
+            &shard.0.to_le_bytes(),
+            &message,
+        ];
+        self.parcels.push(Parcel {
+            to,
+            payload: payload.concat(),
+            tail,
+            forwards: 0..0,
+            is_urgent: false,
         });
     }
 
@@ -163,13 +186,16 @@ impl Outbox {
     fn open(&mut self, to: NodeId, is_urgent: bool) -> &mut Parcel {
         let of_node = |parcel: &Parcel| parcel.to == to && parcel.is_urgent == is_urgent;
         let found = self.parcels.iter().rposition(of_node);
-        let found = found.filter(|&at| self.parcels[at].payload.len() < PARCEL_BYTES);
+        let is_open =
+            |parcel: &Parcel| parcel.payload.len() < PARCEL_BYTES && parcel.tail.is_empty();
+        let found = found.filter(|&at| is_open(&self.parcels[at]));
         let at = found.unwrap_or_else(|| {
             let mut payload = Vec::with_capacity(FIRST_BYTES);
             payload.push(VERSION);
             self.parcels.push(Parcel {
                 to,
                 payload,
+                tail: Bytes::new(),
                 forwards: 0..0,
                 is_urgent,
             });

@@ -197,12 +197,15 @@ proptest! {
 }
 
 #[test]
-fn a_very_large_raft_message_becomes_its_own_payload() {
-    let (mut outbox, sizes) = (Outbox::default(), [1, 64 << 20, 2]);
+fn a_raft_message_with_a_tail_becomes_its_own_payload() {
+    let (mut outbox, sizes) = (Outbox::default(), [1, 100, 2]);
     for size in sizes {
-        outbox.put_raft(A, SHARD, vec![0; size]);
+        let tail = vec![0; size / 3];
+        outbox.put_raft_with_tail(A, SHARD, vec![0; size - tail.len()], tail.into());
     }
-    let size = |parcel: Parcel| match items(&parcel.payload).unwrap().collect::<Vec<_>>()[..] {
+    let mut parcels: Vec<_> = outbox.drain().collect();
+    parcels.iter_mut().for_each(Parcel::join);
+    let size = |parcel: &Parcel| match items(&parcel.payload).unwrap().collect::<Vec<_>>()[..] {
         [
             Ok(Item::Raft {
                 shard: SHARD,
@@ -211,5 +214,5 @@ fn a_very_large_raft_message_becomes_its_own_payload() {
         ] => bytes.len(),
         _ => 0,
     };
-    assert_eq!(outbox.drain().map(size).collect::<Vec<_>>(), sizes);
+    assert_eq!(parcels.iter().map(size).collect::<Vec<_>>(), sizes);
 }

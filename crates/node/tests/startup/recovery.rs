@@ -171,7 +171,10 @@ fn the_newest_snapshot_counts_also_when_the_log_has_no_marker_of_it() {
 fn go_on(mut recovered: Recovered<MemDisk>, bodies: &[Body<'_>]) {
     let mut effects = Effects::default();
     recovered.replicas[0].shard.advance(&mut effects);
-    recovered.wal.append([effects.records.as_slice()]).unwrap();
+    recovered
+        .wal
+        .append([&effects.records.to_vec()[..]])
+        .unwrap();
     for &body in bodies {
         let (shard, replica) = (ShardId(0), ReplicaId(5));
         let record = Record {

@@ -87,7 +87,7 @@ impl NodeLog {
         if self.is_newer {
             newer::records(&mut written);
         }
-        let (number, is_durable) = self.log.append(&mut written)?;
+        let (number, is_durable) = self.log.append(&mut written.into())?;
         self.handed.push_back((number, std::mem::take(records)));
         Ok((
             number,

@@ -38,11 +38,10 @@ impl Outside for SimOutside<'_> {
         self.chance.draw()
     }
 
-    fn append(&mut self, records: &mut Vec<u8>) -> Result<(LogNumber, bool), WalError> {
-        let handed = records.clone();
-        self.log
-            .append(records)
-            .inspect(|_| self.records.extend(handed))
+    fn append(&mut self, records: &mut wal::Records) -> Result<(LogNumber, bool), WalError> {
+        let appended = self.log.append(&mut records.to_vec())?;
+        self.records.extend(std::mem::take(records).to_vec());
+        Ok(appended)
     }
 
     fn request_sync(&mut self) -> LogNumber {

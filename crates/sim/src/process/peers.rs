@@ -149,7 +149,8 @@ impl Peers {
     }
 
     /// Sends a payload; whether it could be queued.
-    pub fn send(&mut self, parcel: node::wire::Parcel) -> bool {
+    pub fn send(&mut self, mut parcel: node::wire::Parcel) -> bool {
+        parcel.join();
         let node::wire::Parcel {
             to,
             mut payload,

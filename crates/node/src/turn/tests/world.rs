@@ -96,7 +96,7 @@ impl Outside for FakeOutside {
         self.drawn.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
-    fn append(&mut self, records: &mut Vec<u8>) -> Result<(LogNumber, bool), WalError> {
+    fn append(&mut self, records: &mut wal::Records) -> Result<(LogNumber, bool), WalError> {
         if self.has_no_room {
             return Err(WalError::NoRoom {
                 path: "log".into(),
@@ -104,7 +104,7 @@ impl Outside for FakeOutside {
                 source: std::io::Error::from(std::io::ErrorKind::StorageFull),
             });
         }
-        self.records.append(records);
+        self.records.extend(std::mem::take(records).to_vec());
         self.appended += 1;
         Ok((LogNumber(self.appended), false))
     }
@@ -366,7 +366,8 @@ impl World {
             assert!(former.is_none(), "a request was answered twice");
         }
         let parcels: Vec<Parcel> = node.out.outbox.drain().collect();
-        for parcel in parcels {
+        for mut parcel in parcels {
+            parcel.join();
             let to = at(parcel.to);
             let outcomes = items(&parcel.payload)
                 .unwrap()
