@@ -2,7 +2,8 @@
 //!
 //! It starts no thread, reads no clock and reaches files only through [`Disk`]. A driver runs two loops on it:
 //! - the writer: [`NodeLog::step`], then [`NodeLog::finish`] for each sync that it returns;
-//! - upkeep: [`NodeLog::keep_up`] when [`NodeLog::needs_upkeep`], after a purge, and periodically while the disk is full.
+//! - upkeep: [`NodeLog::keep_up`] when [`NodeLog::needs_upkeep`], after a purge, and periodically while the disk is full;
+//!   [`NodeLog::trim`] periodically.
 //!
 //! With [`Fsync::Always`], records queue for the writer, which commits them as a group. Otherwise the caller writes them
 //! itself, so that the operating system has them before the reply is sent, and the writer only syncs. A very large append
@@ -32,6 +33,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const CARRY_SPACING: u32 = 10;
 /// Each unsynced segment is an open file, so with this many the log is synced whatever the setting.
 const UNSYNCED_SEGMENTS: usize = 32;
+/// A log that grows more slowly gains little from reusing many files.
+const FAST_BYTES_PER_SECOND: u64 = 1 << 20;
 
 /// When client writes are synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,6 +148,7 @@ pub struct NodeLog<D: Disk> {
     full: AtomicBool,
     needs_upkeep: AtomicBool,
     next_carry: Mutex<Duration>,
+    trim_at: Mutex<Option<Duration>>,
 }
 
 impl<D: Disk> NodeLog<D> {
@@ -165,6 +169,7 @@ impl<D: Disk> NodeLog<D> {
             durable: AtomicU64::new(0),
             needs_upkeep: AtomicBool::new(true),
             next_carry: Mutex::default(),
+            trim_at: Mutex::default(),
         }
     }
 
@@ -401,6 +406,8 @@ impl<D: Disk> NodeLog<D> {
         }
         let mut outcome = self.run_upkeep();
         let (began, mut next_carry) = (clock(), lock(&self.next_carry));
+        let seconds = self.room_on_disk.segment_bytes() / FAST_BYTES_PER_SECOND;
+        *lock(&self.trim_at) = Some(began + Duration::from_secs(seconds));
         if matches!(outcome, Err(WalError::NoRoom { .. })) && began >= *next_carry {
             // A log that is rarely synced holds segments that only a sync releases.
             self.sync()?;
@@ -413,6 +420,18 @@ impl<D: Disk> NodeLog<D> {
         let is_full = matches!(outcome, Err(WalError::NoRoom { .. }));
         self.full.store(is_full, Ordering::Relaxed);
         outcome
+    }
+
+    /// Frees the disk space that only a fast-growing log would reuse, if upkeep has not run for a while.
+    ///
+    /// # Errors
+    /// The log has failed.
+    pub fn trim(&self, now: Duration) -> Result<(), WalError> {
+        let is_due = lock(&self.trim_at).take_if(|at| now >= *at).is_some();
+        match is_due {
+            true => self.room_on_disk.trim(),
+            false => Ok(()),
+        }
     }
 
     fn run_upkeep(&self) -> Result<(), WalError> {

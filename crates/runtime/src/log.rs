@@ -225,6 +225,7 @@ impl LogWriter {
     fn do_chores(&self, incoming: &Receiver<Chore>) -> Result<(), WalError> {
         let mut was_full = false;
         loop {
+            self.trim(SystemClock.monotonic())?;
             match incoming.recv_timeout(FULL_RETRY) {
                 Ok(Chore::Drop(discarded, objects)) => {
                     drop(discarded);

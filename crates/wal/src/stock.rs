@@ -15,8 +15,10 @@ use crate::segment::{HEADER_BYTES, Segment, SegmentHeader, file_name, parked_nam
 use crate::wal::LogPosition;
 use crate::{Disk, WalError};
 
-/// How many files of retired segments wait for a second life.
-const PARKED_MAX: usize = 2;
+/// So many files of retired segments may wait for reuse on any disk.
+const PARKED_MIN: usize = 2;
+/// More may wait while the free space is this many times their size.
+const FREE_PER_PARKED: u64 = 8;
 /// Sizes of segments are multiples of it.
 const SIZE_UNIT: u64 = 4096;
 /// Room for some blocks in the smallest segment.
@@ -26,7 +28,7 @@ const SIZE_MIN: u64 = HEADER_BYTES + SIZE_UNIT;
 pub(crate) struct Stock<D: Disk> {
     pub(crate) disk: Arc<D>,
     pub(crate) dir: PathBuf,
-    segment_size: u64,
+    pub(crate) segment_size: u64,
     poisoned: AtomicBool,
     /// Held during each sync of the log: a file's write error is told to one sync only, so another
     /// that ran at the same time would succeed and mean nothing.
@@ -235,7 +237,30 @@ impl<D: Disk> Stock<D> {
     pub(crate) fn give_room(&self) -> Result<(), WalError> {
         let mut shelf = lock(&self.shelf);
         self.check()?;
-        while let Some(parked) = shelf.parked.pop() {
+        self.unpark(&mut shelf, 0)
+    }
+
+    /// As [`Stock::give_room`], but keeps the few files that a slowly growing log needs.
+    pub(crate) fn trim(&self) -> Result<(), WalError> {
+        let mut shelf = lock(&self.shelf);
+        self.check()?;
+        self.unpark(&mut shelf, PARKED_MIN)
+    }
+
+    /// How many files of retired segments may be kept. A snapshot retires many at once, and reusing them saves filling new ones
+    /// with zeros, which writes each byte of the log twice.
+    fn parked_limit(&self) -> usize {
+        let left_free = self.left_free.load(Ordering::Relaxed);
+        let bytes = self.free_bytes().saturating_sub(left_free) / FREE_PER_PARKED;
+        let limit = usize::try_from(bytes / self.segment_size).unwrap_or(usize::MAX);
+        limit.max(PARKED_MIN)
+    }
+
+    /// Removes all but `kept` of those files.
+    fn unpark(&self, shelf: &mut Shelf<D>, kept: usize) -> Result<(), WalError> {
+        while shelf.parked.len() > kept
+            && let Some(parked) = shelf.parked.pop()
+        {
             let removed = self.disk.remove(&parked);
             self.guard(removed.map_err(|error| WalError::io("remove", &parked, error)))?;
         }
@@ -255,12 +280,14 @@ impl<D: Disk> Stock<D> {
     fn work(&self) -> Result<(), WalError> {
         let mut shelf = lock(&self.shelf);
         self.check()?;
+        let limit = self.parked_limit();
+        self.unpark(&mut shelf, limit)?;
         // The lock of the retired is not held over an operation: the log takes it while it appends.
         loop {
             let Some(oldest) = lock(&self.retired).front().copied() else {
                 break;
             };
-            self.guard(self.dispose(&mut shelf, oldest))?;
+            self.guard(self.dispose(&mut shelf, oldest, limit))?;
             lock(&self.retired).pop_front();
         }
         if shelf.spare.is_none() {
@@ -272,9 +299,14 @@ impl<D: Disk> Stock<D> {
         Ok(())
     }
 
-    fn dispose(&self, shelf: &mut Shelf<D>, segment: SegmentHeader) -> Result<(), WalError> {
+    fn dispose(
+        &self,
+        shelf: &mut Shelf<D>,
+        segment: SegmentHeader,
+        parked_limit: usize,
+    ) -> Result<(), WalError> {
         let path = self.dir.join(file_name(segment.sequence));
-        let park = segment.capacity == self.segment_size && shelf.parked.len() < PARKED_MAX;
+        let park = segment.capacity == self.segment_size && shelf.parked.len() < parked_limit;
         if park {
             let parked = self.dir.join(parked_name(segment.sequence));
             self.disk

@@ -550,4 +550,17 @@ impl<D: Disk> RoomOnDisk<D> {
     pub fn fits(&self, bytes: u64) -> bool {
         self.0.fits(bytes)
     }
+
+    /// The size of an ordinary segment.
+    pub fn segment_bytes(&self) -> u64 {
+        self.0.segment_size
+    }
+
+    /// Removes the files of retired segments that only a fast-growing log would reuse.
+    ///
+    /// # Errors
+    /// [`WalError::Io`] poisons the log.
+    pub fn trim(&self) -> Result<(), WalError> {
+        self.0.trim()
+    }
 }

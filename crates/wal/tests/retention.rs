@@ -210,6 +210,24 @@ fn retired_files_are_used_again_and_their_old_bytes_never_come_back() {
 }
 
 #[test]
+fn many_retired_files_are_kept_only_with_ample_free_space_and_until_trimmed() {
+    let size = crate::support::SMALL.segment_size_bytes;
+    for (free_segments, is_ample) in [(1000, true), (20, false)] {
+        let disk = Arc::new(MemDisk::new());
+        let (mut wal, _, _) = open(&disk).unwrap();
+        let index = fill(&mut wal, 1, 10);
+        append(&mut wal, &encode(0, Body::Purge { index }));
+        wal.sync().unwrap();
+        disk.set_free_bytes(Some(free_segments * size));
+        upkeep(&mut wal);
+        let parked = || files(&disk).len() - segments(&disk);
+        assert_eq!(parked() > 2, is_ample, "{:?}", files(&disk));
+        wal.room_on_disk().trim().unwrap();
+        assert!((1..=2).contains(&parked()), "{:?}", files(&disk));
+    }
+}
+
+#[test]
 fn a_block_larger_than_a_segment_gets_its_own() {
     for spare in [false, true] {
         let disk = Arc::new(MemDisk::new());
