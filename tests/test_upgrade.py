@@ -169,3 +169,16 @@ def test_client_commands_skip_nodes_of_format_1(make_cluster, old):
         wait_until(lambda: last.read_local("LLEN", "list") == 1_100_000, "the old node applies the command")
         assert admin.call("CLIENT", "KILL", "NAME", "worker") == 1
         assert admin.call("CLIENT", "KILL", "ID", outdated.call("CLIENT", "ID")) == 1
+
+
+def test_format_1_receives_an_entry_that_is_sent_from_the_log_without_a_copy(make_cluster, old):
+    cluster = start(make_cluster, old)
+    first, second, _ = cluster.nodes
+    switch(cluster, first, NEW)
+    assert ask(first, "shard", "lead", 0, "n1").returncode == 0
+    value = "".join(map(str, range(100_000)))
+    first.client().set("large", value)
+    cluster.wait_until_caught_up()
+    cluster.stop(first)
+    cluster.leader(among=cluster.running())
+    assert second.client().get("large") == value
