@@ -74,27 +74,26 @@ fn may_have_tag(key: &[u8]) -> bool {
     const OPEN: u64 = u64::from_ne_bytes([b'{'; 8]);
     // Its highest bits are set if and only if a byte is zero.
     let zeros = |word: u64| word.wrapping_sub(ONES) & !word & (ONES << 7);
-    let (words, rest) = key.as_chunks::<8>();
-    let found = words.iter().fold(0, |found, word| {
-        found | zeros(u64::from_ne_bytes(*word) ^ OPEN)
-    });
-    found != 0 || rest.contains(&b'{')
+    let has_open = |word: &[u8; 8]| zeros(u64::from_ne_bytes(*word) ^ OPEN) != 0;
+    match key.last_chunk() {
+        Some(last) => has_open(last) || key[..key.len() - 1].as_chunks().0.iter().any(has_open),
+        None => key.contains(&b'{'),
+    }
 }
 
-/// With sliced tables, since every command on a key computes it.
+/// Eight bytes a step, since every command on a key computes it. The crate's own loop is slow for short keys.
 fn crc16(bytes: &[u8]) -> u16 {
     static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
-    // The crate takes 16 bytes a step and the rest one by one, which is slow for short keys: take 8 of them here.
-    let (mut crc, mut rest) = (0, bytes);
-    if bytes.len() % 16 >= 8 {
-        crc = (0..8).fold(0, |crc, at| {
-            crc ^ CRC16.table()[7 - at][usize::from(bytes[at])]
-        });
-        rest = &bytes[8..];
-    }
-    let mut digest = CRC16.digest_with_initial(crc);
-    digest.update(rest);
-    digest.finalize()
+    // Row `n` of the table holds the CRC of a byte that `n` zeros follow.
+    let of_short = |bytes: &[u8]| {
+        let rows = CRC16.table().iter().zip(bytes.iter().rev());
+        rows.fold(0, |crc, (row, &byte)| crc ^ row[usize::from(byte)])
+    };
+    let (head, words) = bytes.as_rchunks::<8>();
+    words.iter().fold(of_short(head), |crc: u16, word| {
+        let ([high, low], [a, b, c, d, e, f, g, h]) = (crc.to_be_bytes(), *word);
+        of_short(&[a ^ high, b ^ low, c, d, e, f, g, h])
+    })
 }
 
 #[cfg(test)]

@@ -27,7 +27,9 @@ pub fn take(bytes: &mut &[u8]) -> Result<u64, VarintError> {
         *bytes = rest;
         return Ok(u64::from(*byte));
     }
-    take_long(bytes)
+    let (number, length) = long(bytes)?;
+    *bytes = &bytes[length..];
+    Ok(number)
 }
 
 /// Appends the length of `bytes`, then `bytes`.
@@ -44,8 +46,9 @@ pub fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], VarintError> {
     bytes.split_off(..length).ok_or(VarintError::Truncated)
 }
 
+/// A number and its length. It takes the slice by value, so that callers can keep theirs in registers.
 #[inline]
-fn take_long(bytes: &mut &[u8]) -> Result<u64, VarintError> {
+fn long(bytes: &[u8]) -> Result<(u64, usize), VarintError> {
     let mut number = 0;
     for (index, &byte) in bytes.iter().enumerate().take(10) {
         // The tenth byte has room for one bit; a last byte of zero adds nothing.
@@ -54,8 +57,7 @@ fn take_long(bytes: &mut &[u8]) -> Result<u64, VarintError> {
         }
         number |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
-            *bytes = &bytes[index + 1..];
-            return Ok(number);
+            return Ok((number, index + 1));
         }
     }
     Err(if bytes.len() < 10 {
