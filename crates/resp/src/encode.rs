@@ -41,15 +41,14 @@ pub fn error(out: &mut Vec<u8>, text: &str) {
 /// An integer.
 #[inline]
 pub fn integer(out: &mut Vec<u8>, value: i64) {
-    match value {
-        0 => out.extend_from_slice(b":0\r\n"),
-        1 => out.extend_from_slice(b":1\r\n"),
-        _ => head(out, b':', value),
+    match usize::try_from(value) {
+        Ok(value) => length(out, b':', value),
+        Err(_) => head(out, b':', value),
     }
 }
 
 /// A bulk string.
-#[inline]
+#[inline(always)]
 pub fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len() + 24);
     length(out, b'$', bytes.len());
@@ -163,7 +162,7 @@ fn line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
 }
 
 /// A type's byte, a length or count, and the end of the line.
-#[inline]
+#[inline(always)]
 fn length(out: &mut Vec<u8>, kind: u8, value: usize) {
     match value {
         // The usual lengths, without a division.

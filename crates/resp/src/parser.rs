@@ -78,15 +78,50 @@ impl Parser {
         args: &mut Vec<&'a [u8]>,
     ) -> Result<Option<usize>, ProtocolError> {
         args.clear();
-        if let Progress::Start = self.progress
-            && let [b'*', digit @ b'1'..=b'9', b'\r', _, ..] = *buffer
+        match self.parse_short(buffer, limits, args) {
+            Some(length) => Ok(Some(length)),
+            None => self.parse_slowly(buffer, limits, args),
+        }
+    }
+
+    /// The fast path of [`Parser::parse`], for a complete array of fewer than 10,000 arguments, each shorter than 10,000
+    /// bytes. It appends them to `args`, at least one, and returns the command's length.
+    ///
+    /// For any other input, valid or not, it returns `None` and leaves `args` as it was.
+    #[inline(always)]
+    pub fn parse_short<'a>(
+        &self,
+        buffer: &'a [u8],
+        limits: &Limits,
+        args: &mut Vec<&'a [u8]>,
+    ) -> Option<usize> {
+        let (count, mut rest) = short_line(b'*', buffer)?;
+        if self.in_command()
+            || !(1..=limits.args).contains(&count)
+            || count > Limits::UNAUTHENTICATED_ARGS && !limits.authenticated
         {
-            let count = usize::from(digit - b'0');
-            if count <= limits.args {
-                return self.parse_args(buffer, limits, args, 4, count);
+            return None;
+        }
+        let before = args.len();
+        for _ in 0..count {
+            match short_line(b'$', rest) {
+                Some((length, content)) if length + 2 <= content.len() => {
+                    args.push(&content[..length]);
+                    rest = &content[length + 2..];
+                }
+                _ => {
+                    args.truncate(before);
+                    return None;
+                }
             }
         }
-        self.parse_slowly(buffer, limits, args)
+        // No argument is longer than the command.
+        let length = buffer.len() - rest.len();
+        if length > limits.bulk_bytes || length > limits.query_bytes {
+            args.truncate(before);
+            return None;
+        }
+        Some(length)
     }
 
     /// How many more bytes the command at hand needs at least, 1 to [`Parser::MAX_NEEDED`]. With
@@ -100,8 +135,7 @@ impl Parser {
         !matches!(self.progress, Progress::Start)
     }
 
-    /// Everything but a fresh command with a count of one digit.
-    #[cold]
+    /// Everything that [`Parser::parse_short`] leaves.
     #[inline(never)]
     fn parse_slowly<'a>(
         &mut self,
@@ -187,8 +221,7 @@ impl Parser {
         self.parse_args(buffer, limits, args, cr + 2, count)
     }
 
-    /// The arguments of a command whose `*` line ends at `at`: the hot path.
-    #[inline]
+    /// The arguments of a command whose `*` line ends at `at`.
     fn parse_args<'a>(
         &mut self,
         buffer: &'a [u8],
@@ -282,10 +315,10 @@ fn pass<'a>(
     while cursor.remaining > 0 {
         let length = match cursor.bulk {
             Some(length) => length,
-            None => match short_length(buffer, cursor.at) {
+            None => match short_line(b'$', buffer.get(cursor.at..).unwrap_or_default()) {
                 // One beyond a limit that is odd enough takes the slow way to its error.
-                Some((length, line)) if length <= limits.bulk_bytes => {
-                    cursor.at += line;
+                Some((length, content)) if length <= limits.bulk_bytes => {
+                    cursor.at = buffer.len() - content.len();
                     cursor.scanned = 0;
                     length
                 }
@@ -312,19 +345,30 @@ fn pass<'a>(
     Ok(Pass::Complete(cursor.at))
 }
 
-/// The length of one or two digits that is announced at `at`, and the length of its line.
+/// The number of up to four digits in a line that starts with `kind`, and the bytes after that line.
 #[inline(always)]
-fn short_length(buffer: &[u8], at: usize) -> Option<(usize, usize)> {
-    let line = buffer.get(at..at + 5)?;
-    let first = usize::from(line[1].wrapping_sub(b'0'));
-    if line[0] != b'$' || first > 9 {
+fn short_line(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
+    const _: () = assert!(9999 <= Limits::UNAUTHENTICATED_BULK_BYTES);
+    let digit = |byte: u8| Some(usize::from(byte).wrapping_sub(b'0'.into())).filter(|n| *n <= 9);
+    // The shortest argument, `$0\r\n\r\n`, is as long.
+    let line = bytes.first_chunk::<6>().filter(|line| line[0] == kind)?;
+    let number = digit(line[1])?;
+    if line[2] == b'\r' {
+        return Some((number, &bytes[4..]));
+    }
+    if number == 0 {
         return None;
     }
-    if line[2] == b'\r' {
-        return Some((first, 4));
+    let number = number * 10 + digit(line[2])?;
+    if line[3] == b'\r' {
+        return Some((number, &bytes[5..]));
     }
-    let second = usize::from(line[2].wrapping_sub(b'0'));
-    (second <= 9 && first != 0 && line[3] == b'\r').then_some((first * 10 + second, 5))
+    let number = number * 10 + digit(line[3])?;
+    if line[4] == b'\r' {
+        return Some((number, &bytes[6..]));
+    }
+    let number = number * 10 + digit(line[4])?;
+    (line[5] == b'\r').then_some((number, bytes.get(7..)?))
 }
 
 /// A `$` line of any form. Moves the cursor behind it, or notes how far it has looked.

@@ -168,6 +168,26 @@ fn lengths_of_every_size_are_read() {
 }
 
 #[test]
+fn the_fast_path_appends_a_whole_command_or_nothing() {
+    let (parser, limits) = (Parser::new(), Limits::default());
+    for length in [0, 9, 10, 99, 100, 999, 1000, 9999, 10_000] {
+        let (value, mut bytes) = (vec![b'7'; length], Vec::new());
+        client::encode(&mut bytes, &[&b"ECHO"[..], &value]);
+        let mut args = vec![&b"earlier"[..]];
+        for cut in 0..bytes.len() {
+            assert_eq!(parser.parse_short(&bytes[..cut], &limits, &mut args), None);
+        }
+        let parsed = parser.parse_short(&bytes, &limits, &mut args);
+        if length < 10_000 {
+            assert_eq!(parsed, Some(bytes.len()));
+            assert_eq!(args, [&b"earlier"[..], b"ECHO", &value]);
+        } else {
+            assert_eq!((parsed, args.len()), (None, 1));
+        }
+    }
+}
+
+#[test]
 fn line_ends_are_taken_as_redis_takes_them() {
     // The byte behind a CR and the two behind an argument are not looked at.
     assert_eq!(
