@@ -55,6 +55,14 @@ pub fn is_predicted(command: &Command) -> bool {
 /// The bytes that a call is expected to add; `usize::MAX` if it would make a longer string than the budget allows.
 #[inline]
 pub fn predict(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -> usize {
+    match is_predicted(command) {
+        true => of_predicted(keyspace, command, db, args),
+        false => 0,
+    }
+}
+
+#[inline(never)]
+fn of_predicted(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -> usize {
     if command.id == EXEC.id {
         return of_transaction(keyspace, args[2]);
     }

@@ -341,7 +341,7 @@ fn hsetnx(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
 
 fn hget<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let value = hash(keyspace, args, context)?.and_then(|hash| hash.get(args[2]));
-    Ok(value.map_or(Reply::Null, Reply::from))
+    Ok(value.map_or_else(|| Reply::Null, Reply::from))
 }
 
 fn hmget<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {

@@ -151,9 +151,13 @@ impl BatchHeader {
 /// Appends a command; `args` are those after the name.
 pub fn encode(out: &mut Vec<u8>, id: CommandId, db: Db, args: &[&[u8]]) {
     out.reserve(16 + args.iter().map(|arg| arg.len() + 5).sum::<usize>());
-    varint::put(out, u64::from(id.0));
-    out.push(db.number());
-    varint::put(out, args.len() as u64);
+    if let (Ok(id @ ..0x80), Ok(count @ ..0x80)) = (u8::try_from(id.0), u8::try_from(args.len())) {
+        out.extend_from_slice(&[id, db.number(), count]);
+    } else {
+        varint::put(out, u64::from(id.0));
+        out.push(db.number());
+        varint::put(out, args.len() as u64);
+    }
     for arg in args {
         varint::put(out, arg.len() as u64);
         out.extend_from_slice(arg);
@@ -183,6 +187,7 @@ pub fn decode<'a>(
 ///
 /// # Errors
 /// Those of [`decode`].
+#[inline]
 pub fn decode_logged<'a>(
     bytes: &mut &'a [u8],
     args: &mut Vec<&'a [u8]>,
@@ -223,30 +228,31 @@ pub(crate) fn called_by_id(id: CommandId) -> Option<&'static Command> {
         .or_else(|| Some(&crate::keysizes::KEYSIZES).filter(|sizes| sizes.id == id))
 }
 
+#[inline]
 pub(crate) fn decode_with<'a>(
     bytes: &mut &'a [u8],
     args: &mut Vec<&'a [u8]>,
     by_id: impl FnOnce(CommandId) -> Option<&'static Command>,
 ) -> Result<(&'static Command, Db), LogError> {
-    let start = args.len();
-    let id = varint::take(bytes)?;
-    let command = u16::try_from(id)
-        .ok()
-        .and_then(|id| by_id(CommandId(id)))
-        .ok_or(LogError::UnknownCommand(id))?;
-    let (&db, rest) = bytes.split_first().ok_or(LogError::Truncated)?;
-    *bytes = rest;
+    // A copy of the slice stays in registers.
+    let (start, mut rest) = (args.len(), *bytes);
+    let id = varint::take(&mut rest)?;
+    let Some(command) = u16::try_from(id).ok().and_then(|id| by_id(CommandId(id))) else {
+        return Err(LogError::UnknownCommand(id));
+    };
+    let &db = rest.split_off_first().ok_or(LogError::Truncated)?;
     let db = Db::new(db).map_err(|_| LogError::Database(db))?;
-    let count = varint::take(bytes)?;
+    let count = varint::take(&mut rest)?;
     // Each argument takes a byte at the least: no garbage makes this reserve more than the entry's size.
-    if count > bytes.len() as u64 {
+    if count > rest.len() as u64 {
         return Err(LogError::Truncated);
     }
     args.reserve(count as usize + 1);
     args.push(command.spec.name.as_bytes());
     for _ in 0..count {
-        args.push(varint::take_bytes(bytes)?);
+        args.push(varint::take_bytes(&mut rest)?);
     }
+    *bytes = rest;
     if command.spec.check(&args[start..]).is_err() {
         return Err(LogError::Arity {
             command: command.spec.name,

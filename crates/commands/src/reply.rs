@@ -141,6 +141,14 @@ impl<'k> Reply<'k> {
         }
     }
 
+    /// Drops it. For the common replies, which own no memory, this saves the call of the recursive destructor.
+    #[inline(always)]
+    pub fn discard(self) {
+        if let Reply::Ok | Reply::Null | Reply::Integer(_) | Reply::Bulk(Cow::Borrowed(_)) = self {
+            std::mem::forget(self);
+        }
+    }
+
     /// Whether it is a refusal.
     pub const fn is_error(&self) -> bool {
         matches!(self, Reply::Error(_))

@@ -115,6 +115,7 @@ impl Spec {
         }
     }
 
+    #[inline(never)]
     fn check_all(&'static self, args: &[&[u8]]) -> Result<&'static Spec, Reply<'static>> {
         let mut spec = self;
         if !self.subcommands.is_empty()

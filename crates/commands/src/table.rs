@@ -132,6 +132,7 @@ impl From<Reply<'static>> for Applied {
 
 /// Runs a decoded command on a replica. A read, which a transaction may have in the log, sees the
 /// stamp as the time.
+#[inline]
 pub fn apply(
     keyspace: &mut Keyspace,
     command: &'static Command,
@@ -315,28 +316,54 @@ static BY_NAME: [u16; BUCKETS] = {
     buckets
 };
 
-/// By the length and the last letters, without their case: what tells names apart stands at their ends.
-const fn bucket_of(name: &[u8]) -> usize {
-    let mut word = name.len() as u64;
-    let mut index = name.len().saturating_sub(7);
-    while index < name.len() {
-        word = word << 8 | (name[index] | 0x20) as u64;
+/// For each of [`COMMANDS`], the [`folded`] name if equal lengths and words imply equal names, or else 0.
+static FOLDED: [u64; COUNT] = {
+    let mut words = [0; COUNT];
+    let mut index = 0;
+    while index < COUNT {
+        let name = TABLE[index].spec.name.as_bytes();
+        let mut letters = 0;
+        while letters < name.len() && name[letters].is_ascii_lowercase() {
+            letters += 1;
+        }
+        if letters == name.len() && matches!(letters, 3..=8) {
+            words[index] = folded(name);
+        }
         index += 1;
     }
+    words
+};
+
+/// The first and the last four bytes of a name, or all three, with the bit set that makes a letter lower case.
+#[inline]
+const fn folded(name: &[u8]) -> u64 {
+    let bytes = match (name.first_chunk(), name.last_chunk(), name) {
+        (Some(first), Some(last), _) => {
+            (u32::from_le_bytes(*first) as u64) << 32 | u32::from_le_bytes(*last) as u64
+        }
+        (_, _, &[first, second, third]) => u32::from_le_bytes([first, second, third, 0]) as u64,
+        _ => 0,
+    };
+    bytes | u64::from_le_bytes([0x20; 8])
+}
+
+#[inline]
+const fn bucket_of(name: &[u8]) -> usize {
     const SHIFT: u32 = u64::BITS - BUCKETS.ilog2();
+    let word = folded(name) ^ name.len() as u64;
     (word.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> SHIFT) as usize
 }
 
 /// The command of that name, in any case.
+#[inline]
 pub fn by_name(name: &[u8]) -> Option<&'static Command> {
-    // Longer than any name: not worth hashing.
-    if name.len() > 32 {
-        return None;
-    }
-    let mut bucket = bucket_of(name);
+    let (word, mut bucket) = (folded(name), bucket_of(name));
     loop {
-        let command = COMMANDS.get(usize::from(BY_NAME[bucket]))?;
-        if command.spec.name.as_bytes().eq_ignore_ascii_case(name) {
+        let index = usize::from(BY_NAME[bucket]);
+        let command = TABLE.get(index)?;
+        if command.spec.name.len() == name.len()
+            && (FOLDED[index] == word || crate::argument::is(name, command.spec.name))
+        {
             return Some(command);
         }
         bucket = (bucket + 1) % BUCKETS;
@@ -606,6 +633,19 @@ mod tests {
             b"\xff",
         ] {
             assert!(by_name(name).is_none());
+        }
+    }
+
+    #[test]
+    fn a_changed_byte_matches_only_as_the_other_case_of_a_letter() {
+        for command in COMMANDS {
+            let name = command.spec.name.as_bytes();
+            for (at, byte) in (0..name.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+                let mut changed = name.to_vec();
+                changed[at] = byte;
+                let is_found = by_name(&changed).is_some_and(|found| found.id == command.id);
+                assert_eq!(is_found, changed.eq_ignore_ascii_case(name), "{changed:?}");
+            }
         }
     }
 
