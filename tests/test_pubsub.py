@@ -44,6 +44,28 @@ def test_messages_of_one_publisher_keep_their_order(make_cluster):
         assert not reads.is_alive()
 
 
+def test_concurrent_publishers_each_get_their_own_counts(make_cluster):
+    cluster = make_cluster(3).start()
+    # Channel n has n subscribers. Together, the messages exceed one shared batch.
+    listeners = [listener(node, *map(str, range(n + 1, 4))) for n, node in enumerate(cluster.nodes)]
+    channels = [[(first + n // 7) % 4 for n in range(100 + first)] for first in range(16)]
+    node = cluster.nodes[0]
+    publishers = [node.connect(timeout=30) for _ in channels]
+    for publisher in publishers:
+        publisher.call("PING")
+    # It finds all pipelines waiting when it resumes.
+    node.pause()
+    for first, publisher in enumerate(publishers):
+        publisher.send(b"".join(command("PUBLISH", to, f"{first} {n}") for n, to in enumerate(channels[first])))
+    node.resume()
+    for publisher, counts in zip(publishers, channels, strict=True):
+        assert [publisher.reply() for _ in counts] == counts
+    for least, connection in enumerate(listeners, 1):
+        expected = [(first, n) for first, own in enumerate(channels) for n, to in enumerate(own) if to >= least]
+        received = [tuple(map(int, connection.reply()[2].split())) for _ in expected]
+        assert sorted(received, key=lambda message: message[0]) == expected
+
+
 def test_sharded_channels_reach_all_nodes_and_are_channels_of_their_own(make_cluster):
     cluster = make_cluster(3).start()
     connections = [node.connect(timeout=30) for node in cluster.nodes]

@@ -14,7 +14,7 @@ use base::{Db, NodeId, ShardId, SlotMap, Timestamp};
 use commands::cross::{halts_local_read, runs_script};
 use commands::split::{self, Gather, Part, Route, Split};
 use commands::{Command, Handler, ReadContext, Reply, SHORT_BYTES, effort, hangs_on_clock};
-use keyspace::{Keyspace, LogPosition, Lookups, Policy, Sought, Version};
+use keyspace::{Keyspace, Located, LogPosition, Lookups, Policy, Sought, Version};
 use shard::Response;
 
 use crate::host::join_all;
@@ -93,6 +93,16 @@ impl<'b> Calls<'b> {
         Some(Calls { calls, args })
     }
 
+    /// Prefetches the keys of as many commands from `first` on as `located` holds.
+    fn prefetch(&self, first: usize, keyspace: &Keyspace, located: &mut [Located<'b>]) {
+        let calls = &self.calls[first..];
+        let count = calls.len().min(located.len());
+        keyspace.prefetch(&mut located[..count], |at| {
+            let (_, db, args) = &calls[at];
+            Sought::of_call(*db, &self.args[args.clone()])
+        });
+    }
+
     fn from(&self, first: usize) -> impl Iterator<Item = Call<'_>> {
         self.calls[first..].iter().map(|(command, db, args)| Call {
             command,
@@ -124,12 +134,6 @@ impl<'c> Call<'c> {
     fn note_versions(self, keyspace: &Keyspace, versions: &mut Vec<Version>) {
         let version = |key| keyspace.version(self.db, key, keyspace.stamp());
         versions.extend(self.keys().map(version));
-    }
-
-    fn sought(self) -> Sought<'c> {
-        let [key, next @ ..] = [1, 2, 3].map(|at| self.args.get(at).copied().unwrap_or_default());
-        let db = self.db;
-        Sought { db, key, next }
     }
 }
 
@@ -298,14 +302,15 @@ impl LocalReads {
         let mut later = (self.sources.len() == 1).then_some(0);
         let first = reads.replies.len();
         reads.replies.reserve(self.routes.len());
+        let mut located = [Located::NONE; Keyspace::PREFETCHED];
         for (done, (call, route)) in calls.from(first).zip(&self.routes).enumerate() {
             let reply = match *route {
                 _ if later.is_some() && later != *route => break,
                 Some(at) => {
                     if self.sources.len() == 1 && done % Keyspace::PREFETCHED == 0 {
-                        let sought = calls.from(first + done).map(Call::sought);
-                        reader.open(at)?.prefetch(sought);
+                        calls.prefetch(first + done, reader.open(at)?, &mut located);
                     }
+                    let _reuse = located[done % Keyspace::PREFETCHED].reuse();
                     if later.is_none() && !reader.is_unchanged(at, call)? {
                         later = Some(at);
                     }

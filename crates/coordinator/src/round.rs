@@ -109,11 +109,25 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         !self.batch.is_empty()
     }
 
-    /// The keyspace that is being read, if all keys are in it: for prefetching.
+    /// Shows the keyspace to `prefetch`, if all keys are in one and it can be read here.
     #[inline]
-    pub fn sole_keyspace(&self) -> Option<&Keyspace> {
-        let reading = self.reading.as_ref().filter(|_| self.shards == 1)?;
-        Some(&reading.view)
+    pub fn peek(&self, session: &Session, prefetch: impl FnOnce(&Keyspace)) {
+        if self.shards != 1 {
+            return;
+        }
+        let opened = self
+            .reading
+            .is_none()
+            .then(|| self.view(session, META))
+            .flatten();
+        if let Some(view) = self
+            .reading
+            .as_ref()
+            .map(|reading| &reading.view)
+            .or(opened.as_ref())
+        {
+            prefetch(view);
+        }
     }
 
     /// Whether all earlier commands have their final replies. Only then may the front end run a command of its own that looks
@@ -414,7 +428,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     }
 
     /// Adds a command for one shard to the batch; with `alone`, to a batch of its own.
-    #[inline]
+    #[inline(always)]
     fn push(
         &mut self,
         shard: ShardId,
@@ -468,7 +482,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     }
 
     /// `None` if a command for this shard, or for several, joins the batch.
-    #[inline]
+    #[inline(always)]
     fn admit(
         &mut self,
         shard: Option<ShardId>,
@@ -670,7 +684,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
 
 /// Adds the cost of a read. `None` if the total is too much for the connection's thread, if a key is locked or has moved, or if only a log
 /// entry can decide whether one has expired.
-#[inline]
+#[inline(always)]
 fn add_effort(
     before: usize,
     session: &Session,

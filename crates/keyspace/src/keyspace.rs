@@ -17,7 +17,7 @@ use crate::share::Share;
 use crate::snapshot::Snapshot;
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
-use crate::tables::hasher::{Expected, Hasher};
+use crate::tables::hasher::Hasher;
 use crate::types::limits::Limits;
 use crate::undo::Undo;
 use crate::versions::Versions;
@@ -73,8 +73,6 @@ pub struct Keyspace {
     pub(crate) notices: Notices,
     /// Nor are these.
     pub(crate) figures: Figures,
-    /// Nor is this.
-    pub(crate) expected: Option<Expected>,
 }
 
 /// What was removed and is large. Dropping it frees the memory, which takes long where much was there; it
@@ -158,7 +156,6 @@ impl Keyspace {
             undo: Undo::default(),
             notices: Notices::default(),
             figures: Figures::default(),
-            expected: None,
         }
     }
 
@@ -269,6 +266,7 @@ impl Keyspace {
     /// Whether the stamp tells of every key and hash field of a database whether it has expired by `now`. What has not
     /// expired by the stamp but has by then is gone or not as the next entry's stamp will say, and until
     /// then nobody may be told either. May say no where the stamp does tell.
+    #[inline]
     pub fn is_settled(&self, db: Db, now: Timestamp) -> bool {
         let earliest = self.database(db).next_expiry();
         now <= self.stamp || earliest.is_none_or(|expires_at| expires_at > now)

@@ -62,7 +62,7 @@ pub use snapshot::loader::{SnapshotError, SnapshotLoader};
 pub use snapshot::scan::{Fragment, Scanned, scan_snapshot};
 pub use tables::deadlines::FIELD_EXPIRY_MAX;
 pub use tables::entry::Entry;
-pub use tables::hasher::Place;
+pub use tables::hasher::{Located, Reuse};
 pub use tables::prefetch::Sought;
 pub use types::collection::Absent;
 pub use types::hash::{Hash, HashMut, Pair};

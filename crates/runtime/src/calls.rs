@@ -114,6 +114,11 @@ impl Store {
         }
     }
 
+    /// Whether this node is connected to another one.
+    pub fn has_peers(&self) -> bool {
+        !self.calls.lock().connected().is_empty()
+    }
+
     /// This node and all that it is connected to.
     pub fn reachable(&self) -> impl Iterator<Item = NodeId> + use<> {
         self.calls

@@ -9,7 +9,7 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
     let pubsub = &shared.pubsub;
     match message {
         Message::Publish(all) => {
-            return message::encode_counts(all.into_iter().map(|one| pubsub.deliver(one)));
+            return message::encode_counts(pubsub.deliver_all(&all));
         }
         Message::Names(kind, pattern) => {
             return message::encode_names(&pubsub.names(kind, pattern));

@@ -9,6 +9,7 @@
 //! many is handed out by a thread of its own ([`delivery`]).
 
 mod delivery;
+mod publisher;
 mod topics;
 
 use std::collections::BTreeSet;
@@ -25,26 +26,8 @@ use crate::key_events::may_get_events;
 
 pub(crate) use self::delivery::Audience;
 use self::delivery::Delivery;
+pub(crate) use self::publisher::{Publications, Publisher};
 use self::topics::Topics;
-
-/// A message that a client publishes.
-pub(crate) struct Publication {
-    pub(crate) sharded: bool,
-    pub(crate) channel: Vec<u8>,
-    pub(crate) text: Vec<u8>,
-    /// The client wants no reply.
-    pub(crate) silent: bool,
-}
-
-impl Publication {
-    fn message(&self) -> Message<'_> {
-        Message {
-            sharded: self.sharded,
-            channel: &self.channel,
-            text: &self.text,
-        }
-    }
-}
 
 /// What somebody wants to know of all nodes.
 pub(crate) enum Query {
@@ -104,12 +87,21 @@ impl PubSub {
     /// Hands a message to all who listen on this node; how many that are. One who listens to the channel and
     /// to patterns that match gets it for each.
     pub(crate) fn deliver(&self, message: Message<'_>) -> usize {
-        self.delivery.deliver(message, Audience::All)
+        self.delivery.deliver(&[message], Audience::All)
+    }
+
+    /// As [`PubSub::deliver`] for each message in order, while the iterator is consumed. Consecutive messages for one channel
+    /// are delivered together.
+    pub(crate) fn deliver_all(&self, messages: &[Message<'_>]) -> impl Iterator<Item = usize> {
+        let runs = messages.chunk_by(|a, b| a.sharded == b.sharded && a.channel == b.channel);
+        runs.flat_map(|run| {
+            std::iter::repeat_n(self.delivery.deliver(run, Audience::All), run.len())
+        })
     }
 
     /// Hands a keyspace event to that audience on this node.
     pub(crate) fn deliver_to(&self, message: Message<'_>, audience: Audience) {
-        self.delivery.deliver(message, audience);
+        self.delivery.deliver(&[message], audience);
     }
 
     /// Delivers a rare event to some of its subscribers on this node, ahead of any backlog.
@@ -159,23 +151,28 @@ impl PubSub {
     }
 
     /// Hands messages to all who listen, on all nodes, in this order; how many each has reached.
-    pub(crate) async fn publish(&self, publications: &[Publication], store: &Store) -> Vec<i64> {
-        let messages = || publications.iter().map(Publication::message);
-        let answers = store.ask_others(&ToPeers::Publish(messages().collect()).encode());
-        let mut counts: Vec<i64> = messages()
-            .map(|message| self.deliver(message) as i64)
+    async fn publish(&self, publications: &Publications, store: &Store) -> Vec<i64> {
+        let messages = publications.messages();
+        let answers = store
+            .has_peers()
+            .then(|| store.ask_others(&ToPeers::Publish(messages.clone()).encode()));
+        let mut counts: Vec<i64> = self
+            .deliver_all(&messages)
+            .map(|count| count as i64)
             .collect();
-        for answer in answers.await {
-            message::add_counts(&answer, &mut counts);
+        if let Some(answers) = answers {
+            for answer in answers.await {
+                message::add_counts(&answer, &mut counts);
+            }
         }
         counts
     }
 
     /// Hands messages to all who listen, on all nodes, and waits for none; how many they have reached here.
-    pub(crate) fn publish_unasked(&self, publications: &[Publication], store: &Store) -> i64 {
-        let messages = || publications.iter().map(Publication::message);
-        drop(store.ask_others(&ToPeers::Publish(messages().collect()).encode()));
-        messages().map(|message| self.deliver(message) as i64).sum()
+    pub(crate) fn publish_unasked(&self, publications: &Publications, store: &Store) -> i64 {
+        let messages = publications.messages();
+        drop(store.ask_others(&ToPeers::Publish(messages.clone()).encode()));
+        self.deliver_all(&messages).sum::<usize>() as i64
     }
 
     /// Finds out on this node alone.

@@ -6,7 +6,7 @@ use resp::Protocol;
 use resp::encode;
 
 /// Appends the reply to `out`.
-#[inline]
+#[inline(always)]
 pub(crate) fn render(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     match reply {
         Reply::Ok => encode::ok(out),
@@ -18,6 +18,7 @@ pub(crate) fn render(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     }
 }
 
+#[inline(never)]
 fn render_other(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     match reply {
         Reply::Ok | Reply::Queued | Reply::Bulk(_) | Reply::Null | Reply::Integer(_) => {

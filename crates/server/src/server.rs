@@ -34,7 +34,7 @@ use crate::monitors::Monitors;
 use crate::pause::Pause;
 use crate::placement::Placement;
 use crate::port::Accepted;
-use crate::pubsub::{PubSub, Publication};
+use crate::pubsub::{PubSub, Publications, Publisher};
 use crate::rate::Rate;
 use crate::sentinel::{Sentinel, SentinelFacts};
 use crate::session::{Asked, Session};
@@ -209,6 +209,7 @@ pub(crate) struct CoreServer {
     /// See [`Stream::handshake`].
     handshake_turn: Semaphore,
     pub(crate) pool: Pool,
+    publisher: Publisher,
 }
 
 impl Server {
@@ -569,6 +570,7 @@ impl CoreServer {
             cores,
             handshake_turn: Semaphore::new(1),
             pool: Pool::default(),
+            publisher: Publisher::default(),
         })
     }
 
@@ -640,11 +642,9 @@ impl CoreServer {
     }
 
     /// Hands messages to all who listen, on all nodes; how many each has reached.
-    pub(crate) async fn publish(&self, publications: &[Publication]) -> Vec<i64> {
-        self.shared
-            .pubsub
-            .publish(publications, self.core.store())
-            .await
+    pub(crate) async fn publish(&self, publications: &Publications) -> Vec<i64> {
+        let (pubsub, store) = (&self.shared.pubsub, self.core.store());
+        self.publisher.publish(publications, pubsub, store).await
     }
 
     /// Serves a connection that was accepted, or tells its client why not.

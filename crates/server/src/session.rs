@@ -8,6 +8,7 @@ mod scripts;
 mod sentinel;
 mod showing;
 mod transaction;
+mod window;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,8 +18,8 @@ use commands::{Categories, Command, Flags, Handler, Reply, ScriptObserver, Spec}
 use coordinator::cluster::FanOut;
 use coordinator::message::{ClientAction, Message};
 use coordinator::{Batch, Hold, LocalCall, Round, Taken, refusals};
-use keyspace::{Keyspace, Lookups, Sought};
-use resp::{Limits, Parser, Protocol, ProtocolError};
+use keyspace::Lookups;
+use resp::{Parser, Protocol, ProtocolError};
 use runtime::{Core, ReadGuard, SystemClock};
 
 use crate::admin::AdminRequest;
@@ -28,7 +29,7 @@ use crate::export::Export;
 use crate::loading;
 use crate::monitors::Monitoring;
 use crate::pause::Paused;
-use crate::pubsub::{Publication, Query, Subscriptions};
+use crate::pubsub::{Publications, Query, Subscriptions};
 use crate::render::render;
 use crate::server::{CoreServer, Shared};
 use crate::session_commands::{
@@ -47,9 +48,6 @@ use transaction::PendingExec;
 const FLUSH_BYTES: usize = 256 << 10;
 /// The same while replies are held back behind a [`coordinator::Fence`].
 const HELD_BYTES: usize = 16 << 20;
-/// At most so many messages are handed out together, and no further one once they take so many bytes.
-const PUBLISH_AT_ONCE: usize = 256;
-const PUBLISH_BYTES: usize = 1 << 20;
 
 /// What a connection is to do after a session has taken commands.
 pub(crate) enum Step {
@@ -68,7 +66,7 @@ pub(crate) enum Step {
     /// Have this done, let [`Session::answer_asked`] answer, and come again.
     Ask(Asked),
     /// Hand these out, let [`Session::answer_publications`] answer, and come again.
-    Publish(Vec<Publication>),
+    Publish(Publications),
     /// Send the output and come again.
     Flush,
     /// Send the output and come again once a pause is over.
@@ -143,9 +141,7 @@ pub(crate) struct Session {
     /// What it listens to.
     pub(crate) subscriptions: Subscriptions,
     /// Messages that wait to be handed out, before anything else is done.
-    publications: Vec<Publication>,
-    /// What they take.
-    publishing_bytes: usize,
+    publications: Publications,
     /// Messages that come before the replies of the command at hand.
     pub(crate) heard_before: Vec<u8>,
     /// Messages and surplus confirmations that come after the reply to EXEC.
@@ -192,6 +188,7 @@ pub(crate) struct Session {
 }
 
 /// What one command led to.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     /// Its reply is in the output.
     Replied,
@@ -200,8 +197,8 @@ enum Outcome {
     /// It cannot run before what was gathered, or before what was read is read anew; it is to be taken
     /// again after that.
     Later,
-    /// Others are to answer it.
-    Asked(Asked),
+    /// Others are to answer it: see [`Session::asked`].
+    Asked,
     /// It is a message that waits with others.
     Published,
 }
@@ -259,8 +256,7 @@ impl Session {
             awaits_events: false,
             several: Vec::new(),
             subscriptions: shared.pubsub.subscriptions(Arc::clone(&client)),
-            publications: Vec::new(),
-            publishing_bytes: 0,
+            publications: Publications::default(),
             heard_before: Vec::new(),
             heard_after: Vec::new(),
             pending_exec: None,
@@ -330,7 +326,7 @@ impl Session {
 
     /// Whether this node is connected to others.
     pub(crate) fn has_peers(&self) -> bool {
-        self.shared.store().reachable().count() > 1
+        self.shared.store().has_peers()
     }
 
     /// The reply of a command that is done once the other nodes have taken the message.
@@ -351,6 +347,15 @@ impl Session {
         if self.noted_stale != self.state.stale {
             self.noted_stale = self.state.stale;
             self.client.described().read_only = self.state.stale;
+        }
+    }
+
+    /// Shows the last command in `CLIENT LIST`.
+    #[inline]
+    fn note_command(&mut self, name: &'static str) {
+        if self.noted != (name, self.state.db) {
+            self.noted = (name, self.state.db);
+            self.client.note_command(name, self.state.db);
         }
     }
 
@@ -455,11 +460,8 @@ impl Session {
         self.stats.note_lookups(Lookups::of_thread().since(lookups));
         self.count_replied(&mut taking);
         self.unanswered_from = taking.unanswered_from.unwrap_or_default();
-        if let Some(name) = taking.last
-            && self.noted != (name, self.state.db)
-        {
-            self.noted = (name, self.state.db);
-            self.client.note_command(name, self.state.db);
+        if let Some(name) = taking.last {
+            self.note_command(name);
         }
         // With a batch, the step comes again once that is answered.
         match taking.round.finish(&mut self.state) {
@@ -467,7 +469,9 @@ impl Session {
                 Some(timeout) => Step::Wait { batch, timeout },
                 None => Step::Submit(batch),
             },
-            None if !self.publications.is_empty() => Step::Publish(self.take_publications()),
+            None if !self.publications.is_empty() => {
+                Step::Publish(std::mem::take(&mut self.publications))
+            }
             None if taking.held => Step::Pause,
             None => step,
         }
@@ -486,69 +490,14 @@ impl Session {
         self.parser = Parser::new();
     }
 
-    fn take_some(&mut self, input: &[u8], taking: &mut Taking<'_>) -> Step {
-        let limits = self.shared.limits(self.state.access.is_authenticated());
-        let mut args: Vec<&[u8]> = taking.server.buffers.take_args();
-        let flush_at = self.flush_at();
-        let mut looked_ahead = 0;
-        let step = loop {
-            if taking.output.len() >= flush_at
-                || taking.round.is_full()
-                || self.publications.len() >= PUBLISH_AT_ONCE
-                || self.publishing_bytes >= PUBLISH_BYTES
-            {
-                break Step::Flush;
-            }
-            let rest = &input[taking.consumed..];
-            let replied_bytes = taking.output.len();
-            if looked_ahead == 0
-                && !rest.is_empty()
-                && let Some(keyspace) = taking.round.sole_keyspace()
-            {
-                looked_ahead = prefetch(keyspace, rest, &limits, self.state.db);
-            }
-            looked_ahead = looked_ahead.saturating_sub(1);
-            let (length, outcome) = match self.parser.parse(rest, &limits, &mut args) {
-                Ok(None) => break Step::NeedsInput,
-                Ok(Some(length)) if args.is_empty() => {
-                    taking.consumed += length;
-                    continue;
-                }
-                Ok(Some(length)) => (length, self.take_one(&args, taking)),
-                Err(ProtocolError::InlineEscapes) => match resp::split_inline(rest) {
-                    Ok((length, owned)) => {
-                        let args: Vec<&[u8]> = owned.iter().map(Vec::as_slice).collect();
-                        (length, self.take_one(&args, taking))
-                    }
-                    Err(error) => break self.protocol_error(&error, taking),
-                },
-                Err(error) => break self.protocol_error(&error, taking),
-            };
-            if let Outcome::Later = outcome {
-                break Step::Flush;
-            }
-            taking.consumed += length;
-            taking.commands += 1;
-            if self.silent {
-                self.leave_out(&outcome, replied_bytes, taking.output);
-            }
-            if let Outcome::Asked(request) = outcome {
-                break Step::Ask(request);
-            }
-            if let Some(why) = self.closing {
-                break Step::Close(why);
-            }
-            if limits.authenticated != self.state.access.is_authenticated() {
-                break Step::Flush;
-            }
-        };
-        taking.server.buffers.give_args(args);
-        step
-    }
-
-    /// Takes one command, unless it has to wait, and counts it.
-    #[inline]
-    fn take_one(&mut self, args: &[&[u8]], taking: &mut Taking<'_>) -> Outcome {
+    /// Takes one command, unless it has to wait, and counts it. `command` is the data command of its name.
+    #[inline(always)]
+    fn take_one(
+        &mut self,
+        command: Option<&'static Command>,
+        args: &[&[u8]],
+        taking: &mut Taking<'_>,
+    ) -> Outcome {
         // No view may be open while the flags of a script are looked up.
         if taking.paused != Paused::Nothing && !taking.round.end_reading() {
             return Outcome::Later;
@@ -562,10 +511,10 @@ impl Session {
         if self.tracked.is_some() {
             self.note_keys(args);
         }
-        let outcome = self.take(args, taking);
-        self.count(&outcome, taking);
+        let outcome = self.take(command, args, taking);
+        self.count(outcome, taking);
         if let Some(spec) = self.accepted
-            && !matches!(outcome, Outcome::Later)
+            && outcome != Outcome::Later
         {
             if taking.monitored {
                 self.show(args);
@@ -578,8 +527,13 @@ impl Session {
     }
 
     /// Takes one command.
-    #[inline]
-    fn take(&mut self, args: &[&[u8]], taking: &mut Taking<'_>) -> Outcome {
+    #[inline(always)]
+    fn take(
+        &mut self,
+        command: Option<&'static Command>,
+        args: &[&[u8]],
+        taking: &mut Taking<'_>,
+    ) -> Outcome {
         taking.current = None;
         self.failed = false;
         self.accepted = None;
@@ -591,7 +545,7 @@ impl Session {
         if !self.publications.is_empty() && !session_commands::publishes(args[0]) {
             return Outcome::Later;
         }
-        let Some(command) = commands::by_name(args[0]) else {
+        let Some(command) = command else {
             return self.take_session_command(args, taking);
         };
         match self.check(&command.spec, args, taking) {
@@ -605,35 +559,46 @@ impl Session {
     }
 
     /// The command or subcommand that is called, or the reason why it may not run.
-    #[inline]
+    #[inline(always)]
     fn check(
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
         taking: &mut Taking<'_>,
     ) -> Result<&'static Spec, Reply<'static>> {
-        let checked = spec.check(args).and_then(|spec| {
-            self.check_listening(spec)?;
-            match self.is_on_sentinel_port() {
-                true => self.check_on_sentinel_port(spec, args)?,
-                false => self.state.access.check(spec, args)?,
+        match self.authorize(spec, args) {
+            Ok(called) => {
+                (taking.last, self.accepted) = (Some(called.name), Some(called));
+                Ok(called)
             }
-            if self.is_loading && !loading::allows(spec.name) {
-                self.state.fence.raise(loading::LOADING);
-                return Err(loading::LOADING);
+            Err(refusal) => {
+                self.log_denial(self.in_transaction());
+                self.count_rejected(spec, args);
+                Err(refusal)
             }
-            taking.last = Some(spec.name);
-            Ok(spec)
-        });
-        self.accepted = checked.as_ref().ok().copied();
-        if checked.is_err() {
-            self.log_denial(self.in_transaction());
-            self.count_rejected(spec, args);
         }
-        checked
     }
 
-    #[inline]
+    #[inline(always)]
+    fn authorize(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+    ) -> Result<&'static Spec, Reply<'static>> {
+        let spec = spec.check(args)?;
+        self.check_listening(spec)?;
+        match self.is_on_sentinel_port() {
+            true => self.check_on_sentinel_port(spec, args)?,
+            false => self.state.access.check(spec, args)?,
+        }
+        if self.is_loading && !loading::allows(spec.name) {
+            self.state.fence.raise(loading::LOADING);
+            return Err(loading::LOADING);
+        }
+        Ok(spec)
+    }
+
+    #[inline(always)]
     fn take_data(
         &mut self,
         command: &'static Command,
@@ -676,10 +641,10 @@ impl Session {
         } else if queued != self.state.queued() {
             self.queued.push(Some(counted), false);
         }
-        self.taken(&taken, taking.output)
+        self.taken(taken, taking.output)
     }
 
-    #[cold]
+    #[inline(never)]
     fn take_session_command(&mut self, args: &[&[u8]], taking: &mut Taking<'_>) -> Outcome {
         let Some(command) = session_commands::by_name(args[0]) else {
             if session_commands::is_http(args[0]) {
@@ -726,7 +691,7 @@ impl Session {
             _ if taking.round.settle() => return self.run(command, spec, args, taking),
             _ => Taken::Later,
         };
-        self.taken(&taken, taking.output)
+        self.taken(taken, taking.output)
     }
 
     /// Runs a command of the connection once all before it are answered.
@@ -741,20 +706,19 @@ impl Session {
         self.client.note_input(taking.input.len() - taking.consumed);
         let alone = (!spec.flags.contains(Flags::FAST)).then(|| self.begin_alone(taking));
         // At once, as it may be about to list clients.
-        self.noted = (spec.name, self.state.db);
-        self.client.note_command(spec.name, self.state.db);
+        self.note_command(spec.name);
         self.note_state();
         let reply = (command.run)(self, args, taking.server);
         self.client.note_input(0);
         if self.must_await_events() {
             let then = self.asked.take().map_or(Ok(reply), Err);
-            return Outcome::Asked(Asked::Events(Box::new(then)));
+            return self.ask(Asked::Events(Box::new(then)));
         }
-        if let Some(asked) = self.asked.take() {
+        if let Some(asked) = &self.asked {
             if matches!(asked, Asked::Configure(_)) {
                 self.state.written.insert(ShardId(0));
             }
-            return Outcome::Asked(asked);
+            return Outcome::Asked;
         }
         if self.publications.len() > before {
             return Outcome::Published;
@@ -787,14 +751,21 @@ impl Session {
             return Outcome::Later;
         }
         self.state.abort();
-        self.taken(&taking.round.reply(refusal), taking.output)
+        self.taken(taking.round.reply(refusal), taking.output)
     }
 
-    #[inline]
-    fn taken(&mut self, taken: &Taken<'_>, output: &mut Vec<u8>) -> Outcome {
+    /// Leaves the command at hand to others.
+    fn ask(&mut self, asked: Asked) -> Outcome {
+        self.asked = Some(asked);
+        Outcome::Asked
+    }
+
+    #[inline(always)]
+    fn taken(&mut self, taken: Taken<'_>, output: &mut Vec<u8>) -> Outcome {
         match taken {
             Taken::Reply(reply) => {
-                self.reply(reply, output);
+                self.reply(&reply, output);
+                reply.discard();
                 Outcome::Replied
             }
             Taken::Batched => Outcome::Gathered,
@@ -879,17 +850,13 @@ impl Session {
 
     /// Drops the reply of a command that the client wants none of.
     #[cold]
-    fn leave_out(&mut self, outcome: &Outcome, replied_bytes: usize, output: &mut Vec<u8>) {
+    fn leave_out(&mut self, outcome: Outcome, replied_bytes: usize, output: &mut Vec<u8>) {
         match outcome {
             Outcome::Replied => output.truncate(replied_bytes),
             // Whatever was gathered before it is silent too: `CLIENT REPLY` itself is never gathered.
             Outcome::Gathered => self.left_out += 1,
-            Outcome::Published => {
-                if let Some(last) = self.publications.last_mut() {
-                    last.silent = true;
-                }
-            }
-            Outcome::Later | Outcome::Asked(_) => {}
+            Outcome::Published => self.publications.silence_last(),
+            Outcome::Later | Outcome::Asked => {}
         }
     }
 
@@ -906,7 +873,7 @@ impl Session {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn reply(&mut self, reply: &Reply<'_>, output: &mut Vec<u8>) {
         if let Reply::Error(text) = reply {
             self.stats.note_error(text);
@@ -930,31 +897,4 @@ impl Session {
         resp::encode::error(taking.output, &text);
         Step::Close("client protocol error")
     }
-}
-
-/// Prefetches the keys of the next commands together, so that each read does not wait for its own memory. Returns how many
-/// commands that covered, at least 1.
-fn prefetch(keyspace: &Keyspace, bytes: &[u8], limits: &Limits, db: Db) -> usize {
-    let mut parser = Parser::new();
-    let mut args = Vec::with_capacity(8);
-    let nothing = Sought {
-        db,
-        key: &[],
-        next: [&[]; 2],
-    };
-    let mut sought = [nothing; Keyspace::PREFETCHED];
-    let (mut at, mut commands) = (0, 0);
-    while commands < sought.len()
-        && let Ok(Some(length)) = parser.parse(&bytes[at..], limits, &mut args)
-    {
-        at += length;
-        let argument = |at| args.get(at).copied().unwrap_or_default();
-        sought[commands].key = argument(1);
-        sought[commands].next = [argument(2), argument(3)];
-        commands += 1;
-    }
-    if commands > 1 {
-        keyspace.prefetch(sought[..commands].iter().copied());
-    }
-    commands.max(1)
 }

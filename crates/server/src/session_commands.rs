@@ -96,13 +96,19 @@ const SUBJECTS: &[&[SessionCommand]] = &[
 
 /// The command of that name, in any case.
 pub(crate) fn by_name(name: &[u8]) -> Option<&'static SessionCommand> {
-    // Few have names of the same length, and a look at all of them shows in MULTI and EXEC.
-    static BY_LENGTH: LazyLock<[Vec<&SessionCommand>; 16]> = LazyLock::new(|| {
-        let of = |length| all().filter(move |command| command.spec.name.len() == length);
-        std::array::from_fn(|length| of(length).collect())
+    // Few names have the same initial and length, and a look at all of them shows in MULTI, EXEC and PUBLISH.
+    static BY_INITIAL: LazyLock<[Vec<&SessionCommand>; 32]> = LazyLock::new(|| {
+        let of =
+            |index| all().filter(move |command| initial(command.spec.name.as_bytes()) == index);
+        std::array::from_fn(|index| of(index).collect())
     });
-    let mut alike = BY_LENGTH.get(name.len())?.iter().copied();
+    let mut alike = BY_INITIAL[initial(name)].iter().copied();
     alike.find(|command| command.spec.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// The same number below 32 for both cases of the first letter.
+fn initial(name: &[u8]) -> usize {
+    name.first().map_or(0, |letter| usize::from(letter % 32))
 }
 
 /// Every session command.

@@ -16,7 +16,7 @@ use commands::{
     apply, attempt_script, cost, eviction,
 };
 use keyspace::{
-    ALL_CHANGED, Budget, Class, Classes, Keyspace, Lookups, NoTouch, Notice, Place, Sought,
+    ALL_CHANGED, Budget, Class, Classes, Keyspace, Located, Lookups, NoTouch, Notice, Sought,
 };
 use raft::eraftpb::Entry;
 
@@ -166,19 +166,18 @@ struct Decoder<'e> {
     index: u64,
     /// Those that are not decoded yet.
     bytes: &'e [u8],
-    decoded: Vec<Decoded<'e>>,
+    decoded: Vec<Decoded>,
+    /// For each of them, the key that it will most likely look up.
+    located: [Located<'e>; DECODE_AT_ONCE],
     next: usize,
     /// The arguments of all that are decoded.
     args: Vec<&'e [u8]>,
 }
 
-struct Decoded<'e> {
+struct Decoded {
     command: &'static Command,
     db: Db,
     args: Range<usize>,
-    /// What it will most likely look for, and where that belongs.
-    key: (Db, &'e [u8]),
-    place: Option<Place>,
     /// The encoded length of the commands after it.
     left_bytes: usize,
 }
@@ -229,8 +228,9 @@ impl Batch {
             index: self.index,
             bytes: &payload[payload.len() - self.left_bytes..],
             decoded: Vec::with_capacity(DECODE_AT_ONCE),
+            located: [Located::NONE; DECODE_AT_ONCE],
             next: 0,
-            args: Vec::new(),
+            args: Vec::with_capacity(4 * DECODE_AT_ONCE),
         };
         while let Some(request) = self.requests.pop_front() {
             let Some(replies) =
@@ -338,10 +338,9 @@ impl Batch {
             command,
             db,
             ref args,
-            key: (_, key),
-            place,
             left_bytes,
         } = decoder.decoded[decoder.next];
+        let _reuse = decoder.located[decoder.next].reuse();
         decoder.next += 1;
         // Commands of one entry must not all draw the same chance.
         let seed = self
@@ -363,11 +362,7 @@ impl Batch {
             charge(allowance, command, args, keyspace, db)?;
             eviction::admit(keyspace, command, args, context);
         }
-        let run = |keyspace: &mut Keyspace| apply(keyspace, command, args, context);
-        let run = || match place {
-            Some(place) => keyspace.expecting(key, place, run),
-            None => run(keyspace),
-        };
+        let run = || apply(keyspace, command, args, context);
         let Applied { reply, discarded } = match cost::is_script(command) {
             true => self.run_script(allowance, run)?,
             false => run(),
@@ -436,34 +431,32 @@ impl Decoder<'_> {
                 command,
                 db,
                 args: start..self.args.len(),
-                key: first_key(command, db, &self.args[start..]),
-                place: None,
                 left_bytes: self.bytes.len(),
             });
         }
-        // A command without a key takes the place of its name, which does no harm.
-        let sought = self.decoded.iter().map(|decoded| {
-            let (db, key) = decoded.key;
-            let args = &self.args[decoded.args.clone()];
-            let next = [2, 3].map(|at| args.get(at).copied().unwrap_or_default());
-            Sought { db, key, next }
+        keyspace.prefetch(&mut self.located[..self.decoded.len()], |at| {
+            let Decoded {
+                command, db, args, ..
+            } = &self.decoded[at];
+            sought(command, *db, &self.args[args.clone()])
         });
-        let places = keyspace.prefetch(sought);
-        for (decoded, place) in self.decoded.iter_mut().zip(places) {
-            decoded.place = place;
-        }
     }
 }
 
-/// The first key of a command, with its database, as far as that is told without effort; its name otherwise.
-fn first_key<'e>(command: &Command, db: Db, args: &[&'e [u8]]) -> (Db, &'e [u8]) {
-    if command.id == EXEC.id
-        && let Some(key) = transaction::first_key(args)
+/// The first key of a command, as far as that is told without effort. Otherwise its name stands in, which does no harm.
+#[inline]
+fn sought<'a, 'e>(command: &Command, db: Db, args: &'a [&'e [u8]]) -> Sought<'a, 'e> {
+    let (db, key, next) = if command.id == EXEC.id
+        && let Some((db, key)) = transaction::first_key(args)
     {
-        return key;
-    }
-    let key = command.spec.likely_key().and_then(|at| args.get(at));
-    (db, key.unwrap_or(&args[0]))
+        (db, key, &[][..])
+    } else {
+        match command.spec.likely_key().and_then(|at| args.get(at..)) {
+            Some([key, next @ ..]) => (db, *key, next),
+            _ => (db, args[0], &[][..]),
+        }
+    };
+    Sought { db, key, next }
 }
 
 /// The replies to a request that only reads; none if all that it may look at is more than `short_bytes`, from which

@@ -124,7 +124,7 @@ impl Database {
             .find(|(_, entry)| entry.first_field_expiry() == Some(deadline.expires_at()))
             .expect("a deadline has its hash");
         let hash = hasher.hash(entry.key());
-        (Place { slot, hash }, spot)
+        (Place::new(slot, hash), spot)
     }
 
     /// The lowest slot that has the earliest expiry.
@@ -174,17 +174,33 @@ impl Database {
     }
 
     /// Where a key is, or else where it would be inserted.
+    #[inline]
     pub(crate) fn find(&self, hasher: Hasher, place: Place, key: &[u8]) -> Result<Spot, Spot> {
-        match self.slot(place.slot) {
-            Some(slot) => slot.table.find(hasher, place.hash, key),
-            None => Err(Spot::default()),
+        let table = &self.slot(place.slot).ok_or(Spot::default())?.table;
+        match table.at_hint(place.hash, place.hint, key) {
+            Some((spot, _)) => Ok(spot),
+            None => table.find(hasher, place.hash, key),
         }
     }
 
+    #[inline]
     pub(crate) fn get(&self, hasher: Hasher, place: Place, key: &[u8]) -> Option<Entry<'_>> {
-        let slot = self.slot(place.slot)?;
-        let spot = slot.table.find(hasher, place.hash, key).ok()?;
-        slot.table.item(spot).entry()
+        let table = &self.slot(place.slot)?.table;
+        match table.at_hint(place.hash, place.hint, key) {
+            Some((_, item)) => item.entry(),
+            None => table
+                .item(table.find(hasher, place.hash, key).ok()?)
+                .entry(),
+        }
+    }
+
+    /// The item at a spot that [`Database::find`] gave. A change of its size or of an expiry must go through
+    /// [`Database::update`] instead.
+    #[inline]
+    pub(crate) fn item_mut(&mut self, place: Place, spot: Spot) -> &mut Item {
+        let block = self.blocks[place.slot.index() / BLOCK_SLOTS].as_mut();
+        let slots = &mut block.expect("the slot of an entry is there").slots;
+        slots[place.slot.index() % BLOCK_SLOTS].table.item_mut(spot)
     }
 
     /// The item at a spot that [`Database::find`] gave.
@@ -240,7 +256,7 @@ impl Database {
         spot: Spot,
         change: impl FnOnce(&mut Item) -> R,
     ) -> R {
-        let item = self.slot_mut(place.slot).table.item_mut(spot);
+        let item = self.item_mut(place, spot);
         let entry = item.occupied();
         let (old_bytes, old_expiry) = (entry.allocated_bytes(), entry.expires_at());
         let (old_data_bytes, old_field) = (entry.data_bytes(), entry.first_field_expiry());
@@ -251,7 +267,9 @@ impl Database {
         self.data_bytes = entry.data_bytes() + self.data_bytes - old_data_bytes;
         self.hashes.update(position(place), old_field, field);
         self.memory = self.memory + bytes - old_bytes;
-        self.expiry_changed(hasher, place, old_expiry, expiry);
+        if old_expiry != expiry {
+            self.expiry_changed(hasher, place, old_expiry, expiry);
+        }
         result
     }
 
@@ -288,10 +306,7 @@ impl Database {
     pub(crate) fn remove_earliest(&mut self, hasher: Hasher, slot: Slot) -> Option<Item> {
         let table = self.slot(slot)?;
         let (spot, entry) = table.marked(hasher, table.marks.first()?)?;
-        let place = Place {
-            slot,
-            hash: hasher.hash(entry.key()),
-        };
+        let place = Place::new(slot, hasher.hash(entry.key()));
         Some(self.remove(hasher, place, spot))
     }
 
@@ -313,7 +328,7 @@ impl Database {
             if let field @ Some(_) = entry.first_field_expiry() {
                 let hash = hasher.hash(entry.key());
                 self.hashes
-                    .update(position(Place { slot, hash }), field, None);
+                    .update(position(Place::new(slot, hash)), field, None);
             }
         }
         table.into_items()

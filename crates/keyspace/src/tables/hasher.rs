@@ -1,5 +1,8 @@
 //! Where a key belongs.
 
+use std::cell::Cell;
+use std::marker::PhantomData;
+
 use base::Slot;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -12,51 +15,106 @@ pub(crate) struct Hasher {
     pub(crate) seed: u64,
 }
 
-/// Where a key belongs in a keyspace; [`Keyspace::prefetch`] tells it beforehand.
+/// Where a key belongs in a keyspace.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub(crate) struct Place {
     pub(crate) slot: Slot,
     pub(crate) hash: u64,
+    /// The bucket of its subtable in which a prefetch saw the key's tag. Searches try it first, and compare the key there.
+    pub(crate) hint: u32,
 }
 
-/// A key whose place is known, told by where it lies in memory: so a look costs less than the place.
+impl Place {
+    pub(crate) const NO_HINT: u32 = u32::MAX;
+
+    pub(crate) const fn new(slot: Slot, hash: u64) -> Place {
+        Place {
+            slot,
+            hash,
+            hint: Place::NO_HINT,
+        }
+    }
+}
+
+/// A key that [`Keyspace::prefetch`] has hashed and searched for.
 #[derive(Clone, Copy)]
-pub(crate) struct Expected {
+pub struct Located<'k> {
+    /// The key is recognized by its address and length. It is borrowed, so its bytes stay the same.
     address: usize,
     len: usize,
-    place: Place,
+    key: PhantomData<&'k [u8]>,
+    /// The place is valid in keyspaces with this seed.
+    seed: u64,
+    pub(crate) place: Place,
+}
+
+thread_local! {
+    /// Per thread, because several threads read a keyspace at once.
+    static EXPECTED: Cell<Located<'static>> = const { Cell::new(Located::NONE) };
+}
+
+impl<'k> Located<'k> {
+    /// Stands for no key.
+    pub const NONE: Located<'k> = Located {
+        address: 0,
+        len: 0,
+        key: PhantomData,
+        seed: 0,
+        place: Place::new(Slot::new(0), 0),
+    };
+
+    #[inline]
+    pub(crate) fn of(hasher: Hasher, key: &'k [u8]) -> Located<'k> {
+        Located {
+            address: key.as_ptr().addr(),
+            len: key.len(),
+            key: PhantomData,
+            seed: hasher.seed,
+            place: hasher.place(key),
+        }
+    }
+
+    /// While the guard exists, lookups of this slice on this thread reuse the work of the prefetch. Their results are the
+    /// same, in any keyspace and after any change to it.
+    #[inline]
+    pub fn reuse(&self) -> Reuse<'k> {
+        EXPECTED.set(Located {
+            address: self.address,
+            len: self.len,
+            key: PhantomData,
+            seed: self.seed,
+            place: self.place,
+        });
+        Reuse(PhantomData)
+    }
+}
+
+/// See [`Located::reuse`]. It keeps the key borrowed, and cannot leave its thread.
+#[must_use]
+pub struct Reuse<'k>(PhantomData<(&'k [u8], *const ())>);
+
+impl Drop for Reuse<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        EXPECTED.set(Located {
+            address: 0,
+            ..EXPECTED.get()
+        });
+    }
 }
 
 impl Keyspace {
-    /// Does `work`, which will ask for that key again and again: `place` is what [`Keyspace::prefetch`] told of it.
-    pub fn expecting<R>(
-        &mut self,
-        key: &[u8],
-        place: Place,
-        work: impl FnOnce(&mut Keyspace) -> R,
-    ) -> R {
-        // The key is borrowed until the work is done, so nothing else lies at its address meanwhile.
-        self.expected = Some(Expected {
-            address: key.as_ptr().addr(),
-            len: key.len(),
-            place,
-        });
-        let result = work(self);
-        self.expected = None;
-        result
-    }
-
     /// Where a key belongs.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn place(&self, key: &[u8]) -> Place {
-        match &self.expected {
-            Some(expected)
-                if expected.address == key.as_ptr().addr() && expected.len == key.len() =>
-            {
-                expected.place
-            }
-            _ => self.hasher.place(key),
+        let known = EXPECTED.get();
+        if known.address == key.as_ptr().addr()
+            && known.len == key.len()
+            && known.seed == self.hasher.seed
+        {
+            return known.place;
         }
+        self.hasher.place(key)
     }
 }
 
@@ -66,9 +124,6 @@ impl Hasher {
     }
 
     pub(crate) fn place(self, key: &[u8]) -> Place {
-        Place {
-            slot: Slot::of_key(key),
-            hash: self.hash(key),
-        }
+        Place::new(Slot::of_key(key), self.hash(key))
     }
 }

@@ -10,7 +10,7 @@ use base::Db;
 
 use crate::keyspace::Keyspace;
 use crate::tables::entry::Item;
-use crate::tables::hasher::Place;
+use crate::tables::hasher::{Located, Place};
 use crate::tables::places::Placed;
 
 /// Asks the processor to load the cache line at that address. Only a hint.
@@ -35,71 +35,165 @@ pub(crate) fn prefetch_two_lines(address: u64) {
 
 /// What a command will most likely look for.
 #[derive(Clone, Copy, Debug)]
-pub struct Sought<'a> {
+pub struct Sought<'a, 'k> {
     /// The database.
     pub db: Db,
     /// The key.
-    pub key: &'a [u8],
-    /// The next two arguments, empty where there are none: in a large collection, one of them names an element.
-    pub next: [&'a [u8]; 2],
+    pub key: &'k [u8],
+    /// The arguments after the key: in a large collection, one of the first two names an element.
+    pub next: &'a [&'k [u8]],
 }
 
-/// An entry, and what may name an element of it.
-type Named<'a> = Option<(&'a Item, [&'a [u8]; 2])>;
+impl<'a, 'k> Sought<'a, 'k> {
+    /// Takes the argument after the command's name for the key, as it is for nearly all reads.
+    #[inline]
+    pub fn of_call(db: Db, args: &'a [&'k [u8]]) -> Sought<'a, 'k> {
+        let (key, next) = match args {
+            [_, key, next @ ..] => (*key, next),
+            _ => (&[][..], &[][..]),
+        };
+        Sought { db, key, next }
+    }
+}
 
 impl Keyspace {
     /// So many keys are brought nearer at once: about as many loads as a core keeps in flight.
     pub const PREFETCHED: usize = 16;
 
-    /// Brings the entries of these keys nearer, the first [`Keyspace::PREFETCHED`] of them, and in large collections the
-    /// elements. Tells where the keys belong. What follows is the same without it, only slower.
-    pub fn prefetch<'a>(
+    /// Prefetches the entries of `sought(0)`, `sought(1)` and so on, one for each element of `located`, and in large
+    /// collections the elements. What follows is the same without it, only slower.
+    ///
+    /// # Panics
+    /// For more than [`Keyspace::PREFETCHED`] keys.
+    pub fn prefetch<'a, 'k: 'a>(
         &self,
-        sought: impl IntoIterator<Item = Sought<'a>>,
-    ) -> [Option<Place>; Keyspace::PREFETCHED] {
-        // One wait after another leads to an entry: for the table of its slot, for the place there, for the entry itself.
-        let mut places = [None; Keyspace::PREFETCHED];
+        located: &mut [Located<'k>],
+        sought: impl Fn(usize) -> Sought<'a, 'k>,
+    ) {
+        assert!(located.len() <= Keyspace::PREFETCHED);
+        // Three dependent loads lead to an entry: the table of its slot, the bucket, and the entry itself.
         let mut tables = [None; Keyspace::PREFETCHED];
-        for ((place, table), Sought { db, key, next }) in
-            places.iter_mut().zip(&mut tables).zip(sought)
-        {
-            let found = self.hasher.place(key);
-            if let Some(slot) = self.database(db).slot(found.slot) {
+        let mut names_elements = false;
+        for (at, located) in located.iter_mut().enumerate() {
+            let Sought { db, key, next } = sought(at);
+            *located = Located::of(self.hasher, key);
+            names_elements |= !next.is_empty();
+            if let Some(slot) = self.database(db).slot(located.place.slot) {
                 prefetch(slot);
-                *table = Some((&slot.table, found.hash, next));
+                tables[at] = Some(&slot.table);
             }
-            *place = Some(found);
         }
-        for (table, hash, _) in tables.into_iter().flatten() {
-            table.prefetch_home(hash);
+        let mut subtables = [None; Keyspace::PREFETCHED];
+        for (at, Located { place, .. }) in located.iter().enumerate() {
+            if let Some(table) = tables[at] {
+                let subtable = table.subtable(place.hash);
+                subtable.prefetch_home(place.hash);
+                subtables[at] = Some(subtable);
+            }
         }
-        let mut elements = [None; Keyspace::PREFETCHED];
-        for ((table, hash, next), element) in tables.into_iter().flatten().zip(&mut elements) {
-            if let Some(item) = table.candidate(hash) {
+        let mut items = [None; Keyspace::PREFETCHED];
+        for (at, Located { place, .. }) in located.iter_mut().enumerate() {
+            if let Some(subtable) = subtables[at]
+                && let Some((bucket, item)) = subtable.candidate(place.hash)
+            {
                 item.prefetch();
-                if !next[0].is_empty() {
-                    *element = Some((item, next));
-                }
+                place.hint = u32::try_from(bucket).unwrap_or(Place::NO_HINT);
+                items[at] = Some(item);
             }
         }
-        self.prefetch_elements(elements);
-        places
+        if names_elements {
+            self.prefetch_elements(&items[..located.len()], |at| sought(at).next);
+        }
     }
 
     /// The same for the elements of collections that are tables.
-    fn prefetch_elements(&self, elements: [Named<'_>; Keyspace::PREFETCHED]) {
-        let mut objects = [None; Keyspace::PREFETCHED];
-        for ((item, next), object) in elements.into_iter().flatten().zip(&mut objects) {
-            if let Some(found) = item.occupied().object()
-                && let Some(element) = found.likely_element(next)
+    fn prefetch_elements<'a, 'k: 'a>(
+        &self,
+        items: &[Option<&Item>],
+        next: impl Fn(usize) -> &'a [&'k [u8]],
+    ) {
+        let (mut objects, mut count) = ([None; Keyspace::PREFETCHED], 0);
+        for (at, item) in items.iter().enumerate() {
+            if let Some(object) = item.and_then(|item| item.occupied().object())
+                && let [first, rest @ ..] = next(at)
+                && let Some(element) =
+                    object.likely_element([first, rest.first().copied().unwrap_or_default()])
             {
                 let hash = self.hasher.hash(element);
-                found.prefetch_home(hash);
-                *object = Some((found, hash));
+                object.prefetch_home(hash);
+                objects[count] = Some((object, hash));
+                count += 1;
             }
         }
-        for (object, hash) in objects.into_iter().flatten() {
-            object.prefetch_element(hash);
+        for (object, hash) in objects[..count].iter().flatten() {
+            object.prefetch_element(*hash);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Expiry;
+
+    /// One hash tag, so that the keys displace each other.
+    fn key(number: usize) -> Vec<u8> {
+        format!("{{tag}}{number}").into_bytes()
+    }
+
+    fn filled(seed: u64, numbers: std::ops::Range<usize>) -> Keyspace {
+        let mut keyspace = Keyspace::new(seed);
+        for key in numbers.map(key) {
+            keyspace.set(Db::default(), &key, &key, Expiry::Clear);
+        }
+        keyspace
+    }
+
+    fn locate<'k>(keyspace: &Keyspace, key: &'k [u8]) -> Located<'k> {
+        let mut located = [Located::NONE];
+        keyspace.prefetch(&mut located, |_| Sought {
+            db: Db::default(),
+            key,
+            next: &[],
+        });
+        located[0]
+    }
+
+    fn value<'v>(keyspace: &'v Keyspace, key: &[u8]) -> Option<&'v [u8]> {
+        keyspace.entry(Db::default(), key)?.string()
+    }
+
+    #[test]
+    fn a_located_key_is_found_after_its_table_has_changed() {
+        let keys: Vec<_> = (0..200).map(key).collect();
+        let before = filled(1, 0..100);
+        let located: Vec<_> = keys.iter().map(|key| locate(&before, key)).collect();
+        let hinted = |located: &Located<'_>| located.place.hint != Place::NO_HINT;
+        assert!(located[..100].iter().filter(|one| hinted(one)).count() > 50);
+        for (seed, numbers) in [(1, 0..100), (1, 50..150), (1, 3..5), (2, 0..100)] {
+            let mut keyspace = filled(seed, numbers.clone());
+            for (number, (key, located)) in keys.iter().zip(&located).enumerate() {
+                let _reuse = located.reuse();
+                let stored = numbers.contains(&number).then_some(&key[..]);
+                assert_eq!(value(&keyspace, key), stored);
+                keyspace.set(Db::default(), key, b"new", Expiry::Clear);
+                assert_eq!(value(&keyspace, key), Some(&b"new"[..]));
+            }
+            assert_eq!(keyspace.len(Db::default()), keys.len());
+            keyspace.check();
+        }
+    }
+
+    #[test]
+    fn another_key_at_the_same_address_is_hashed_anew() {
+        let keyspace = filled(1, 0..100);
+        let mut buffer = key(12);
+        let reuse = locate(&keyspace, &buffer).reuse();
+        assert_eq!(value(&keyspace, &buffer[..6]), Some(&key(1)[..]));
+        drop(reuse);
+        for key in (10..100).map(key) {
+            buffer.copy_from_slice(&key);
+            assert_eq!(value(&keyspace, &buffer), Some(&key[..]));
         }
     }
 }

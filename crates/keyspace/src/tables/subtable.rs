@@ -99,20 +99,32 @@ impl<P: Places> Subtable<P> {
         &mut self.items.own()[at]
     }
 
-    /// Asks for the memory that a search for this hash begins with.
-    pub(crate) fn prefetch_home(&self, hash: u64) {
-        if let Some(item) = self.items.get(self.home(self.tag(hash))) {
-            prefetch(item);
-        }
+    /// The item in that bucket, unless it is empty or beyond the table.
+    #[inline]
+    pub(crate) fn get(&self, at: usize) -> Option<&P::Item> {
+        self.items.get(at).filter(|item| !item.is_empty())
     }
 
-    /// The first item whose tag is that of this hash, if it is near its home; never an empty place.
-    pub(crate) fn candidate(&self, hash: u64) -> Option<&P::Item> {
+    /// Asks for the first buckets of a search for this hash. In a well-filled table, a search often crosses a cache line.
+    #[inline]
+    pub(crate) fn prefetch_home(&self, hash: u64) {
+        let home = self.items.as_ptr().wrapping_add(self.home(self.tag(hash)));
+        prefetch(home);
+        prefetch(home.wrapping_add(DENSE - 1));
+    }
+
+    /// The first item whose tag is that of this hash, with its bucket, if it is near its home.
+    #[inline]
+    pub(crate) fn candidate(&self, hash: u64) -> Option<(usize, &P::Item)> {
         let tag = self.tag(hash);
-        let mut items = self.items.get(self.home(tag)..)?.iter().take(NEAR);
-        items
-            .find(|item| item.is_empty() || item.tag() >= tag)
-            .filter(|item| !item.is_empty() && item.tag() == tag)
+        let home = self.home(tag);
+        for at in home..self.items.len().min(home + NEAR) {
+            let item = self.get(at)?;
+            if item.tag() >= tag {
+                return (item.tag() == tag).then_some((at, item));
+            }
+        }
+        None
     }
 
     /// Where a key is, or else where it would be inserted.
@@ -121,7 +133,7 @@ impl<P: Places> Subtable<P> {
         self.search_from(self.home(tag), tag, hasher, hash, key)
     }
 
-    #[inline]
+    #[inline(always)]
     fn search_from(
         &self,
         from: usize,
@@ -136,8 +148,7 @@ impl<P: Places> Subtable<P> {
             }
             match item.tag().cmp(&tag) {
                 Ordering::Less if offset == NEAR => {
-                    let from = self.first_not_less(from + offset, tag);
-                    return self.search_from(from, tag, hasher, hash, key);
+                    return self.search_far(from + offset, hasher, hash, key);
                 }
                 Ordering::Less => {}
                 Ordering::Greater => return Err(from + offset),
@@ -155,12 +166,15 @@ impl<P: Places> Subtable<P> {
         Err(self.items.len())
     }
 
-    /// The first place behind this one, at which a lesser tag stands beyond the home of that tag, where none does. A lesser tag
-    /// has its home before, and no place between is empty; so those with lesser tags stand together.
+    /// Continues a search from a place at which a lesser tag stands beyond the home of the key's. A lesser tag has its home
+    /// before, and no place between is empty; so those with lesser tags stand together, and a binary search passes them.
     #[cold]
-    fn first_not_less(&self, at: usize, tag: u16) -> usize {
+    #[inline(never)]
+    fn search_far(&self, at: usize, hasher: Hasher, hash: u64, key: &[u8]) -> Result<usize, usize> {
+        let tag = self.tag(hash);
         let is_less = |item: &P::Item| !item.is_empty() && item.tag() < tag;
-        at + self.items[at..].partition_point(is_less)
+        let from = at + self.items[at..].partition_point(is_less);
+        self.search_from(from, tag, hasher, hash, key)
     }
 
     /// Puts an absent key at the place that [`Subtable::search`] gave for it; where it is now.

@@ -154,19 +154,28 @@ impl<P: Places> Table<P> {
         }
     }
 
+    /// The item in that bucket of the hash's subtable, if it has this key.
+    #[inline(always)]
+    pub(crate) fn at_hint(&self, hash: u64, hint: u32, key: &[u8]) -> Option<(Spot, &P::Item)> {
+        let (part, at) = (self.part_of(hash), hint as usize);
+        let item = self.parts()[part].get(at)?;
+        (item.key() == key).then_some((Spot::new(part, at), item))
+    }
+
+    /// The subtable that a hash belongs in.
+    #[inline]
+    pub(crate) fn subtable(&self, hash: u64) -> &Subtable<P> {
+        &self.parts()[self.part_of(hash)]
+    }
+
     /// Asks for the memory that a search for this hash begins with.
     pub(crate) fn prefetch_home(&self, hash: u64) {
-        self.parts()[self.part_of(hash)].prefetch_home(hash);
+        self.subtable(hash).prefetch_home(hash);
     }
 
-    /// The first item that may be the one of this hash.
-    pub(crate) fn candidate(&self, hash: u64) -> Option<&P::Item> {
-        self.parts()[self.part_of(hash)].candidate(hash)
-    }
-
-    /// Asks for the memory of that item.
+    /// Asks for the memory of the first item that may be the one of this hash.
     pub(crate) fn prefetch_candidate(&self, hash: u64) {
-        if let Some(item) = self.candidate(hash) {
+        if let Some((_, item)) = self.subtable(hash).candidate(hash) {
             item.prefetch();
         }
     }

@@ -7,13 +7,12 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
-use commands::{Reply, glob};
-use resp::Protocol;
+use commands::glob;
+use resp::{Protocol, encode};
 use tracing::warn;
 
 use super::{Kind, Message, Topics};
 use crate::clients::Client;
-use crate::render::render;
 
 /// To more than this a message is handed out elsewhere, so many at a time: who begins or ceases to listen waits for
 /// no more.
@@ -87,28 +86,40 @@ impl Delivery {
         self.topics.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Hands a message to all who listen, now or soon; how many that are.
-    pub(super) fn deliver(self: &Arc<Self>, message: Message<'_>, audience: Audience) -> usize {
+    /// Hands one or more messages for the same channel to all who listen, now or soon; how many that are.
+    pub(super) fn deliver(self: &Arc<Self>, messages: &[Message<'_>], audience: Audience) -> usize {
         let topics = self.topics();
-        let names = names_for(&topics, message);
-        let listeners = |(kind, name): &(Kind, &[u8])| topics.count(*kind, name);
-        let reached = names.iter().map(listeners).sum();
+        let mut reached = 0;
+        let has_listeners = |(kind, name): &(Kind, &[u8])| {
+            let listeners = topics.count(*kind, name);
+            reached += listeners;
+            listeners > 0
+        };
+        let names: Vec<_> = names_for(&topics, messages[0])
+            .filter(has_listeners)
+            .collect();
         if reached == 0 {
             return 0;
         }
         if reached <= AT_ONCE && self.backlog().messages.is_empty() {
-            for &(kind, name) in &names {
-                let frames = Frames::new(kind, name, message);
-                for client in topics.listeners_after(kind, name, 0) {
-                    if audience.includes(client) {
-                        client.push(|resp3| frames.of(resp3), self.limit_bytes);
+            // A client with several matching subscriptions gets all copies of one message before the next.
+            let together = if names.len() == 1 { messages.len() } else { 1 };
+            for messages in messages.chunks(together) {
+                for &(kind, name) in &names {
+                    let frames = Frames::new(kind, name, messages);
+                    for client in topics.listeners_after(kind, name, 0) {
+                        if audience.includes(client) {
+                            client.push(|resp3| frames.of(resp3), self.limit_bytes);
+                        }
                     }
                 }
             }
         } else {
             drop(names);
             drop(topics);
-            self.leave(message, audience);
+            for message in messages {
+                self.leave(*message, audience);
+            }
         }
         reached
     }
@@ -120,7 +131,7 @@ impl Delivery {
     ) {
         let topics = self.topics();
         for (kind, name) in names_for(&topics, message) {
-            let frames = Frames::new(kind, name, message);
+            let frames = Frames::new(kind, name, std::slice::from_ref(&message));
             for client in topics.listeners_after(kind, name, 0) {
                 if is_wanted(kind, client) {
                     client.push(|resp3| frames.of(resp3), self.limit_bytes);
@@ -177,11 +188,10 @@ impl Delivery {
     fn hand_out(&self, owned: &Owned) -> bool {
         let message = owned.message();
         let names: Vec<(Kind, Vec<u8>)> = names_for(&self.topics(), message)
-            .into_iter()
             .map(|(kind, name)| (kind, name.to_vec()))
             .collect();
         for (kind, name) in names {
-            let frames = Frames::new(kind, &name, message);
+            let frames = Frames::new(kind, &name, std::slice::from_ref(&message));
             let mut last = Some(0);
             while let Some(after) = last {
                 let topics = self.topics();
@@ -214,35 +224,37 @@ impl Delivery {
 }
 
 /// What one can listen to here and be told of the message; for each of these once.
-fn names_for<'t>(topics: &'t Topics, message: Message<'t>) -> Vec<(Kind, &'t [u8])> {
-    if message.sharded {
-        return vec![(Kind::Shard, message.channel)];
-    }
-    let patterns = topics.names(Kind::Pattern);
-    let matching = patterns.filter(|pattern| glob::matches(pattern, message.channel));
-    let patterns = matching.map(|pattern| (Kind::Pattern, pattern));
-    [(Kind::Channel, message.channel)]
+fn names_for<'t>(
+    topics: &'t Topics,
+    message: Message<'t>,
+) -> impl Iterator<Item = (Kind, &'t [u8])> {
+    let (kind, patterns) = match message.sharded {
+        true => (Kind::Shard, None),
+        false => (Kind::Channel, Some(topics.names(Kind::Pattern))),
+    };
+    let matching = patterns
         .into_iter()
-        .chain(patterns)
-        .collect()
+        .flatten()
+        .filter(move |pattern| glob::matches(pattern, message.channel));
+    std::iter::once((kind, message.channel)).chain(matching.map(|pattern| (Kind::Pattern, pattern)))
 }
 
-/// A message in the form of each protocol, made when it is first needed.
+/// Messages in the form of each protocol, made when it is first needed.
 struct Frames<'m> {
     kind: Kind,
     /// The channel, or the pattern that it matches.
     name: &'m [u8],
-    message: Message<'m>,
+    messages: &'m [Message<'m>],
     resp2: std::cell::OnceCell<Vec<u8>>,
     resp3: std::cell::OnceCell<Vec<u8>>,
 }
 
 impl<'m> Frames<'m> {
-    fn new(kind: Kind, name: &'m [u8], message: Message<'m>) -> Frames<'m> {
+    fn new(kind: Kind, name: &'m [u8], messages: &'m [Message<'m>]) -> Frames<'m> {
         Frames {
             kind,
             name,
-            message,
+            messages,
             resp2: std::cell::OnceCell::new(),
             resp3: std::cell::OnceCell::new(),
         }
@@ -254,15 +266,23 @@ impl<'m> Frames<'m> {
             false => (&self.resp2, Protocol::Resp2),
         };
         frame.get_or_init(|| {
-            let Message { channel, text, .. } = self.message;
-            let words: &[&[u8]] = match self.kind {
-                Kind::Channel => &[b"message", channel, text],
-                Kind::Shard => &[b"smessage", channel, text],
-                Kind::Pattern => &[b"pmessage", self.name, channel, text],
+            // The most bytes of a frame beside its name, channel and payload.
+            const FRAMING_BYTES: usize = 64;
+            let size = |one: &Message<'_>| {
+                FRAMING_BYTES + self.name.len() + one.channel.len() + one.text.len()
             };
-            let words = words.iter().map(|word| Reply::bulk(word));
-            let mut out = Vec::new();
-            render(&Reply::Push(words.collect()), protocol, &mut out);
+            let mut out = Vec::with_capacity(self.messages.iter().map(size).sum());
+            for &Message { channel, text, .. } in self.messages {
+                let words: &[&[u8]] = match self.kind {
+                    Kind::Channel => &[b"message", channel, text],
+                    Kind::Shard => &[b"smessage", channel, text],
+                    Kind::Pattern => &[b"pmessage", self.name, channel, text],
+                };
+                encode::push_header(&mut out, protocol, words.len());
+                for word in words {
+                    encode::bulk(&mut out, word);
+                }
+            }
             out
         })
     }

@@ -79,7 +79,7 @@ impl Session {
             }
             Routing::FanOut(call) if taking.round.settle() => {
                 taking.current = Some(counted);
-                Some(Outcome::Asked(Asked::FanOut(Box::new(call))))
+                Some(self.ask(Asked::FanOut(Box::new(call))))
             }
             Routing::FanOut(_) => Some(Outcome::Later),
         }

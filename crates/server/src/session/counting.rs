@@ -9,13 +9,13 @@ use crate::stats::Counted;
 
 impl Session {
     /// The command at hand has come to that.
-    #[inline]
-    pub(super) fn count(&mut self, outcome: &Outcome, taking: &mut Taking<'_>) {
+    #[inline(always)]
+    pub(super) fn count(&mut self, outcome: Outcome, taking: &mut Taking<'_>) {
         let current = taking.current.take();
         match outcome {
             Outcome::Replied if current.is_some() => taking.replied.push(current, self.failed),
             Outcome::Replied | Outcome::Later => {}
-            Outcome::Gathered | Outcome::Asked(_) | Outcome::Published => {
+            Outcome::Gathered | Outcome::Asked | Outcome::Published => {
                 taking.unanswered_from.get_or_insert(taking.consumed);
                 match taking.inner.take() {
                     None => self.unanswered.push(current, false),

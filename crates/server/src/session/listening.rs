@@ -4,21 +4,21 @@ use commands::{Reply, Spec};
 use resp::Protocol;
 
 use super::Session;
-use crate::pubsub::Publication;
+use crate::pubsub::{Message, Publications};
 use crate::server::CoreServer;
 
 impl Session {
     /// Appends how many the messages of [`Step::Publish`](super::Step::Publish) have reached.
     pub(crate) fn answer_publications(
         &mut self,
-        publications: &[Publication],
+        publications: &Publications,
         counts: &[i64],
         taken: &[u8],
         output: &mut Vec<u8>,
     ) {
         self.count_answered(taken);
-        for (publication, count) in publications.iter().zip(counts) {
-            if !publication.silent {
+        for (is_silent, count) in publications.silences().zip(counts) {
+            if !is_silent {
                 self.reply(&Reply::Integer(*count), output);
             }
         }
@@ -27,19 +27,12 @@ impl Session {
     /// A message is to be handed out, with those that come right after it.
     pub(crate) fn publish(&mut self, sharded: bool, args: &[&[u8]]) -> Reply<'static> {
         self.uses_cluster = true;
-        self.publishing_bytes += args[1].len() + args[2].len();
-        self.publications.push(Publication {
+        self.publications.push(Message {
             sharded,
-            channel: args[1].to_vec(),
-            text: args[2].to_vec(),
-            silent: false,
+            channel: args[1],
+            text: args[2],
         });
         Reply::Null
-    }
-
-    pub(super) fn take_publications(&mut self) -> Vec<Publication> {
-        self.publishing_bytes = 0;
-        std::mem::take(&mut self.publications)
     }
 
     /// Whether the reply of the current command has to wait for subscriptions to other nodes.
@@ -77,7 +70,7 @@ impl Session {
     /// Hands out the messages that a command of a transaction published. The reply counts those whom they reached
     /// on this node: what other nodes say would come too late.
     pub(super) fn publish_at_once(&mut self, server: &CoreServer) -> Option<Reply<'static>> {
-        let publications = self.take_publications();
+        let publications = std::mem::take(&mut self.publications);
         if publications.is_empty() {
             return None;
         }

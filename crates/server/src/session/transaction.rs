@@ -76,7 +76,7 @@ impl Session {
         let taken = taking
             .round
             .queue_local(&mut self.state, spec, args, selects);
-        self.taken(&taken, taking.output)
+        self.taken(taken, taking.output)
     }
 
     pub(super) fn exec(&mut self, taking: &mut Taking<'_>) -> Outcome {
@@ -90,7 +90,7 @@ impl Session {
                 // It may have had CLIENT PAUSE.
                 taking.paused = self.shared.pause.state(|| self.shared.now());
                 if exec.asks_others() {
-                    return Outcome::Asked(Asked::Exec(Box::new(exec)));
+                    return self.ask(Asked::Exec(Box::new(exec)));
                 }
                 *reply = exec.into_reply();
             }
@@ -99,7 +99,7 @@ impl Session {
                 self.calls = calls;
             }
         }
-        let outcome = self.taken(&taken, taking.output);
+        let outcome = self.taken(taken, taking.output);
         taking.output.append(&mut self.heard_after);
         outcome
     }

@@ -18,7 +18,8 @@ use super::{Stats, add, read};
 pub(crate) struct Counted {
     /// The id of a command on data that has no subcommands; [`NO_ID`] for all others.
     id: u16,
-    name: &'static str,
+    /// Points into the record, which keeps this small and cheap to compare.
+    name: &'static &'static str,
 }
 
 const NO_ID: u16 = u16::MAX;
@@ -28,25 +29,25 @@ const IDS: usize = 512;
 impl Counted {
     /// Of a command on data; `spec` is its record, or that of the subcommand that was called.
     #[inline]
-    pub(crate) fn of_data(command: &Command, spec: &Spec) -> Counted {
+    pub(crate) fn of_data(command: &Command, spec: &'static Spec) -> Counted {
         let own = spec.subcommands.is_empty() && std::ptr::eq(&command.spec, spec);
         Counted {
             id: if own { command.id.0 } else { NO_ID },
-            name: spec.name,
+            name: &spec.name,
         }
     }
 
     /// Of a command that the session runs, or of a subcommand.
-    pub(crate) fn of(spec: &Spec) -> Counted {
+    pub(crate) fn of(spec: &'static Spec) -> Counted {
         Counted {
             id: NO_ID,
-            name: spec.name,
+            name: &spec.name,
         }
     }
 
     #[inline]
     fn is(&self, other: &Counted) -> bool {
-        self.id == other.id && (self.id != NO_ID || self.name == other.name)
+        self.id == other.id && std::ptr::eq(self.name, other.name)
     }
 }
 
@@ -220,7 +221,7 @@ impl Counters {
             return count(counter.get_or_init(Box::default));
         }
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
-        count(others.entry(command.name).or_default());
+        count(others.entry(*command.name).or_default());
     }
 
     /// All those calls were answered; each took that long. Tells how many they were.

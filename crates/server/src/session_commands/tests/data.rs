@@ -194,6 +194,44 @@ fn silence_counts_replies_of_writes_and_of_reads() {
     }
 }
 
+/// The commands, one a line, as RESP arrays: only those are parsed ahead.
+fn arrays(lines: &str) -> Vec<u8> {
+    let mut input = Vec::new();
+    for line in lines.lines() {
+        encode(&mut input, &line.split(' ').collect::<Vec<_>>());
+    }
+    input
+}
+
+#[test]
+fn commands_that_are_parsed_ahead_get_the_replies_of_inline_ones() {
+    let long = "v".repeat(10_000);
+    let lines = format!(
+        "GET a\nGET b\nSELECT 1\nGET a\nGET b\nSET a 1\nGET a\nSELECT 0\nSET b 2\nHSET h f 3\nTIME x\nDBSIZE\nECHO {long}\n\
+         HGET h f\nMGET b a\nMULTI\nGET b\nDEL b\nEXEC\nPUBLISH c m\nGET b\nCLIENT REPLY SKIP\nGET a\nSET a 4\n"
+    )
+    .repeat(3);
+    let (inline, ahead) = (DataNode::new(), DataNode::new());
+    let expected = inline.say(&mut inline.node.connect(), &lines);
+    assert!(expected.contains("$1\r\n4\r\n"), "{expected}");
+    for is_valid in [|_: &ReadGuard<'_>| true, |_: &ReadGuard<'_>| false] {
+        let mut talk = ahead.node.connect();
+        let replies = ahead.send_if(&mut talk, &arrays(&lines), is_valid);
+        assert_eq!(String::from_utf8(replies).unwrap(), expected);
+        ahead.say(&mut talk, "FLUSHALL");
+    }
+}
+
+#[test]
+fn commands_behind_a_reset_are_parsed_with_the_limits_of_unauthenticated_clients() {
+    let mut talk = Node::new(Some("secret")).connect();
+    let input = arrays("AUTH secret\nPING\nRESET\nMGET 1 2 3 4 5 6 7 8 9 10");
+    assert_eq!(
+        talk.send(&input),
+        "+OK\r\n+PONG\r\n+RESET\r\n-ERR Protocol error: unauthenticated multibulk length\r\n"
+    );
+}
+
 #[test]
 fn replies_keep_the_order_of_the_commands() {
     let node = DataNode::new();

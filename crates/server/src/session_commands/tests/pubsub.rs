@@ -47,6 +47,19 @@ fn a_message_reaches_all_who_listen() {
 }
 
 #[test]
+fn a_pipeline_of_messages_arrives_as_if_they_were_published_one_by_one() {
+    let node = Node::new(None);
+    let (mut listener, mut publisher) = (node.connect(), node.connect());
+    listener.say("SUBSCRIBE a b\nPSUBSCRIBE b*\nSSUBSCRIBE a");
+    let lines = "PUBLISH a 1\nPUBLISH a 2\nSPUBLISH a 3\nPUBLISH b 4\nPUBLISH b 5\nPUBLISH c 6\nPUBLISH bb 7\nPUBLISH bb 8";
+    let replies: String = lines.lines().map(|line| publisher.say(line)).collect();
+    let messages = waiting(&listener);
+    assert_eq!(messages.matches("message").count(), 9);
+    assert_eq!(publisher.say(lines), replies);
+    assert_eq!(waiting(&listener), messages);
+}
+
+#[test]
 fn a_subscription_is_confirmed_before_its_messages() {
     let node = Node::new(None);
     let mut one = node.connect();

@@ -1,0 +1,160 @@
+//! The loop over a connection's input. It parses several commands ahead, so that their keys can be prefetched together.
+
+use std::ops::Range;
+
+use base::Db;
+use keyspace::{Keyspace, Located, Sought};
+use resp::{Limits, Parser, ProtocolError};
+
+use super::{Outcome, Session, Step, Taking};
+
+const COMMANDS: usize = Keyspace::PREFETCHED;
+
+/// Commands that are parsed and not yet taken. Dropping them loses nothing: they are parsed again.
+struct Window<'i> {
+    /// The arguments of all commands.
+    args: Vec<&'i [u8]>,
+    /// For each command, its length in the input and its part of `args`, which is not empty.
+    commands: [(usize, Range<usize>); COMMANDS],
+    len: usize,
+}
+
+impl<'i> Window<'i> {
+    fn new(args: Vec<&'i [u8]>) -> Window<'i> {
+        Window {
+            args,
+            commands: [const { (0, 0..0) }; COMMANDS],
+            len: 0,
+        }
+    }
+
+    /// Replaces the commands with the short ones at the front of `input`.
+    fn fill(&mut self, parser: &Parser, mut input: &'i [u8], limits: &Limits) {
+        self.args.clear();
+        self.len = 0;
+        for command in &mut self.commands {
+            let start = self.args.len();
+            let Some(length) = parser.parse_short(input, limits, &mut self.args) else {
+                return;
+            };
+            *command = (length, start..self.args.len());
+            self.len += 1;
+            input = &input[length..];
+        }
+    }
+
+    /// Makes all of `args` the only command.
+    fn set_one(&mut self, length: usize) {
+        (self.commands[0], self.len) = ((length, 0..self.args.len()), 1);
+    }
+
+    #[inline]
+    fn sought(&self, at: usize, db: Db) -> Sought<'_, 'i> {
+        Sought::of_call(db, &self.args[self.commands[at].1.clone()])
+    }
+}
+
+impl Session {
+    /// Takes commands until the input ends or the connection has something else to do.
+    pub(super) fn take_some(&mut self, input: &[u8], taking: &mut Taking<'_>) -> Step {
+        let limits = self.shared.limits(self.state.access.is_authenticated());
+        let flush_at = self.flush_at();
+        if taking.output.len() >= flush_at || taking.round.is_full() {
+            return Step::Flush;
+        }
+        let mut window = Window::new(taking.server.buffers.take_args());
+        let step = loop {
+            let rest = &input[taking.consumed..];
+            window.fill(&self.parser, rest, &limits);
+            if window.len == 0 {
+                match self.parser.parse(rest, &limits, &mut window.args) {
+                    Ok(None) => break Step::NeedsInput,
+                    Ok(Some(length)) if window.args.is_empty() => taking.consumed += length,
+                    Ok(Some(length)) => window.set_one(length),
+                    Err(ProtocolError::InlineEscapes) => {
+                        if let Some(step) = self.take_escaped(rest, flush_at, taking) {
+                            break step;
+                        }
+                    }
+                    Err(error) => break self.protocol_error(&error, taking),
+                }
+            }
+            if let Some(step) = self.take_window(&window, flush_at, taking) {
+                break step;
+            }
+        };
+        taking.server.buffers.give_args(window.args);
+        step
+    }
+
+    /// Takes an inline command whose arguments are not slices of the input.
+    #[cold]
+    fn take_escaped(
+        &mut self,
+        input: &[u8],
+        flush_at: usize,
+        taking: &mut Taking<'_>,
+    ) -> Option<Step> {
+        match resp::split_inline(input) {
+            Ok((length, owned)) => {
+                let mut window = Window::new(owned.iter().map(Vec::as_slice).collect());
+                window.set_one(length);
+                self.take_window(&window, flush_at, taking)
+            }
+            Err(error) => Some(self.protocol_error(&error, taking)),
+        }
+    }
+
+    /// Returns `None` if all commands were taken and more may follow.
+    #[inline(never)]
+    fn take_window(
+        &mut self,
+        window: &Window<'_>,
+        flush_at: usize,
+        taking: &mut Taking<'_>,
+    ) -> Option<Step> {
+        let was_authenticated = self.state.access.is_authenticated();
+        let (mut located, mut may_prefetch) = (None, window.len > 1 && was_authenticated);
+        for (at, (length, args)) in window.commands[..window.len].iter().enumerate() {
+            let args = &window.args[args.clone()];
+            let command = commands::by_name(args[0]);
+            // The shard prefetches the keys of writes.
+            if may_prefetch
+                && command.is_some_and(|command| !command.handler.is_write())
+                && !self.in_transaction()
+            {
+                may_prefetch = false;
+                taking.round.peek(&self.state, |keyspace| {
+                    let located = &mut located.insert([Located::NONE; COMMANDS])[at..window.len];
+                    keyspace.prefetch(located, |next| window.sought(at + next, self.state.db));
+                });
+            }
+            let _reuse = located.as_ref().map(|located| located[at].reuse());
+            let replied_bytes = taking.output.len();
+            let outcome = self.take_one(command, args, taking);
+            if outcome == Outcome::Later {
+                return Some(Step::Flush);
+            }
+            taking.consumed += length;
+            taking.commands += 1;
+            if self.silent {
+                self.leave_out(outcome, replied_bytes, taking.output);
+            }
+            if outcome == Outcome::Asked {
+                return Some(Step::Ask(self.asked.take().expect("the command has asked")));
+            }
+            if let Some(why) = self.closing {
+                return Some(Step::Close(why));
+            }
+            // The rest of the window was parsed with the limits from before the authentication changed.
+            if was_authenticated != self.state.access.is_authenticated()
+                || taking.output.len() >= flush_at
+                || taking.round.is_full()
+                || outcome == Outcome::Published && self.publications.is_full()
+            {
+                return Some(Step::Flush);
+            }
+        }
+        None
+    }
+}
