@@ -30,7 +30,9 @@ impl Keyspace {
         }
         let place = self.place(key);
         let found = self.database(db).find(self.hasher, place, key);
-        self.set_at(db, place, found, key, value, expiry);
+        if !found.is_ok_and(|spot| self.overwrite(db, place, spot, key, value, expiry)) {
+            self.set_at(db, place, found, key, value, expiry);
+        }
     }
 
     /// Sets a key to the number that `next` makes of what it holds, in one search; the expiry stays.
@@ -50,8 +52,54 @@ impl Keyspace {
         let number = next(entry.ok().filter(|entry| entry.is_live(self.stamp)))?;
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(number).as_bytes();
-        self.set_at(db, place, found, key, digits, Expiry::Keep);
+        if !found.is_ok_and(|spot| self.overwrite(db, place, spot, key, digits, Expiry::Keep)) {
+            self.set_at(db, place, found, key, digits, Expiry::Keep);
+        }
         Ok(number)
+    }
+
+    /// Overwrites a live inline string with one of the same length and expiry, as most updates of counters and fixed-size
+    /// records do. No sum or index changes then. Returns false in any other case, and if something needs the old value.
+    #[inline(always)]
+    fn overwrite(
+        &mut self,
+        db: Db,
+        place: Place,
+        spot: Spot,
+        key: &[u8],
+        value: &[u8],
+        expiry: Expiry,
+    ) -> bool {
+        let item = self.databases[usize::from(db.number())].item_mut(place, spot);
+        let entry = item.occupied();
+        let expires_at = entry.expires_at();
+        if entry.object().is_some()
+            || entry.string().is_none_or(|old| old.len() != value.len())
+            || expiry != Expiry::Keep && expiry != expires_at.map_or(Expiry::Clear, Expiry::At)
+            || !entry.is_live(self.stamp)
+            || self
+                .snapshot
+                .as_ref()
+                .is_some_and(|snapshot| snapshot.lacks(entry))
+            || self.undo.is_open()
+            || self.notices.wants_overwrites()
+        {
+            return false;
+        }
+        let accessed = entry
+            .access()
+            .kept(self.eviction.policy.counts_uses(), self.stamp);
+        let head = Head {
+            key,
+            kind: Kind::String,
+            encoding: Encoding::of(value),
+            expires_at,
+            epoch: self.epoch,
+            accessed: accessed.used(self.stamp),
+            version: self.versions.draw(db),
+        };
+        item.set_string(value, &head);
+        true
     }
 
     /// Sets a key, which was found there, to a string.

@@ -219,9 +219,11 @@ impl<'e> Encoded<'e> {
 
     /// Whether this is the element at the start of these bytes.
     pub(crate) fn starts(&self, bytes: &[u8]) -> bool {
-        bytes
-            .strip_prefix(self.head())
-            .is_some_and(|rest| rest.starts_with(self.content))
+        // The first byte tells most elements apart, and is the whole head of most, without a call of `memcmp`.
+        let head = self.head();
+        bytes.first() == Some(&self.head[0])
+            && (head.len() == 1 || bytes.starts_with(head))
+            && bytes[head.len()..].starts_with(self.content)
     }
 }
 

@@ -18,9 +18,12 @@ impl Entry<'_> {
     /// The earliest expiry of a stored field, which may have passed.
     #[inline]
     pub(crate) fn first_field_expiry(&self) -> Option<Timestamp> {
-        if !self.may_have_field_expiry() {
-            return None;
-        }
+        self.may_have_field_expiry()
+            .then(|| self.find_first_field_expiry())?
+    }
+
+    #[inline(never)]
+    fn find_first_field_expiry(&self) -> Option<Timestamp> {
         match Form::of(*self) {
             Form::Pairs(_) => None,
             Form::Triples(packed) => triples::iter(packed).next()?.expires_at,
