@@ -276,7 +276,7 @@ impl Batch {
         self.plan.push(Planned::Several(Box::new(several)));
     }
 
-    #[inline]
+    #[inline(always)]
     fn put(
         &mut self,
         shard: ShardId,
@@ -448,9 +448,13 @@ impl Batch {
         }
         let len = std::mem::take(&mut self.len);
         self.size_bytes = 0;
+        self.shared.client = None;
+        if self.known.is_empty() {
+            return self.take_shard_replies(len, show);
+        }
         let mut known = std::mem::take(&mut self.known).into_iter().peekable();
         let mut shown = 0;
-        let mut show = |reply: Option<&Reply<'_>>| {
+        let show = |reply: Option<&Reply<'_>>| {
             while let Some((_, known)) = known.next_if(|(after, _)| *after <= shown) {
                 show(Some(&known));
             }
@@ -463,7 +467,10 @@ impl Batch {
                 show(Some(&known));
             }
         };
-        self.shared.client = None;
+        self.take_shard_replies(len, show);
+    }
+
+    fn take_shard_replies(&mut self, len: usize, mut show: impl FnMut(Option<&Reply<'_>>)) {
         if !self.pipeline.is_empty() {
             self.pipeline.take_replies(show);
         } else if self.shards > 1 {
@@ -475,6 +482,7 @@ impl Batch {
                     if replies.len() < len {
                         show(None);
                     }
+                    replies.into_iter().for_each(Reply::discard);
                 }
                 Err(refusal) => {
                     let reply = refusals::reply(refusal);

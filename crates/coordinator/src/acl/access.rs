@@ -134,7 +134,7 @@ impl Access {
     }
 
     /// For a restricted user's script: the command that wraps it, and the permissions by which every replica checks its calls.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn guard(&self, command: &Command) -> Option<(&'static Command, Vec<u8>)> {
         if self.unrestricted {
             return None;
