@@ -68,6 +68,14 @@ def dist(tmp_path_factory):
     return out
 
 
+@full_only
+def test_the_training_load_of_packages_gets_no_error_reply():
+    xtask = os.environ.get("PICCOLO_XTASK")
+    if not xtask:
+        pytest.skip("PICCOLO_XTASK is not set: run cargo xtask test")
+    subprocess.run([xtask, "dist", "--train", binary()], cwd=ROOT, check=True, timeout=600)
+
+
 @contextmanager
 def notifications(address):
     """Plays systemd's side of sd_notify."""

@@ -2,14 +2,17 @@
 //!
 //! Both hold the same tree. The tarball's is meant for `/usr/local`; the package has it under `/usr`.
 
+mod pgo;
+mod training;
+
 use std::env::consts::{ARCH, OS};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf, absolute};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
-use crate::run::{self, Cargo};
+use crate::run;
 use crate::workspace::Workspace;
 
 const UNIT: &str = "lib/systemd/system/piccolo.service";
@@ -22,17 +25,26 @@ const ZSH: &str = "share/zsh/site-functions";
 pub(crate) struct Options {
     binary: Option<PathBuf>,
     out: Option<PathBuf>,
+    train: Option<PathBuf>,
+    no_pgo: bool,
 }
 
 impl Options {
-    pub(crate) fn parse(words: &[&str]) -> Result<Options, String> {
+    pub(crate) fn parse(mut words: &[&str]) -> Result<Options, String> {
         let mut options = Options::default();
-        for pair in words.chunks(2) {
-            match pair {
-                ["--binary", path] => options.binary = Some(path.into()),
-                ["--out", path] => options.out = Some(path.into()),
-                _ => return Err(format!("unknown or incomplete option {}", pair[0])),
-            }
+        while let Some(&option) = words.split_off_first() {
+            let problem = || format!("unknown or incomplete option {option}");
+            let path = match option {
+                "--binary" => &mut options.binary,
+                "--out" => &mut options.out,
+                "--train" => &mut options.train,
+                "--no-pgo" => {
+                    options.no_pgo = true;
+                    continue;
+                }
+                _ => return Err(problem()),
+            };
+            *path = Some(words.split_off_first().ok_or_else(problem)?.into());
         }
         Ok(options)
     }
@@ -41,15 +53,13 @@ impl Options {
 /// Builds the packages and prints their paths.
 pub(crate) fn run(options: Options) -> Result<()> {
     let workspace = Workspace::load()?;
-    if options.binary.is_none() {
-        let build = ["build", "--release", "--locked", "--package", "piccolo"];
-        ensure!(Cargo::new(&workspace).succeeds(&build)?, "the build failed");
+    if let Some(binary) = options.train {
+        return training::run(&absolute(binary)?, &workspace.target);
     }
-    let binary = absolute(
-        options
-            .binary
-            .unwrap_or(workspace.target.join("release/piccolo")),
-    )?;
+    let binary = match options.binary {
+        Some(binary) => absolute(binary)?,
+        None => pgo::build(&workspace, !options.no_pgo)?,
+    };
     let out = absolute(options.out.unwrap_or(workspace.target.join("dist")))?;
     let version = run::output(run::program(&binary).arg("--version"))?;
     let version = version

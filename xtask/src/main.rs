@@ -35,9 +35,11 @@ cargo xtask COMMAND
              --full           at full size, on the release build, with an upgrade from format 1
   tidy     project rules: crate dependencies in ARCHITECTURE.md, file lengths, vocabulary, links
   fix      applies formatting and clippy's automatic fixes
-  dist     build a tarball and, with dpkg-dev, a Debian package
+  dist     build a tarball and, with dpkg-dev, a Debian package, with profile-guided optimization
+             --no-pgo         build once, without a profile
              --binary PATH    package this binary instead of a new release build
              --out DIR        where to put them [default: target/dist]
+             --train PATH     only run the training load on this binary
   sim      deterministic cluster simulation with faults; prints the first failing seed and the shortest
            run that reproduces the failure
              --seeds N        number of seeds [default: 1000]

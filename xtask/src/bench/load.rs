@@ -125,7 +125,7 @@ pub(super) fn drive(generator: &Path, node: &Server, keys: u64, arguments: &str)
 }
 
 /// Loads a script and returns its digest.
-pub(super) fn script(node: &Server, source: &str) -> Result<String> {
+pub(crate) fn script(node: &Server, source: &str) -> Result<String> {
     match Connection::open(node.port, TIMEOUT)?.call(&[b"SCRIPT", b"LOAD", source.as_bytes()])? {
         Answer::Bulk(digest) => Ok(digest),
         other => bail!("SCRIPT LOAD was answered with {other:?}"),
@@ -180,7 +180,7 @@ pub(super) fn figure(of: &Value, pointer: &str) -> Result<f64> {
 }
 
 /// A comparison in which commands failed says nothing.
-pub(super) fn must_be_served(of: &Value) -> Result<()> {
+pub(crate) fn must_be_served(of: &Value) -> Result<()> {
     for server in of["servers"].as_array().context("it told no servers")? {
         if let Some(error) = server["median"]["first_error"].as_str() {
             bail!("{} refused commands: {error}", server["server"]);

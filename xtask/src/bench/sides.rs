@@ -17,7 +17,7 @@ use crate::run::{output, program};
 use crate::servers::{Fsync, Recipe, Server};
 
 /// The timeout of a single request, and of a wait for a cluster's state.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// How often Piccolo checks whether a snapshot is due.
 pub(super) const SNAPSHOT_PERIOD: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(20);
@@ -215,7 +215,8 @@ fn primary(binary: &Path, directory: &Path) -> Result<Vec<Server>> {
     Ok(nodes)
 }
 
-fn cluster(binary: &Path, directory: &Path, shards: u32) -> Result<Vec<Server>> {
+/// Starts three nodes, and waits until they are healthy and their leaders are balanced.
+pub(crate) fn cluster(binary: &Path, directory: &Path, shards: u32) -> Result<Vec<Server>> {
     let setting = format!("--set cluster.shards={shards}");
     let recipes = Recipe::piccolo_nodes(binary, directory, Fsync::Always, NODES)?;
     // No node serves before the others run.
