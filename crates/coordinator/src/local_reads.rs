@@ -6,8 +6,11 @@
 //!    that moment. A read of a changed key is later, and only reads of the same shard may follow it.
 //!
 //! The remaining commands start over, or go to the leaders.
+//!
+//! Steps 1 and 3 hold the views of all the batch's shards. They open them in ascending order, so that no two threads wait for
+//! each other's writers.
 
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::time::Duration;
 
 use base::{Db, NodeId, ShardId, SlotMap, Timestamp};
@@ -43,10 +46,10 @@ pub(crate) struct Reads<'b> {
 #[derive(Default)]
 pub(crate) struct LocalReads {
     attempts: u32,
-    /// The shards of the current attempt.
+    /// The shards of the current attempt, in ascending order.
     sources: Vec<Source>,
-    /// For each of its commands the position of its shard among them; `None` if it has several.
-    routes: Vec<Option<usize>>,
+    /// The shard of each of its commands; `None` if it has several.
+    routes: Vec<Option<ShardId>>,
     /// The versions of its keys in the order of the commands and their parts, unless there is one shard.
     versions: Vec<Version>,
 }
@@ -56,9 +59,12 @@ struct Source {
     /// The node that leads, unless it is this one.
     leader: Option<NodeId>,
     /// Where the replica here stood when the attempt began.
-    began: Option<LogPosition>,
+    began: LogPosition,
     index: Option<ReadIndex>,
 }
+
+/// A key with its shard and database.
+type Key<'k> = (ShardId, Db, &'k [u8]);
 
 /// Decoded commands.
 struct Calls<'b> {
@@ -130,11 +136,6 @@ impl<'c> Call<'c> {
         let args = &part.args;
         Call { args, ..self }
     }
-
-    fn note_versions(self, keyspace: &Keyspace, versions: &mut Vec<Version>) {
-        let version = |key| keyspace.version(self.db, key, keyspace.stamp());
-        versions.extend(self.keys().map(version));
-    }
 }
 
 impl LocalReads {
@@ -191,57 +192,71 @@ impl LocalReads {
         self.sources.clear();
         self.routes.clear();
         self.versions.clear();
-        let rest = || calls.from(reads.replies.len());
-        if reads.slots.shards() == 1 {
-            self.routes.resize(rest().count(), Some(0));
-            self.source(ShardId(0), replicas, indexes)?;
+        let keys = self.route(calls, reads)?;
+        let mut shards: Vec<ShardId> = keys.iter().map(|(shard, ..)| *shard).collect();
+        shards.extend(self.routes.first().copied().flatten());
+        shards.sort_unstable();
+        shards.dedup();
+        // On the leader of a single shard, the round has tried already.
+        if let [only] = shards[..]
+            && (self.routes.len() < indexes.reads_min || replicas.leads(only))
+        {
+            return None;
         }
-        for call in rest().skip(self.routes.len()) {
-            let route = match split::route(&call.command.spec, call.args, reads.slots) {
-                Route::One(shard) => Some(self.source(shard, replicas, indexes)?),
-                Route::Several(parts, _) => {
-                    for part in parts {
-                        self.source(part.shard, replicas, indexes)?;
-                    }
-                    None
-                }
-                Route::Walk(_) | Route::Refused(_) => return None,
-            };
-            self.routes.push(route);
+        let mut views = Vec::with_capacity(shards.len());
+        for shard in shards {
+            views.push(self.add_source(shard, replicas, indexes)?);
         }
-        if let [only] = &self.sources[..] {
-            // On its leader, the round has tried already.
-            return (only.leader.is_some() && self.routes.len() >= indexes.reads_min).then_some(());
+        if views.len() > 1 {
+            self.note_versions(&keys, &views);
         }
-        let view = |shard| replicas.read(shard, Freshness::Estimate);
-        for (call, route) in rest().zip(&self.routes) {
-            if let Some(at) = route {
-                call.note_versions(&*view(self.sources[*at].shard)?, &mut self.versions);
-                continue;
+        for (source, view) in self.sources.iter_mut().zip(&views) {
+            if source.leader.is_none() {
+                source.index = Some(ReadIndex::of(view)?);
             }
-            for part in &call.parts(reads.slots)?.0 {
-                (call.with(part)).note_versions(&*view(part.shard)?, &mut self.versions);
-            }
-        }
-        for source in self.sources.iter_mut().filter(|it| it.leader.is_none()) {
-            let view = replicas.read(source.shard, Freshness::Linearizable)?;
-            source.index = Some(ReadIndex::of(&view)?);
         }
         Some(())
     }
 
-    /// The position of a shard among the sources; `None` if this node cannot serve it.
-    fn source(
+    /// Finds the shards of the remaining commands. If the cluster has several, returns all their keys.
+    fn route<'c>(&mut self, calls: &'c Calls<'_>, reads: &Reads<'_>) -> Option<Vec<Key<'c>>> {
+        let rest = calls.from(reads.replies.len());
+        if reads.slots.shards() == 1 {
+            self.routes.extend(rest.map(|_| Some(ShardId(0))));
+            return Some(Vec::new());
+        }
+        let mut keys = Vec::with_capacity(calls.calls.len());
+        for call in rest {
+            let (start, key) = (keys.len(), |key| {
+                (reads.slots.owner_of_key(key), call.db, key)
+            });
+            keys.extend(call.keys().map(key));
+            let (first, others) = keys[start..].split_first()?;
+            let only = Some(first.0).filter(|shard| others.iter().all(|key| key.0 == *shard));
+            if only.is_none() {
+                keys.truncate(start);
+                for part in call.parts(reads.slots)?.0 {
+                    let positions = call.command.spec.key_positions(&part.args);
+                    keys.extend(positions.map(|at| (part.shard, call.db, part.args[at])));
+                }
+            }
+            self.routes.push(only);
+        }
+        Some(keys)
+    }
+
+    /// `None` if this node cannot serve the shard.
+    fn add_source<'r, R: Replicas>(
         &mut self,
         shard: ShardId,
-        replicas: &impl Replicas,
+        replicas: &'r R,
         indexes: &ReadIndexes,
-    ) -> Option<usize> {
-        if let Some(at) = self.position_of(shard) {
-            return Some(at);
-        }
-        let view = replicas.read(shard, Freshness::Stale)?;
-        let leader = Some(replicas.leader(shard)?).filter(|_| !replicas.leads(shard));
+    ) -> Option<View<'r, R>> {
+        let (leader, freshness) = match replicas.leads(shard) {
+            true => (None, Freshness::Linearizable),
+            false => (Some(replicas.leader(shard)?), Freshness::Stale),
+        };
+        let view = replicas.read(shard, freshness)?;
         // The leader chooses what to evict, by the reads that it has seen.
         let needs_uses = matches!(view.eviction().policy, Policy::Lru(_) | Policy::Lfu(_));
         if leader.is_some() && (needs_uses || indexes.is_suspended(shard, view.now())) {
@@ -250,14 +265,26 @@ impl LocalReads {
         self.sources.push(Source {
             shard,
             leader,
-            began: Some(view.position()?),
+            began: view.position()?,
             index: None,
         });
-        Some(self.sources.len() - 1)
+        Some(view)
     }
 
-    fn position_of(&self, shard: ShardId) -> Option<usize> {
-        self.sources.iter().position(|source| source.shard == shard)
+    fn note_versions(&mut self, keys: &[Key<'_>], views: &[impl Deref<Target = Keyspace>]) {
+        let mut located = [Located::NONE; Keyspace::PREFETCHED];
+        for keys in keys.chunks(Keyspace::PREFETCHED) {
+            let keyspace = |at: usize| &*views[position_of(&self.sources, keys[at].0)];
+            Keyspace::prefetch_across(&mut located[..keys.len()], keyspace, |at| {
+                let (_, db, key) = keys[at];
+                Sought { db, key, next: &[] }
+            });
+            for (at, (_, db, key)) in keys.iter().enumerate() {
+                let (keyspace, _reuse) = (keyspace(at), located[at].reuse());
+                self.versions
+                    .push(keyspace.version(*db, key, keyspace.stamp()));
+            }
+        }
     }
 
     /// Step 2 for the other shards.
@@ -276,7 +303,7 @@ impl LocalReads {
         }
         let behind = self.sources.iter().filter_map(|source| {
             let index = source.index?.position.index;
-            let lags = source.leader.is_some() && source.began?.index < index;
+            let lags = source.leader.is_some() && source.began.index < index;
             lags.then(|| host.applied(source.shard, index))
         });
         within(host, APPLY_WAIT, join_all(behind)).await;
@@ -289,47 +316,57 @@ impl LocalReads {
         reads: &mut Reads<'_>,
         replicas: &R,
     ) -> Option<()> {
+        let view = |source: &Source| {
+            let view = replicas.read(source.shard, Freshness::Stale);
+            view.filter(|view| source.is_reached(view))
+        };
+        let views: Vec<_> = self.sources.iter().map(view).collect();
+        let open = |shard| {
+            let at = position_of(&self.sources, shard);
+            Some((&self.sources[at], &**views[at].as_ref()?))
+        };
         let mut reader = Reader {
-            replicas,
-            sources: &self.sources,
             versions: &self.versions,
             no_touch: reads.no_touch,
-            open: None,
             effort: 0,
             reply_bytes: 0,
         };
         // The only shard that may still be read, once a read has seen a later moment.
-        let mut later = (self.sources.len() == 1).then_some(0);
+        let mut later = (views.len() == 1).then_some(self.sources[0].shard);
         let first = reads.replies.len();
         reads.replies.reserve(self.routes.len());
         let mut located = [Located::NONE; Keyspace::PREFETCHED];
         for (done, (call, route)) in calls.from(first).zip(&self.routes).enumerate() {
             let reply = match *route {
                 _ if later.is_some() && later != *route => break,
-                Some(at) => {
-                    if self.sources.len() == 1 && done % Keyspace::PREFETCHED == 0 {
-                        calls.prefetch(first + done, reader.open(at)?, &mut located);
+                Some(shard) => {
+                    let (source, keyspace) = open(shard)?;
+                    if views.len() == 1 && done % Keyspace::PREFETCHED == 0 {
+                        calls.prefetch(first + done, keyspace, &mut located);
                     }
                     let _reuse = located[done % Keyspace::PREFETCHED].reuse();
-                    if later.is_none() && !reader.is_unchanged(at, call)? {
-                        later = Some(at);
+                    if later.is_none() && !reader.is_unchanged(call, source, keyspace)? {
+                        later = Some(shard);
                     }
-                    reader.read(at, call, self.sources[at].index?.now)?
+                    reader.read(call, keyspace, source.index?.now, replicas.random())?
                 }
                 None => {
                     let (parts, gather) = call.parts(reads.slots)?;
                     // One command judges expiry by one time.
                     let indexes = self.sources.iter().filter_map(|source| source.index);
-                    let now = indexes.map(|index| index.now).max()?;
+                    let (now, random) = (indexes.map(|it| it.now).max()?, replicas.random());
                     let mut replies = Vec::with_capacity(parts.len());
                     for part in &parts {
-                        let (at, call) = (self.position_of(part.shard)?, call.with(part));
-                        if !reader.is_unchanged(at, call)? {
+                        let ((source, keyspace), call) = (open(part.shard)?, call.with(part));
+                        if !reader.is_unchanged(call, source, keyspace)? {
                             return Some(());
                         }
-                        replies.push((part.places.clone(), reader.read(at, call, now)?));
+                        replies.push((
+                            part.places.clone(),
+                            reader.read(call, keyspace, now, random)?,
+                        ));
                     }
-                    gather.gather(replies, replicas.random())
+                    gather.gather(replies, random)
                 }
             };
             reads.replies.push(reply);
@@ -354,55 +391,54 @@ impl LocalReads {
 impl Source {
     /// Whether the keyspace has all that clients had seen. Equal terms rule out a log that has forked or was replaced.
     fn is_reached(&self, keyspace: &Keyspace) -> bool {
-        let positions = (self.began, self.index, keyspace.position());
-        matches!(positions, (Some(began), Some(ReadIndex { position, .. }), Some(own))
-            if began.term == position.term && own.term == position.term && own.index >= position.index)
+        (self.index.zip(keyspace.position())).is_some_and(|(ReadIndex { position, .. }, own)| {
+            [self.began.term, own.term] == [position.term; 2] && own.index >= position.index
+        })
     }
 }
 
-/// Runs reads with one view at a time.
-struct Reader<'r, R: Replicas> {
-    replicas: &'r R,
-    sources: &'r [Source],
+fn position_of(sources: &[Source], shard: ShardId) -> usize {
+    sources.partition_point(|source| source.shard < shard)
+}
+
+/// The state of step 3.
+struct Reader<'r> {
     /// Those of the keys that are yet to be read.
     versions: &'r [Version],
     no_touch: bool,
-    open: Option<(usize, View<'r, R>)>,
     effort: usize,
     reply_bytes: usize,
 }
 
-impl<R: Replicas> Reader<'_, R> {
-    /// The keyspace of a source; `None` if it has not reached its read index.
-    fn open(&mut self, at: usize) -> Option<&Keyspace> {
-        self.open.take_if(|(open, _)| *open != at);
-        if self.open.is_none() {
-            let source = &self.sources[at];
-            let view = self.replicas.read(source.shard, Freshness::Stale)?;
-            self.open = source.is_reached(&view).then_some((at, view));
-        }
-        self.open.as_ref().map(|(_, view)| &**view)
-    }
-
-    fn is_unchanged(&mut self, at: usize, call: Call<'_>) -> Option<bool> {
+impl Reader<'_> {
+    fn is_unchanged(
+        &mut self,
+        call: Call<'_>,
+        source: &Source,
+        keyspace: &Keyspace,
+    ) -> Option<bool> {
         let versions = self.versions.split_off(..call.keys().count())?;
-        let began = self.sources[at].began;
-        let keyspace = self.open(at)?;
         let is_at = |(key, version): (_, &Version)| keyspace.is_at(call.db, key, *version);
-        Some(keyspace.position() == began || call.keys().zip(versions).all(is_at))
+        Some(keyspace.position() == Some(source.began) || call.keys().zip(versions).all(is_at))
     }
 
     /// `None` if the read needs the leader: it is long, its key is locked or has moved, or only an entry can judge its expiry.
-    fn read(&mut self, at: usize, call: Call<'_>, now: Timestamp) -> Option<Reply<'static>> {
+    fn read(
+        &mut self,
+        call: Call<'_>,
+        keyspace: &Keyspace,
+        now: Timestamp,
+        random: u64,
+    ) -> Option<Reply<'static>> {
         let Call { command, db, args } = call;
         let Handler::Read(read) = command.handler else {
             return None;
         };
-        let (spent, random) = (self.effort, self.replicas.random());
         let _no_touch = no_touch(self.no_touch, command);
-        let keyspace = self.open(at)?;
         let now = now.max(keyspace.stamp());
-        let spent = spent.saturating_add(effort(&command.spec, args, keyspace, db));
+        let spent = self
+            .effort
+            .saturating_add(effort(&command.spec, args, keyspace, db));
         if spent > SHORT_BYTES
             || halts_local_read(keyspace, command, args, false)
             || hangs_on_clock(&command.spec, args, keyspace, db, now)

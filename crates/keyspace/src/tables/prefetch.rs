@@ -70,15 +70,28 @@ impl Keyspace {
         located: &mut [Located<'k>],
         sought: impl Fn(usize) -> Sought<'a, 'k>,
     ) {
+        Keyspace::prefetch_across(located, |_| self, sought);
+    }
+
+    /// As [`Keyspace::prefetch`], for keys that each have their own keyspace.
+    ///
+    /// # Panics
+    /// For more than [`Keyspace::PREFETCHED`] keys.
+    #[inline]
+    pub fn prefetch_across<'s, 'a, 'k: 'a>(
+        located: &mut [Located<'k>],
+        keyspace: impl Fn(usize) -> &'s Keyspace,
+        sought: impl Fn(usize) -> Sought<'a, 'k>,
+    ) {
         assert!(located.len() <= Keyspace::PREFETCHED);
         // Three dependent loads lead to an entry: the table of its slot, the bucket, and the entry itself.
         let mut tables = [None; Keyspace::PREFETCHED];
         let mut names_elements = false;
         for (at, located) in located.iter_mut().enumerate() {
             let Sought { db, key, next } = sought(at);
-            *located = Located::of(self.hasher, key);
+            *located = Located::of(keyspace(at).hasher, key);
             names_elements |= !next.is_empty();
-            if let Some(slot) = self.database(db).slot(located.place.slot) {
+            if let Some(slot) = keyspace(at).database(db).slot(located.place.slot) {
                 prefetch(slot);
                 tables[at] = Some(&slot.table);
             }
@@ -102,14 +115,14 @@ impl Keyspace {
             }
         }
         if names_elements {
-            self.prefetch_elements(&items[..located.len()], |at| sought(at).next);
+            Keyspace::prefetch_elements(&items[..located.len()], keyspace, |at| sought(at).next);
         }
     }
 
     /// The same for the elements of collections that are tables.
-    fn prefetch_elements<'a, 'k: 'a>(
-        &self,
+    fn prefetch_elements<'s, 'a, 'k: 'a>(
         items: &[Option<&Item>],
+        keyspace: impl Fn(usize) -> &'s Keyspace,
         next: impl Fn(usize) -> &'a [&'k [u8]],
     ) {
         let (mut objects, mut count) = ([None; Keyspace::PREFETCHED], 0);
@@ -119,7 +132,7 @@ impl Keyspace {
                 && let Some(element) =
                     object.likely_element([first, rest.first().copied().unwrap_or_default()])
             {
-                let hash = self.hasher.hash(element);
+                let hash = keyspace(at).hasher.hash(element);
                 object.prefetch_home(hash);
                 objects[count] = Some((object, hash));
                 count += 1;
