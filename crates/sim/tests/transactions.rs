@@ -22,6 +22,7 @@ fn holds(seed: u64, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
         replicas: 3,
         zones: 0,
         lease: true,
+        lone_follower_reads: false,
         long_reads: faults.is_empty() && seed.is_multiple_of(2),
         apply_allowance: None,
         newer: Machines(0),
