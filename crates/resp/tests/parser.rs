@@ -172,7 +172,7 @@ fn the_fast_path_appends_a_whole_command_or_nothing() {
     let (parser, limits) = (Parser::new(), Limits::default());
     for length in [0, 9, 10, 99, 100, 999, 1000, 9999, 10_000] {
         let (value, mut bytes) = (vec![b'7'; length], Vec::new());
-        client::encode(&mut bytes, &[&b"ECHO"[..], &value]);
+        client::request(&mut bytes, &[&b"ECHO"[..], &value]);
         let mut args = vec![&b"earlier"[..]];
         for cut in 0..bytes.len() {
             assert_eq!(parser.parse_short(&bytes[..cut], &limits, &mut args), None);

@@ -133,7 +133,7 @@ fn an_empty_place_is_no_candidate() {
         let mut table = Items::default();
         for i in 0..100 {
             // The least hash has the tag that empty places have.
-            let candidate = table.candidate(0);
+            let candidate = table.subtable(0).candidate(0).map(|(_, item)| item);
             assert!(candidate.is_none_or(|item| !item.is_empty()));
             insert(&mut table, &(first * 100 + i).to_le_bytes());
         }
