@@ -30,8 +30,10 @@ const APPLY_WAIT: Duration = Duration::from_millis(5);
 /// How long a shard's reads go to its leader after the replica here was too slow, and after the leader gave no index.
 const SUSPENDED_BY_LAG: Duration = Duration::from_millis(100);
 const SUSPENDED_BY_LEADER: Duration = Duration::from_secs(1);
-/// How often a batch starts over.
-const ATTEMPTS_MAX: u32 = 3;
+/// After so many attempts that met changed keys, the rest of a batch goes to the leaders.
+const CONFLICTS_MAX: u32 = 3;
+/// The most keys of one attempt in a cluster with several shards. All their writers wait while its views are open.
+const KEYS_MAX: usize = 4096;
 
 /// The commands of a batch, and their replies so far.
 pub(crate) struct Reads<'b> {
@@ -45,7 +47,7 @@ pub(crate) struct Reads<'b> {
 /// The progress of one batch.
 #[derive(Default)]
 pub(crate) struct LocalReads {
-    attempts: u32,
+    conflicts: u32,
     /// The shards of the current attempt, in ascending order.
     sources: Vec<Source>,
     /// The shard of each of its commands; `None` if it has several.
@@ -142,7 +144,7 @@ impl LocalReads {
     /// Forgets the batch and keeps the memory.
     pub(crate) fn clear(&mut self) {
         const KEPT: usize = 1024;
-        self.attempts = 0;
+        self.conflicts = 0;
         self.sources.clear();
         self.routes.clear();
         self.routes.shrink_to(KEPT);
@@ -161,17 +163,17 @@ impl LocalReads {
             return false;
         };
         loop {
-            if self.attempts > 0 {
-                let is_final = self.serve(&calls, &mut reads, replicas).is_none();
-                if is_final {
+            if !self.sources.is_empty() {
+                let planned = reads.replies.len() + self.routes.len();
+                if self.serve(&calls, &mut reads, replicas).is_none() {
                     self.suspend_failed(replicas, indexes);
+                    return false;
                 }
-                let is_done = reads.replies.len() == calls.calls.len();
-                if is_final || is_done || self.attempts == ATTEMPTS_MAX {
+                self.conflicts += u32::from(reads.replies.len() < planned);
+                if reads.replies.len() == calls.calls.len() || self.conflicts == CONFLICTS_MAX {
                     return false;
                 }
             }
-            self.attempts += 1;
             if self.begin(&calls, &reads, replicas, indexes).is_none() {
                 return false;
             }
@@ -218,19 +220,23 @@ impl LocalReads {
         Some(())
     }
 
-    /// Finds the shards of the remaining commands. If the cluster has several, returns all their keys.
+    /// Finds the shards of the next commands. If the cluster has several, returns their keys.
     fn route<'c>(&mut self, calls: &'c Calls<'_>, reads: &Reads<'_>) -> Option<Vec<Key<'c>>> {
         let rest = calls.from(reads.replies.len());
         if reads.slots.shards() == 1 {
             self.routes.extend(rest.map(|_| Some(ShardId(0))));
             return Some(Vec::new());
         }
-        let mut keys = Vec::with_capacity(calls.calls.len());
+        let mut keys = Vec::with_capacity(calls.calls.len().min(KEYS_MAX));
         for call in rest {
             let (start, key) = (keys.len(), |key| {
                 (reads.slots.owner_of_key(key), call.db, key)
             });
-            keys.extend(call.keys().map(key));
+            keys.extend(call.keys().take(KEYS_MAX + 1).map(key));
+            if keys.len() > KEYS_MAX {
+                keys.truncate(start);
+                break;
+            }
             let (first, others) = keys[start..].split_first()?;
             let only = Some(first.0).filter(|shard| others.iter().all(|key| key.0 == *shard));
             if only.is_none() {
@@ -242,7 +248,7 @@ impl LocalReads {
             }
             self.routes.push(only);
         }
-        Some(keys)
+        (!keys.is_empty()).then_some(keys)
     }
 
     /// `None` if this node cannot serve the shard.
@@ -329,7 +335,10 @@ impl LocalReads {
             versions: &self.versions,
             no_touch: reads.no_touch,
             effort: 0,
-            reply_bytes: 0,
+            reply_room: match views.len() {
+                1 => Response::LIMIT_BYTES,
+                _ => SHORT_BYTES,
+            },
         };
         // The only shard that may still be read, once a read has seen a later moment.
         let mut later = (views.len() == 1).then_some(self.sources[0].shard);
@@ -407,7 +416,8 @@ struct Reader<'r> {
     versions: &'r [Version],
     no_touch: bool,
     effort: usize,
-    reply_bytes: usize,
+    /// How many bytes of replies may still be copied.
+    reply_room: usize,
 }
 
 impl Reader<'_> {
@@ -446,9 +456,10 @@ impl Reader<'_> {
             return None;
         }
         let before = Lookups::of_thread();
-        let reply = read(keyspace, args, ReadContext { db, now, random }).into_owned();
+        let reply = read(keyspace, args, ReadContext { db, now, random });
         keyspace.note_lookups(Lookups::of_thread().since(before));
-        (self.effort, self.reply_bytes) = (spent, self.reply_bytes + reply.size_bytes());
-        (self.reply_bytes <= Response::LIMIT_BYTES).then_some(reply)
+        self.reply_room = self.reply_room.checked_sub(reply.size_bytes())?;
+        self.effort = spent;
+        Some(reply.into_owned())
     }
 }

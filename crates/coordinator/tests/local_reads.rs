@@ -399,3 +399,16 @@ fn idle_time_is_the_least_among_the_replicas_that_have_the_same_value() {
     cluster.write("set b 2");
     assert_eq!(call("object idletime b", Ok(60)), Reply::Integer(60));
 }
+
+#[test]
+fn many_keys_of_several_shards_are_read_in_parts_unless_one_command_has_them() {
+    let cluster = Cluster::new();
+    let calls = ["get a", "get b"].repeat(10_000);
+    assert!(cluster.read_all(&calls) == ["1"; 20_000].join(" "));
+    assert_eq!(cluster.questions.get(), 2 * 5);
+    let exists = |pairs| format!("exists{}", " a b".repeat(pairs));
+    assert_eq!(cluster.read_all(&[&exists(2048)]), "4096");
+    assert_eq!(cluster.read_all(&[&exists(2049)]), "");
+    cluster.write("setrange a 5000000 x");
+    assert_eq!(cluster.read_all(&["get b", "get a"]), "1");
+}
