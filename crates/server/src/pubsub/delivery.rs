@@ -103,7 +103,10 @@ impl Delivery {
         }
         if reached <= AT_ONCE && self.backlog().messages.is_empty() {
             // A client with several matching subscriptions gets all copies of one message before the next.
-            let together = if names.len() == 1 { messages.len() } else { 1 };
+            let together = match names[..] {
+                [(_, name)] => run_length(name, messages),
+                _ => 1,
+            };
             for messages in messages.chunks(together) {
                 for &(kind, name) in &names {
                     let frames = Frames::new(kind, name, messages);
@@ -223,6 +226,14 @@ impl Delivery {
     }
 }
 
+/// How many of the messages are encoded and queued together. Each frame repeats the subscription's name.
+fn run_length(name: &[u8], messages: &[Message<'_>]) -> usize {
+    const RUN_BYTES: usize = 64 << 10;
+    const FRAMING_BYTES: usize = 64;
+    let sizes = messages.iter().map(|it| it.channel.len() + it.text.len());
+    (RUN_BYTES / (FRAMING_BYTES + name.len() + sizes.max().unwrap_or(0))).max(1)
+}
+
 /// What one can listen to here and be told of the message; for each of these once.
 fn names_for<'t>(
     topics: &'t Topics,
@@ -319,6 +330,22 @@ mod tests {
             assert!(began.elapsed() < Duration::from_secs(60), "only {text}");
             std::thread::yield_now();
         }
+    }
+
+    #[test]
+    fn long_messages_and_those_for_a_long_pattern_are_queued_one_by_one() {
+        let long = vec![b'*'; 100_000];
+        let message = |text| Message {
+            sharded: false,
+            channel: b"news",
+            text,
+        };
+        let (short, mixed) = ([message(b"x"); 2], [message(b"x"), message(&long)]);
+        assert!(run_length(b"news", &short) > 256);
+        assert_eq!(
+            (run_length(&long, &short), run_length(b"news", &mixed)),
+            (1, 1)
+        );
     }
 
     #[test]
