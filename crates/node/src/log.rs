@@ -404,10 +404,12 @@ impl<D: Disk> NodeLog<D> {
         if lock(&self.wal).unsynced_segments() >= UNSYNCED_SEGMENTS {
             self.sync()?;
         }
+        let has_grown = !self.room_on_disk.has_spare();
         let mut outcome = self.run_upkeep();
         let (began, mut next_carry) = (clock(), lock(&self.next_carry));
         let seconds = self.room_on_disk.segment_bytes() / FAST_BYTES_PER_SECOND;
-        *lock(&self.trim_at) = Some(began + Duration::from_secs(seconds));
+        let earlier = lock(&self.trim_at).filter(|_| !has_grown);
+        *lock(&self.trim_at) = earlier.or(Some(began + Duration::from_secs(seconds)));
         if matches!(outcome, Err(WalError::NoRoom { .. })) && began >= *next_carry {
             // A log that is rarely synced holds segments that only a sync releases.
             self.sync()?;
@@ -422,7 +424,7 @@ impl<D: Disk> NodeLog<D> {
         outcome
     }
 
-    /// Frees the disk space that only a fast-growing log would reuse, if upkeep has not run for a while.
+    /// Frees the disk space that only a fast-growing log would reuse, if the log has begun no segment for a while.
     ///
     /// # Errors
     /// The log has failed.

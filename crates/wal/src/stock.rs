@@ -249,9 +249,10 @@ impl<D: Disk> Stock<D> {
 
     /// How many files of retired segments may be kept. A snapshot retires many at once, and reusing them saves filling new ones
     /// with zeros, which writes each byte of the log twice.
-    fn parked_limit(&self) -> usize {
-        let left_free = self.left_free.load(Ordering::Relaxed);
-        let bytes = self.free_bytes().saturating_sub(left_free) / FREE_PER_PARKED;
+    fn parked_limit(&self, shelf: &Shelf<D>) -> usize {
+        let left_free = self.left_free.load(Ordering::Relaxed) + self.to_cut(shelf);
+        let free = self.disk.free_bytes(&self.dir).unwrap_or(0);
+        let bytes = free.saturating_sub(left_free) / FREE_PER_PARKED;
         let limit = usize::try_from(bytes / self.segment_size).unwrap_or(usize::MAX);
         limit.max(PARKED_MIN)
     }
@@ -280,8 +281,10 @@ impl<D: Disk> Stock<D> {
     fn work(&self) -> Result<(), WalError> {
         let mut shelf = lock(&self.shelf);
         self.check()?;
-        let limit = self.parked_limit();
-        self.unpark(&mut shelf, limit)?;
+        let limit = self.parked_limit(&shelf);
+        // Files that were not needed between two compactions are left over from a burst.
+        let has_compacted = !lock(&self.retired).is_empty();
+        self.unpark(&mut shelf, if has_compacted { PARKED_MIN } else { limit })?;
         // The lock of the retired is not held over an operation: the log takes it while it appends.
         loop {
             let Some(oldest) = lock(&self.retired).front().copied() else {

@@ -556,6 +556,11 @@ impl<D: Disk> RoomOnDisk<D> {
         self.0.segment_size
     }
 
+    /// Whether the next segment is prepared. It is not once the log has begun a new one.
+    pub fn has_spare(&self) -> bool {
+        self.0.spare_bytes() > 0
+    }
+
     /// Removes the files of retired segments that only a fast-growing log would reuse.
     ///
     /// # Errors

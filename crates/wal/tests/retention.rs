@@ -228,6 +228,22 @@ fn many_retired_files_are_kept_only_with_ample_free_space_and_until_trimmed() {
 }
 
 #[test]
+fn retired_files_that_the_log_did_not_need_go_with_the_next_compaction() {
+    let disk = Arc::new(MemDisk::new());
+    let (mut wal, _, _) = open(&disk).unwrap();
+    disk.set_free_bytes(Some(1000 * crate::support::SMALL.segment_size_bytes));
+    let mut index = 0;
+    let parked = [20, 4].map(|count| {
+        index = fill(&mut wal, index + 1, count);
+        append(&mut wal, &encode(0, Body::Purge { index }));
+        wal.sync().unwrap();
+        upkeep(&mut wal);
+        files(&disk).len() - segments(&disk)
+    });
+    assert!(parked[0] > 15 && parked[1] < 8, "{parked:?}");
+}
+
+#[test]
 fn a_block_larger_than_a_segment_gets_its_own() {
     for spare in [false, true] {
         let disk = Arc::new(MemDisk::new());
