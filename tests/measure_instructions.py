@@ -2,8 +2,9 @@
 
     PICCOLO_BIN=target/release/piccolo python tests/measure_instructions.py DIRECTORY [COMMAND ...]
 
-It leaves one profile per command in DIRECTORY, for `callgrind_annotate`. `cargo xtask test` installs the Python
-environment under target/test-tools/.
+It leaves one profile per command in DIRECTORY, for `callgrind_annotate`. About a second of applying writes triggers a
+snapshot, which is counted too: measure one write command per run. `cargo xtask test` installs the Python environment
+under target/test-tools/.
 """
 
 import re
@@ -50,7 +51,8 @@ def count(node, name, dump):
         start = processed(connection)
         run("callgrind_control", "--instr=on", node.process.pid)
         run("callgrind_control", "--zero", node.process.pid)
-        run(*bench, "--seconds", 1.5, "--command", counted)
+        while processed(connection) < start + 2 * KEYS:
+            run(*bench, "--seconds", 0.7, "--command", counted)
         run("callgrind_control", "--dump", node.process.pid)
         run("callgrind_control", "--instr=off", node.process.pid)
         commands = processed(connection) - start
@@ -65,6 +67,9 @@ def main(directory, *names):
         node.enter = ["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--callgrind-out-file=out"]
         try:
             node.start()
+            # Under valgrind, commands are slow enough for the slow log.
+            with node.connect(timeout=60) as connection:
+                connection.call("CONFIG", "SET", "slowlog-log-slower-than", 60_000_000)
             for number, name in enumerate(names or LOADS, 1):
                 dump = Path(scratch) / f"out.{number}"
                 instructions, commands = count(node, name, dump)
