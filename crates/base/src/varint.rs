@@ -47,7 +47,7 @@ pub fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], VarintError> {
 }
 
 /// A number and its length. It takes the slice by value, so that callers can keep theirs in registers.
-#[inline]
+#[inline(never)]
 fn long(bytes: &[u8]) -> Result<(u64, usize), VarintError> {
     let mut number = 0;
     for (index, &byte) in bytes.iter().enumerate().take(10) {

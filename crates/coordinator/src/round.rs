@@ -440,10 +440,11 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if self.spans && alone.is_none_or(|kind| kind == Kind::Plain) {
             return self.push_in_order(command, db, args, alone);
         }
-        self.admit(Some(shard), args, alone).unwrap_or_else(|| {
-            self.batch.push(shard, command, db, args, self.pool);
-            Taken::Batched
-        })
+        if let Some(taken) = self.admit(Some(shard), args, alone) {
+            return taken;
+        }
+        self.batch.push(shard, command, db, args, self.pool);
+        Taken::Batched
     }
 
     fn push_in_order(

@@ -183,7 +183,7 @@ impl Database {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get(&self, hasher: Hasher, place: Place, key: &[u8]) -> Option<Entry<'_>> {
         let table = &self.slot(place.slot)?.table;
         match table.at_hint(place.hash, place.hint, key) {
