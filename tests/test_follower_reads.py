@@ -98,7 +98,8 @@ def test_idle_time_and_eviction_count_reads_through_followers(make_cluster):
     client.restore(KEYS[0], 0, payload, replace=True, idletime=10_000)
     cluster.wait_until_caught_up()
     client.save()
-    cluster.restart(follower)
+    cluster.stop(follower)
+    cluster.restart(follower).wait_until_ready()
     client.set("model", 2)
     cluster.wait_until_caught_up()
     assert min(idle_times()) >= 10_000
