@@ -530,7 +530,7 @@ impl Turn {
             FromPeer::Unsent { to, forwards } => self.routes.unsent(to, forwards),
             FromPeer::Lost(node) => {
                 if let Some(shard) = &mut self.shard {
-                    shard.lost(now, node);
+                    shard.lost(now, node, &mut self.effects);
                 }
                 self.lose_waits(node, requests, out);
                 self.subscribers.remove(node);

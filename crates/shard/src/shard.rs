@@ -325,8 +325,9 @@ impl Shard {
     }
 
     /// The connection to a node is gone: if the leader is there, another is elected as soon as may be.
-    pub fn lost(&mut self, now: Duration, node: NodeId) {
+    pub fn lost(&mut self, now: Duration, node: NodeId, effects: &mut Effects) {
         self.now = now;
+        self.record_standby_commit(effects);
         if self.is_leader() {
             self.lost_follower(node);
         } else if let Some(leader) = self.leader().filter(|leader| leader.node == node) {

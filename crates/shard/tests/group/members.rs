@@ -58,6 +58,24 @@ fn a_replica_is_added_filled_and_given_a_vote() {
 }
 
 #[test]
+fn a_standby_that_restarts_right_after_the_loss_of_its_voter_has_the_last_write() {
+    let (mut world, leader) = World::led(1);
+    world.add_empty(2);
+    assert_eq!(add(&mut world, leader, 2), Ok(()));
+    world.make_snapshot(leader);
+    world.run(Duration::from_millis(600));
+    assert!(world.fetch(2));
+    world.run(Duration::from_millis(300));
+    world.write(leader, 1, &["set", "k", "v"]);
+    let last = world.kill(leader).shard.applied();
+    world.settle();
+    let standby = world.kill(2);
+    world.restart(2, standby);
+    world.settle();
+    assert_eq!(world.replica(2).shard.applied(), last);
+}
+
+#[test]
 fn members_survive_a_restart() {
     let (mut world, leader) = World::led(3);
     world.add_empty(4);

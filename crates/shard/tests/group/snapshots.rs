@@ -214,7 +214,7 @@ fn what_a_follower_needs_is_kept_while_its_connection_is_lost() {
     let now = world.now;
     let shard = &mut world.replica(leader).shard;
     shard.note_sent(now, NodeId(follower), index, (50, 100));
-    shard.lost(now, NodeId(follower));
+    shard.lost(now, NodeId(follower), &mut shard::Effects::default());
     for _ in 0..100 {
         write(&mut world, leader);
     }

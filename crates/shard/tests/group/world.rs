@@ -172,7 +172,7 @@ impl World {
         self.wire.retain(|(from, to, _)| *from != id && *to != id);
         let now = self.now;
         for replica in self.replicas.values_mut() {
-            replica.shard.lost(now, NodeId(id));
+            replica.shard.lost(now, NodeId(id), &mut replica.effects);
         }
         gone
     }
