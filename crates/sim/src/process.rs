@@ -65,7 +65,7 @@ pub struct Settings {
     pub apply_allowance: usize,
     /// A long apply that begins in this period lasts until its end.
     pub apply_stall: std::ops::Range<Duration>,
-    /// Whether clients run the multi-key workload.
+    /// Whether clients run the multi-key workload, or pipelines that span shards.
     pub has_transactions: bool,
     /// How many shards a founder makes.
     pub shards: u32,

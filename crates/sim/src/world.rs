@@ -163,7 +163,8 @@ impl World {
             },
             apply_allowance: plan.apply_allowance.unwrap_or(commands::SHORT_BYTES),
             apply_stall: health::apply_stall(&plan),
-            has_transactions: !plan.work.is_empty(),
+            has_transactions: !plan.work.is_empty()
+                || plan.shards > 1 && !plan.pipelines.is_empty(),
             shards: plan.shards,
             replicas: plan.replicas,
             zones: plan.zones,
