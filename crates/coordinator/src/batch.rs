@@ -28,7 +28,11 @@ use crate::{Host, Replicas, libraries, refusals};
 #[derive(Default)]
 pub struct Pool {
     commands: RefCell<Vec<Commands>>,
-    batches: RefCell<Vec<Batch>>,
+    #[expect(
+        clippy::vec_box,
+        reason = "a batch is large, and each request moves one several times"
+    )]
+    batches: RefCell<Vec<Box<Batch>>>,
     /// See [`Shared::epoch`].
     epoch: Cell<u64>,
 }
@@ -38,7 +42,7 @@ impl Pool {
     const KEPT: usize = 64;
 
     #[inline]
-    pub(crate) fn take_batch(&self, slots: &Rc<SlotMap>) -> Batch {
+    pub(crate) fn take_batch(&self, slots: &Rc<SlotMap>) -> Box<Batch> {
         let shards = slots.shards();
         let mut batch = self.batches.borrow_mut().pop().unwrap_or_default();
         (batch.shards, batch.kind, batch.shared.epoch) = (shards, Kind::Plain, self.epoch.get());
@@ -50,7 +54,7 @@ impl Pool {
     }
 
     #[inline]
-    pub(crate) fn give_batch(&self, batch: Batch) {
+    pub(crate) fn give_batch(&self, batch: Box<Batch>) {
         debug_assert!(batch.is_empty());
         self.epoch.set(self.epoch.get().max(batch.shared.epoch));
         Pool::give(&self.batches, batch);

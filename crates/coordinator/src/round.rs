@@ -53,7 +53,7 @@ pub struct Round<'h, R: Replicas, M> {
     shards: u32,
     /// There are several shards, and the format has transactions across them.
     spans: bool,
-    batch: Batch,
+    batch: Box<Batch>,
     /// The batch takes no further commands.
     sealed: bool,
     /// The batch has a command for this shard, which has no leader. Commands for other shards must not overtake it.
@@ -145,7 +145,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
 
     /// The batch to submit, if there is one.
     #[inline]
-    pub fn finish(mut self, session: &mut Session) -> Option<Batch> {
+    pub fn finish(mut self, session: &mut Session) -> Option<Box<Batch>> {
         if self.batch.is_empty() {
             self.pool.give_batch(self.batch);
             return None;

@@ -101,7 +101,7 @@ impl Session {
     }
 
     /// Takes note of the outcome of a submitted batch.
-    pub fn complete(&mut self, mut batch: Batch) -> Replies {
+    pub fn complete(&mut self, mut batch: Box<Batch>) -> Replies {
         if let Some(refusal) = batch.refusal() {
             self.fence.raise_for(refusal, batch.len());
         }
@@ -117,7 +117,7 @@ impl Session {
 
 /// The replies to a batch.
 #[must_use]
-pub struct Replies(Batch);
+pub struct Replies(Box<Batch>);
 
 impl Replies {
     /// Yields them in order. `None` means that they grew too large: all writes took effect, and the connection must be closed.

@@ -127,7 +127,7 @@ impl Cluster {
         }
     }
 
-    fn batch(&self, calls: &[&str], pool: &Pool) -> Batch {
+    fn batch(&self, calls: &[&str], pool: &Pool) -> Box<Batch> {
         let mut session = Session::new(&USERS);
         let mut round: Round<'_, _, ()> = Round::new(self, pool, |_| true);
         for args in calls.iter().map(|call| words(call)) {

@@ -54,12 +54,12 @@ pub(crate) enum Step {
     /// Send the output and read more.
     NeedsInput,
     /// Hand these to their shards, let [`Session::answer`] answer, and come again.
-    Submit(Batch),
+    Submit(Box<Batch>),
     /// Send the output, hand this command to its shard, and let [`Session::answer`] answer once a key has something
     /// for it or the time is over.
     Wait {
         /// The command.
-        batch: Batch,
+        batch: Box<Batch>,
         /// How long it waits; for ever if none.
         timeout: Option<Duration>,
     },
@@ -776,7 +776,7 @@ impl Session {
     /// Appends the replies to the batch of [`Step::Submit`] or [`Step::Wait`]. `taken` is the input that led to it.
     pub(crate) fn answer(
         &mut self,
-        batch: Batch,
+        batch: Box<Batch>,
         taken: &[u8],
         output: &mut Vec<u8>,
         server: &CoreServer,

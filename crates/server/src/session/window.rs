@@ -65,6 +65,9 @@ impl Session {
         let mut window = Window::new(taking.server.buffers.take_args());
         let step = loop {
             let rest = &input[taking.consumed..];
+            if rest.is_empty() {
+                break Step::NeedsInput;
+            }
             window.fill(&self.parser, rest, &limits);
             if window.len == 0 {
                 match self.parser.parse(rest, &limits, &mut window.args) {

@@ -41,7 +41,7 @@ pub(super) struct Connection {
     pub(super) delivered: usize,
     /// Whether the client has hung up.
     pub(super) is_closed: bool,
-    in_flight: Option<Task<Batch>>,
+    in_flight: Option<Task<Box<Batch>>>,
     /// The batch in flight waits for read indexes.
     is_reading: bool,
     /// When its blocking command times out, and whether it has.
@@ -111,7 +111,7 @@ impl Connection {
         }
     }
 
-    fn submit(&mut self, mut batch: Batch, local: &Local<'_>, now: Duration) {
+    fn submit(&mut self, mut batch: Box<Batch>, local: &Local<'_>, now: Duration) {
         let (port, is_over) = (self.port.clone(), Rc::clone(&self.is_over));
         let is_reading = batch.read_locally(local, &port.read_indexes);
         self.is_reading = is_reading;
@@ -131,7 +131,7 @@ impl Connection {
         }));
     }
 
-    fn round(&mut self, local: &Local<'_>, pool: &Pool) -> Option<Batch> {
+    fn round(&mut self, local: &Local<'_>, pool: &Pool) -> Option<Box<Batch>> {
         let session = &mut self.session;
         let mut round = Round::new(local, pool, |view| view.still_valid());
         loop {

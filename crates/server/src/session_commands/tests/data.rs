@@ -156,7 +156,7 @@ impl DataNode {
 
 impl DataNode {
     /// Has the shards answer a batch.
-    pub(super) fn submit(&self, talk: &mut Talk, mut batch: Batch, output: &mut Vec<u8>) {
+    pub(super) fn submit(&self, talk: &mut Talk, mut batch: Box<Batch>, output: &mut Vec<u8>) {
         self.runtime.block_on(batch.submit(&*talk.core.core));
         talk.session.answer(batch, &[], output, &talk.core);
     }
