@@ -101,12 +101,15 @@ impl<'b> Calls<'b> {
         Some(Calls { calls, args })
     }
 
-    /// Prefetches the keys of as many commands from `first` on as `located` holds.
-    fn prefetch(&self, first: usize, keyspace: &Keyspace, located: &mut [Located<'b>]) {
-        let calls = &self.calls[first..];
-        let count = calls.len().min(located.len());
-        keyspace.prefetch(&mut located[..count], |at| {
-            let (_, db, args) = &calls[at];
+    /// Prefetches the first key of as many commands from `first` on as `located` holds, each in its keyspace.
+    fn prefetch<'s>(
+        &self,
+        first: usize,
+        keyspace: impl Fn(usize) -> &'s Keyspace,
+        located: &mut [Located<'b>],
+    ) {
+        Keyspace::prefetch_across(located, keyspace, |at| {
+            let (_, db, args) = &self.calls[first + at];
             Sought::of_call(*db, &self.args[args.clone()])
         });
     }
@@ -350,8 +353,11 @@ impl LocalReads {
                 _ if later.is_some() && later != *route => break,
                 Some(shard) => {
                     let (source, keyspace) = open(shard)?;
-                    if views.len() == 1 && done % Keyspace::PREFETCHED == 0 {
-                        calls.prefetch(first + done, keyspace, &mut located);
+                    if done % Keyspace::PREFETCHED == 0 {
+                        let routes = &self.routes[done..];
+                        let of = |at: usize| routes[at].and_then(open).map_or(keyspace, |it| it.1);
+                        let count = routes.len().min(Keyspace::PREFETCHED);
+                        calls.prefetch(first + done, of, &mut located[..count]);
                     }
                     let _reuse = located[done % Keyspace::PREFETCHED].reuse();
                     if later.is_none() && !reader.is_unchanged(call, source, keyspace)? {
