@@ -35,7 +35,7 @@ def test_released_data_opens_with_equal_content(make_node, archive):
     for name in ("snapshot", "tail"):
         with node.connect() as connection:
             call = connection.call
-            wait_until(lambda call=call: json.loads(call("PICCOLO", "STATUS"))["cluster"]["format"] == 2, "format 2")
+            wait_until(lambda call=call: json.loads(call("PICCOLO", "STATUS"))["cluster"]["format"] == 3, "format 3")
             assert call("EVALSHA", hashlib.sha1(f"return '{name}'".encode()).hexdigest(), 0) == name.encode()
             assert call("FCALL", name, 1, f"{name}:calls") == 2
             expected[f"0/{name}:calls"] = ["string", -1, "2"]

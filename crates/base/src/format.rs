@@ -10,19 +10,22 @@ use std::fmt;
 pub enum Format {
     /// Released as commit `da5d37e`.
     V1 = 1,
-    /// Not released yet.
+    /// Released as commit `d9b8d5c`.
     V2 = 2,
+    /// Not released yet.
+    V3 = 3,
 }
 
 impl Format {
     /// The newest format that this version supports.
-    pub const LATEST: Format = Format::V2;
+    pub const LATEST: Format = Format::V3;
 
     /// The format with that number, if this version supports it.
     pub const fn from_number(number: u32) -> Option<Format> {
         match number {
             1 => Some(Format::V1),
             2 => Some(Format::V2),
+            3 => Some(Format::V3),
             _ => None,
         }
     }

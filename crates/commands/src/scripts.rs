@@ -362,7 +362,7 @@ fn limits(keyspace: &Keyspace, headroom: usize) -> Limits {
     const LEAST_HEAP_BYTES: usize = 64 << 20;
     match keyspace.format() {
         Format::V1 => format1::SCRIPT_LIMITS,
-        format @ Format::V2 => Limits {
+        format => Limits {
             steps: keyspace.limits().script_max_steps,
             memory_bytes: keyspace
                 .limits()
@@ -432,7 +432,7 @@ fn ended(failure: &Failure, name: &str, limits: Limits) -> Reply<'static> {
     let at_limit = |need: String, setting: &str| {
         let (writes, remedy) = match limits.format {
             Format::V1 => ("so far remain", "upgrade all nodes to raise"),
-            Format::V2 => ("were rolled back", "use CONFIG SET to raise"),
+            _ => ("were rolled back", "use CONFIG SET to raise"),
         };
         Reply::error(format_args!(
             "ERR the script was ended: it needs more than {need}. Its writes {writes}; split the work into \

@@ -28,6 +28,7 @@ impl Command {
     pub const fn format(&self) -> Format {
         match self.id.0 {
             320..500 => Format::V2,
+            600..700 => Format::V3,
             _ => Format::V1,
         }
     }

@@ -106,7 +106,7 @@ impl Store {
         let format = self.format();
         let is_sent = |notice: &&Notice| match format {
             Format::V1 => notice.class != Class::Called,
-            Format::V2 => notice.class == Class::Published,
+            _ => notice.class == Class::Published,
         };
         let mut outbox = Outbox::default();
         for (index, notices) in all {

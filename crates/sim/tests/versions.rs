@@ -125,6 +125,6 @@ fn what_all_nodes_read_is_used() {
     outcome
         .result
         .unwrap_or_else(|violation| panic!("{violation}\n{trace}"));
-    let told = "supports formats up to 1, but the cluster uses format 2: start a newer version";
+    let told = "supports formats up to 1, but the cluster uses format 3: start a newer version";
     assert!(trace.contains(told), "{trace}");
 }

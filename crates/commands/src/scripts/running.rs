@@ -194,7 +194,7 @@ fn of_connection(name: &[u8]) -> Option<&'static Spec> {
 fn command_of(format: Format, args: &[&[u8]]) -> Option<&'static Command> {
     by_name_in(format, args[0]).or_else(|| match format {
         Format::V1 => None,
-        Format::V2 => server_commands::find(args),
+        _ => server_commands::find(args),
     })
 }
 
@@ -607,7 +607,7 @@ impl<'k> Running<'k> {
         match self.keyspace().format() {
             _ if self.published_bytes <= NOTED_BYTES => Ok(()),
             Format::V1 => Err(TOO_MANY_MESSAGES.into()),
-            Format::V2 => Err(self.end_at(Limit::Messages, steps)),
+            _ => Err(self.end_at(Limit::Messages, steps)),
         }
     }
 }

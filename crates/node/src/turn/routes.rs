@@ -534,7 +534,7 @@ impl Routes {
         let until = last_term.unwrap_or(u64::MAX);
         outbox.put_forward(to, kind, self.shard, id, until, |out| match self.format {
             Format::V1 => commands.encode(out),
-            Format::V2 => commands.encode_with_caller(out),
+            _ => commands.encode_with_caller(out),
         });
         // Ticks do not reset the count of a probe that is in flight at each of them.
         waiting.hops = waiting.hops.saturating_add(1);

@@ -43,7 +43,7 @@ pub(crate) const ERROR_FIELD: &str = "err";
 pub const fn redis_version(format: Format) -> &'static str {
     match format {
         Format::V1 => "7.2.5",
-        Format::V2 => "8.8.0",
+        _ => "8.8.0",
     }
 }
 
