@@ -180,7 +180,7 @@ pub fn first_key<'a>(args: &[&'a [u8]]) -> Option<(Db, &'a [u8])> {
 fn watch<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let version = |key: &&[u8]| {
         let mut bytes = Vec::with_capacity(9);
-        encode_version(keyspace.version(context.db, key, context.now), &mut bytes);
+        encode_version(keyspace.watch(context.db, key, context.now), &mut bytes);
         Reply::Bulk(bytes.into())
     };
     Ok(Reply::Array(args[1..].iter().map(version).collect()))
@@ -234,7 +234,7 @@ fn run_all(
     let (mut watched, mut commands) = (args[1], args[2]);
     while !watched.is_empty() {
         let (db, version, key) = take_watched(&mut watched).unwrap_or_else(|error| unfit(error));
-        if !keyspace.is_at(db, key, version) {
+        if !keyspace.is_watched_at(db, key, version) {
             return Applied {
                 reply: Reply::NullArray,
                 discarded: None,

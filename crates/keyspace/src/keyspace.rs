@@ -28,6 +28,8 @@ pub struct Keyspace {
     pub(crate) stamp: Timestamp,
     /// Not part of the state: each entry sets it.
     format: Format,
+    /// That of the last entry, also between entries. Not part of the state.
+    pub(crate) logged_format: Format,
     pub(crate) databases: [Database; Db::COUNT],
     /// The number of the last snapshot, modulo 256. Entries that it has written, or that are newer,
     /// carry it.
@@ -129,6 +131,7 @@ impl Keyspace {
             hasher: Hasher { seed: hash_seed },
             stamp: Timestamp::ZERO,
             format: Format::LATEST,
+            logged_format: Format::LATEST,
             databases: std::array::from_fn(|_| Database::default()),
             epoch: 0,
             stale_epochs: 0,
@@ -164,8 +167,18 @@ impl Keyspace {
         self.format
     }
 
-    /// Sets what [`Keyspace::format`] returns.
+    /// An entry of that format begins.
     pub fn set_format(&mut self, format: Format) {
+        self.logged_format = format;
+        self.follow_format(format);
+    }
+
+    /// The entry has ended.
+    pub fn reset_format(&mut self) {
+        self.follow_format(Format::LATEST);
+    }
+
+    fn follow_format(&mut self, format: Format) {
         if format != self.format {
             self.scripts.forget_functions();
         }

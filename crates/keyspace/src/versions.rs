@@ -1,4 +1,4 @@
-//! Versions of keys: what tells whether a key is as it was, for WATCH.
+//! Versions of keys: what tells whether a key is as it was, for WATCH and for the validation of transactions and reads.
 //!
 //! Each change of a key draws the next number of one counter. The entry carries its low 32 bits, so a key that is there
 //! is as it was if it still carries the same. A key that is absent carries nothing: for those, the highest version
@@ -12,12 +12,18 @@
 //! Keys that move to another shard keep their versions. The target's counter jumps past the source's, and for each block of slots
 //! it keeps the highest version that the source may have removed there.
 //!
+//! Validation sees every change of a key. WATCH, as in Redis, ignores two: that of a stream's metadata, and a hash's change to
+//! the encoding `listpackex`.
+//!
 //! Left out: that a key which was there expires meanwhile is for the reader's time to tell ([`Keyspace::is_at`]).
 
-use base::{Db, Slot, SlotRange, Timestamp, varint};
+use base::{Db, Format, Slot, SlotRange, Timestamp, varint};
 
 use crate::keyspace::Keyspace;
+use crate::tables::entry::Entry;
 use crate::tables::hasher::Place;
+use crate::types::streams::watched_version;
+use crate::types::value::Encoding;
 
 /// Removals are told apart by so many values of their keys' hash.
 const BUCKETS: usize = 4096;
@@ -141,6 +147,11 @@ impl Versions {
         self.changes += 1;
         self.written[usize::from(db.number())] = self.changes;
         self.changes as u32
+    }
+
+    /// The version that the next change will draw.
+    pub(crate) fn next(&self) -> u32 {
+        (self.changes + 1) as u32
     }
 
     /// The last number that was drawn.
@@ -281,12 +292,36 @@ impl Keyspace {
         self.versions.changes
     }
 
-    /// How a key stands at `now`.
+    /// How a key stands at `now`, for [`Keyspace::is_at`].
     pub fn version(&self, db: Db, key: &[u8], now: Timestamp) -> Version {
+        self.version_by(db, key, now, |entry| self.content_version(entry))
+    }
+
+    /// The same for [`Keyspace::is_watched_at`].
+    pub fn watch(&self, db: Db, key: &[u8], now: Timestamp) -> Version {
+        self.version_by(db, key, now, watched_version)
+    }
+
+    fn version_by(
+        &self,
+        db: Db,
+        key: &[u8],
+        now: Timestamp,
+        carried: impl Fn(Entry<'_>) -> u32,
+    ) -> Version {
         match self.get(db, key, now) {
-            Some(entry) => Version::Present(self.versions.of_present(db, entry.version())),
+            Some(entry) => Version::Present(self.versions.of_present(db, carried(entry))),
             None => Version::Absent(self.versions.changes),
         }
+    }
+
+    /// A number that differs after every change of the entry.
+    ///
+    /// A hash becomes `listpackex` without a new version, so the encoding counts too. Log entries check these numbers, so they
+    /// follow the log's format; when that changes, a transaction meets one conflict.
+    fn content_version(&self, entry: Entry<'_>) -> u32 {
+        let counts = entry.encoding() == Encoding::ListpackEx && self.logged_format >= Format::V3;
+        entry.version() ^ u32::from(counts) << 31
     }
 
     /// Whether the key, or one of its fields, expires at or before `time`, unless it had by the stamp.
@@ -305,6 +340,21 @@ impl Keyspace {
     /// it says so it is so, but for a key that was changed exactly 2^32 changes later; an absent key may be taken for
     /// changed though it was not.
     pub fn is_at(&self, db: Db, key: &[u8], version: Version) -> bool {
+        self.is_at_by(db, key, version, |entry| self.content_version(entry))
+    }
+
+    /// The same without the changes that WATCH ignores.
+    pub fn is_watched_at(&self, db: Db, key: &[u8], version: Version) -> bool {
+        self.is_at_by(db, key, version, watched_version)
+    }
+
+    fn is_at_by(
+        &self,
+        db: Db,
+        key: &[u8],
+        version: Version,
+        carried: impl Fn(Entry<'_>) -> u32,
+    ) -> bool {
         let place = self.place(key);
         let entry = self.database(db).get(self.hasher, place, key);
         let live = entry.is_some_and(|entry| entry.is_live(self.stamp));
@@ -312,7 +362,7 @@ impl Keyspace {
             Version::Present(version) => {
                 // The sweep of an expired field draws a version, but it may not have come yet.
                 live && entry.is_some_and(|entry| {
-                    self.versions.of_present(db, entry.version()) == version
+                    self.versions.of_present(db, carried(entry)) == version
                         && entry.first_field_expiry().is_none_or(|at| at > self.stamp)
                 })
             }

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use base::{Db, Format, Timestamp};
+use base::{Db, Timestamp};
 use commands::cross::{self, Guard};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, apply_unheard};
@@ -314,7 +314,7 @@ impl Batch {
         keyspace.sweep(SWEEP_LIMIT.max(2 * scheduled));
         keyspace.enforce_budget(0, !self.header.seed);
         keyspace.set_budget(Budget::UNLIMITED);
-        keyspace.set_format(Format::LATEST);
+        keyspace.reset_format();
         effects.discarded.extend(keyspace.take_discarded());
         let notices = keyspace.take_notices();
         if !notices.is_empty() {

@@ -312,21 +312,15 @@ impl Proposal {
             return Err(Vote::Refused(Halt::moved(keyspace)));
         }
         let until = self.terms.until.max(now);
-        let is_at = |db, key: &[u8], version| {
-            keyspace.is_at(db, key, version) && !keyspace.expires_by(db, key, until)
-        };
-        if !work
-            .watched
-            .iter()
-            .all(|((db, key), version)| is_at(*db, key, *version))
+        let lasts = |db, key| !keyspace.expires_by(db, key, until);
+        let mut watched = work.watched.iter();
+        if !watched.all(|((db, key), at)| keyspace.is_watched_at(*db, key, *at) && lasts(*db, key))
         {
             return Err(Vote::Watched);
         }
-        match work
-            .reads
-            .iter()
-            .all(|((db, key), version)| was_locked(Some(key)) || is_at(*db, key, *version))
-        {
+        match work.reads.iter().all(|((db, key), at)| {
+            was_locked(Some(key)) || keyspace.is_at(*db, key, *at) && lasts(*db, key)
+        }) {
             true => Ok(()),
             false => Err(Vote::Conflict),
         }

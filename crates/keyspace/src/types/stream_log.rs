@@ -41,6 +41,17 @@ pub(crate) struct Log {
     bytes: usize,
     /// The content of nodes and groups.
     data_bytes: usize,
+    /// Once its metadata has changed in format 3 or later.
+    pub(super) hidden: Option<HiddenChange>,
+}
+
+/// A stream's last change that WATCH ignores. Any other change gives the key another version, which makes this void.
+#[derive(Clone, Copy)]
+pub(super) struct HiddenChange {
+    /// The version that the key got.
+    pub(super) version: u32,
+    /// The version that WATCH goes on seeing.
+    pub(super) watched: u32,
 }
 
 /// What [`Log::append`] changes.

@@ -8,7 +8,7 @@ use crate::types::collection::{Absent, ValueMut};
 use crate::types::limits::Limits;
 use crate::types::object::Object;
 use crate::types::stream_log::{
-    Counters, Group, Idmp, IdmpRecord, IdmpTracked, Log, StreamEntry, StreamId, Trim, TrimWork,
+    Counters, Group, HiddenChange, Idmp, IdmpRecord, IdmpTracked, Log, StreamEntry, StreamId, Trim, TrimWork,
 };
 use crate::types::value::{Encoding, Kind, WrongKind};
 use crate::undo::edits::{Edit, Edits};
@@ -135,6 +135,16 @@ impl<'k> Stream<'k> {
     pub fn find_idmp(&self, producer: &[u8], iid: &[u8], now: Timestamp) -> Option<StreamId> {
         self.0.find_idmp(producer, iid, now)
     }
+}
+
+/// The version of an entry's last change that WATCH sees.
+pub(crate) fn watched_version(entry: Entry<'_>) -> u32 {
+    let hidden = match entry.object() {
+        Some(Object::Stream(log)) => log.hidden,
+        _ => None,
+    };
+    let last = hidden.filter(|hidden| hidden.version == entry.version());
+    last.map_or(entry.version(), |hidden| hidden.watched)
 }
 
 /// A stream that is being changed; see [`Keyspace::change_stream`].
@@ -304,7 +314,7 @@ impl Keyspace {
     }
 
     /// Changes the groups, counters or deduplication state of an existing stream. From format 2 on, WATCH does not
-    /// see such a change.
+    /// see such a change. Format 2 achieves that by keeping the key's version, which hides it from validation too.
     ///
     /// # Errors
     /// When the key holds something else.
@@ -314,9 +324,15 @@ impl Keyspace {
         key: &[u8],
         change: impl FnOnce(&mut StreamMut<'_>) -> R,
     ) -> Result<Option<R>, WrongKind> {
-        let version = self.entry(db, key).map(|entry| entry.version());
-        let result = self.change_stream(db, key, Absent::Leave, change)?;
-        if let Some(version) = version.filter(|_| self.format() > Format::V1) {
+        let watched = self.entry(db, key).map(watched_version);
+        let (format, version) = (self.format(), self.versions.next());
+        let result = self.change_stream(db, key, Absent::Leave, |stream| {
+            if format >= Format::V3 {
+                stream.log_mut().hidden = watched.map(|watched| HiddenChange { version, watched });
+            }
+            change(stream)
+        })?;
+        if let Some(version) = watched.filter(|_| format == Format::V2) {
             let (place, hasher) = (self.place(key), self.hasher);
             let spot = self.find_live(db, place, key).expect("streams stay");
             let database = self.database_mut(db);

@@ -93,8 +93,12 @@ fn records_expire_on_time_and_are_freed_in_bounded_steps() {
 }
 
 #[test]
-fn watch_ignores_metadata_changes_from_format_2_on() {
-    for (format, is_unchanged) in [(Format::V1, false), (Format::V2, true)] {
+fn watch_ignores_metadata_changes_from_format_2_on_and_validation_only_in_format_2() {
+    for (format, for_watch, for_validation) in [
+        (Format::V1, false, false),
+        (Format::V2, true, true),
+        (Format::V3, true, false),
+    ] {
         let mut keyspace = Keyspace::new(7);
         keyspace.set_format(format);
         add(&mut keyspace, b"key", 0..1, b"v");
@@ -102,6 +106,7 @@ fn watch_ignores_metadata_changes_from_format_2_on() {
         let made = keyspace
             .change_stream_metadata(DB, b"key", |stream| stream.make_group(b"g", id(0), None));
         assert_eq!(made, Ok(Some(true)));
-        assert_eq!(keyspace.is_at(DB, b"key", version), is_unchanged);
+        assert_eq!(keyspace.is_watched_at(DB, b"key", version), for_watch);
+        assert_eq!(keyspace.is_at(DB, b"key", version), for_validation);
     }
 }

@@ -12,6 +12,7 @@
 //! | 7 | deduplication, unless it has the defaults: duration, maximum size (4 bytes each), records added, duplicates (8 bytes each) |
 //! | 8 | a producer's first record: the length of the producer's name, its name, then as 9 |
 //! | 9 | a further record of that producer: the entry id (ms and seq, 8 bytes each), the length of the iid, the iid |
+//! | 10 | after the stream's record, from format 3 on: a [`HiddenChange`], 4 bytes for each field |
 //!
 //! Nodes, groups, consumers of a group, what is pending in it, producers and their records come in their order. Numbers of
 //! 4 and 8 bytes are little-endian, the others are LEB128 in the shortest form. Format 1 has only records 0 to 4.
@@ -20,7 +21,7 @@ use base::{Timestamp, varint};
 
 use super::group::{Consumer, Group, Pending};
 use super::node::Node;
-use super::{Idmp, Log, StreamId};
+use super::{HiddenChange, Idmp, Log, StreamId};
 use crate::snapshot::encoding::{decode_length, decode_number, encode_length, take};
 use crate::types::object::Progress;
 
@@ -34,6 +35,7 @@ const RELEASED: u8 = 6;
 const IDMP: u8 = 7;
 const PRODUCER: u8 = 8;
 const IDMP_RECORD: u8 = 9;
+const HIDDEN: u8 = 10;
 
 /// Stands for a number that is unknown, and for a moment that never was.
 const NONE: u64 = u64::MAX;
@@ -231,6 +233,10 @@ impl Log {
         push_id(self.last_id, out);
         push_id(self.max_deleted_id, out);
         out.extend_from_slice(&self.entries_added.to_le_bytes());
+        if let Some(HiddenChange { version, watched }) = self.hidden {
+            out.push(HIDDEN);
+            out.extend([version, watched].map(u32::to_le_bytes).as_flattened());
+        }
     }
 
     /// As [`Object::read_piece`](crate::types::object::Object::read_piece).
@@ -241,6 +247,10 @@ impl Log {
         while !piece.is_empty() {
             match take(&mut piece, 1)?[0] {
                 STREAM => self.read_head(&mut piece)?,
+                HIDDEN => {
+                    let (version, watched) = (take_u32(&mut piece)?, take_u32(&mut piece)?);
+                    self.hidden = Some(HiddenChange { version, watched });
+                }
                 NODE => self.read_node(&mut piece)?,
                 GROUP => self.read_group(&mut piece)?,
                 CONSUMER => {
