@@ -24,8 +24,8 @@ mod work;
 
 use base::{ShardId, SlotMap};
 
-pub use halt::{GUARD, Guard, Halt, blocked, halts_local_read, needs_all_slots};
-pub(crate) use halt::{blocker, keys_of, spans_keyspace};
+pub use halt::{GUARD, Guard, Halt, blocked, halts_local_read, needs_all_slots, spans_keyspace};
+pub(crate) use halt::{blocker, keys_of};
 pub(crate) use ops::{CACHE, PUBLISH};
 pub use ops::{SOURCE, decode};
 pub use owner::{EXPECT, belief};

@@ -166,6 +166,18 @@ pub struct Holder {
     pub reserved_bytes: usize,
 }
 
+impl Holder {
+    /// Whether it is prepared and may write that key, or with `None` any key. It may have committed at its home already.
+    pub fn is_writing(&self, key: Option<&[u8]>) -> bool {
+        let is_exclusive = |(_, mode)| mode == Mode::Exclusive;
+        !self.staged.is_empty()
+            && match key {
+                Some(_) => self.claim.covers(key, Mode::Exclusive),
+                None => self.claim.locks().any(is_exclusive),
+            }
+    }
+}
+
 /// The record of a commit, kept at the home shard until all other participants have committed too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
@@ -234,6 +246,13 @@ impl Locks {
     pub fn blocker(&self, key: Option<&[u8]>, mode: Mode) -> Option<TransactionId> {
         let last = self.conflicting(key, mode).max()?;
         Some(self.holders[&last].id)
+    }
+
+    /// The transaction that [is writing](Holder::is_writing) a key.
+    pub fn writer(&self, key: &[u8]) -> Option<TransactionId> {
+        let positions = self.conflicting(Some(key), Mode::Shared);
+        let mut holders = positions.map(|position| &self.holders[&position]);
+        Some(holders.find(|holder| holder.is_writing(Some(key)))?.id)
     }
 
     /// The last transaction that has any lock on these slots or their keys.

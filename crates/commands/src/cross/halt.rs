@@ -1,6 +1,6 @@
 //! Keeps ordinary commands away from locked keys, and from slots of other shards.
 
-use base::{Db, SlotMap};
+use base::{Db, Format, SlotMap};
 use keyspace::{Keyspace, Mode, TransactionId};
 
 use super::{EXPECT, owner, runs_script};
@@ -65,7 +65,7 @@ impl Halt {
 }
 
 /// Whether the command reads or writes all keys of a database. SCRIPT and FUNCTION go to all shards too, but use no key.
-pub(crate) fn spans_keyspace(spec: &Spec) -> bool {
+pub fn spans_keyspace(spec: &Spec) -> bool {
     matches!(spec.split, Split::Everywhere(_) | Split::ByCursor) && spec.subcommands.is_empty()
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn keys_of<'a>(
         .flat_map(move |key| dbs().map(move |db| (db, args[key])))
 }
 
-/// The transaction that keeps a call from running. Reads of the whole keyspace are never blocked.
+/// The transaction that keeps a call from running. Reads of the whole keyspace are never blocked: their coordinator waits.
 pub(crate) fn blocker(
     keyspace: &Keyspace,
     command: &Command,
@@ -115,12 +115,17 @@ pub(crate) fn blocker(
     {
         return locks.blocker(None, mode);
     }
-    // Scripts check each of their calls, and eviction each key. The others only note where a later command starts from.
-    if runs_script(spec) || [eviction::EVICT.id, WATCH.id, ENDS.id].contains(&command.id) {
+    // Scripts check each of their calls, and eviction each key.
+    if runs_script(spec) || command.id == eviction::EVICT.id {
         return None;
     }
-    spec.key_positions(args)
-        .find_map(|key| locks.blocker(Some(args[key]), mode))
+    let mut keys = spec.key_positions(args).map(|key| args[key]);
+    // These only note where a later command starts from, which must be after all that has committed.
+    if [WATCH.id, ENDS.id].contains(&command.id) {
+        let waits = keyspace.format() >= Format::V3;
+        return keys.find_map(|key| locks.writer(key)).filter(|_| waits);
+    }
+    keys.find_map(|key| locks.blocker(Some(key), mode))
 }
 
 fn blocker_of_any(keyspace: &Keyspace, mut commands: &[u8]) -> Option<TransactionId> {

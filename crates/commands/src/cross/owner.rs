@@ -4,7 +4,7 @@
 //! an [`EXPECT`], which checks all that the coordinator believes about the shard. A shard that has never gained or lost a slot
 //! cannot be sent a wrong key, so it checks none.
 
-use base::{ShardId, Slot, SlotMap, SlotRange, varint};
+use base::{Format, ShardId, Slot, SlotMap, SlotRange, varint};
 use keyspace::{Keyspace, TransactionId};
 
 use super::Halt;
@@ -55,15 +55,21 @@ pub(super) fn contradict(keyspace: &Keyspace, belief: &[u8]) -> Option<Reply<'st
     let is_believed = |slots| ranges_in(belief).any(|it| it.intersection(slots) == Some(slots));
     let awaited = match is_true(keyspace, belief) {
         // The target may own the slots already. If the request goes there too, the target's own check finds that out.
-        true => leaving.find(|(_, id)| u64::from(id.home.0) >= shards)?,
+        // A transaction whose home has been emptied since may have committed there.
+        true => {
+            let waits = keyspace.format() >= Format::V3;
+            let writers = (keyspace.locks().holders()).filter(|it| waits && it.is_writing(None));
+            let mut ids = leaving.map(|(_, id)| id).chain(writers.map(|it| it.id));
+            ids.find(|id| u64::from(id.home.0) >= shards)?
+        }
         // The coordinator may have learnt of this very move from its target. Otherwise it is behind, and waiting would not
         // help: the next batch has its lock by the time that the request comes again.
         false => match leaving.find(|(slots, _)| !is_believed(*slots)) {
-            Some(leaving) => leaving,
+            Some((_, id)) => id,
             None => return Some(Halt::moved(keyspace)),
         },
     };
-    Some(Halt::Locked(awaited.1).reply())
+    Some(Halt::Locked(awaited).reply())
 }
 
 /// Whether a slot that the call names passes `test`. A call of SCAN names that of its cursor.

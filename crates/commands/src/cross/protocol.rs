@@ -105,17 +105,19 @@ pub static FORGET: Command = internal(
         Reply::Ok
     }),
 );
-/// Ignores its argument. Returns the transactions that are here, as [`ids`] reads them.
+/// Returns the transactions that are here, as [`ids`] reads them. Its argument is empty or [`ONLY_WRITERS`].
 pub static HOLDING: Command = internal(
     428,
     "holding",
     2,
-    Handler::Read(|keyspace, _, _| {
-        owned(ids_argument(
-            keyspace.locks().holders().map(|holder| holder.id),
-        ))
+    Handler::Read(|keyspace, args, _| {
+        let holders = keyspace.locks().holders();
+        let wanted = holders.filter(|holder| args[1] != ONLY_WRITERS || holder.is_writing(None));
+        owned(ids_argument(wanted.map(|holder| holder.id)))
     }),
 );
+/// Asks [`HOLDING`] for the transactions that [are writing](Holder::is_writing). The release of format 2 returns all.
+pub const ONLY_WRITERS: &[u8] = &[1];
 /// Takes [`await_argument`]. Returns the time, or [`PENDING`]; a leader holds that reply back for a while.
 pub static AWAIT: Command = internal(
     429,

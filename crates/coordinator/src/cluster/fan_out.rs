@@ -3,7 +3,7 @@
 //! Reads cover only the slots that this node answers for. They consist of ordinary commands, so they work in every format and
 //! wherever the shards are led.
 
-use base::{ShardId, Slot};
+use base::{Format, ShardId, Slot};
 use commands::split::Split;
 use commands::{Command, Flags, Reply, by_name, libraries};
 use keyspace::Keyspace;
@@ -11,6 +11,7 @@ use shard::Commands;
 
 use super::Topology;
 use super::scope::Scan;
+use crate::cross::whole_shard;
 use crate::host::join_all;
 use crate::refusals::{self, text};
 use crate::{Host, Pool, Replicas, Round, Session, Taken};
@@ -111,17 +112,25 @@ impl<N: Replicas + Host> Client<'_, N> {
         let Split::Everywhere(gather) = command.spec.split else {
             unreachable!("the command reads all shards");
         };
-        let requests = shards.into_iter().map(|shard| {
-            let mut commands = Commands::at_once(command, self.session.db, args);
-            commands.set_hang_up(&self.session.hang_up);
-            if self.session.stale {
+        let (node, session) = (self.node, &*self.session);
+        let add = |commands: &mut Commands| {
+            commands.push_at_once(command, session.db, args);
+            commands.set_hang_up(&session.hang_up);
+        };
+        let requests = shards.into_iter().map(async |shard| {
+            if !session.stale && node.format() > Format::V1 {
+                return whole_shard::read(node, shard, add).await;
+            }
+            let mut commands = Commands::default();
+            add(&mut commands);
+            if session.stale {
                 commands.allow_stale();
             }
-            self.node.submit(shard, commands)
+            node.submit(shard, commands).await.outcome
         });
         let mut replies = Vec::new();
-        for response in join_all(requests).await {
-            let mut outcome = response.outcome.map_err(|refusal| {
+        for outcome in join_all(requests).await {
+            let mut outcome = outcome.map_err(|refusal| {
                 self.session.fence.raise_for(refusal, 1);
                 refusals::reply(refusal)
             })?;

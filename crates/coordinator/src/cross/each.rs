@@ -1,13 +1,13 @@
 //! Commands that run on each of their shards without a transaction: WATCH, reads of the whole keyspace, the script cache,
 //! imports, and reads of `READONLY` connections.
 
-use base::ShardId;
+use base::{Db, ShardId};
 use commands::Reply;
-use commands::cross::{self, Halt, Scan};
+use commands::cross::{self, EXPECT, Halt, Scan};
 use commands::split::{Route, Split};
 use shard::{Commands, Refusal};
 
-use super::{Call, Context, send};
+use super::{Call, Context, whole_shard};
 use crate::Host;
 use crate::host::join_all;
 
@@ -96,12 +96,23 @@ async fn send_part<H: Host>(
     shard: ShardId,
     args: &[&[u8]],
 ) -> Result<Reply<'static>, Refusal> {
-    let mut commands = Commands::at_once(call.command, call.db, args);
-    if cross::needs_all_slots(&call.command.spec) {
-        commands.expect(&cross::belief(&context.slots, shard));
-    }
-    context.attach(&mut commands, shard);
-    let mut replies = context.host.submit(shard, commands).await.outcome?;
+    let spec = &call.command.spec;
+    let add = |commands: &mut Commands| {
+        if cross::needs_all_slots(spec) && spec.split != Split::ByCursor {
+            let belief = cross::belief(&context.slots, shard);
+            commands.push(&EXPECT, Db::default(), &[b"expect", &belief]);
+        }
+        commands.push_at_once(call.command, call.db, args);
+        context.attach(commands, shard);
+    };
+    let is_read = !call.command.handler.is_write();
+    let mut replies = if is_read && cross::spans_keyspace(spec) && !context.client().stale {
+        whole_shard::read(context.host, shard, add).await?
+    } else {
+        let mut commands = Commands::default();
+        add(&mut commands);
+        context.host.submit(shard, commands).await.outcome?
+    };
     if let Some(halted) = replies.iter().position(|reply| Halt::of(reply).is_some()) {
         replies.truncate(halted + 1);
     }
@@ -116,9 +127,7 @@ async fn scan<H: Host>(
     let (mut scan, mut halts) = (Scan::new(&call.args), 0);
     while halts < HALTS_MAX {
         let (shard, args) = scan.call(&context.slots);
-        let mut commands = Commands::at_once(call.command, call.db, &args);
-        context.attach(&mut commands, shard);
-        let page = send(context.host, shard, commands).await?;
+        let page = send_part(context, call, shard, &args).await?;
         if Halt::of(&page).is_some() {
             context.follow(shard, &page).await?;
             halts += 1;

@@ -1,0 +1,57 @@
+//! Reads of a whole shard that take no lock: `SCAN`, `DBSIZE` and `RANDOMKEY`.
+//!
+//! A transaction that is prepared on the shard may have committed at its home, where clients already see it. So the read waits
+//! for the transactions that were prepared when it first arrived. Later ones began to commit after it, so it cannot starve.
+
+use base::ShardId;
+use commands::Reply;
+use commands::cross::Halt;
+use commands::cross::protocol::{self, AWAIT, HOLDING, PENDING};
+use keyspace::TransactionId;
+use shard::{Commands, Refusal};
+
+use super::{WAITS_MAX, ask};
+use crate::{Host, refusals};
+
+/// Returns the replies to the reads that `add_reads` appends, or only the first halt among them. Format 2 and later.
+pub(crate) async fn read(
+    host: &impl Host,
+    shard: ShardId,
+    add_reads: impl Fn(&mut Commands),
+) -> Result<Vec<Reply<'static>>, Refusal> {
+    let (mut awaited, mut waits) = (None::<Vec<TransactionId>>, 0);
+    loop {
+        let mut commands = super::request(&HOLDING, protocol::ONLY_WRITERS);
+        add_reads(&mut commands);
+        let mut replies = host.submit(shard, commands).await.outcome?;
+        if let Some(halted) = replies.iter().position(|reply| Halt::of(reply).is_some()) {
+            return Ok(vec![replies.swap_remove(halted)]);
+        }
+        let Some(Reply::Bulk(prepared)) = replies.first() else {
+            return Err(Refusal::Busy);
+        };
+        let mut prepared: Vec<TransactionId> = protocol::ids(prepared).collect();
+        if let Some(earlier) = &awaited {
+            prepared.retain(|id| earlier.binary_search(id).is_ok());
+        }
+        let Some(last) = prepared.last() else {
+            return Ok(replies.split_off(1));
+        };
+        let (_timer, argument) = (
+            host.time_lock_wait(),
+            protocol::await_argument(*last, false),
+        );
+        while ask(host, shard, &AWAIT, &argument)
+            .await
+            .map_err(refusals::without_effect)?
+            == PENDING
+        {
+            waits += 1;
+            if waits == WAITS_MAX {
+                return Err(Refusal::Busy);
+            }
+        }
+        prepared.sort_unstable();
+        awaited = Some(prepared);
+    }
+}
