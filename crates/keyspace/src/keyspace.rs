@@ -185,7 +185,7 @@ impl Keyspace {
         self.format = format;
     }
 
-    /// The stamp of the last applied entry. Part of the state.
+    /// The shard's time: the latest stamp of an entry, or of a transaction or move that it has taken part in. Part of the state.
     pub fn stamp(&self) -> Timestamp {
         self.stamp
     }
@@ -195,13 +195,23 @@ impl Keyspace {
         self.loaded_at
     }
 
-    /// Sets the stamp by which the following writes are judged.
-    ///
-    /// # Panics
-    /// If it would go back.
+    /// Takes over the time of another shard if that is later, so that no later command runs at an earlier time than a write
+    /// that it can see. Format 2 keeps the clocks of shards apart.
+    pub fn catch_up(&mut self, time: Timestamp) {
+        if self.format >= Format::V3 {
+            self.raise_stamp(time);
+        }
+    }
+
+    fn raise_stamp(&mut self, stamp: Timestamp) {
+        let (new, changes) = (stamp.max(self.stamp), self.versions.changes());
+        self.versions.times.advance(self.stamp, new, changes);
+        self.stamp = new;
+    }
+
+    /// An entry with that stamp begins. The shard's time stays if it has [caught up](Keyspace::catch_up) with a later one.
     pub fn set_stamp(&mut self, stamp: Timestamp) {
-        assert!(stamp >= self.stamp, "the stamp of a shard never goes back");
-        self.stamp = stamp;
+        self.raise_stamp(stamp);
         // Nobody has taken them: then whoever writes on frees them.
         self.discarded.clear();
         self.discarded_bytes = 0;

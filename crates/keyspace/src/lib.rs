@@ -18,6 +18,7 @@
 //!
 //! Left out: what commands mean (`commands`), where snapshots go and when (`shard`).
 
+mod change_times;
 mod figures;
 mod imports;
 mod keyspace;

@@ -183,8 +183,9 @@ impl Keyspace {
         }
         items.extend(last.items);
         let count = items.len();
+        self.catch_up(departure.time);
         self.versions.inherit(range, &departure.history);
-        // This shard's clock may be behind: what has expired at the source must not come back.
+        // In format 2 this shard's time may still be behind: what has expired at the source must not come back.
         self.at_time(departure.time.max(self.stamp), |keyspace| {
             for (db, item) in items {
                 keyspace.insert_moved(db, item);

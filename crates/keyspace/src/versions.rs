@@ -19,6 +19,7 @@
 
 use base::{Db, Format, Slot, SlotRange, Timestamp, varint};
 
+use crate::change_times::ChangeTimes;
 use crate::keyspace::Keyspace;
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Place;
@@ -26,7 +27,7 @@ use crate::types::streams::watched_version;
 use crate::types::value::Encoding;
 
 /// Removals are told apart by so many values of their keys' hash.
-const BUCKETS: usize = 4096;
+pub(crate) const BUCKETS: usize = 4096;
 /// The removals of earlier owners are told apart by so many blocks of slots.
 const BLOCKS: usize = 1024;
 
@@ -90,6 +91,8 @@ pub(crate) struct Versions {
     swapped: [u64; Db::COUNT],
     /// The highest version that earlier owners may have removed, for each block of slots; empty before the first arrive.
     inherited: Vec<u64>,
+    /// Not part of the state.
+    pub(crate) times: ChangeTimes,
 }
 
 /// The last flush and the last swap of each database.
@@ -123,6 +126,7 @@ impl Versions {
     /// Slots arrive.
     pub(crate) fn inherit(&mut self, range: SlotRange, history: &History) {
         self.changes = self.changes.max(history.changes) + 1;
+        self.times.note_change_of_all();
         self.inherited.resize(BLOCKS, 0);
         for removed in &mut self.inherited[block(range.first)..=block(range.last)] {
             *removed = history.removed.max(*removed);
@@ -170,20 +174,22 @@ impl Versions {
         if self.removed.is_empty() {
             self.removed.resize(BUCKETS, 0);
         }
-        let version = self.whole(version);
-        let removed = &mut self.removed[bucket(db, hash)];
-        *removed = version.max(*removed);
+        let (version, bucket) = (self.whole(version), bucket(db, hash));
+        self.removed[bucket] = version.max(self.removed[bucket]);
+        self.times.note_removal(bucket);
     }
 
     /// All entries of a database are removed.
     pub(crate) fn note_flush(&mut self, db: Db) {
         let db = usize::from(db.number());
         self.flushed[db] = self.written[db];
+        self.times.note_change_of_all();
     }
 
     /// The databases of these numbers are swapped.
     pub(crate) fn note_swap(&mut self, dbs: [usize; 2]) {
         self.changes += 1;
+        self.times.note_change_of_all();
         for db in dbs {
             (self.written[db], self.swapped[db]) = (self.changes, self.changes);
         }
@@ -273,7 +279,7 @@ impl Versions {
     }
 }
 
-fn bucket(db: Db, hash: u64) -> usize {
+pub(crate) fn bucket(db: Db, hash: u64) -> usize {
     // Another database is another key.
     let mixed = (hash ^ u64::from(db.number())).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed >> 52) as usize

@@ -288,7 +288,7 @@ impl Batch {
                     let (command, db) = decode_read(&mut reads, &mut args);
                     charge(allowance, command, &args, keyspace, db).map(|()| {
                         answer.read_bytes = commands.reads.len() - reads.len();
-                        let (now, random) = (self.header.stamp, self.header.seed);
+                        let (now, random) = (keyspace.stamp(), self.header.seed);
                         let context = ReadContext { db, now, random };
                         run(command, &args, keyspace, context, commands.no_touch)
                     })
@@ -349,7 +349,7 @@ impl Batch {
             .wrapping_add(self.position.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let context = WriteContext {
             db,
-            stamp: self.header.stamp,
+            stamp: keyspace.stamp(),
             seed,
         };
         let args = &decoder.args[args.clone()];

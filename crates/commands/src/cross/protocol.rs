@@ -468,9 +468,14 @@ fn decide(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
     };
     let terms = proposal.terms;
     let time = terms.time.unwrap_or(terms.until.max(keyspace.stamp()));
+    // Other readers may have seen a key expire since speculation, and then read what this is about to write.
+    let latest = match keyspace.format() >= Format::V3 {
+        true => time.max(terms.until).max(keyspace.stamp()),
+        false => time,
+    };
     let admitted = proposal.admit(keyspace).and_then(|(claim, _)| {
         let expiries = [terms.expires_at, proposal.first_expiry(keyspace, &claim)];
-        match expiries.into_iter().flatten().any(|at| at <= time) {
+        match expiries.into_iter().flatten().any(|at| at <= latest) {
             true => Err(Vote::Expiring),
             false => Ok(claim),
         }
@@ -480,6 +485,7 @@ fn decide(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
         Ok(claim) => held.map_or(claim, |held| held.claim),
         Err(vote) => return vote.reply().into(),
     };
+    keyspace.catch_up(time);
     remove_expiring(keyspace, &proposal.work.ops, &claim, time);
     if !proposal.others.is_empty() {
         let decision = Decision {
@@ -507,6 +513,7 @@ fn commit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
     };
     match keyspace.locks_mut().remove(id) {
         Some(holder) => {
+            keyspace.catch_up(time);
             remove_expiring(keyspace, &holder.staged, &holder.claim, time);
             run(keyspace, &holder.staged, id, time, Reply::Array)
         }
@@ -514,7 +521,8 @@ fn commit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
     }
 }
 
-/// Where the shard's clock is behind, the keys that a transaction sees expired must not come back. It holds them exclusively.
+/// In format 2, the shard's time may be behind. The keys that a transaction sees expired must not come back, and it holds them
+/// exclusively.
 fn remove_expiring(keyspace: &mut Keyspace, ops: &[u8], claim: &Claim, time: Timestamp) {
     if time <= keyspace.stamp() {
         return;

@@ -532,7 +532,7 @@ impl Speculation<'_> {
         for (db, key) in keys_of(&command.spec, context.db, args) {
             work.reads.entry((db, key.to_vec())).or_insert_with(|| {
                 self.bytes.0 += key.len() + READ_BYTES;
-                self.base.version(db, key, self.time)
+                self.base.version_as_of(db, key, self.time)
             });
         }
         self.overlay.run(command, args, context)

@@ -345,10 +345,10 @@ fn watch_sees_an_expired_field_and_a_swap_but_no_change_of_encoding() {
         fill(&mut keyspace, b"h", 2, |number| Expiry::At(at(10 + number)));
         fill(&mut keyspace, b"plain", 2, |_| Expiry::Clear);
         let keys = [&b"h"[..], b"plain", b"absent"];
-        let watched = keys.map(|key| (key, keyspace.version(db(0), key, at(0))));
+        let watched = keys.map(|key| (key, keyspace.watch(db(0), key, at(0))));
         then(&mut keyspace);
         let keyspace = load(&whole_snapshot(&mut keyspace), 100).expect("it is whole");
-        watched.map(|(key, version)| keyspace.is_at(db(0), key, version))
+        watched.map(|(key, version)| keyspace.is_watched_at(db(0), key, version))
     };
     assert_eq!(stays(&|keyspace| keyspace.set_stamp(at(9))), [true; 3]);
     assert_eq!(

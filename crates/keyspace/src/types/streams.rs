@@ -8,7 +8,8 @@ use crate::types::collection::{Absent, ValueMut};
 use crate::types::limits::Limits;
 use crate::types::object::Object;
 use crate::types::stream_log::{
-    Counters, Group, HiddenChange, Idmp, IdmpRecord, IdmpTracked, Log, StreamEntry, StreamId, Trim, TrimWork,
+    Counters, Group, HiddenChange, Idmp, IdmpRecord, IdmpTracked, Log, StreamEntry, StreamId, Trim,
+    TrimWork,
 };
 use crate::types::value::{Encoding, Kind, WrongKind};
 use crate::undo::edits::{Edit, Edits};

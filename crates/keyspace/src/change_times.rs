@@ -1,0 +1,142 @@
+//! When keys last changed, approximately: the answer is never too early.
+//!
+//! A transaction across shards fixes its time first and reads its keys afterwards. It must not build on a write with a later
+//! time, or clients would see time go backwards. Entries carry a version and no time, so this maps versions to stamps.
+//!
+//! Not part of the state. Only reads use it, and a replica that has loaded a snapshot knows nothing about the time before it.
+
+use base::{Db, Timestamp};
+
+use crate::keyspace::Keyspace;
+use crate::versions::{BUCKETS, Version, bucket};
+
+/// With this many marks, every other one of the older half is dropped.
+const MARKS_MAX: usize = 256;
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct ChangeTimes {
+    /// The latest stamp.
+    now: Timestamp,
+    /// Earlier stamps in ascending order, each with the number of changes by its end.
+    marks: Vec<(Timestamp, u64)>,
+    /// The last removal of a key, by [`bucket`]; empty before the first.
+    removed_at: Vec<Timestamp>,
+    /// The last flush, swap or arrival of slots, which counts as a change of all keys.
+    all_changed_at: Timestamp,
+}
+
+impl ChangeTimes {
+    /// The stamp rises from `old` to `new` after that many changes.
+    pub(crate) fn advance(&mut self, old: Timestamp, new: Timestamp, changes: u64) {
+        self.now = new;
+        // An earlier stamp with the same number says more.
+        if old == new || self.marks.last().is_some_and(|mark| mark.1 == changes) {
+            return;
+        }
+        if self.marks.len() == MARKS_MAX {
+            let mut is_kept = (0..).map(|at| at >= MARKS_MAX / 2 || at % 2 == 0);
+            self.marks.retain(|_| is_kept.next() == Some(true));
+        }
+        self.marks.push((old, changes));
+    }
+
+    pub(crate) fn note_removal(&mut self, bucket: usize) {
+        if self.removed_at.is_empty() {
+            self.removed_at.resize(BUCKETS, Timestamp::ZERO);
+        }
+        self.removed_at[bucket] = self.now;
+    }
+
+    pub(crate) fn note_change_of_all(&mut self) {
+        self.all_changed_at = self.now;
+    }
+
+    /// No version up to this one was drawn after `time`.
+    fn changes_by(&self, time: Timestamp) -> u64 {
+        let earlier = &self.marks[..self.marks.partition_point(|mark| mark.0 <= time)];
+        earlier.last().map_or(0, |mark| mark.1)
+    }
+}
+
+impl Keyspace {
+    /// As [`Keyspace::version`], for a reader whose time may be before the stamp. If the key may have changed after that time,
+    /// the version is one that [`Keyspace::is_at`] rejects.
+    pub fn version_as_of(&self, db: Db, key: &[u8], time: Timestamp) -> Version {
+        let version = self.version(db, key, time);
+        match version {
+            _ if !self.may_have_changed_after(db, key, time) => version,
+            Version::Present(_) => Version::Absent(0),
+            Version::Absent(_) => Version::Present(0),
+        }
+    }
+
+    fn may_have_changed_after(&self, db: Db, key: &[u8], time: Timestamp) -> bool {
+        let (times, place) = (&self.versions.times, self.place(key));
+        if time >= self.stamp {
+            return false;
+        }
+        let removed_at = times.removed_at.get(bucket(db, place.hash));
+        time < self.loaded_at.max(times.all_changed_at)
+            || match self.database(db).get(self.hasher, place, key) {
+                Some(entry) => self.versions.whole(entry.version()) > times.changes_by(time),
+                None => removed_at.is_some_and(|at| *at > time),
+            }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Rng;
+
+    use super::*;
+    use crate::{Expiry, SnapshotLoader};
+
+    fn is_valid(keyspace: &Keyspace, key: &[u8], millis: u64) -> bool {
+        let (db, time) = (Db::default(), Timestamp::from_millis(millis));
+        keyspace.is_at(db, key, keyspace.version_as_of(db, key, time))
+    }
+
+    #[test]
+    fn a_reader_is_rejected_before_the_last_change_and_accepted_at_a_recent_one() {
+        let (mut rng, db) = (Rng::new(1), Db::default());
+        let mut keyspace = Keyspace::new(1);
+        let mut changed_at = [0; 200];
+        for now in 1..3000 {
+            keyspace.set_stamp(Timestamp::from_millis(now));
+            let number = rng.index(changed_at.len());
+            let key = number.to_string().into_bytes();
+            if !(rng.per_mille(500) && keyspace.remove(db, &key)) {
+                keyspace.set(db, &key, b"value", Expiry::Clear);
+            }
+            changed_at[number] = now;
+            let number = rng.index(changed_at.len());
+            let (key, at) = (number.to_string().into_bytes(), changed_at[number]);
+            assert!(at == 0 || !is_valid(&keyspace, &key, at - 1));
+            if keyspace.entry(db, &key).is_some() && now - at < MARKS_MAX as u64 / 2 {
+                assert!(is_valid(&keyspace, &key, at));
+            }
+        }
+        assert!(keyspace.versions.times.marks.len() <= MARKS_MAX);
+    }
+
+    #[test]
+    fn a_flush_and_a_snapshot_hide_when_keys_changed() {
+        let (mut keyspace, db) = (Keyspace::new(1), Db::default());
+        keyspace.set_stamp(Timestamp::from_millis(10));
+        keyspace.set(db, b"key", b"value", Expiry::Clear);
+        keyspace.set_stamp(Timestamp::from_millis(20));
+        assert!(is_valid(&keyspace, b"key", 15) && is_valid(&keyspace, b"absent", 5));
+
+        let (mut bytes, mut loader) = (Vec::new(), SnapshotLoader::new());
+        keyspace.begin_snapshot();
+        while !keyspace.snapshot_step(usize::MAX, &mut bytes) {}
+        loader.feed(&bytes).unwrap();
+        let mut loaded = loader.finish().unwrap();
+        drop(keyspace.flush_db(db));
+        for keyspace in [&mut keyspace, &mut loaded] {
+            keyspace.set_stamp(Timestamp::from_millis(30));
+            assert!(!is_valid(keyspace, b"key", 19) && is_valid(keyspace, b"key", 20));
+        }
+    }
+}
