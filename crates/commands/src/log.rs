@@ -93,6 +93,13 @@ impl BatchHeader {
         }
     }
 
+    /// The seed of the command at that position, so that the commands of an entry pick differently.
+    #[inline]
+    pub const fn seed_at(&self, position: u64) -> u64 {
+        self.seed
+            .wrapping_add(position.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    }
+
     /// Appends the header.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(self.format.number());

@@ -342,15 +342,10 @@ impl Batch {
         } = decoder.decoded[decoder.next];
         let _reuse = decoder.located[decoder.next].reuse();
         decoder.next += 1;
-        // Commands of one entry must not all draw the same chance.
-        let seed = self
-            .header
-            .seed
-            .wrapping_add(self.position.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let context = WriteContext {
             db,
             stamp: keyspace.stamp(),
-            seed,
+            seed: self.header.seed_at(self.position),
         };
         let args = &decoder.args[args.clone()];
         if self.script.is_none() {
@@ -460,7 +455,7 @@ fn sought<'a, 'e>(command: &Command, db: Db, args: &'a [&'e [u8]]) -> Sought<'a,
 }
 
 /// The replies to a request that only reads; none if all that it may look at is more than `short_bytes`, from which
-/// it is taken otherwise.
+/// it is taken otherwise. With [`UNLIMITED`] there are always replies.
 pub(crate) fn read_all(
     commands: &Commands,
     keyspace: &Keyspace,
@@ -478,11 +473,13 @@ pub(crate) fn read_all(
             break;
         }
         let (command, db) = decode_read(&mut reads, &mut args);
-        let effort = commands::effort(&command.spec, &args, keyspace, db);
         if *short_bytes == 0 {
             return None;
         }
-        *short_bytes = short_bytes.checked_sub(effort)?;
+        if *short_bytes != UNLIMITED {
+            let effort = commands::effort(&command.spec, &args, keyspace, db);
+            *short_bytes = short_bytes.checked_sub(effort)?;
+        }
         let reply = run(
             command,
             &args,

@@ -100,7 +100,7 @@ impl LongReads {
     pub fn run(self, keyspace: &Keyspace) -> JobDone {
         let run = |(request, now): (Request, Timestamp)| {
             let now = now.max(keyspace.stamp());
-            let mut unlimited = usize::MAX;
+            let mut unlimited = UNLIMITED;
             let replies = read_all(
                 &request.commands,
                 keyspace,
