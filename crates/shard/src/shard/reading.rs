@@ -159,11 +159,11 @@ impl Shard {
         let (stamp, is_stopped) = (keyspace.stamp(), self.is_stopped);
         let mut left = Some(bytes);
         let may_run = |(request, wall): &mut (Request, Timestamp)| {
-            if *wall > stamp {
-                if !is_stopped && hang_on_clock(&request.commands, keyspace, *wall) {
+            if *wall > stamp && hang_on_clock(&request.commands, keyspace, *wall) {
+                if !is_stopped {
                     return false;
                 }
-                // None of its keys expires between the two, or time stands still.
+                // Time stands still.
                 *wall = stamp;
             }
             if left.is_none() {
