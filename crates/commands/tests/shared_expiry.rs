@@ -1,6 +1,6 @@
 //! Transactions that read one key at different times, on a shard whose clock is behind theirs.
 
-use base::{Db, ShardId, Timestamp};
+use base::{Db, Format, ShardId, Timestamp};
 use commands::cross::Work;
 use commands::cross::protocol::{self, COMMIT, DECIDE, LOCK, PREPARE, Proposal, Terms, Vote};
 use commands::{Command, Reply, WriteContext, apply, by_name};
@@ -123,4 +123,19 @@ fn the_expiry_of_a_hash_field_counts_too() {
         Reply::Integer(1)
     );
     assert_eq!(shard.propose(&DECIDE, 1, EXPIRY, None), Vote::Expiring);
+}
+
+#[test]
+fn a_commit_raises_the_time_of_the_shard_from_format_3_on() {
+    for (format, times) in [(Format::V2, [NOW; 2]), (Format::V3, [150, 160])] {
+        let mut shard = Shard::new();
+        shard.0.set_format(format);
+        assert_eq!(shard.propose(&DECIDE, 1, 150, None), yes(150, VALUE));
+        let decided = shard.0.stamp().millis();
+        shard.propose(&PREPARE, 2, 0, None);
+        shard.commit(2, 160);
+        // The next entry was proposed before.
+        shard.0.set_stamp(Timestamp::from_millis(NOW));
+        assert_eq!([decided, shard.0.stamp().millis()], times);
+    }
 }

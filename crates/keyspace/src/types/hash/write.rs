@@ -350,6 +350,10 @@ impl Keyspace {
         });
         let place = self.place(key);
         if is_small_hash && let Some(spot) = self.find_live(db, place, key) {
+            if self.format() >= Format::V3 {
+                // The key keeps its version, but the shard has changed.
+                self.versions.draw(db);
+            }
             self.rewrite_hash(db, place, spot, None, |hash| hash.allow_expiry());
         }
     }

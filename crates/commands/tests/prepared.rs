@@ -1,0 +1,71 @@
+//! Reads that take no lock wait for a prepared write, which clients may already see at the transaction's home.
+
+use base::{Db, Format, ShardId, SlotMap, Timestamp};
+use commands::blocking::ENDS;
+use commands::cross::protocol::{self, HOLDING, LOCK, ONLY_WRITERS, PREPARE, Proposal, Terms};
+use commands::cross::{self, EXPECT, Halt, Work};
+use commands::transaction::WATCH;
+use commands::{Command, Reply, WriteContext, apply, by_name};
+use keyspace::{Keyspace, TransactionId};
+
+fn id(nonce: u64) -> TransactionId {
+    TransactionId {
+        nonce,
+        home: ShardId(1),
+        epoch: 0,
+    }
+}
+
+fn run(keyspace: &mut Keyspace, command: &'static Command, argument: &[u8]) -> Reply<'static> {
+    let (args, db) = ([command.spec.name.as_bytes(), argument], Db::default());
+    let (stamp, seed) = (keyspace.stamp(), 0);
+    cross::blocked(keyspace, command, &args)
+        .unwrap_or_else(|| apply(keyspace, command, &args, WriteContext { db, stamp, seed }).reply)
+}
+
+/// Transaction 1 is prepared and reads, 2 is prepared and writes, and 3 has only its lock.
+fn shard() -> Keyspace {
+    let mut keyspace = Keyspace::new(1);
+    for (nonce, call) in (1..).zip(["get read", "incr written", "incr locked"]) {
+        let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
+        let mut work = Work::default();
+        work.push(by_name(args[0]).unwrap(), Db::default(), &args);
+        let terms = Terms {
+            id: id(nonce),
+            timeout_ms: 1,
+            time: None,
+            until: Timestamp::ZERO,
+            expires_at: None,
+            has_locks: false,
+        };
+        let (command, argument) = match nonce {
+            3 => (&LOCK, protocol::lock_argument(terms.id, 1, &work.claim())),
+            _ => (&PREPARE, Proposal::encode(terms, &[], &work)),
+        };
+        run(&mut keyspace, command, &argument);
+    }
+    assert_eq!(keyspace.locks().holders().len(), 3);
+    keyspace
+}
+
+#[test]
+fn a_read_of_the_whole_shard_learns_which_transactions_write() {
+    let expected = Reply::Bulk(protocol::ids_argument([id(2)]).into());
+    assert_eq!(run(&mut shard(), &HOLDING, ONLY_WRITERS), expected);
+}
+
+#[test]
+fn starting_points_and_the_only_shard_wait_from_format_3_on() {
+    for (format, halt) in [(Format::V2, None), (Format::V3, Some(Halt::Locked(id(2))))] {
+        let mut keyspace = shard();
+        keyspace.set_format(format);
+        for command in [&WATCH, &ENDS] {
+            let keys = [&b"read"[..], b"written", b"locked"];
+            let halts = keys.map(|key| Halt::of(&run(&mut keyspace, command, key)));
+            assert_eq!(halts, [None, halt, None]);
+        }
+        // The transaction's home has given all its slots to this shard.
+        let belief = cross::belief(&SlotMap::default(), ShardId(0));
+        assert_eq!(Halt::of(&run(&mut keyspace, &EXPECT, &belief)), halt);
+    }
+}
