@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use base::{Clock, Db, Format, NodeId, ShardId, SlotMap};
 use commands::{Command, Reply};
-use keyspace::{Keyspace, Settings};
+use keyspace::{Keyspace, Settings, TransactionId};
 use node::ReadView;
 use shard::{Commands, Response};
 
@@ -107,6 +107,10 @@ pub trait Host {
 
     /// Counts the event, if this host keeps metrics.
     fn note(&self, _event: Event) {}
+
+    /// Shows the client's commands, in their log encoding, before their transaction with writes is proposed.
+    fn trace_transaction<'c>(&self, _id: TransactionId, _commands: impl Iterator<Item = &'c [u8]>) {
+    }
 
     /// Measures a wait for locks until the result is dropped, if this host keeps metrics.
     fn time_lock_wait(&self) -> impl Sized {}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::{Moment, Timestamp};
 
 /// Where the wall clocks stand when a run begins.
-const EPOCH_MILLIS: i64 = 1_700_000_000_000;
+pub const EPOCH_MILLIS: i64 = 1_700_000_000_000;
 
 /// A part in a million.
 const MILLION: u128 = 1_000_000;

@@ -12,6 +12,7 @@ mod leases;
 mod log_matching;
 mod monotonic;
 mod one_cluster;
+pub mod oracle;
 mod ownership;
 mod pipelines;
 mod power_loss;
@@ -82,6 +83,12 @@ pub enum Invariant {
     Linearizability,
     /// The same for transactions over several keys.
     Serializability,
+    /// Requests of the whole command table get the replies of one keyspace, and leave its state.
+    Oracle,
+    /// SCAN, DBSIZE and RANDOMKEY see every key that exists throughout.
+    Scan,
+    /// A write runs at a time that some clock showed, and not before the last write of its keys.
+    Time,
     /// After the faults, leaders are elected and replicas become equal.
     Liveness,
     /// A slow command causes no election.
@@ -282,6 +289,7 @@ impl Witness {
                 leader_completeness::check(shard, self.logs.get(&key), &self.machine)?;
             }
         }
+        self.machine.note_progress(shard);
         if shard.applied() != before.applied {
             self.power.applied(shard);
             let log = self.logs.entry(key).or_default();
@@ -326,6 +334,29 @@ impl Witness {
         self.machine.committed()
     }
 
+    /// A clock that advances whenever entries are applied for the first time.
+    pub fn progress(&self) -> usize {
+        self.machine.progress()
+    }
+
+    /// All is over in a run with the [whole command table](crate::table).
+    ///
+    /// # Errors
+    /// As above.
+    pub fn finished_table(
+        &self,
+        observed: &oracle::Observed<'_>,
+        shards: u32,
+        hash_seed: u64,
+    ) -> Result<Finished, Violation> {
+        let mut finished = Finished::default();
+        if !self.may_have_lost_writes() {
+            let replayed = replay::replay(&self.machine, shards, hash_seed)?;
+            finished.compared = oracle::check(observed, &replayed, hash_seed)?;
+        }
+        Ok(finished)
+    }
+
     /// How many batches of slots have moved.
     pub fn handovers(&self) -> u64 {
         self.ownership.handovers
@@ -347,7 +378,8 @@ impl Witness {
         if self.may_have_lost_writes() {
             return Ok(Finished::default());
         }
-        let executed = replay::executed(&self.machine, plan.shards, hash_seed)?;
+        let mut executed = replay::replay(&self.machine, plan.shards, hash_seed)?.executed;
+        executed.retain(|write| write.words[0] != replay::DECISION.as_bytes());
         acknowledged::check(history, &executed)?;
         pipelines::check(plan, records, &executed)?;
         queues::check(history, &executed, quiet)?;
@@ -380,6 +412,8 @@ pub struct Finished {
     pub decided: u32,
     /// Keys whose history would have taken too long.
     pub undecided: u32,
+    /// Writes that the oracle has repeated.
+    pub compared: usize,
 }
 
 fn key_of(shard: &Shard) -> ReplicaKey {

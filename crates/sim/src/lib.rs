@@ -44,5 +44,6 @@ pub mod run;
 pub mod scene;
 pub mod serializability;
 pub mod shrink;
+pub mod table;
 pub mod workload;
 pub mod world;

@@ -21,7 +21,7 @@ use sim::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -31,6 +31,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --threads T   number of parallel runs [default: one per CPU]
   --transactions  gives every seed the multi-key workload, instead of one in five
   --resizes     gives every seed that workload and resizes, instead of one in ten
+  --table       gives every seed the workload of the whole command table, instead of one in ten
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
   --save FILE   writes the shortest failing plan to FILE
@@ -49,6 +50,7 @@ struct Options {
     threads: usize,
     transactions: bool,
     resizes: bool,
+    table: bool,
     planted: Option<Planted>,
     trace: bool,
     keep_going: bool,
@@ -60,6 +62,7 @@ struct Options {
 impl Options {
     fn plan_of(&self, seed: u64) -> Plan {
         match self.transactions {
+            _ if self.table => Plan::with_table(seed),
             _ if self.resizes => Plan::with_resizes(seed),
             true => Plan::with_transactions(seed),
             false => Plan::of(seed),
@@ -75,6 +78,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         threads: std::thread::available_parallelism().map_or(1, usize::from),
         transactions: false,
         resizes: false,
+        table: false,
         planted: None,
         trace: false,
         keep_going: false,
@@ -106,6 +110,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--save" => options.save = Some(arguments.next()?.into()),
             "--transactions" => options.transactions = true,
             "--resizes" => options.resizes = true,
+            "--table" => options.table = true,
             "--trace" => options.trace = true,
             "--keep-going" => options.keep_going = true,
             _ => return None,
@@ -152,6 +157,7 @@ struct Found {
     committed: u64,
     handovers: u64,
     undecided: u64,
+    compared: usize,
     lossy: u64,
     runs: u64,
     /// The number of runs with a crash at each step of the commit protocol.
@@ -183,7 +189,7 @@ fn main() -> ExitCode {
     let found = search(&options, began);
     println!(
         "{} seeds in {:.1} s: {:.0} simulated seconds, {:.0} per CPU second; {} operations answered, {} \
-         unknown, {} refused; {} multi-key transactions committed; {} batches of slots moved; {} entries committed; {} histories undecided; {} runs lost writes to a majority's power cut",
+         unknown, {} refused; {} multi-key transactions committed; {} batches of slots moved; {} entries committed; {} writes repeated by the oracle; {} histories undecided; {} runs lost writes to a majority's power cut",
         found.runs,
         began.elapsed().as_secs_f64(),
         found.simulated.as_secs_f64(),
@@ -194,6 +200,7 @@ fn main() -> ExitCode {
         found.transactions,
         found.handovers,
         found.committed,
+        found.compared,
         found.undecided,
         found.lossy
     );
@@ -267,6 +274,7 @@ fn search(options: &Options, began: Instant) -> Found {
                             found.handovers += report.handovers;
                             found.committed += report.committed;
                             found.undecided += u64::from(report.finished.undecided);
+                            found.compared += report.finished.compared;
                             for (step, _) in report.crashed_at {
                                 *found.crashed_at.entry(step).or_default() += 1;
                             }

@@ -11,7 +11,8 @@ use crate::network::Machine;
 use crate::op::{Op, QUEUES};
 use crate::pipeline::{self, Pipeline};
 use crate::process::Settings;
-use crate::workload::{self, PlannedWork};
+use crate::table;
+use crate::workload::{self, PlannedWork, Work};
 
 mod faults;
 pub mod file;
@@ -103,10 +104,12 @@ const APART: Duration = Duration::from_millis(1_500);
 const SETTLED: Duration = Duration::from_secs(3);
 
 impl Plan {
-    /// The plan of that seed. One in ten has resizes, and one in five of the others has the multi-key workload.
+    /// The plan of that seed. One in ten has resizes, one in ten the whole command table, and one in five of the others the
+    /// multi-key workload.
     pub fn of(seed: u64) -> Plan {
         match seed % 10 {
             3 => Plan::with_resizes(seed),
+            7 => Plan::with_table(seed),
             _ => Plan::generate(seed, Rng::of(seed, 62).per_mille(200), false),
         }
     }
@@ -119,6 +122,24 @@ impl Plan {
     /// The plan of that seed with the multi-key workload and resizes.
     pub fn with_resizes(seed: u64) -> Plan {
         Plan::generate(seed, true, true)
+    }
+
+    /// The plan of that seed with the workload of the whole command table. Half of them have resizes.
+    pub fn with_table(seed: u64) -> Plan {
+        let mut plan = Plan::generate(seed, true, Rng::of(seed, 66).per_mille(500));
+        // The oracle has neither older formats nor settings.
+        plan.newer = Machines(0);
+        plan.faults
+            .retain(|(_, fault)| !matches!(fault, Fault::Configure { .. }));
+        (plan.requests, plan.pipelines) = (Vec::new(), Vec::new());
+        plan.work = table::generate(&plan);
+        plan
+    }
+
+    /// Whether it has the workload of the whole command table.
+    pub fn has_table(&self) -> bool {
+        let first = self.work.first();
+        first.is_some_and(|planned| matches!(planned.work, Work::Table(_)))
     }
 
     /// Whether slots may move.

@@ -8,6 +8,7 @@ use commands::Reply;
 
 use crate::fault::{Death, Effect, Machines, ProtocolStep, StepCrash, Victim};
 use crate::history::Outcome;
+use crate::invariants::oracle::Proposals;
 use crate::invariants::{Violation, Witness};
 use crate::network::{Due, EndId, Machine, Network};
 use crate::pipeline::Record;
@@ -199,6 +200,8 @@ pub struct Scene {
     pub processes: u64,
     /// One for each pipeline of the plan.
     pub pipelines: Vec<Record>,
+    /// The transactions that coordinators have proposed for the multi-key workloads.
+    pub proposals: Proposals,
 }
 
 impl Scene {

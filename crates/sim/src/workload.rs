@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 pub use self::generate::generate;
 use crate::network::Machine;
 use crate::op::Words;
+use crate::table::Session;
 
 /// Every key of this workload begins with it.
 pub const PREFIX: &str = "tx:";
@@ -82,6 +83,8 @@ pub enum Work {
     Publish(u64),
     /// Reads `latest`, then its job.
     Follow,
+    /// A session of the [other workload](crate::table).
+    Table(Session),
 }
 
 /// How the operations on lists are sent.
@@ -181,6 +184,7 @@ impl Work {
     /// The commands to send once all earlier ones have these replies; none at the end.
     pub fn next_commands(&self, replies: &[Reply<'_>]) -> Vec<Words> {
         let text = match (self, replies) {
+            (Work::Table(session), _) => return session.next_commands(replies),
             (_, []) => self.select() + &self.first_commands(),
             _ if replies.iter().any(Reply::is_error) => String::new(),
             (Work::Lists(Via::Watch, ops), _) => {
@@ -291,6 +295,7 @@ impl Work {
             Work::Union => format!("sunion{}", all(Pool::Sets, bare)),
             Work::Publish(job) => format!("set|{PREFIX}job:{job}|1;set|{PREFIX}latest|{job}"),
             Work::Follow => format!("get|{PREFIX}latest"),
+            Work::Table(_) => unreachable!("a session makes its own commands"),
         }
     }
 }

@@ -11,6 +11,7 @@ mod health;
 mod lives;
 mod pipelines;
 pub mod scale;
+mod table;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,6 +79,7 @@ pub struct World {
     clients: Clients,
     history: History,
     transactions: Transactions,
+    sessions: table::Sessions,
     health: Health,
     /// The greatest and the least error of any wall clock at any time, in milliseconds.
     clock_errors: (i64, i64),
@@ -149,6 +151,7 @@ impl World {
             trace: traced.then(Vec::new),
             processes: 0,
             pipelines: plan.pipelines.iter().enumerate().map(Record::of).collect(),
+            proposals: BTreeMap::new(),
         };
         let settings = Settings {
             heartbeat: Duration::from_millis(100),
@@ -202,6 +205,7 @@ impl World {
             clients: Clients::new(&plan),
             history: History::default(),
             transactions: Transactions::default(),
+            sessions: table::Sessions::default(),
             health: Health::default(),
             clock_errors: (i64::MIN, i64::MAX),
             wishes: BTreeMap::new(),
@@ -255,14 +259,17 @@ impl World {
             no_room: self.scene.no_room,
         };
         let transactions = self.check_transactions()?;
-        let finished = self.scene.witness.finished(
-            &self.history,
-            &self.plan,
-            &self.scene.pipelines,
-            clocks,
-            self.settings.apply_stall.end,
-            self.hash_seed(),
-        )?;
+        let finished = match self.plan.has_table() {
+            true => self.check_table()?,
+            false => self.scene.witness.finished(
+                &self.history,
+                &self.plan,
+                &self.scene.pipelines,
+                clocks,
+                self.settings.apply_stall.end,
+                self.hash_seed(),
+            )?,
+        };
         let mut calls = Calls::default();
         for call in &self.history.calls {
             match call.outcome {

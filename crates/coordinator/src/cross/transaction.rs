@@ -370,6 +370,10 @@ impl<'t> Transaction<'t> {
         id: TransactionId,
         plan: &mut Plan,
     ) -> Result<(), Failure> {
+        if plan.has_writes() {
+            let commands = self.calls.iter().map(|call| call.bytes);
+            context.host.trace_transaction(id, commands);
+        }
         self.vote(context, &PREPARE, id, plan).await?;
         let others: Vec<ShardId> = plan
             .work

@@ -14,6 +14,7 @@ pub(crate) struct StateMachine {
     shards: BTreeMap<ShardId, Committed>,
     /// An entry that was given up had been applied somewhere.
     pub(super) has_lost: bool,
+    progress: usize,
 }
 
 #[derive(Debug, Default)]
@@ -24,6 +25,8 @@ struct Committed {
     checks: BTreeMap<u64, u64>,
     /// After a majority lost power: entries from this index on and below this term are not compared.
     given_up: Vec<(u64, u64)>,
+    /// The highest index that any replica had begun to apply, each time that it rose, with the progress before.
+    reached: BTreeMap<u64, usize>,
 }
 
 #[derive(Debug)]
@@ -53,6 +56,30 @@ impl StateMachine {
                 .or(first_own)
                 .map(|first| (first, leader.term())),
         );
+    }
+
+    /// A replica has taken a turn. Clients may get replies from an entry that is applied only in part.
+    pub(super) fn note_progress(&mut self, shard: &Shard) {
+        let index = shard.applied() + u64::from(shard.is_applying());
+        let reached = &mut self.shards.entry(shard.id()).or_default().reached;
+        if reached
+            .last_key_value()
+            .is_none_or(|(last, _)| *last < index)
+        {
+            reached.insert(index, self.progress);
+            self.progress += 1;
+        }
+    }
+
+    /// See [`Witness::progress`](super::Witness::progress).
+    pub(super) fn progress(&self) -> usize {
+        self.progress
+    }
+
+    /// The progress just before that entry was first applied.
+    pub(super) fn progress_at(&self, shard: ShardId, index: u64) -> usize {
+        let mut later = self.shards[&shard].reached.range(index..);
+        *later.next().expect("the entry was applied").1
     }
 
     /// A replica has applied more.

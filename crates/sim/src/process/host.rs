@@ -9,14 +9,15 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use base::{ShardId, SlotMap};
-use commands::cross::Halt;
+use commands::cross::{self, Halt};
 use coordinator::Host;
 use coordinator::read_index::ReadIndexes;
-use keyspace::Settings;
+use keyspace::{Settings, TransactionId};
 use node::{KnownSettings, Leave};
 use shard::{Commands, Request, Response, Ticket};
 
 use super::follower_reads::ReadQueues;
+use crate::invariants::oracle::Proposals;
 
 /// Shared by all futures of a process.
 #[derive(Default)]
@@ -25,6 +26,7 @@ pub(super) struct Queues {
     pub(super) responses: BTreeMap<u64, Response>,
     pub(super) settings: Vec<Settings>,
     pub(super) leaves: Vec<(ShardId, Leave)>,
+    pub(super) proposals: Proposals,
     tickets: u64,
     /// For the tickets of [`Port::blocking`]: the shard at which each waits now.
     waiting_at: BTreeMap<u64, ShardId>,
@@ -41,6 +43,8 @@ pub(super) struct Port {
     pub(super) known: Arc<KnownSettings>,
     /// The ticket of its blocking command, if the process ends that by an event.
     pub(super) blocking: Option<u64>,
+    /// The number of its connection's multi-key work.
+    pub(super) work: Option<usize>,
 }
 
 /// Tickets from here on are not those of blocking commands.
@@ -154,6 +158,18 @@ impl Host for Port {
     /// Always lost, which is the hard case: other nodes depend on the cluster map.
     fn broadcast(&self, _: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
         ready(Vec::new())
+    }
+
+    fn trace_transaction<'c>(&self, id: TransactionId, commands: impl Iterator<Item = &'c [u8]>) {
+        let words = |mut bytes| {
+            let mut args = Vec::new();
+            cross::decode(&mut bytes, &mut args).expect("the coordinator has encoded it");
+            args.into_iter().map(Vec::from).collect()
+        };
+        let proposal = self
+            .work
+            .map(|work| (id, (work, commands.map(words).collect())));
+        self.queues.borrow_mut().proposals.extend(proposal);
     }
 
     fn adopt_settings(&self, settings: Settings) {

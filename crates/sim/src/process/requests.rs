@@ -71,8 +71,10 @@ impl FrontEnd {
     /// Accepts a connection.
     pub fn connect(&mut self, caller: Caller) {
         let mut port = self.port.clone();
-        if let Caller::Call(call) = caller {
-            port.blocking = Some(call as u64);
+        match caller {
+            Caller::Call(call) => port.blocking = Some(call as u64),
+            Caller::Work(number) => port.work = Some(number),
+            Caller::Pipeline(_) => {}
         }
         self.connections.insert(caller, Connection::new(port));
     }
@@ -266,6 +268,9 @@ impl Process {
                 self.known.clone().order_shards(&mut self.driver(scene));
             }
         }
+        scene
+            .proposals
+            .extend(std::mem::take(&mut queues.proposals));
         let requests = std::mem::take(&mut queues.requests);
         let leaves = std::mem::take(&mut queues.leaves);
         drop(queues);

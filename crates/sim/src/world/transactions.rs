@@ -61,6 +61,9 @@ impl World {
         let Some(machine) = machine.filter(|_| now < planned.at + Duration::from_secs(1)) else {
             return self.schedule_work(client);
         };
+        if !self.sessions.begin(number, &planned.work) {
+            return self.schedule_work(client);
+        }
         let dialog = Dialog {
             number: number as u64,
             client,
@@ -84,6 +87,7 @@ impl World {
         };
         dialog.replies.extend(replies);
         dialog.returned = self.scene.now();
+        self.sessions.note_round(number, &self.scene);
         let commands = self.plan.work[number].work.next_commands(&dialog.replies);
         let (machine, caller) = (*machine, Caller::Work(number));
         match &mut self.sites[machine.index()].process {
@@ -124,6 +128,7 @@ impl World {
             format!("client {client} by m{m}: {work:?} at {called:.4}: {replies:?}")
         };
         match dialog.transactions(work) {
+            _ if self.sessions.end(number, &dialog) => self.scene.note(shown),
             Some(transactions) => {
                 for transaction in &transactions {
                     self.scene

@@ -1,0 +1,134 @@
+//! Finds the clients' requests in the logs, in the order in which they took effect.
+
+use std::collections::BTreeMap;
+
+use base::Timestamp;
+use commands::blocking::Wait;
+use commands::{Reply, by_name, log};
+use keyspace::TransactionId;
+
+use super::super::replay::{DECISION, Executed};
+use crate::op::Words;
+use crate::table::{Record, Request};
+
+/// For each transaction that was proposed with writes: its session, and the commands that the client had sent.
+pub type Proposals = BTreeMap<TransactionId, (usize, Vec<Words>)>;
+
+/// A request takes effect.
+pub(super) struct Step {
+    /// The positions of its session among the records, and of itself in that.
+    pub(super) session: usize,
+    pub(super) request: usize,
+    /// See [`Executed::progress`].
+    pub(super) progress: usize,
+    pub(super) time: Timestamp,
+    /// The form in which a blocked command is served.
+    pub(super) take: Option<Words>,
+}
+
+/// The records are in the order of their start. The error names a write that nobody sent.
+pub(super) fn steps(
+    records: &[&Record],
+    proposals: &Proposals,
+    executed: &[Executed],
+) -> Result<Vec<Step>, String> {
+    // The senders of each form that a log can hold, in the order of their start.
+    let mut senders: BTreeMap<(u8, Words), Vec<(usize, usize)>> = BTreeMap::new();
+    for (session, record) in records.iter().enumerate() {
+        for (number, request) in record.session.requests.iter().enumerate() {
+            for form in logged_forms(request, record.session.db) {
+                let senders = senders.entry((record.session.db, form)).or_default();
+                senders.push((session, number));
+            }
+        }
+    }
+    let mut steps = Vec::new();
+    for write in executed {
+        let mut words = write.words.clone();
+        let name = String::from_utf8_lossy(&write.words[0]);
+        let (session, requests) = match (&name[..], write.transaction) {
+            (DECISION, Some(id)) => match proposals.get(&id) {
+                Some((number, commands)) => proposed(records, *number, commands)?,
+                None => continue,
+            },
+            (_, Some(_)) | ("script" | "function", _) => continue,
+            ("exec", _) if write.reply == Reply::NullArray => continue,
+            // The probe of a client that waits for several shards.
+            ("take", _) if words[1] == b"ready" => continue,
+            _ if by_name(&words[0]).is_none() && !matches!(&name[..], "exec" | "take") => continue,
+            _ => {
+                if name == "exec" {
+                    words.remove(1);
+                }
+                // A session is not started while an equal request may still take effect.
+                let all = senders
+                    .get(&(write.db.number(), words))
+                    .into_iter()
+                    .flatten();
+                let mut begun = all.filter(|(at, _)| records[*at].moments[0].0 <= write.progress);
+                let unknown = || format!("nobody sent {}", shown(&write.words));
+                let (session, request) = *begun.next_back().ok_or_else(unknown)?;
+                (session, request..request + 1)
+            }
+        };
+        steps.extend(requests.map(|request| Step {
+            session,
+            request,
+            progress: write.progress,
+            time: write.time,
+            take: (name == "take").then(|| write.words.clone()),
+        }));
+    }
+    Ok(steps)
+}
+
+/// The requests of a transaction: a MULTI, or a part of a pipeline.
+fn proposed(
+    records: &[&Record],
+    number: usize,
+    commands: &[Words],
+) -> Result<(usize, std::ops::Range<usize>), String> {
+    let session = records.iter().position(|record| record.number == number);
+    let session = session.expect("all sessions have ended");
+    let requests = &records[session].session.requests;
+    for first in 0..requests.len() {
+        let mut sent = Vec::new();
+        for (last, request) in requests.iter().enumerate().skip(first) {
+            sent.extend(request.commands());
+            if sent == commands {
+                return Ok((session, first..last + 1));
+            }
+        }
+    }
+    Err(format!(
+        "session {number} did not send {}",
+        shown(&commands.concat())
+    ))
+}
+
+/// How a request stands in the log of a single shard. A transaction is given without its watched keys.
+fn logged_forms(request: &Request, db: u8) -> Vec<Words> {
+    let commands = request.commands();
+    let (db, mut queued) = (base::Db::new(db).expect("the database exists"), Vec::new());
+    let mut forms = Vec::new();
+    for words in &commands {
+        let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        let command = by_name(args[0]).expect("clients send known commands");
+        log::encode(&mut queued, command.id, db, &args[1..]);
+        forms.push(words.clone());
+        if let Some(wait) = Wait::of(command, &args) {
+            let takes = args[wait.keys.clone()]
+                .iter()
+                .map(|key| wait.take(&args, key));
+            forms.extend(takes.map(|take| take.into_iter().map(Vec::from).collect()));
+        }
+    }
+    match request {
+        Request::Multi(_) => vec![vec![b"exec".to_vec(), queued]],
+        _ => forms,
+    }
+}
+
+fn shown(words: &Words) -> String {
+    words.join(&b' ').escape_ascii().to_string()
+}
