@@ -13,13 +13,15 @@ use base::{Moment, Timestamp};
 pub(crate) struct LogTime {
     /// The last stamp of a proposal or an entry.
     stamp: Timestamp,
-    /// When it was first that.
-    since: Duration,
+    /// The first reading of the clock since then. An earlier one would let the time run ahead, and shards that take over each
+    /// other's time would add that up.
+    since: Option<Duration>,
 }
 
 impl LogTime {
     pub(crate) fn new(stamp: Timestamp, now: Duration) -> LogTime {
-        LogTime { stamp, since: now }
+        let since = Some(now);
+        LogTime { stamp, since }
     }
 
     /// The last stamp.
@@ -29,7 +31,8 @@ impl LogTime {
 
     /// The stamp of an entry that is made now.
     pub(crate) fn at(&self, now: Moment) -> Timestamp {
-        let passed = now.monotonic.saturating_sub(self.since) / 2;
+        let since = self.since.unwrap_or(now.monotonic);
+        let passed = now.monotonic.saturating_sub(since) / 2;
         let least = self
             .stamp
             .millis()
@@ -37,11 +40,16 @@ impl LogTime {
         now.wall.max(Timestamp::from_millis(least))
     }
 
-    /// An entry with that stamp has come.
-    pub(crate) fn note(&mut self, stamp: Timestamp, now: Duration) {
+    /// The log or the keyspace has reached that stamp.
+    pub(crate) fn note(&mut self, stamp: Timestamp) {
         if stamp > self.stamp {
-            *self = LogTime::new(stamp, now);
+            *self = LogTime { stamp, since: None };
         }
+    }
+
+    /// The clock was read just now.
+    pub(crate) fn tick(&mut self, now: Duration) {
+        self.since.get_or_insert(now);
     }
 }
 
@@ -59,8 +67,11 @@ mod tests {
         assert_eq!(time.at(moment(12_000, 51)).millis(), 12_000);
         assert_eq!(time.at(moment(7_000, 50)).millis(), 10_000);
         assert_eq!(time.at(moment(9_000, 52)).millis(), 11_000);
-        time.note(Timestamp::from_millis(11_000), Duration::from_secs(52));
-        time.note(Timestamp::from_millis(3), Duration::from_secs(53));
+        time.note(Timestamp::from_millis(11_000));
+        assert_eq!(time.at(moment(9_000, 52)).millis(), 11_000);
+        time.tick(Duration::from_secs(52));
+        time.note(Timestamp::from_millis(3));
+        time.tick(Duration::from_secs(53));
         assert_eq!(time.at(moment(10_000, 53)).millis(), 11_500);
         assert_eq!(time.at(moment(13_000, 56)).millis(), 13_000);
         assert_eq!(time.at(moment(13_001, 56)).millis(), 13_001);

@@ -297,6 +297,7 @@ impl Shard {
     /// Time has passed. To be called about every half heartbeat; more often does no harm.
     pub fn tick(&mut self, now: Duration, effects: &mut Effects) {
         self.now = now;
+        self.time.tick(now);
         self.note_role(effects);
         if self.is_leader() {
             if now >= self.next_beat {
@@ -435,7 +436,8 @@ impl Shard {
         let writes = requests.iter().map(|request| &request.commands.writes[..]);
         let data = batch(&origins, self.header(stamp, seed, budget), writes);
         if self.propose_data(data, Waiting::Requests(requests), effects) {
-            self.time.note(stamp, now.monotonic);
+            self.time.note(stamp);
+            self.time.tick(now.monotonic);
         }
     }
 
@@ -454,7 +456,8 @@ impl Shard {
             [&commands.writes[..]].into_iter(),
         );
         if self.propose_data(data, Waiting::Requests(Vec::new()), effects) {
-            self.time.note(stamp, now.monotonic);
+            self.time.note(stamp);
+            self.time.tick(now.monotonic);
         }
     }
 
@@ -540,7 +543,7 @@ impl Shard {
             }
             for entry in ready.entries() {
                 if let Some(stamp) = entry::stamp(entry) {
-                    self.time.note(stamp, self.now);
+                    self.time.note(stamp);
                 }
                 let payload = entry::payload_bytes(entry);
                 let record = self.record_of(Body::Entry {
@@ -738,7 +741,7 @@ impl Shard {
         }
         effects.touched.append(&mut keyspace.take_touched());
         effects.swapped |= keyspace.take_swapped();
-        self.time.note(keyspace.stamp(), self.now);
+        self.time.note(keyspace.stamp());
         keyspace.set_position(self.readable_position());
         self.raft.advance_apply_to(self.applied);
         self.compact();

@@ -223,7 +223,7 @@ impl Shard {
         self.applied = meta.index;
         self.check = Check::default();
         self.applied_term = meta.term;
-        self.time.note(keyspace.stamp(), self.now);
+        self.time.note(keyspace.stamp());
         let map: Option<ClusterMap> = meta.map;
         if map.is_some() {
             self.map = map;
