@@ -14,6 +14,7 @@ mod replies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use base::{Db, Timestamp};
 use commands::blocking::{Wait, found_nothing};
@@ -38,6 +39,8 @@ pub struct Observed<'o> {
     pub proposals: &'o Proposals,
     /// How far a shard's time may be from the true time, in ms.
     pub clock_errors: RangeInclusive<i64>,
+    /// From then on, all shards serve.
+    pub quiet_since: Duration,
     /// Whether slots have moved.
     pub has_moves: bool,
 }
@@ -58,7 +61,7 @@ struct Cursor<'r> {
 struct Oracle<'o> {
     model: Model,
     steps: &'o [Step],
-    clock_errors: RangeInclusive<i64>,
+    observed: &'o Observed<'o>,
     /// The keys at the start and after each step so far. A *position* is an index into this.
     states: Vec<BTreeMap<Key, KeyState>>,
     /// The time and the session of each key's last change.
@@ -86,7 +89,7 @@ pub(super) fn check(
     let mut oracle = Oracle {
         model: Model::new(hash_seed),
         steps: &steps,
-        clock_errors: observed.clock_errors.clone(),
+        observed,
         states: vec![BTreeMap::new()],
         changed_at: BTreeMap::new(),
         first_swap: None,
@@ -105,7 +108,7 @@ pub(super) fn check(
     }
     for cursor in &cursors {
         oracle.check_scan(cursor)?;
-        oracle.check_watch(cursor, observed.has_moves)?;
+        oracle.check_watch(cursor)?;
     }
     compare_states(&oracle.model, replayed).map(|()| steps.len())
 }
@@ -175,7 +178,8 @@ impl Oracle<'_> {
             let millis = record.moments[round].1.as_millis() as i64;
             Timestamp::from_millis((EPOCH_MILLIS + millis + error).cast_unsigned())
         };
-        time(round, self.clock_errors.start())..=time(round + 1, self.clock_errors.end())
+        time(round, self.observed.clock_errors.start())
+            ..=time(round + 1, self.observed.clock_errors.end())
     }
 
     /// Items 2 and 5.
@@ -262,6 +266,10 @@ impl Oracle<'_> {
                     break;
                 }
                 Some(Reply::NullArray) if round == 1 => {}
+                // Its timeout may have passed while the shard had no leader.
+                Some(Reply::NullArray)
+                    if cursor.blocks(number) && record.moments[0].1 < self.observed.quiet_since => {
+                }
                 Some(_) if reads_whole_database(request) => {
                     self.whole_reads.push((session, number, position));
                 }
@@ -378,7 +386,7 @@ impl Oracle<'_> {
     }
 
     /// Item 5 for a session's EXEC. WATCH notes the keys at some point of the first round.
-    fn check_watch(&self, cursor: &Cursor<'_>, has_moves: bool) -> Result<(), Violation> {
+    fn check_watch(&self, cursor: &Cursor<'_>) -> Result<(), Violation> {
         let (record, watched) = (cursor.record, &cursor.record.session.watched);
         if watched.is_empty() || record.moments.len() < 2 {
             return Ok(());
@@ -407,7 +415,7 @@ impl Oracle<'_> {
                 matches!(states[0], Some((_, false))) && states.iter().all(|it| *it == states[0])
             };
             let has_swapped = self.first_swap.is_some_and(|at| at < *positions.end());
-            if watched.iter().all(is_unchanged) && !(has_moves && has_swapped) {
+            if watched.iter().all(is_unchanged) && !(self.observed.has_moves && has_swapped) {
                 return cursor.fails(Invariant::Oracle, number, "no watched key had changed");
             }
         }

@@ -75,6 +75,7 @@ impl World {
             records: &self.sessions.ended,
             proposals: &self.scene.proposals,
             clock_errors: least - 2 - stood_ms as i64..=most + 2,
+            quiet_since: self.settings.apply_stall.end,
             has_moves: self.scene.witness.handovers() > 0,
         };
         let witness = &self.scene.witness;

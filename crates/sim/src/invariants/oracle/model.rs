@@ -152,7 +152,11 @@ impl Model {
         for db in databases() {
             self.0.for_each(db, zero, &mut |entry| {
                 let state = KeyState {
-                    version: self.0.version(db, entry.key(), zero),
+                    version: match entry.kind() {
+                        // Without the change of its encoding.
+                        Kind::Hash => self.0.watch(db, entry.key(), zero),
+                        _ => self.0.version(db, entry.key(), zero),
+                    },
                     watched: self.0.watch(db, entry.key(), zero),
                     may_expire: self.0.first_expiry(db, entry.key()).is_some(),
                     is_hash: entry.kind() == Kind::Hash,
