@@ -1,8 +1,10 @@
 """Writes data directories with a released binary, and the content that it served, for `test_fixtures.py`.
 
-Run it once per release, and never again for that format:
+Run it once per release, and never again for that format. It takes an optimized build; a slow one snapshots the tail.
 
-    PICCOLO_BIN=path/to/released/piccolo python tests/make_fixtures.py tests/fixtures/format1
+    PICCOLO_BIN=path/to/released/piccolo python tests/make_fixtures.py tests/fixtures/format2
+
+The fixtures of format 1 lack what that release could not do: field expiry, transactions across shards and resizes.
 """
 
 import json
@@ -11,14 +13,15 @@ import shlex
 import sys
 import tarfile
 import tempfile
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 
 from support.content import content
-from support.node import ROOT, Node
-from support.resp import Connection, ReplyError
+from support.node import ROOT, Node, run
+from support.resp import Connection, ReplyError, command
 from support.waiting import wait_until
 
 CENTURY_SECONDS = 100 * 365 * 86400
@@ -38,6 +41,10 @@ redis.call('set', KEYS[1], redis.sha1hex((redis.call('get', KEYS[1]) or '') .. r
 """
 # Escapes, commands that reach other databases, and strings of many megabytes.
 UNTRACED = re.compile(r"\\|^> (flushall|swapdb|move|copy)|^> (setbit|setrange|bitfield) .*\d{7}", re.IGNORECASE)
+STORE_TIME = "for _, key in ipairs(KEYS) do redis.call('rpush', key, table.concat(redis.call('time'), '.')) end"
+# Of four shards, each tag is in the one with its index. The first and the last differ whenever there are several.
+TAGS = ("{b}", "{c}", "{d}", "{a}")
+DECIDED, UNDECIDED = (TAGS[0], TAGS[2]), TAGS[1:]
 
 
 def write_every_type(connection: Connection, name: str) -> None:
@@ -77,7 +84,78 @@ def write_every_type(connection: Connection, name: str) -> None:
     call("SCRIPT", "LOAD", f"return '{name}'")
 
 
+def write_expiries(connection: Connection, name: str) -> None:
+    """Keys and hash fields that expire in a century or at once, in enough slots that a resize moves some of each."""
+    call = connection.call
+    for number in range(12):
+        call("SET", f"{name}:ttl:{number}", number, "EX", CENTURY_SECONDS + number)
+        call("SET", f"{name}:gone:{number}", number, "PX", 1)
+        key, fields = f"{name}:fields:{number}", [f"f{n}" for n in range(5 if number else 600)]
+        call("HSET", key, *(word for field in fields for word in (field, number)))
+        call("HEXPIRE", key, CENTURY_SECONDS + number, "FIELDS", len(fields) - 1, *fields[1:])
+        call("HPERSIST", key, "FIELDS", 1, "f1")
+        call("HPEXPIRE", key, 1, "FIELDS", 1, "f2")
+        call("HGETEX", key, "EX", 2 * CENTURY_SECONDS, "FIELDS", 1, "f3")
+        call("HSETEX", key, "KEEPTTL", "FIELDS", 1, "f4", "kept")
+        call("HSETEX", f"{name}:fields-gone:{number}", "PX", 1, "FIELDS", 1, "f", "v")
+
+
+def store_times(connection: Connection, name: str) -> None:
+    """Scripts store TIME on one shard and across shards."""
+    keys = [f"{tag}{name}:times" for tag in TAGS]
+    for chosen in (keys[:1], keys, keys[-1:], keys[::-1]):
+        connection.call("EVAL", STORE_TIME, len(chosen), *chosen)
+
+
+def create_group(connection: Connection, stream: str, entries: int) -> None:
+    for number in range(1, entries + 1):
+        connection.call("XADD", stream, f"{number}-0", "n", number)
+    connection.call("XGROUP", "CREATE", stream, "group", 0)
+
+
+def use_consumer_groups(node: Node, name: str) -> None:
+    """Changes groups alone, behind a WATCH and across shards. Replay must validate each transaction as its node did."""
+    streams = [f"{tag}{name}:queue" for tag in (TAGS[0], TAGS[-1])]
+
+    def read(consumer: str, *keys: str) -> tuple:
+        return ("XREADGROUP", "GROUP", "group", consumer, "COUNT", 1, "STREAMS", *keys, *[">"] * len(keys))
+
+    def changes(stream: str, number: int) -> list[tuple]:
+        claim = ("XCLAIM", stream, "group", "claimer", 0, f"{number}-0")
+        return [read("reader", stream), claim, ("XACK", stream, "group", f"{number}-0")]
+
+    def transact(connection: Connection, *commands: tuple) -> list | None:
+        return [connection.call(*words) for words in [("MULTI",), *commands, ("EXEC",)]][-1]
+
+    def consume(consumer: str) -> None:
+        with node.connect(timeout=120) as connection:
+            for _ in range(8):
+                connection.call(*read(consumer, *streams))
+
+    with node.connect(timeout=120) as watcher, node.connect(timeout=120) as other:
+        for stream in streams:
+            create_group(other, stream, 40)
+            assert all(other.call(*words) for words in changes(stream, 1))
+        for stream in streams:
+            for number, watched in ((2, [stream]), (3, streams)):
+                counts = [("INCR", f"{key}:commits") for key in watched]
+                for words in changes(stream, number):
+                    # As in Redis, only a change of the entries fails the transaction.
+                    watcher.call("WATCH", *watched)
+                    assert other.call(*words)
+                    assert transact(watcher, *counts) is not None
+                watcher.call("WATCH", *watched)
+                other.call("XADD", stream, "*", "n", "late")
+                assert transact(watcher, *counts) is None
+        assert all(transact(watcher, *changes(streams[0], 4), *changes(streams[1], 4)))
+    # These conflict with each other. The pending entries record who received what, and how often.
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(consume, "abcd"))
+
+
 def run_scripts(connection: Connection) -> None:
+    # Every start replays the scripts up to this budget.
+    connection.call("CONFIG", "SET", "script-max-steps", 5_000_000)
     connection.call("ZADD", "{s}zset", 0.1, "a")
     connection.call("EVAL", NUMBERS, 2, "{s}numbers", "{s}zset")
     connection.call("RPUSH", "{s}list", *range(1000))
@@ -110,35 +188,108 @@ def fill_until_snapshots(node: Node, connection: Connection, shards: int) -> Non
     wait_until(has_all, "every shard has a snapshot", 120, interval=0.2)
 
 
-def make(node: Node, shards: int, out: Path) -> None:
+def kill_during_transactions(node: Node) -> None:
+    """Kills a node of four shards while two transactions are prepared at a participant and not committed there.
+
+    An endless read occupies shard 2, which then appends entries but answers none. It is the home of one transaction, so
+    that decision is in the log. The other one waits for its vote, and is never decided.
+    """
+
+    def begin(name: str, tags: tuple[str, ...], holders: int) -> None:
+        writes = [("INCR", f"{tag}{name}") for tag in tags]
+        writes += [("XREADGROUP", "GROUP", "group", name, "STREAMS", f"{tag}{name}:stream", ">") for tag in tags]
+        requests = [("MULTI",), *writes, ("EXEC",)]
+        stack.enter_context(node.connect()).send(b"".join(command(*words) for words in requests))
+        wait_until(lambda: client.info("stats")["lock_holders"] == holders, f"the {name} transaction is prepared")
+
+    with ExitStack() as stack, node.client() as client:
+        wait_until(lambda: not node.busy_workers(), "all shards are idle")
+        stack.enter_context(node.connect()).send(command("EVAL_RO", "while true do end", 1, TAGS[2]))
+        wait_until(node.busy_workers, "shard 2 is busy")
+        begin("decided", DECIDED, 1)
+        begin("undecided", UNDECIDED, 2)
+        node.kill()
+
+
+def check_recovered_transactions(node: Node) -> None:
+    """Both transactions of `kill_during_transactions` were still open, and each ended alike on all its shards."""
+    with node.client() as client:
+        wait_until(lambda: client.info("stats")["transaction_recoveries"] >= 2, "both transactions are recovered", 60)
+        for name, tags, effects in (("decided", DECIDED, 1), ("undecided", UNDECIDED, 0)):
+            for tag in tags:
+                assert int(client.get(f"{tag}{name}")) == effects
+                assert client.xpending(f"{tag}{name}:stream", "group")["pending"] == effects
+
+
+def set_up_transactions(connection: Connection) -> None:
+    connection.call("CONFIG", "SET", "script-max-steps", 10**15)
+    for name, tags in (("decided", DECIDED), ("undecided", UNDECIDED)):
+        for tag in tags:
+            connection.call("SET", f"{tag}{name}", 0)
+            create_group(connection, f"{tag}{name}:stream", 1)
+
+
+def resize(node: Node, shards: int) -> None:
+    ended = run(
+        "shard", "resize", shards, "--address", "{}:{}".format(*node.redis_address), cwd=node.folder, timeout=300
+    )
+    assert ended.returncode == 0, ended.stderr
+
+
+def write_all(node: Node, name: str) -> None:
+    with node.connect(timeout=120) as connection:
+        write_every_type(connection, name)
+        write_expiries(connection, name)
+        store_times(connection, name)
+    use_consumer_groups(node, name)
+
+
+def make(node: Node, shards: int, resizes: tuple[int, ...], stem: Path) -> None:
     with node.start().connect(timeout=120) as connection:
         connection.call("CONFIG", "SET", "hash-max-listpack-entries", 2, "slowlog-max-len", 7)
-        write_every_type(connection, "snapshot")
+        write_all(node, "snapshot")
         fill_until_snapshots(node, connection, shards)
     assert node.stop() == 0
     node.settings["storage.snapshot_every"] = "1GiB"
-    with node.start().connect(timeout=120) as connection:
-        write_every_type(connection, "tail")
+    write_all(node.start(), "tail")
+    for count in resizes:
+        resize(node, count)
+        write_all(node, f"resized_{count}")
+    with node.connect(timeout=120) as connection:
         run_scripts(connection)
         if shards == 1:
             trace_golden_commands(connection)
         connection.call("CONFIG", "SET", "maxmemory", "2gb", "notify-keyspace-events", "Ex")
-    lines = [f"{json.dumps(name)}: {json.dumps(value)}" for name, value in content(node).items()]
-    (out / f"shards-{shards}.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
-    assert not any(event["message"] == "made a snapshot" for event in node.log()), "the tail must stay in the log"
+        if has_open_transactions := shards == 4:
+            set_up_transactions(connection)
+    served = content(node)
+    if has_open_transactions:
+        kill_during_transactions(node)
     node.kill()
-    with tarfile.open(out / f"shards-{shards}.tar.xz", "w:xz") as archive:
+    assert not any(event["message"] == "made a snapshot" for event in node.log()), "the tail must stay in the log"
+    with tarfile.open(f"{stem}.tar.xz", "w:xz") as archive:
         archive.add(node.data, ".")
+
+    # The decided transaction gets its remaining effects at this start. All else must be as it was served.
+    node.spawn().wait_until_ready(120)
+    if has_open_transactions:
+        check_recovered_transactions(node)
+    recovered = content(node)
+    changed = {name for name in served | recovered if served.get(name) != recovered.get(name)}
+    written = {f"0/{tag}decided{suffix}" for tag in DECIDED for suffix in ("", ":stream")}
+    assert changed == (written if has_open_transactions else set()), changed
+    lines = [f"{json.dumps(name)}: {json.dumps(value)}" for name, value in recovered.items()]
+    Path(f"{stem}.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
 def main(out: Path) -> None:
     out.mkdir(parents=True)
     small = {"storage__segment_size": "1MiB", "storage__snapshot_every": "1MiB"}
-    for shards in (1, 4):
+    for name, shards, resizes in (("shards-1", 1, ()), ("shards-4", 4, ()), ("resized", 2, (5, 3))):
         with tempfile.TemporaryDirectory() as directory:
             node = Node(directory, node__name="fixture", cluster__shards=shards, **small)
             try:
-                make(node, shards, out)
+                make(node, shards, resizes, out / name)
             finally:
                 node.kill()
 

@@ -11,31 +11,39 @@ from pathlib import Path
 
 import pytest
 
-from support.content import content
+from make_fixtures import check_recovered_transactions
+from support.content import content, format_of
+from support.releases import CURRENT_FORMAT, RELEASES
 from support.resp import ReplyError
 from support.waiting import wait_until
 
-ARCHIVES = sorted((Path(__file__).parent / "fixtures").glob("format*/*.tar.xz"))
-assert ARCHIVES
+FIXTURES = Path(__file__).parent / "fixtures"
+ARCHIVES = sorted(FIXTURES.glob("format*/*.tar.xz"))
+assert {archive.parent.name for archive in ARCHIVES} == {f"format{release}" for release in RELEASES}
 
 
 def start(node):
     node.spawn().wait_until_ready(120)
 
 
-@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: f"{path.parent.name}/{path.name}")
-def test_released_data_opens_with_equal_content(make_node, archive):
-    expected = json.loads(archive.with_suffix("").with_suffix(".json").read_text())
+def open_archive(make_node, archive):
     node = make_node(storage__segment_size="1MiB")
     directory = Path(node.settings["node.data_dir"]) / f"node-{node.settings['discovery.bind_port']}"
     shutil.unpack_archive(archive, directory)
     start(node)
+    return node
+
+
+@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: f"{path.parent.name}/{path.name}")
+def test_released_data_opens_with_equal_content(make_node, archive):
+    expected = json.loads(archive.with_suffix("").with_suffix(".json").read_text())
+    node = open_archive(make_node, archive)
     assert content(node) == expected
 
     for name in ("snapshot", "tail"):
         with node.connect() as connection:
             call = connection.call
-            wait_until(lambda call=call: json.loads(call("PICCOLO", "STATUS"))["cluster"]["format"] == 3, "format 3")
+            wait_until(lambda it=connection: format_of(it) == CURRENT_FORMAT, "the current format starts")
             assert call("EVALSHA", hashlib.sha1(f"return '{name}'".encode()).hexdigest(), 0) == name.encode()
             assert call("FCALL", name, 1, f"{name}:calls") == 2
             expected[f"0/{name}:calls"] = ["string", -1, "2"]
@@ -47,3 +55,8 @@ def test_released_data_opens_with_equal_content(make_node, archive):
     node.kill()
     start(node)
     assert content(node) == expected
+
+
+@pytest.mark.parametrize("release", RELEASES[1:])
+def test_transactions_that_a_release_left_prepared_end_alike_on_all_shards(make_node, release):
+    check_recovered_transactions(open_archive(make_node, FIXTURES / f"format{release}/shards-4.tar.xz"))

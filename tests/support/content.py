@@ -18,7 +18,12 @@ def text(reply):
     return [text(each) for each in reply] if isinstance(reply, list) else reply
 
 
-def describe(connection, key):
+def format_of(connection):
+    """The format that the cluster uses. The release of format 1 does not report it."""
+    return json.loads(connection.call("PICCOLO", "STATUS"))["cluster"].get("format", 1)
+
+
+def describe(connection, key, has_field_expiry):
     kind = connection.call("TYPE", key)
     read = {
         "string": ("GET", key),
@@ -31,6 +36,10 @@ def describe(connection, key):
     value = text(connection.call(*read[kind]))
     if kind == "set":
         value.sort()
+    if kind == "hash" and has_field_expiry:
+        names = connection.call("HKEYS", key)
+        times = connection.call("HPEXPIRETIME", key, "FIELDS", len(names), *names)
+        value |= {name: [value[name], at] for name, at in zip(text(names), times, strict=True) if at != -1}
     if kind == "stream":
         value = {name: field for name, field in value.items() if not name.startswith(NEW_STREAM_FIELDS)}
         for group in value["groups"]:
@@ -41,11 +50,15 @@ def describe(connection, key):
     return [kind, connection.call("PEXPIRETIME", key), value]
 
 
-def content(node):
-    """Keys as `db/key`: [type, expiry, value], and users, settings and functions."""
+def content(node, pattern="*"):
+    """Keys that match, as `db/key`: [type, expiry, value], and users, settings and functions.
+
+    A hash field that expires is [value, expiry].
+    """
     with node.connect(timeout=60) as connection:
         # Scores arrive as numbers, however they are formatted.
         connection.call("HELLO", 3)
+        has_field_expiry = format_of(connection) >= 2
         found = {
             "users": text(connection.call("ACL", "LIST")),
             "settings": text(connection.call("CONFIG", "GET", *SETTINGS)),
@@ -53,6 +66,6 @@ def content(node):
         }
         for db in range(16):
             connection.call("SELECT", db)
-            for key in sorted(connection.call("KEYS", "*")):
-                found[f"{db}/{text(key)}"] = describe(connection, key)
+            for key in sorted(connection.call("KEYS", pattern)):
+                found[f"{db}/{text(key)}"] = describe(connection, key, has_field_expiry)
     return found

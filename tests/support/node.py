@@ -7,6 +7,7 @@ import shutil
 import signal
 import socket
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
 import redis
@@ -242,6 +243,20 @@ class Node:
             if line.startswith("VmRSS:"):
                 return int(line.split()[1]) * 1024
         raise AssertionError("no VmRSS: the node has ended")
+
+    def cpu_seconds(self, thread=None):
+        """The CPU time of the process so far, or of one of its threads."""
+        task = "" if thread is None else f"/task/{thread}"
+        fields = Path(f"/proc/{self.process.pid}{task}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+    def busy_workers(self):
+        """How many shards have a worker thread that has run slow commands for a while. An idle one ends soon."""
+        count = 0
+        for task in Path(f"/proc/{self.process.pid}/task").iterdir():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                count += (task / "comm").read_text() == "worker\n" and self.cpu_seconds(task.name) >= 0.05
+        return count
 
     # Talking to it.
 
