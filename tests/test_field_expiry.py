@@ -2,8 +2,8 @@
 
 import pytest
 
+from support.errors import call_when_led
 from support.node import run
-from support.resp import ReplyError
 from support.waiting import wait_until
 
 LATER = 9_999_990_000_000
@@ -82,20 +82,6 @@ def test_an_expired_field_aborts_a_transaction_and_invalidates_a_cache(node):
     assert node.client().info("stats")["expired_subkeys"] == 1
 
 
-def call(node, *words):
-    """The reply to an idempotent command, once there is a leader."""
-
-    def attempt():
-        with node.connect() as connection:
-            try:
-                return [connection.call(*words)]
-            except ReplyError as error:
-                print(error)
-                return None
-
-    return wait_until(attempt, f"{words[0]} succeeds", 60)[0]
-
-
 def test_expiries_survive_a_snapshot_a_restart_and_a_failover(make_cluster):
     cluster = make_cluster(3, cluster__verify_interval_ms=0).start()
     leader = cluster.leader()
@@ -104,10 +90,10 @@ def test_expiries_survive_a_snapshot_a_restart_and_a_failover(make_cluster):
     fields = {key: [f"f{number}" for number in range(size)] for key, size in sizes.items()}
     for key, names in fields.items():
         pairs = [word for name in names for word in (name, "v")]
-        call(leader, "HSETEX", key, "PXAT", LATER, "FIELDS", len(names), *pairs)
-        call(leader, "HSET", key, "stays", "v")
+        call_when_led(leader, "HSETEX", key, "PXAT", LATER, "FIELDS", len(names), *pairs)
+        call_when_led(leader, "HSET", key, "stays", "v")
     cluster.wait_until_caught_up()
-    call(restarted, "SAVE")
+    call_when_led(restarted, "SAVE")
     restarted.kill()
     restarted.start()
     cluster.wait_until_caught_up()
@@ -115,7 +101,7 @@ def test_expiries_survive_a_snapshot_a_restart_and_a_failover(make_cluster):
 
     # The leader that sets the times is gone before they come.
     for key, names in fields.items():
-        call(leader, "HPEXPIRE", key, 1000, "FIELDS", len(names) - 1, *names[1:])
+        call_when_led(leader, "HPEXPIRE", key, 1000, "FIELDS", len(names) - 1, *names[1:])
     leader.kill()
     leader.start()
 

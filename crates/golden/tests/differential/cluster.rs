@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use golden::socket::Client;
@@ -24,14 +25,11 @@ impl Cluster {
             println!("SKIPPED random calls on a cluster: PICCOLO_BIN is not set");
             return None;
         };
-        // Another process may take a port before its node does.
-        let cluster = (0..5).find_map(|_| Cluster::spawn(binary.as_ref()).formed());
-        Some(cluster.expect("the nodes do not start"))
+        Some(Cluster::spawn(binary.as_ref()).formed())
     }
 
     fn spawn(binary: &std::path::Path) -> Cluster {
-        let free = [(); 2 * NODES].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
-        let free = free.map(|listener| listener.local_addr().unwrap());
+        let free = [(); 2 * NODES].map(|()| free_address());
         let (clients, peers) = free.split_at(NODES);
         let hosts: Vec<String> = peers.iter().map(SocketAddr::to_string).collect();
         let mut cluster = Cluster {
@@ -62,8 +60,8 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until every node reports a healthy cluster. None if one exits.
-    fn formed(mut self) -> Option<Cluster> {
+    /// Waits until every node reports a healthy cluster.
+    fn formed(mut self) -> Cluster {
         let start = Instant::now();
         let is_ok = |address: &SocketAddr| {
             let info = Client::connect(*address).and_then(|mut it| it.call(&["INFO", "piccolo"]));
@@ -72,14 +70,25 @@ impl Cluster {
         while !self.addresses.iter().all(is_ok) {
             assert!(start.elapsed() < FORMING, "the cluster does not form");
             for node in &mut self.nodes {
-                if node.try_wait().unwrap().is_some() {
-                    return None;
-                }
+                assert_eq!(node.try_wait().unwrap(), None, "a node has exited");
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        Some(self)
+        self
     }
+}
+
+/// A free port below those that the system gives out, so that no client takes it before its node does. No two calls
+/// return the same one.
+fn free_address() -> SocketAddr {
+    static TAKEN: AtomicU16 = AtomicU16::new(0);
+    // The Python tests use the ports from 20,000 on. Other runs of this test start elsewhere.
+    let first = 10_000 + (std::process::id() % 90) as u16 * 100;
+    let ports = (0..1000).map(|_| first + TAKEN.fetch_add(1, Ordering::Relaxed));
+    ports
+        .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+        .find(|address| TcpListener::bind(address).is_ok())
+        .expect("a port is free")
 }
 
 impl Drop for Cluster {
