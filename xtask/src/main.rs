@@ -31,8 +31,9 @@ cargo xtask COMMAND
   verify   lint, then test, as in CI; changes no files
   lint     formatting, clippy, tidy, docs, fuzz targets, ruff, eslint
   test     every test, each scenario briefly; fetches their tools: Python packages in a virtual
-           environment and a redis-server as oracle, both under target/
-             --full           at full size, on the release build, with an upgrade from format 1
+           environment and a redis-server as oracle, both under target/; builds the latest release
+           for the upgrade tests, once, into ~/.cache/piccolo
+             --full           at full size, on the release build, with upgrades from all releases
   tidy     project rules: crate dependencies in ARCHITECTURE.md, file lengths, vocabulary, links
   fix      applies formatting and clippy's automatic fixes
   dist     build a tarball and, with dpkg-dev, a Debian package, with profile-guided optimization

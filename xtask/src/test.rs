@@ -6,18 +6,19 @@
 use std::path::Path;
 use std::thread;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 
 use crate::report::{Counts, Report};
 use crate::run::{self, Cargo};
-use crate::tools::{self, Tools, format1};
+use crate::tools::releases::{Build, RELEASES};
+use crate::tools::{self, Tools};
 use crate::workspace::{self, Workspace};
 
 /// How much of each scenario is run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Size {
     Brief,
-    /// Large sizes, a minute of each fault, the release build, and the upgrade from format 1.
+    /// Large sizes, a minute of each fault, the release build, and upgrades from all releases.
     Full,
 }
 
@@ -39,8 +40,9 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report, size: Size) -> Res
         report.skip("all tests", "the build failed");
         return Ok(());
     };
+    let releases = bring_releases(workspace, report, size);
     let (listed, built) = report.overlap(
-        |report| end_to_end(workspace, &tools, report, size),
+        |report| end_to_end(workspace, &tools, &releases, report, size),
         |report| report.check("build Rust tests", || build_tests(workspace)),
     );
     if built {
@@ -73,6 +75,36 @@ pub(crate) fn prepare(workspace: &Workspace, report: &mut Report, size: Size) ->
     built.then_some(tools)
 }
 
+/// Builds the latest release, or at full size all of them. Returns the variables that name the binaries.
+fn bring_releases(
+    workspace: &Workspace,
+    report: &mut Report,
+    size: Size,
+) -> Vec<(&'static str, String)> {
+    let (releases, build) = match size {
+        Size::Brief => (&RELEASES[RELEASES.len() - 1..], Build::Quick),
+        Size::Full => (&RELEASES[..], Build::Optimized),
+    };
+    let mut variables = Vec::new();
+    for release in releases {
+        let name = format!("format {} build", release.format);
+        match release.missing(workspace, build) {
+            Some(reason) if size == Size::Brief => report.skip(&name, &reason),
+            missing => {
+                report.check(&name, || {
+                    if let Some(reason) = missing {
+                        bail!(reason);
+                    }
+                    let binary = release.bring(workspace, build)?;
+                    variables.push((release.variable, binary.display().to_string()));
+                    Ok(true)
+                });
+            }
+        }
+    }
+    variables
+}
+
 /// How many tests run at once: more than there are cores, because many wait for timers and disks.
 fn parallelism() -> usize {
     thread::available_parallelism().map_or(1, usize::from) + 1
@@ -89,7 +121,13 @@ fn build_tests(workspace: &Workspace) -> Result<bool> {
     )
 }
 
-fn end_to_end(workspace: &Workspace, tools: &Tools, report: &mut Report, size: Size) -> Result<()> {
+fn end_to_end(
+    workspace: &Workspace,
+    tools: &Tools,
+    releases: &[(&str, String)],
+    report: &mut Report,
+    size: Size,
+) -> Result<()> {
     let pytest = match &tools.python {
         Ok(python) => Pytest {
             workspace,
@@ -107,17 +145,11 @@ fn end_to_end(workspace: &Workspace, tools: &Tools, report: &mut Report, size: S
     if size == Size::Brief {
         let workers = format!("--numprocesses={}", parallelism().min(8));
         let arguments = ["tests", &workers, "--dist=worksteal", "--durations=10"];
-        report.count("pytest", || pytest.run(&arguments, &[]));
+        report.count("pytest", || pytest.run(&arguments, releases));
         return Ok(());
     }
-    let mut variables = Vec::new();
-    report.check("format 1 build", || {
-        let binary = format1::bring(workspace)?;
-        variables.push((format1::VARIABLE, binary.display().to_string()));
-        Ok(true)
-    });
     report.count("pytest", || {
-        pytest.run(&["tests", "--ignore", CHAOS], &variables)
+        pytest.run(&["tests", "--ignore", CHAOS], releases)
     });
     let seconds = [(CHAOS_SECONDS, "60".to_owned())];
     report.count("chaos", || {

@@ -1,16 +1,16 @@
 //! What tests need beyond Rust: Python packages, the programs of Redis as oracle and as clients, and, where there is a
 //! Node.js, packages of its.
 //!
-//! All of it is kept under `target/test-tools` and nothing is installed into the machine. A tool is
+//! All of it but the [`releases`] is kept under `target/test-tools` and nothing is installed into the machine. A tool is
 //! made under another name first, so that one whose making broke off is never taken for whole.
 
 mod conda;
-pub(crate) mod format1;
 mod node;
 mod prometheus;
 pub(crate) mod python;
 mod redis;
 mod redis_rs;
+pub(crate) mod releases;
 pub(crate) mod suites;
 
 use std::path::PathBuf;
