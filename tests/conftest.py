@@ -12,6 +12,7 @@ from support.certificates import Authority
 from support.cluster import Cluster
 from support.node import Node
 from support.redis_server import REFERENCE_SERVERS, RedisServer
+from support.releases import variable_of
 
 TEST_SECONDS = 240 + 2 * float(os.environ.get("PICCOLO_CHAOS_SECONDS", "0"))
 """No test takes longer; one that hangs fails and says where."""
@@ -131,6 +132,12 @@ def tool():
         return path
 
     return find
+
+
+@pytest.fixture
+def released(tool):
+    """The binary of the release of a format; the test is skipped by name where it is not built."""
+    return lambda release: tool(variable_of(release))
 
 
 results = {}

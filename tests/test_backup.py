@@ -299,10 +299,10 @@ def test_on_a_full_disk_the_export_is_no_snapshot(small_disk, make_node, tmp_pat
     assert_falls_back(node, tmp_path / "a.rdb", "MISCONF")
 
 
-def test_during_an_upgrade_the_export_is_no_snapshot(make_cluster, tool, tmp_path):
+def test_during_an_upgrade_the_export_is_no_snapshot(make_cluster, released, tmp_path):
     cluster = make_cluster(3)
     for node in cluster.nodes:
-        node.program = tool("PICCOLO_FORMAT1_BIN")
+        node.program = released(1)
     new, old, _ = cluster.start().nodes
     old.client().set("key", 1)
     cluster.stop(new)

@@ -143,10 +143,10 @@ def test_large_shards_move_apart(make_cluster):
     assert [shard["data_bytes"] >= 8 << 20 for shard in status["shards"]] == [True, False, True, False]
 
 
-def test_zones_and_a_new_replication_factor_wait_for_format_2(make_cluster, tool):
+def test_zones_and_a_new_replication_factor_wait_for_format_2(make_cluster, released):
     cluster = zoned(make_cluster, "abc")
     first, _, last = cluster.nodes
-    last.program = tool("PICCOLO_FORMAT1_BIN")
+    last.program = released(1)
     del last.settings["node.zone"]
     status = cluster.start().wait_until_led().status(first)
     assert zones_of(status) == {"---"} and "format 2" in status["warnings"][0]

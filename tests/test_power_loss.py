@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from support.node import run
+from support.releases import each_release
 from support.resp import Closed, ReplyError
 from support.waiting import wait_until
 
@@ -121,11 +122,11 @@ def test_a_follower_regains_its_tail_from_the_same_leader(make_cluster):
     converges(cluster, **{key: b"1"})
 
 
-@pytest.mark.skipif(not os.environ.get("PICCOLO_FORMAT1_BIN"), reason="PICCOLO_FORMAT1_BIN is not set")
-def test_a_power_cut_during_an_upgrade_loses_no_write(make_cluster):
+@pytest.mark.parametrize("release", each_release())
+def test_a_power_cut_during_an_upgrade_loses_no_write(make_cluster, released, release):
     cluster = make_cluster(3, storage__fsync="everysec", storage__segment_size="1MiB", cluster__patience_ms=2500)
     for node in cluster.nodes:
-        node.program = os.environ["PICCOLO_FORMAT1_BIN"]
+        node.program = released(release)
     a, b, c = cluster.start().nodes
     cluster.stop(a)
     a.program = None

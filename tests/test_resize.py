@@ -16,7 +16,7 @@ from support.sizes import FULL
 from support.waiting import wait_until
 from test_backup import piccolo
 from test_cuts import ACCOUNTS, STEPS, assert_one_moment, count, repeating, transfer
-from test_upgrade import NEW, start, switch, wait_for_format_2
+from test_upgrade import NEW, start, switch, wait_for_current_format
 from test_verify import ask, verify
 
 KEYS = 5_000_000 if FULL else 10_000
@@ -79,19 +79,19 @@ def measured_resize(cluster, resizer, shards):
     return [(peak_memory(node), max(keys, local_keys(node))) for node, keys in zip(cluster.nodes, before, strict=True)]
 
 
-@pytest.mark.parametrize("origin", ["format 1", "format 2"])
-def test_one_shard_on_three_nodes_grows_to_six_of_each_and_back(make_cluster, tool, resizer, origin, bounded):
+@pytest.mark.parametrize("origin", ["format 1", "current"])
+def test_one_shard_on_three_nodes_grows_to_six_of_each_and_back(make_cluster, released, resizer, origin, bounded):
     bounded(4 * SECONDS)
     is_old = origin == "format 1"
     keys = KEYS if is_old else 10_000
-    cluster = start(make_cluster, tool("PICCOLO_FORMAT1_BIN") if is_old else NEW, cluster__election_ms=1500)
+    cluster = start(make_cluster, released(1) if is_old else NEW, cluster__election_ms=1500)
     first, founders = cluster.nodes[0], list(cluster.nodes)
     fill(first, keys)
     if is_old:
         for node in founders:
             switch(cluster, node, NEW)
             assert node is founders[-1] or "upgrade all nodes first" in ask(node, "shard", "resize", 2).stderr
-        wait_for_format_2(cluster)
+        wait_for_current_format(cluster)
     with Clients(founders, keys) as clients:
         added = [cluster.add().spawn() for _ in range(3)]
         cluster.wait_until_ok()
@@ -168,8 +168,8 @@ def test_a_resize_survives_its_cli_and_its_leader_and_a_node_sleeps_through_reus
     assert verify(sleeper)[0] == 0
 
 
-def test_several_shards_that_format_1_wrote_are_resized(make_cluster, tool):
-    cluster = start(make_cluster, tool("PICCOLO_FORMAT1_BIN"), cluster__shards=3)
+def test_several_shards_that_format_1_wrote_are_resized(make_cluster, released):
+    cluster = start(make_cluster, released(1), cluster__shards=3)
     first = cluster.nodes[0]
     client = first.client()
     with first.connect() as connection:
@@ -182,7 +182,7 @@ def test_several_shards_that_format_1_wrote_are_resized(make_cluster, tool):
     cursor, scanned = client.scan(0, "key:*", 150)
     for node in cluster.nodes:
         switch(cluster, node, NEW)
-    wait_for_format_2(cluster)
+    wait_for_current_format(cluster)
     client, expected = first.client(), content(first)
 
     for shards in (5, 2):

@@ -111,29 +111,25 @@ def test_a_script_ends_at_the_same_point_on_all_replicas_and_in_a_replay(make_cl
 
 @pytest.mark.parametrize("through", ["follower", "leader"] if os.environ.get("PICCOLO_FULL") == "1" else ["follower"])
 def test_a_script_of_several_seconds_runs_once_and_the_cluster_recovers(make_cluster, through):
-    cluster = make_cluster(3).start()
+    # A busy machine must not cause an election. `test_slow_commands.py` shows that the script causes none.
+    cluster = make_cluster(3, cluster__election_ms=5000).start()
     leader = cluster.leader()
     client = (leader if through == "leader" else cluster.others(leader)[0]).client(socket_timeout=100)
     spin, sample = "for i = 1, ARGV[1] do end", 10_000_000
     start = time.monotonic()
     client.eval_ro(spin, 0, sample)
     rounds = min(int(sample * 2.5 / (time.monotonic() - start)), 2_000_000_000)
-    try:
-        assert client.eval(f"redis.call('incr', 'begun') {spin} return redis.call('incr', 'ended')", 0, rounds) == 1
-    except redis.ResponseError as error:
-        # An overloaded machine may lose the leader, and the reply with it.
-        if "UNCERTAIN" not in str(error):
-            raise
+    assert client.eval(f"redis.call('incr', 'begun') {spin} return redis.call('incr', 'ended')", 0, rounds) == 1
     wait_for_replicas(cluster, ["begun", "ended"], ["1", "1"])
     cluster.wait_until_ok()
     assert client.set("after", "1")
     wait_for_replicas(cluster, ["after", "begun", "ended"], ["1", "1", "1"])
 
 
-def test_budgets_and_digits_of_format_1_hold_until_the_last_node_is_upgraded(make_cluster, tool):
+def test_budgets_and_digits_of_format_1_hold_until_the_last_node_is_upgraded(make_cluster, released):
     cluster = make_cluster(3)
     for node in cluster.nodes:
-        node.program = tool("PICCOLO_FORMAT1_BIN")
+        node.program = released(1)
     cluster.start()
 
     def upgrade(node):
@@ -154,7 +150,7 @@ def test_budgets_and_digits_of_format_1_hold_until_the_last_node_is_upgraded(mak
             client.config_set(name, 10_000_000)
 
     upgrade(cluster.nodes[2])
-    wait_until(lambda: client.eval("return redis.call('echo', 0.1)", 0) == "0.1", "the leader uses format 2")
+    wait_until(lambda: client.eval("return redis.call('echo', 0.1)", 0) == "0.1", "the leader leaves format 1")
     client.eval(store, 1, "after")
     wait_for_replicas(cluster, ["before", "after"], ["19.989999999999998", "19.99"])
     assert cluster.leader().client().config_set("script-max-steps", 10_000_000)

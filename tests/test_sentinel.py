@@ -154,11 +154,11 @@ def test_a_node_without_quorum_disconnects_only_sentinel_clients(make_cluster, k
     assert b"no_quorum" in monitoring.call("PICCOLO", "STATUS")
 
 
-def test_an_upgraded_node_names_itself_among_format_1_nodes(make_cluster, tool, keep):
+def test_an_upgraded_node_names_itself_among_format_1_nodes(make_cluster, released, keep):
     cluster = make_cluster(3)
     node = cluster.nodes[0]
     for other in cluster.others(node):
-        other.program = tool("PICCOLO_FORMAT1_BIN")
+        other.program = released(1)
     cluster.start()
     connection = keep(node.connect())
     assert wait_until(lambda: master(connection), "a master") == node.redis_address

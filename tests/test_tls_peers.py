@@ -12,9 +12,10 @@ import pytest
 
 from support.certificates import EXPIRED, FUTURE, Authority, connect
 from support.cluster import Cluster
+from support.errors import call_when_led
 from support.node import options, run
-from support.resp import Closed, ReplyError
-from support.waiting import wait_until
+from support.releases import each_release
+from support.resp import Closed
 
 
 def test_check_names_the_file_and_its_problem(ca, tmp_path):
@@ -95,28 +96,19 @@ def test_stalled_handshakes_are_closed_and_large_values_replicate(make_cluster, 
             node.spawn()
         cluster.wait_until_ok()
         value = os.urandom(3 << 20)
-        wait_until(lambda: attempt(first, "SET", "large", value), "the value is written", 60)
+        assert call_when_led(first, "SET", "large", value) == "OK"
         for node in cluster.nodes:
-            wait_until(lambda node=node: attempt(node, "GET", "large") == value, "the value is read", 60)
+            assert call_when_led(node, "GET", "large") == value
         for connection in stalled:
             while connection.recv(4096):
                 pass
 
 
-def attempt(node, *words):
-    """The reply, or None during an election."""
-    with node.connect() as connection:
-        try:
-            return connection.call(*words)
-        except ReplyError:
-            return None
-
-
-@pytest.mark.parametrize("release", ["current", "format 1"])
-def test_a_rolling_switch_to_mutual_tls_loses_nothing(make_cluster, ca, tool, tmp_path, release):
+@pytest.mark.parametrize("release", [pytest.param(None, id="current"), *each_release()])
+def test_a_rolling_switch_to_mutual_tls_loses_nothing(make_cluster, ca, released, tmp_path, release):
     cluster = make_cluster(3)
     for node in cluster.nodes:
-        node.program = tool("PICCOLO_FORMAT1_BIN") if release == "format 1" else None
+        node.program = released(release) if release else None
     load = cluster.start().load(clients=4, pause=0.01)
     try:
         for mode in ["optional", "required"]:

@@ -1,6 +1,7 @@
-"""Rolling upgrades from the release of format 1, which `cargo xtask test --full` builds."""
+"""Rolling upgrades from the releases, and rollbacks to them."""
 
 import itertools
+import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -12,21 +13,21 @@ from celery import Celery
 from kombu.exceptions import OperationalError
 from rq import Queue
 
-from make_fixtures import write_every_type
+from make_fixtures import resize, write_all, write_every_type
 from support.content import content
 from support.errors import is_outage
+from support.history import Load
 from support.node import environment
+from support.releases import CURRENT_FORMAT, each_release
+from support.sizes import FULL
+from support.transactions import TransactionLoad
 from support.waiting import wait_until
 from test_programs import PROGRAMS, PYTHON, Workers, patient
 from test_verify import ask, verify
 
 NEW = None
+FORMAT_STARTS = f"all nodes support format {CURRENT_FORMAT}: the cluster uses it now"
 PRICE = "redis.call('set', KEYS[1], 19.99) return redis.call('get', KEYS[1])"
-
-
-@pytest.fixture
-def old(tool):
-    return tool("PICCOLO_FORMAT1_BIN")
 
 
 def start(make_cluster, program, **settings):
@@ -43,13 +44,99 @@ def switch(cluster, node, program):
     cluster.wait_until_ok().wait_until_caught_up()
 
 
-def wait_for_format_2(cluster):
+def wait_for_current_format(cluster):
     for node in cluster.nodes:
-        cluster.wait_for(lambda status: status["cluster"]["format"] == 2, "format 2 starts", node=node)
+        cluster.wait_for(lambda status: status["cluster"]["format"] == CURRENT_FORMAT, "the format starts", node=node)
+
+
+def assert_held_at(cluster, release, node):
+    """The node reports the format of the release, and the nodes that keep the cluster there."""
+    formats = {cluster.name(each): release if each.program else CURRENT_FORMAT for each in cluster.nodes}
+    status = cluster.wait_for(
+        lambda status: {each["name"]: each["format"] for each in status["nodes"]} == formats,
+        f"the nodes have the formats {formats}",
+        node=node,
+    )
+    assert status["cluster"]["format"] == release
+    printed = ask(node, "status").stdout
+    [names] = re.findall(rf"format {CURRENT_FORMAT} starts once these nodes are upgraded: (.*)", printed)
+    assert sorted(names.split(", ")) == [name for name, newest in formats.items() if newest == release]
+    assert not any(FORMAT_STARTS in event["message"] for each in cluster.nodes for event in each.log())
+
+
+def assert_refuses_to_start(cluster, node, program):
+    """It is too late for a rollback: the old binary exits and damages nothing."""
+    cluster.stop(node)
+    node.program = program
+    assert node.spawn().wait(60) != 0
+    # It stops at the first thing that it cannot read, in the log or in a snapshot.
+    assert "newer" in node.log_text() or "of no known kind" in node.log_text()
+    node.program = NEW
+    node.start()
+    cluster.wait_until_ok()
+
+
+@pytest.mark.parametrize("release", each_release(brief=True)[1:])
+@pytest.mark.parametrize("shards", [1, 4] if FULL else [4])
+def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
+    make_cluster, released, tmp_path, release, shards
+):
+    """Format 1 has no transactions across shards and no consistency checks, so it has a test of its own."""
+    old = released(release)
+    cluster = start(make_cluster, old, cluster__shards=shards, storage__segment_size="1MiB")
+    first, second, last = cluster.nodes
+    consistent = (0, ["consistent"] * shards)
+
+    def data(node):
+        return content(node, "*written_*")
+
+    def write_through(node, name):
+        cluster.wait_until_balanced()
+        write_all(node, f"written_{name}")
+
+    def roll(node, program):
+        switch(cluster, node, program)
+        for load in loads:
+            load.acknowledged_after(time.monotonic())
+
+    with ExitStack() as stack:
+        loads = [cluster.load(kind, clients=3, pause=0.02) for kind in (Load, TransactionLoad)]
+        for load in loads:
+            stack.callback(load.stopping.set)
+        roll(first, NEW)
+        roll(second, NEW)
+        assert_held_at(cluster, release, first)
+        assert_held_at(cluster, release, last)
+        write_through(first, "new")
+        assert first.client().save()
+        write_through(last, "old")
+        expected = data(last)
+        for count in (shards + 1, shards):
+            resize(first, count)
+        assert verify(first) == consistent
+
+        # The old version loads the new one's snapshots and replays its log.
+        roll(first, old)
+        assert verify(first) == consistent
+        assert data(first) == expected
+
+        roll(first, NEW)
+        roll(last, NEW)
+        wait_for_current_format(cluster)
+        assert any(FORMAT_STARTS in event["message"] for node in cluster.nodes for event in node.log())
+        assert "starts once" not in ask(first, "status").stdout
+        for load in loads:
+            load.acknowledged_after(time.monotonic())
+        for load in loads:
+            load.judge(tmp_path)
+    assert data(last) == expected
+    assert_refuses_to_start(cluster, last, old)
+    assert verify(last) == consistent
 
 
 @pytest.mark.parametrize("shards", [1, 4])
-def test_a_rolling_upgrade_and_a_rollback_under_load_keep_all_data(make_cluster, old, tmp_path, shards):
+def test_a_rolling_upgrade_from_format_1_and_a_rollback_keep_all_data(make_cluster, released, tmp_path, shards):
+    old = released(1)
     cluster = start(make_cluster, old, cluster__shards=shards, storage__segment_size="1MiB")
     first, second, last = cluster.nodes
     with first.connect() as connection:
@@ -64,7 +151,7 @@ def test_a_rolling_upgrade_and_a_rollback_under_load_keep_all_data(make_cluster,
         assert connection.call("SAVE") == "OK"
         write_every_type(connection, "tail")
         assert connection.call("EVAL", PRICE, 1, "price:mixed") == b"19.989999999999998"
-    assert "format 2 starts once these nodes are upgraded: n3" in ask(first, "status").stdout
+    assert_held_at(cluster, 1, first)
     assert "upgrade all nodes first" in ask(first, "verify").stderr
 
     def data():
@@ -76,27 +163,20 @@ def test_a_rolling_upgrade_and_a_rollback_under_load_keep_all_data(make_cluster,
     for node, program in ((first, old), (second, old), (first, NEW), (second, NEW), (last, NEW)):
         switch(cluster, node, program)
         load.acknowledged_after(time.monotonic())
-    wait_for_format_2(cluster)
+    wait_for_current_format(cluster)
     assert verify(first) == (0, ["consistent"] * shards)
     load.judge(tmp_path)
     assert data() == expected
     assert first.client().eval(PRICE, 1, "price:new") == "19.99"
 
-    # Too late for a rollback: the old binary exits and damages nothing.
-    cluster.stop(last)
-    last.program = old
-    assert last.spawn().wait(60) != 0
-    # It stops at the first thing that it cannot read, in the log or in a snapshot.
-    assert "newer" in last.log_text() or "of no known kind" in last.log_text()
-    last.program = NEW
-    last.start()
-    cluster.wait_until_ok()
+    assert_refuses_to_start(cluster, last, old)
     assert verify(last) == (0, ["consistent"] * shards)
 
 
-def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_cluster, old, tool, tmp_path):
+@pytest.mark.parametrize("release", each_release())
+def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_cluster, released, release, tool, tmp_path):
     modules = tool("PICCOLO_NODE_MODULES")
-    cluster = start(make_cluster, old)
+    cluster = start(make_cluster, released(release))
     # Celery and RQ can drop a job that is in flight when their connection ends, on Redis too. So their own node
     # restarts while they are idle, and they must reconnect. BullMQ works through all three restarts.
     home = cluster.nodes[1]
@@ -145,7 +225,7 @@ def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_clust
                 enqueue()
             restart.result()
             assert bullmq.communicate(timeout=120)[0] == "taken 1000\ndone\n"
-        wait_for_format_2(cluster)
+        wait_for_current_format(cluster)
         enqueue()
         wait_until(all_ran, "every job has run", 120, interval=0.2)
     print(f"{len(acknowledged)} of {next(numbers)} Celery and RQ jobs were acknowledged and ran")
@@ -153,8 +233,8 @@ def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_clust
     assert verify(home) == (0, ["consistent"])
 
 
-def test_client_commands_skip_nodes_of_format_1(make_cluster, old):
-    cluster = start(make_cluster, old)
+def test_client_commands_skip_nodes_of_format_1(make_cluster, released):
+    cluster = start(make_cluster, released(1))
     first, second, last = cluster.nodes
     switch(cluster, first, NEW)
     switch(cluster, second, NEW)
@@ -171,8 +251,8 @@ def test_client_commands_skip_nodes_of_format_1(make_cluster, old):
         assert admin.call("CLIENT", "KILL", "ID", outdated.call("CLIENT", "ID")) == 1
 
 
-def test_format_1_receives_an_entry_that_is_sent_from_the_log_without_a_copy(make_cluster, old):
-    cluster = start(make_cluster, old)
+def test_format_1_receives_an_entry_that_is_sent_from_the_log_without_a_copy(make_cluster, released):
+    cluster = start(make_cluster, released(1))
     first, second, _ = cluster.nodes
     switch(cluster, first, NEW)
     assert ask(first, "shard", "lead", 0, "n1").returncode == 0

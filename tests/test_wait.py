@@ -91,10 +91,10 @@ def test_waitaof_syncs_a_log_that_is_never_synced(make_node, tmp_path):
         assert syncs() >= before + 10
 
 
-def test_format_1_nodes_are_neither_overcounted_nor_waited_for(make_cluster, tool):
+def test_format_1_nodes_are_neither_overcounted_nor_waited_for(make_cluster, released):
     cluster = make_cluster(3)
     new, _, old = cluster.nodes
-    old.program = tool("PICCOLO_FORMAT1_BIN")
+    old.program = released(1)
     cluster.start()
     for leader, in_logs, on_disks in [(new, 2, [1, 1]), (old, 1, [0, 0])]:
         with new.connect() as connection:
