@@ -1,7 +1,7 @@
 """A slow command causes no election: other clients of its shard wait, and everything else goes on.
 
-The load of the machine must not decide these tests. So they count the CPU time of the thread that sends heartbeats, or
-use a script that never ends.
+The load of the machine must not decide the default tests. So they count the CPU time of the thread that sends
+heartbeats, or use a script that never ends.
 """
 
 import select
@@ -17,11 +17,13 @@ from support.waiting import wait_until
 SECONDS = 120
 # With two shards, the tag {b} is in shard 0 and {a} in shard 1.
 SLOW_TAG, OTHER_TAG = "{b}", "{a}"
-# Only a product that is at fault reaches these.
-LONG_TIMEOUTS = {"cluster__election_ms": 5000, "cluster__patience_ms": 30_000}
+# Only a product that is at fault reaches these. A peer connection ends after three heartbeats and a second of silence.
+LONG_TIMEOUTS = {"cluster__heartbeat_ms": 1500, "cluster__election_ms": 5000, "cluster__patience_ms": 30_000}
 # The most CPU time that a slow command may take on the core thread: half of the default election timeout.
 CORE_SECONDS = 0.25
-# A command with this much CPU time breaks that limit if even a quarter of it runs there.
+# The share of the elapsed time that heartbeats and status requests may take there in addition.
+IDLE_SHARE = 0.04
+# A command with this much CPU time breaks the limit if it runs there.
 SLOW_SECONDS = 4 * CORE_SECONDS
 SPIN = "redis.call('incr', KEYS[1]) for i = 1, tonumber(ARGV[1]) do end return redis.call('incr', KEYS[1])"
 FILL = "for i = ARGV[1] + 1, tonumber(ARGV[2]) do redis.call('sadd', KEYS[1], 'member:' .. i) end"
@@ -92,7 +94,7 @@ def run_beside_the_core(cluster, calls):
 
     Returns the last reply, and the least CPU time that a node took.
     """
-    before = list(map(cpu_seconds, cluster.nodes))
+    before, started = list(map(cpu_seconds, cluster.nodes)), time.monotonic()
     reply = run_beside_clients(cluster, calls)
     marker = b"%d" % call(cluster.nodes[0], "INCR", "marker")
     totals = []
@@ -101,7 +103,9 @@ def run_beside_the_core(cluster, calls):
             connection.call("READONLY")
             wait_until(lambda it=connection: it.call("GET", "marker") == marker, "the calls are applied", SECONDS, 0.1)
         core, total = cpu_seconds(node)
-        assert core - core_before < CORE_SECONDS, f"{cluster.name(node)} took {total - total_before:.2f} s in all"
+        limit = CORE_SECONDS + IDLE_SHARE * (time.monotonic() - started)
+        print(f"{cluster.name(node)}: {core - core_before:.2f} of {total - total_before:.2f} s on the core")
+        assert core - core_before < limit
         totals.append(total - total_before)
     return reply, min(totals)
 
@@ -143,7 +147,8 @@ def test_a_long_transaction_only_delays_other_clients(make_cluster):
 
 def test_a_script_outlasts_every_timeout_without_an_election_or_an_error(make_cluster):
     election, patience = 2, 1
-    cluster = start(make_cluster, cluster__election_ms=election * 1000, cluster__patience_ms=patience * 1000)
+    timeouts = {"cluster__election_ms": election * 1000, "cluster__patience_ms": patience * 1000}
+    cluster = start(make_cluster, cluster__heartbeat_ms=600, **timeouts)
     before = term(cluster)
     with ExitStack() as stack:
         clients = [stack.enter_context(cluster.others(cluster.leader())[0].connect())]
@@ -160,12 +165,14 @@ def test_a_script_outlasts_every_timeout_without_an_election_or_an_error(make_cl
 
 @pytest.mark.skipif(not FULL, reason="needs PICCOLO_FULL=1")
 def test_commands_on_millions_of_members_only_delay_other_clients(make_cluster):
-    cluster, members = start(make_cluster, **LONG_TIMEOUTS), 3_000_000
+    # Snapshots of this much data take many short steps on the core, so its CPU time proves nothing. Full runs have the
+    # machine to themselves, and can use the default timeouts.
+    cluster, members = start(make_cluster), 3_000_000
     for first in range(0, members, 100_000):
         call(cluster.nodes[0], "EVAL", FILL, 1, "set", first, first + 100_000)
     for words in "SUNIONSTORE a set", "SORT set ALPHA STORE b", "ZUNIONSTORE c 1 set":
-        assert run_beside_the_core(cluster, [words.split()])[0] == members
-    assert run_beside_the_core(cluster, [("DEL", "set", "a", "b", "c")])[0] == 4
+        assert run_beside_clients(cluster, [words.split()]) == members
+    assert run_beside_clients(cluster, [("DEL", "set", "a", "b", "c")]) == 4
     assert call(cluster.nodes[0], "EXISTS", "set", "a", "b", "c") == 0
 
 
