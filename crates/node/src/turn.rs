@@ -522,6 +522,11 @@ impl Turn {
             FromPeer::Forwarded { from, id, outcome } => {
                 self.receive_outcome((from, id), outcome, now, out);
             }
+            FromPeer::Piece { from, id, piece } => {
+                if let Some(outcome) = self.routes.join(from, id, piece, now) {
+                    self.receive_outcome((from, id), outcome, now, out);
+                }
+            }
             FromPeer::Feed { from, message } => self.receive_feed(from, message, now, out),
             FromPeer::Working { from } => self.routes.working(from, now),
             FromPeer::Waiting { from, id, news } => {
@@ -763,6 +768,9 @@ impl Turn {
             outcome => outcome,
         };
         let shard = self.config.shard;
-        out.outbox.put_forwarded(node, shard, id, outcome);
+        match response.commands.has_writes() {
+            true => (out.outbox).put_written(node, shard, id, outcome, self.routes.format),
+            false => out.outbox.put_forwarded(node, shard, id, outcome),
+        }
     }
 }

@@ -21,6 +21,7 @@
 //! | 10 notices | for nodes without a replica: the messages of scripts; in format 1, keyspace events too |
 //! | 11 waiting | shard u32, id u64, what becomes of a command that [waits](WaitNews) |
 //! | 12 forward again | as a forward: a command that has waited at another leader, and is to wait here |
+//! | 13 piece | shard u32, id u64, a [`Piece`] of an outcome; format 3 |
 //! | 20 feed | shard u32, a [message](Feed) about the shard's events; format 2 |
 //! | 24 capture | a request or reply about the snapshots of a backup; format 2 |
 //!
@@ -39,7 +40,7 @@ use thiserror::Error;
 
 pub use feed::{Feed, Heard, Topics};
 pub use outbox::{Outbox, Parcel};
-pub use outcome::Outcome;
+pub use outcome::{Outcome, Piece};
 pub use wait_news::WaitNews;
 
 use crate::turn::FromPeer;
@@ -74,6 +75,8 @@ pub enum Kind {
     Waiting = 11,
     /// A command that waited for a key at another leader.
     ForwardAgain = 12,
+    /// A part of a large outcome.
+    Piece = 13,
     /// About the events of a shard.
     Feed = 20,
     /// About the snapshots of a backup.
@@ -138,6 +141,15 @@ pub enum Item<'p> {
         id: u64,
         /// The encoded outcome.
         outcome: &'p [u8],
+    },
+    /// A part of a large outcome.
+    Piece {
+        /// The shard.
+        shard: ShardId,
+        /// Which forward it answers.
+        id: u64,
+        /// An encoded [`Piece`].
+        bytes: &'p [u8],
     },
     /// Of a command that was forwarded and waits for a key.
     Waiting {
@@ -206,6 +218,10 @@ impl Item<'_> {
             Item::Forwarded { shard, id, outcome } => {
                 let outcome = outcome::decode(outcome)?;
                 Some((shard, FromPeer::Forwarded { from, id, outcome }))
+            }
+            Item::Piece { shard, id, bytes } => {
+                let piece = Piece::decode(bytes)?;
+                Some((shard, FromPeer::Piece { from, id, piece }))
             }
             Item::Working { shard } => Some((shard, FromPeer::Working { from })),
             Item::Waiting { shard, id, news } => {
@@ -279,6 +295,7 @@ impl<'p> Iterator for Items<'p> {
                 9 => Some(Item::Answer(body)),
                 10 => Some(Item::Notices(body)),
                 11 => split_id(body).map(|(shard, id, news)| Item::Waiting { shard, id, news }),
+                13 => split_id(body).map(|(shard, id, bytes)| Item::Piece { shard, id, bytes }),
                 20 => split_shard(body).map(|(shard, bytes)| Item::Feed { shard, bytes }),
                 24 => Some(Item::Capture(body)),
                 _ => continue,

@@ -133,6 +133,14 @@ impl Peers {
         self.shared.send(to, payload, false)
     }
 
+    /// Does that even if the queue is full, for a payload that cannot be made again. The caller bounds how many there are.
+    ///
+    /// # Errors
+    /// [`SendError`], but not for a full queue; nothing was queued then.
+    pub fn send_owed(&self, to: NodeId, payload: Vec<u8>) -> Result<(), SendError> {
+        self.shared.queue(to, payload.into(), false, true)
+    }
+
     /// Does that for a small payload that is of use only if it arrives soon, and may overtake others: up to
     /// [`URGENT_LIMIT`](crate::outbox::URGENT_LIMIT) bytes. A longer one takes its turn.
     ///

@@ -246,7 +246,17 @@ impl Shared {
         payload: impl Into<outbox::Payload>,
         is_urgent: bool,
     ) -> Result<(), SendError> {
-        let payload = payload.into();
+        self.queue(to, payload.into(), is_urgent, false)
+    }
+
+    /// The same; with `is_owed`, even if the queue is full.
+    pub(crate) fn queue(
+        &self,
+        to: NodeId,
+        payload: outbox::Payload,
+        is_urgent: bool,
+        is_owed: bool,
+    ) -> Result<(), SendError> {
         let length = payload.len();
         if length > SEND_LIMIT {
             return Err(SendError::TooLarge(length));
@@ -261,7 +271,7 @@ impl Shared {
             true => outbox::has_urgent_room,
             false => outbox::has_room,
         };
-        if !has_room(mailbox.queued.load(Ordering::Relaxed), length) {
+        if !is_owed && !has_room(mailbox.queued.load(Ordering::Relaxed), length) {
             return Err(SendError::QueueFull);
         }
         mailbox

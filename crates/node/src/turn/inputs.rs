@@ -120,6 +120,15 @@ pub enum FromPeer {
         /// What became of it.
         outcome: Outcome,
     },
+    /// A part of such an outcome.
+    Piece {
+        /// The node.
+        from: NodeId,
+        /// Which forward this answers.
+        id: u64,
+        /// The part.
+        piece: crate::wire::Piece,
+    },
     /// What was forwarded to that node and is not answered takes long there, and is not lost.
     Working {
         /// The node.

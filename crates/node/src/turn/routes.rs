@@ -33,7 +33,7 @@ use shard::{Commands, Refusal, Request, Response, Ticket};
 pub(super) use self::parked::Leaving;
 use crate::turn::TurnConfig;
 use crate::turn::guests::is_guest;
-use crate::wire::{Kind, Outbox, Outcome};
+use crate::wire::{Kind, Outbox, Outcome, Piece};
 
 /// So often a request is passed on between two ticks.
 const HOPS: u8 = 3;
@@ -111,6 +111,8 @@ struct Outstanding {
     learnt: Option<Vec<Reply<'static>>>,
     /// The connection was lost meanwhile: no answer will come over it.
     is_cut_off: bool,
+    /// The pieces of its answer that have come.
+    pieces: Vec<u8>,
 }
 
 impl Routes {
@@ -368,6 +370,19 @@ impl Routes {
         self.is_due = true;
     }
 
+    /// A piece of an answer has come. Returns the answer after the last one.
+    pub(super) fn join(
+        &mut self,
+        from: NodeId,
+        id: u64,
+        piece: Piece,
+        now: Duration,
+    ) -> Option<Outcome> {
+        let outstanding = self.outstanding.get_mut(&id).filter(|it| it.to == from)?;
+        outstanding.sent = now;
+        piece.join(&mut outstanding.pieces)
+    }
+
     /// An answer has come.
     pub(super) fn forwarded(
         &mut self,
@@ -546,6 +561,7 @@ impl Routes {
             last_term,
             learnt: None,
             is_cut_off: false,
+            pieces: Vec::new(),
         };
         self.outstanding.insert(id, outstanding);
     }

@@ -2,8 +2,9 @@
 
 use std::ops::Range;
 
-use base::{NodeId, ShardId};
+use base::{Format, NodeId, ShardId};
 use bytes::Bytes;
+use commands::Reply;
 
 use crate::wire::outcome;
 use crate::wire::{Feed, Kind, Outcome, VERSION, WaitNews};
@@ -34,6 +35,9 @@ pub struct Parcel {
     pub forwards: Range<u64>,
     /// It should not wait behind others, and may overtake them.
     pub is_urgent: bool,
+    /// It has the replies to writes, which cannot be asked for again, so a full queue must not drop it. Each of the
+    /// peer's clients waits for one such payload per shard at most.
+    pub is_owed: bool,
 }
 
 impl Parcel {
@@ -119,6 +123,7 @@ impl Outbox {
             tail,
             forwards: 0..0,
             is_urgent: false,
+            is_owed: false,
         });
     }
 
@@ -170,6 +175,38 @@ impl Outbox {
         });
     }
 
+    /// The same for a forward with writes. From format 3 on, large replies go in pieces, so that no size is too large.
+    pub(crate) fn put_written(
+        &mut self,
+        to: NodeId,
+        shard: ShardId,
+        id: u64,
+        outcome: &Outcome,
+        format: Format,
+    ) {
+        let mut put = |kind, write: &dyn Fn(&mut Vec<u8>)| {
+            let parcel = self.put_in(to, false, kind, |out| {
+                out.extend_from_slice(&shard.0.to_le_bytes());
+                out.extend_from_slice(&id.to_le_bytes());
+                write(out);
+            });
+            parcel.is_owed |= outcome.is_ok();
+        };
+        let size_bytes: usize = outcome.iter().flatten().map(Reply::size_bytes).sum();
+        if size_bytes <= PARCEL_BYTES || format < Format::V3 {
+            return put(Kind::Forwarded, &|out| outcome::encode(outcome, out));
+        }
+        let mut bytes = Vec::with_capacity(size_bytes);
+        outcome::encode(outcome, &mut bytes);
+        for (number, piece) in bytes.chunks(PARCEL_BYTES).enumerate() {
+            put(Kind::Piece, &|out| {
+                out.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
+                out.extend_from_slice(&((number * PARCEL_BYTES) as u64).to_le_bytes());
+                out.extend_from_slice(piece);
+            });
+        }
+    }
+
     /// Adds that what that node forwarded takes long.
     pub(crate) fn put_working(&mut self, to: NodeId, shard: ShardId) {
         self.put_in(to, true, Kind::Working, |out| {
@@ -198,6 +235,7 @@ impl Outbox {
                 tail: Bytes::new(),
                 forwards: 0..0,
                 is_urgent,
+                is_owed: false,
             });
             self.parcels.len() - 1
         });

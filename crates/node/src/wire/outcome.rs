@@ -33,6 +33,36 @@ pub enum OutcomeError {
     Reply(#[from] commands::wire::WireError),
 }
 
+/// A part of an encoded outcome: the length of the whole and the offset of the part, u64 each, then its bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Piece {
+    total: u64,
+    offset: u64,
+    bytes: Vec<u8>,
+}
+
+impl Piece {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Piece, OutcomeError> {
+        let (total, rest) = bytes.split_first_chunk().ok_or(OutcomeError::Length)?;
+        let (offset, rest) = rest.split_first_chunk().ok_or(OutcomeError::Length)?;
+        Ok(Piece {
+            total: u64::from_le_bytes(*total),
+            offset: u64::from_le_bytes(*offset),
+            bytes: rest.to_vec(),
+        })
+    }
+
+    /// Appends it to the earlier ones, and returns the outcome after the last. That is uncertain if one was lost or damaged.
+    pub(crate) fn join(self, earlier: &mut Vec<u8>) -> Option<Outcome> {
+        if self.offset != earlier.len() as u64 {
+            return Some(Err(Refusal::Uncertain));
+        }
+        earlier.extend(self.bytes);
+        let is_last = earlier.len() as u64 >= self.total;
+        is_last.then(|| decode(&std::mem::take(earlier)).unwrap_or(Err(Refusal::Uncertain)))
+    }
+}
+
 pub(crate) fn encode(outcome: &Outcome, out: &mut Vec<u8>) {
     match outcome {
         Ok(replies) => {

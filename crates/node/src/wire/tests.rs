@@ -216,3 +216,38 @@ fn a_raft_message_with_a_tail_becomes_its_own_payload() {
     };
     assert_eq!(parcels.iter().map(size).collect::<Vec<_>>(), sizes);
 }
+
+#[test]
+fn large_replies_to_writes_go_in_pieces_that_no_queue_drops() {
+    let large = Ok(vec![Reply::Bulk(vec![7; 65 << 20].into()), Reply::ONE]);
+    let messages = |format| {
+        let mut outbox = Outbox::default();
+        outbox.put_written(A, SHARD, 1, &large, format);
+        let message = |parcel: Parcel| {
+            assert!(parcel.is_owed);
+            let item = items(&parcel.payload).unwrap().next().unwrap().unwrap();
+            item.for_shard(A).unwrap().unwrap().1
+        };
+        outbox.drain().map(message).collect::<Vec<_>>()
+    };
+    assert!(matches!(
+        messages(base::Format::V2)[..],
+        [FromPeer::Forwarded { .. }]
+    ));
+    let Ok(
+        [
+            FromPeer::Piece { piece: first, .. },
+            FromPeer::Piece { piece: last, .. },
+        ],
+    ) = <[_; 2]>::try_from(messages(base::Format::V3))
+    else {
+        panic!("there are two pieces");
+    };
+    let mut earlier = Vec::new();
+    assert_eq!(
+        last.clone().join(&mut earlier),
+        Some(Err(Refusal::Uncertain))
+    );
+    assert_eq!(first.join(&mut earlier), None);
+    assert!(last.join(&mut earlier) == Some(large));
+}
