@@ -393,7 +393,10 @@ fn interpret(
             // The second attempt gives the reply.
             return Reply::Null;
         };
-        running.finish(running.limit.is_some() || matches!(result, Err(Failure::Time | Failure::Memory)));
+        let result = result.map(|value| reply::of_value(interpreter.heap(), value, running.resp3));
+        // The reply may be all that is left of what the script removed.
+        let loses_reply = matches!(result, Ok(None)) && limits.format >= Format::V3;
+        running.finish(loses_reply || running.limit.is_some() || matches!(result, Err(Failure::Time | Failure::Memory)));
         if let Some(halt) = running.halt {
             interpreter.rest();
             return halt.reply();
@@ -407,7 +410,7 @@ fn interpret(
                  script: {}",
                 name()
             )),
-            (Ok(value), _) => reply::of_value(interpreter.heap(), value, running.resp3),
+            (Ok(reply), _) => reply.unwrap_or_else(|| reply::too_large(limits.format)),
             (Err(Failure::Memory), _) if is_clamped => {
                 let need = format!("more than the {} MiB that", limits.memory_bytes >> 20);
                 out_of_memory(&need, &name())

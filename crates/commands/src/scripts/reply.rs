@@ -133,16 +133,23 @@ fn set(heap: &mut Heap, table: TableRef, key: Value, value: Value) -> Result<(),
     }
 }
 
-/// The reply that a script's value stands for. With `resp3` the script has asked for truth values as such.
-pub(super) fn of_value(heap: &Heap, value: Value, resp3: bool) -> Reply<'static> {
+/// The reply that a script's value stands for. With `resp3` the script has asked for truth values as such. `None` if it is too large.
+pub(super) fn of_value(heap: &Heap, value: Value, resp3: bool) -> Option<Reply<'static>> {
     let mut left = MAX_BYTES;
     let reply = convert(heap, value, resp3, MAX_DEPTH, &mut left);
-    match left {
-        0 => {
-            Reply::refusal("ERR the script was run, but its reply exceeds 128 MiB and is left out")
+    (left > 0).then_some(reply)
+}
+
+/// The error for a reply that is too large.
+pub(super) fn too_large(format: Format) -> Reply<'static> {
+    Reply::refusal(match format {
+        Format::V1 | Format::V2 => {
+            "ERR the script was run, but its reply exceeds 128 MiB and is left out"
         }
-        _ => reply,
-    }
+        _ => {
+            "ERR the script's reply exceeds 128 MiB. Its writes were rolled back; split the work into several calls"
+        }
+    })
 }
 
 fn convert(
@@ -165,7 +172,13 @@ fn convert(
         Value::Boolean(truth) if resp3 => Reply::Boolean(truth),
         Value::Boolean(true) => Reply::ONE,
         Value::Table(_) if levels == 0 => Reply::refusal("ERR reached lua stack limit"),
-        Value::Table(table) => of_table(heap, table, resp3, levels - 1, left),
+        Value::Table(table) => {
+            let reply = of_table(heap, table, resp3, levels - 1, left);
+            if !matches!(reply, Reply::Array(_) | Reply::Set(_) | Reply::Map(_)) {
+                *left = left.saturating_sub(reply.size_bytes());
+            }
+            reply
+        }
         _ => Reply::Null,
     }
 }
