@@ -194,6 +194,19 @@ def test_redirects_follow_the_leaders_and_keep_the_order(cluster):
         assert b"smessage" not in subscriber.closed()
 
 
+def test_a_scan_finds_the_slots_that_move_to_a_primary_which_it_has_passed(cluster):
+    first, second, third = wait_until_leaders_are_primaries(cluster)
+    fill(first)
+    keys = scan(first) + scan(third)
+    # The node that the client has yet to scan loses its slots, and all that it knew.
+    set_drained(cluster, second, True)
+    second.kill()
+    cluster.restart(second)
+    wait_until(lambda: cluster.status(second) and agreed_slots(cluster.nodes), "the nodes agree", SECONDS)
+    assert set(keys) < set(KEYS)
+    assert set(scan(second)) == set(KEYS)
+
+
 def test_the_replies_of_all_primaries_add_up(cluster, tool):
     nodes = cluster.nodes
     fill(nodes[0])

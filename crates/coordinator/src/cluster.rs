@@ -17,4 +17,5 @@ mod topology;
 pub use fan_out::FanOut;
 pub use roles::{Role, Roles};
 pub use router::{Router, Routing};
+pub use scope::Scans;
 pub use topology::{Member, Topology};

@@ -18,6 +18,7 @@
 //! | 68 monitor | | empty |
 //! | 69 call | a line for `MONITOR` | empty |
 //! | 70 idle time | shard u32, database u8, key | [`crate::idle_time::answer`] |
+//! | 71 scan | the fingerprint of an assignment of slots, u64; format 3 | 1 if a recent scan had another, or 0 |
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -40,6 +41,7 @@ const PAUSE: u8 = 67;
 const MONITOR: u8 = 68;
 const CALL: u8 = 69;
 const IDLE_TIME: u8 = 70;
+const SCAN: u8 = 71;
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +70,8 @@ pub enum Message<'m> {
     Call(&'m [u8]),
     /// Tell how long your replica of the shard has not used the key.
     IdleTime(ShardId, Db, &'m [u8]),
+    /// Pass this to [`Scans::note`](crate::cluster::Scans::note).
+    Scan(u64),
 }
 
 /// The answer to [`Message::Clients`]: a kind, then the fields.
@@ -190,6 +194,7 @@ impl<'m> Message<'m> {
                 announcement.encode(&mut out);
             }
             Message::Monitor => out.push(MONITOR),
+            Message::Scan(assignment) => out = [&[SCAN][..], &assignment.to_le_bytes()].concat(),
             Message::Call(line) => out = [&[CALL], *line].concat(),
             Message::IdleTime(shard, db, key) => {
                 out = [
@@ -243,6 +248,9 @@ impl<'m> Message<'m> {
             }
             [CLIENTS, args @ ..] => Message::Clients(strings(args).collect()),
             [PAUSE, rest @ ..] => Message::Pause(PauseAnnouncement::decode(rest)?),
+            [SCAN, assignment @ ..] => {
+                Message::Scan(u64::from_le_bytes(assignment.try_into().ok()?))
+            }
             [MONITOR, ..] => Message::Monitor,
             [CALL, line @ ..] => Message::Call(line),
             [IDLE_TIME, rest @ ..] => {
@@ -281,7 +289,7 @@ pub fn add_names(answer: &[u8], names: &mut BTreeSet<Vec<u8>>) {
     names.extend(strings(answer).map(<[u8]>::to_vec));
 }
 
-/// The answer to [`Message::Client`] and [`Message::Referral`].
+/// The answer to [`Message::Client`], [`Message::Referral`] and [`Message::Scan`].
 pub fn encode_done(is_done: bool) -> Vec<u8> {
     vec![u8::from(is_done)]
 }

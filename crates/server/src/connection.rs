@@ -11,8 +11,10 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 
+use base::Clock;
 use commands::Reply;
 use coordinator::Hold;
+use runtime::SystemClock;
 use tokio::sync::futures::Notified;
 use tracing::debug;
 
@@ -377,7 +379,13 @@ impl Serving<'_, '_, '_> {
         output: &mut Vec<u8>,
     ) -> io::Result<Option<Reply<'static>>> {
         if let Asked::FanOut(call) = asked {
-            let reply = call.run(&*self.server.core, &self.server.pool, &mut session.state);
+            let scans = (&self.server.shared().scans, SystemClock.monotonic());
+            let reply = call.run(
+                &*self.server.core,
+                &self.server.pool,
+                &mut session.state,
+                scans,
+            );
             return Ok(Some(Box::pin(reply).await));
         }
         let blocks = matches!(asked, Asked::Replicas(_));

@@ -1,6 +1,10 @@
 //! Answers the [messages](coordinator::message) of other nodes.
 
+use std::sync::PoisonError;
+
+use base::Clock;
 use coordinator::message::{self, Message};
+use runtime::SystemClock;
 
 use crate::server::Shared;
 use crate::session_commands::answer_clients;
@@ -29,6 +33,10 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
         Message::Referral(host) => {
             shared.sentinel.expect_client(host);
             return message::encode_done(true);
+        }
+        Message::Scan(assignment) => {
+            let mut scans = shared.scans.lock().unwrap_or_else(PoisonError::into_inner);
+            return message::encode_done(scans.note(assignment, SystemClock.monotonic()));
         }
         Message::Announce(announcement) => shared.sentinel.discovery().receive(announcement),
         Message::Settings(encoded) => {

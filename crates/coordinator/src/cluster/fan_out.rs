@@ -3,6 +3,9 @@
 //! Reads cover only the slots that this node answers for. They consist of ordinary commands, so they work in every format and
 //! wherever the shards are led.
 
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
 use base::{Format, ShardId, Slot};
 use commands::split::Split;
 use commands::{Command, Flags, Reply, by_name, libraries};
@@ -10,9 +13,10 @@ use keyspace::Keyspace;
 use shard::Commands;
 
 use super::Topology;
-use super::scope::Scan;
+use super::scope::{Scan, Scans, Share};
 use crate::cross::whole_shard;
 use crate::host::join_all;
+use crate::message::{self, Message};
 use crate::refusals::{self, text};
 use crate::{Host, Pool, Replicas, Round, Session, Taken};
 
@@ -32,7 +36,8 @@ pub struct FanOut {
 enum Kind {
     /// `DBSIZE`, `KEYS` or `RANDOMKEY`.
     Shards(&'static Command, Vec<ShardId>),
-    Scan(Scan),
+    /// The cursor, and what the node answers for now.
+    Scan(u64, Share),
     /// Up to that many keys of the slot, or else their number.
     Slot(Slot, Option<usize>),
     /// A change of function libraries, which another primary may have made already.
@@ -51,7 +56,7 @@ impl FanOut {
             "dbsize" | "keys" | "randomkey" if topology.primaries().count() > 1 => {
                 Kind::Shards(command, topology.own_shards().into_iter().collect())
             }
-            "scan" => Kind::Scan(topology.scopes.scan(number(args[1])?)),
+            "scan" => Kind::Scan(number(args[1])?, topology.share.clone()),
             "function" if (command.spec.subcommand(args[1])?.flags).contains(Flags::WRITE) => {
                 Kind::Libraries
             }
@@ -69,12 +74,13 @@ impl FanOut {
         }
     }
 
-    /// Its reply. A refusal raises the session's fence, like that of a batch.
+    /// Its reply. A refusal raises the session's fence, like that of a batch. `now` is monotonic.
     pub async fn run<N: Replicas + Host>(
         self,
         node: &N,
         pool: &Pool,
         session: &mut Session,
+        (scans, now): (&Mutex<Scans>, Duration),
     ) -> Reply<'static> {
         let args: Vec<&[u8]> = self.args.iter().map(Vec::as_slice).collect();
         let mut client = Client {
@@ -84,7 +90,14 @@ impl FanOut {
         };
         let outcome = match self.kind {
             Kind::Shards(command, shards) => client.on_shards(command, &args, shards).await,
-            Kind::Scan(scan) => client.scan(&scan, &args[2..]).await,
+            Kind::Scan(cursor, share) => {
+                let scans = || scans.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut scan = scans().scan(cursor, share, now);
+                if cursor == 0 && client.announce(&scan).await {
+                    scan = Scan::of_all(0);
+                }
+                client.scan(&scan, &args[2..]).await
+            }
             Kind::Slot(slot, limit) => client.keys_in_slot(slot, limit).await,
             Kind::Libraries => client.change_libraries(&args).await,
         };
@@ -139,6 +152,18 @@ impl<N: Replicas + Host> Client<'_, N> {
         Ok(gather.gather(replies, self.node.random()))
     }
 
+    /// Tells the other nodes of a scan. Returns whether one of them knows of a recent scan under another assignment.
+    async fn announce(&self, scan: &Scan) -> bool {
+        let Some(assignment) = scan.assignment.filter(|_| self.node.format() >= Format::V3) else {
+            return false;
+        };
+        let message = Message::Scan(assignment).encode();
+        self.node
+            .broadcast(&message)
+            .await
+            .contains(&message::encode_done(true))
+    }
+
     async fn scan(&mut self, scan: &Scan, options: &[&[u8]]) -> Outcome {
         let (mut position, mut keys) = (scan.scope.seek(scan.start), Vec::new());
         let cursor = loop {
@@ -152,6 +177,10 @@ impl<N: Replicas + Host> Client<'_, N> {
                 break cursor;
             }
         };
+        if cursor == 0 && scan.start > 0 {
+            // This node may be down when the client begins at the next one.
+            self.announce(scan).await;
+        }
         let cursor = Reply::Bulk(cursor.to_string().into_bytes().into());
         Ok(Reply::Array(vec![cursor, Reply::Array(keys)]))
     }

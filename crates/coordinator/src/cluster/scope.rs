@@ -1,18 +1,33 @@
 //! The slots that a node answers for, and SCAN cursors that remember them.
 //!
 //! A client scans each primary once. If slots changed their primary meanwhile, neither the old nor the new one would return
-//! their keys. So the low bits of a cursor name the scope in which its scan began, and the scan keeps to that scope.
+//! their keys. Two rules prevent that; where in doubt, a scan covers all slots, and the client gets keys twice.
+//! - The low bits of a cursor name the scope in which its scan began, and the scan keeps to that scope.
+//! - The scopes of the primaries add up only if all scans began under one *assignment* of slots to primaries. So nodes tell each
+//!   other of their scans, and one that begins soon after a scan under another assignment covers all slots.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use base::{Rng, Slot};
 use keyspace::Keyspace;
 
 /// The bits of a cursor that hold the tag of its scope. They replace the last bits of a hash, so a scan may repeat a key, but
 /// skips none.
-const TAG_MASK: u64 = (1 << 10) - 1;
-/// The number of scopes that a node remembers; each batch of a resize makes one. It is below the number of tags.
-const SCOPES_MAX: usize = 1000;
+const TAG_MASK: u64 = (1 << 20) - 1;
+/// The tag of a scan that covers all slots from its start.
+const ALL: u64 = 0;
+/// The number of scopes that a node remembers. Only those in which a scan began count.
+const SCOPES_MAX: usize = 16;
+/// Stands for the assignment of a scan whose tag is not known.
+const UNKNOWN: u64 = 0;
+/// How long a client may take from one primary to the next.
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// A hash that is equal on all nodes.
+pub(super) fn fingerprint(numbers: impl Iterator<Item = u64>) -> u64 {
+    numbers.fold(0, |hash, number| Rng::new(hash ^ number).draw())
+}
 
 /// A set of slots, as ascending ranges that do not touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,47 +68,75 @@ impl Scope {
     }
 }
 
-/// The recent scopes of a node with their tags, the current one last.
+/// A node's scope under an assignment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Scopes(Vec<(u64, Scope)>);
+pub(super) struct Share {
+    pub(super) scope: Scope,
+    /// The fingerprint of the assignment.
+    pub(super) assignment: u64,
+}
 
-impl Scopes {
-    pub(super) fn current(&self) -> Option<&Scope> {
-        self.0.last().map(|(_, scope)| scope)
+impl Share {
+    /// It follows from the content, so a replica of the same primary understands it too.
+    fn tag(&self) -> u64 {
+        let bounds = self.scope.0.iter().flat_map(|it| [*it.start(), *it.end()]);
+        fingerprint(bounds.map(u64::from).chain([self.assignment])) & TAG_MASK
     }
+}
 
-    /// Makes `scope` the current one. Its tag follows from its slots where possible, so other nodes understand it too.
-    pub(super) fn enter(&mut self, scope: Scope) {
-        let tag = match self.0.iter().position(|(_, known)| *known == scope) {
-            Some(index) => self.0.remove(index).0,
-            None => {
-                let bounds = scope.0.iter().flat_map(|it| [*it.start(), *it.end()]);
-                let mix = |hash, bound| Rng::new(hash ^ u64::from(bound)).draw();
-                let mut tag = bounds.fold(0, mix) & TAG_MASK;
-                while self.0.iter().any(|(used, _)| *used == tag) {
-                    tag = (tag + 1) & TAG_MASK;
-                }
-                tag
-            }
-        };
-        if self.0.len() == SCOPES_MAX {
-            self.0.remove(0);
+/// What a node knows of the scans on the cluster ports. Times are monotonic.
+#[derive(Debug, Default)]
+pub struct Scans {
+    /// The shares in which scans of this node began, with their tags; the last used one last.
+    shares: Vec<(u64, Share)>,
+    /// The two assignments under which any node has scanned last, and when; the later one first.
+    recent: [Option<(u64, Duration)>; 2],
+}
+
+impl Scans {
+    /// Records that a scan runs under that assignment. Returns whether a recent one had another.
+    pub fn note(&mut self, assignment: u64, now: Duration) -> bool {
+        if self.recent[0].is_some_and(|(last, _)| last != assignment) {
+            self.recent[1] = self.recent[0];
         }
-        self.0.push((tag, scope));
+        self.recent[0] = Some((assignment, now));
+        self.recent[1].is_some_and(|(_, at)| now < at + PAUSE_MAX)
     }
 
-    /// The scan that a client's cursor starts or continues. With an unknown tag it covers all slots.
-    pub(super) fn scan(&self, cursor: u64) -> Scan {
-        let known = match cursor {
-            0 => self.0.last(),
-            _ => self.0.iter().find(|(tag, _)| *tag == cursor & TAG_MASK),
+    /// The scan that a client's cursor starts or continues. With an unknown tag it covers all further slots.
+    pub(super) fn scan(&mut self, cursor: u64, current: Share, now: Duration) -> Scan {
+        let (current_tag, start) = (current.tag(), cursor & !TAG_MASK);
+        let tag = if cursor == 0 {
+            current_tag
+        } else {
+            cursor & TAG_MASK
         };
-        let unknown = || (cursor & TAG_MASK, Scope::all());
-        let (tag, scope) = known.cloned().unwrap_or_else(unknown);
+        let known = self.shares.iter().position(|(used, _)| *used == tag);
+        let is_taken = known.is_some_and(|at| self.shares[at].1 != current);
+        if tag == ALL || cursor == 0 && (is_taken || current.scope == Scope::all()) {
+            return Scan::of_all(start);
+        }
+        let share = match known {
+            Some(at) => self.shares.remove(at).1,
+            None if tag == current_tag => current,
+            None => Share {
+                scope: Scope::all(),
+                assignment: UNKNOWN,
+            },
+        };
+        if self.shares.len() == SCOPES_MAX {
+            self.shares.remove(0);
+        }
+        self.shares.push((tag, share.clone()));
+        let is_contested = self.note(share.assignment, now);
+        if is_contested && cursor == 0 {
+            return Scan::of_all(0);
+        }
         Scan {
-            scope,
+            scope: share.scope,
+            assignment: Some(share.assignment),
             tag,
-            start: cursor & !TAG_MASK,
+            start,
         }
     }
 }
@@ -102,11 +145,22 @@ impl Scopes {
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) scope: Scope,
+    /// The assignment under which it began, if it leaves slots to other primaries.
+    pub(super) assignment: Option<u64>,
     tag: u64,
     pub(super) start: u64,
 }
 
 impl Scan {
+    pub(super) fn of_all(start: u64) -> Scan {
+        Scan {
+            scope: Scope::all(),
+            assignment: None,
+            tag: ALL,
+            start,
+        }
+    }
+
     /// The client's cursor for going on at `position`. `None` if that would repeat this call.
     pub(super) fn cursor(&self, position: u64) -> Option<u64> {
         let rounded = position & !TAG_MASK;

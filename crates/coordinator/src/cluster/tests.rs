@@ -5,7 +5,7 @@ use base::{NodeId, Rng, ShardId, Slot, SlotMap, SlotRange, Timestamp};
 use commands::Reply;
 use keyspace::Keyspace;
 
-use super::scope::{Scope, Scopes};
+use super::scope::{Scope, Share};
 use super::*;
 use crate::acl::{Catalog, Users};
 use crate::message::Message;
@@ -251,28 +251,80 @@ fn outdated_announcements_cause_no_redirect_loop() {
     assert!(redirects > 100, "{redirects}");
 }
 
+fn at(slot: u16) -> u64 {
+    Keyspace::cursor_at(Slot::new(slot))
+}
+
+/// A scope of one slot, under an assignment of its own.
+fn share(slot: u16) -> Share {
+    Share {
+        scope: Scope::new([slot..=slot]),
+        assignment: slot.into(),
+    }
+}
+
 #[test]
 fn a_scan_keeps_the_scope_in_which_it_began() {
-    let at = |slot| Keyspace::cursor_at(Slot::new(slot));
-    let first = Scope::new([10..=19, 20..=29, 50..=59]);
-    let mut scopes = Scopes::default();
-    scopes.enter(first.clone());
-    let scan = scopes.scan(0);
+    let first = Share {
+        scope: Scope::new([10..=19, 20..=29, 50..=59]),
+        assignment: 1,
+    };
+    let (mut scans, now) = (Scans::default(), Duration::ZERO);
+    let scan = scans.scan(0, first.clone(), now);
     assert_eq!(scan.scope.seek(0), Some(at(10)));
     assert_eq!(scan.scope.seek(at(29) + 7), Some(at(29) + 7));
     assert_eq!(scan.scope.seek(at(30) + 7), Some(at(50)));
     assert_eq!(scan.scope.seek(at(60)), None);
-    let cursor = scan.cursor(at(12) + 5000).unwrap();
+    let cursor = scan.cursor(at(12) + (5 << 20) + 1).unwrap();
 
-    for slot in 100..1099 {
-        scopes.enter(Scope::new([slot..=slot]));
+    for slot in 100..10_000 {
+        let scan = scans.scan(cursor, share(slot), now);
+        assert_eq!(
+            (&scan.scope, scan.start),
+            (&first.scope, at(12) + (5 << 20))
+        );
+        assert_eq!(scan.cursor(scan.start + 2), None, "it would never advance");
     }
-    assert_eq!(scopes.scan(0).scope, Scope::new([1098..=1098]));
-    let scan = scopes.scan(cursor);
-    assert_eq!((&scan.scope, scan.start), (&first, at(12) + 4096));
-    assert_eq!(scan.cursor(at(12) + 5001), None, "it would never advance");
-    scopes.enter(Scope::new([0..=0]));
-    assert_eq!(scopes.scan(cursor).scope, Scope::all());
+}
+
+#[test]
+fn a_scan_whose_scope_is_forgotten_covers_all_further_slots() {
+    let hours = |count: u16| Duration::from_secs(3600) * count.into();
+    let mut scans = Scans::default();
+    let cursor = scans.scan(0, share(1), hours(0)).cursor(at(1)).unwrap();
+    // Other clients begin scans throughout a long resize.
+    for slot in 2..10_000 {
+        assert_eq!(
+            scans.scan(0, share(slot), hours(slot)).scope,
+            share(slot).scope
+        );
+        let after_restart = Scans::default().scan(cursor, share(slot), hours(0));
+        assert_eq!(after_restart.scope, Scope::all());
+    }
+    let scan = scans.scan(cursor, share(2), hours(10_000));
+    assert_eq!((scan.scope, scan.start), (Scope::all(), at(1)));
+}
+
+#[test]
+fn a_scan_covers_all_slots_soon_after_one_under_another_assignment() {
+    let mut after = nodes();
+    after[1] = node(2, &[(0, 2, false), (1, 2, true), (2, 3, true)]);
+    let (old, new) = (view(&nodes(), 1).share, view(&after, 0).share);
+    assert_eq!(old.assignment, view(&nodes(), 0).share.assignment);
+    let message = Message::Scan(old.assignment);
+    assert_eq!(Message::decode(&message.encode()), Some(message));
+
+    // The client has scanned node 2, which then takes a shard from node 1.
+    let (mut scans, minutes) = (Scans::default(), |count| Duration::from_secs(60) * count);
+    assert!(!scans.note(old.assignment, minutes(0)));
+    let scan = scans.scan(0, new.clone(), minutes(4));
+    assert_eq!(scan.scope, Scope::all());
+    let cursor = scan.cursor(at(1)).unwrap();
+    assert_eq!(
+        scans.scan(cursor, new.clone(), minutes(9)).scope,
+        Scope::all()
+    );
+    assert_eq!(scans.scan(0, new.clone(), minutes(9)).scope, new.scope);
 }
 
 #[test]

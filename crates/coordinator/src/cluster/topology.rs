@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 use base::{ShardId, Slot, SlotMap};
 
-use super::scope::{Scope, Scopes};
+use super::scope::{Scope, Share, fingerprint};
 use crate::sentinel::{Announcement, Discovery, Health, Observation, Transport};
 
 /// A node that cluster clients can use.
@@ -50,7 +50,8 @@ pub struct Topology {
     pub(super) own: usize,
     /// Empty while this node cannot serve.
     pub(super) spans: Vec<Span>,
-    pub(super) scopes: Scopes,
+    /// What this node answers for, or did when it could last serve.
+    pub(super) share: Share,
 }
 
 impl Topology {
@@ -63,7 +64,7 @@ impl Topology {
                 members: vec![member(own, transport, 0)?],
                 own: 0,
                 spans: Vec::new(),
-                scopes: Scopes::default(),
+                share: Share::default(),
             })
         })
     }
@@ -98,10 +99,18 @@ impl Topology {
             members: members.collect(),
             own: nodes.partition_point(|it| it.node < own.node),
             spans,
-            scopes: self.scopes.clone(),
+            share: self.share.clone(),
         };
         if next.is_up() {
-            next.scopes.enter(next.scope_of(next.own().primary));
+            let assigned = next.primaries().flat_map(|primary| {
+                let ranges = next.scope_of(primary).0.into_iter();
+                let bounds = ranges.flat_map(|it| [*it.start(), *it.end()].map(u64::from));
+                bounds.chain([nodes[primary].node.0])
+            });
+            next.share = Share {
+                assignment: fingerprint(assigned),
+                scope: next.scope_of(next.own().primary),
+            };
         }
         next
     }
@@ -135,9 +144,7 @@ impl Topology {
 
     /// Whether the slot is in one of these, or was when this node could last serve.
     pub fn answers_for(&self, slot: Slot) -> bool {
-        self.scopes
-            .current()
-            .is_some_and(|scope| scope.contains(slot))
+        self.share.scope.contains(slot)
     }
 
     /// Whether connections with `SSUBSCRIBE` to a channel of this slot are closed when this topology replaces `old`.
