@@ -371,8 +371,9 @@ impl Batch {
                 .await;
             }
             (Kind::Libraries, [part]) => {
-                let change = libraries::change(host, std::mem::take(&mut part.commands));
-                let outcome = Box::pin(change).await;
+                let (command, db, args) = part.commands.call();
+                let mut context = self.shared.context(host, &self.slots);
+                let outcome = Box::pin(libraries::change(&mut context, (command, db, &args))).await;
                 part.is_incomplete = outcome == Ok(refusals::LIBRARIES_PENDING);
                 part.outcome = outcome.map(|reply| vec![reply]);
             }

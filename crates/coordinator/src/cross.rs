@@ -131,7 +131,7 @@ pub(crate) struct Context<'c, H> {
 }
 
 impl<'c, H> Context<'c, H> {
-    fn client(&self) -> &'c Client {
+    pub(crate) fn client(&self) -> &'c Client {
         self.client.expect("a batch in flight has its client")
     }
 

@@ -4,32 +4,50 @@
 //! set of that generation, unless it has a later one. So concurrent changes end in shard 0's order everywhere. After FUNCTION
 //! LOAD, a shard that has the previous generation gets only that library. [`Repair`]
 //! finishes the work of a node that died halfway, or that could not reach a shard.
+//!
+//! A transaction that changes the libraries locks all of shard 0, and from format 3 on `FUNCTION` commands wait for that lock.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use base::field::Fields;
 use base::{Db, Format, ShardId, SlotRange};
-use commands::Reply;
+use commands::cross::Halt;
 use commands::libraries::{ADOPT, ADVANCE, GENERATION, STATE};
+use commands::{Command, Reply};
 use shard::{Commands, Refusal};
 
+use crate::cross::Context;
 use crate::host::{META, call, join_all};
 use crate::{Freshness, Host, Replicas, moves, refusals};
 
+/// After this many halts, the client gets `TRYAGAIN`.
+const HALTS_MAX: u32 = 32;
+
 /// Runs a client's command that changes the libraries.
-pub(crate) async fn change(
-    host: &impl Host,
-    mut commands: Commands,
+pub(crate) async fn change<H: Host>(
+    context: &mut Context<'_, H>,
+    (command, db, args): (&Command, Db, &[&[u8]]),
 ) -> Result<Reply<'static>, Refusal> {
-    let (_, _, args) = commands.call();
-    let is_load = args[1].eq_ignore_ascii_case(b"load");
-    let source = is_load.then(|| args[args.len() - 1].to_vec());
-    // They return the generations before and after the change.
-    commands.prepend(&ADVANCE);
-    commands.push(&ADVANCE, Db::default(), &[ADVANCE.spec.name.as_bytes()]);
-    commands.guard(true);
-    let replies = host.submit(META, commands).await.outcome?;
+    let (host, mut halts) = (context.host, 0);
+    let source = args[1]
+        .eq_ignore_ascii_case(b"load")
+        .then(|| args[args.len() - 1]);
+    let replies = loop {
+        let mut commands = Commands::at_once(command, db, args);
+        context.client().attach(&mut commands, true);
+        // They return the generations before and after the change.
+        commands.prepend(&ADVANCE);
+        commands.push(&ADVANCE, Db::default(), &[ADVANCE.spec.name.as_bytes()]);
+        commands.guard(true);
+        let replies = host.submit(META, commands).await.outcome?;
+        match replies.iter().find(|reply| Halt::of(reply).is_some()) {
+            None => break replies,
+            Some(_) if halts == HALTS_MAX => return Err(Refusal::Busy),
+            Some(halt) => context.follow(META, halt).await?,
+        };
+        halts += 1;
+    };
     let Ok([_, before, reply, after]) = <[_; 4]>::try_from(replies) else {
         return Err(Refusal::Uncertain);
     };

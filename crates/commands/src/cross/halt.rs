@@ -115,6 +115,10 @@ pub(crate) fn blocker(
     {
         return locks.blocker(None, mode);
     }
+    // A transaction that changes the libraries locks all keys of shard 0, so any one key stands for them.
+    if spec.name == "function" && keyspace.format() >= Format::V3 {
+        return locks.blocker(Some(b""), Mode::Shared);
+    }
     // Scripts check each of their calls, and eviction each key.
     if runs_script(spec) || command.id == eviction::EVICT.id {
         return None;

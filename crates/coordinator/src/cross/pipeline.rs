@@ -258,9 +258,8 @@ impl Run<'_> {
             }
             None if scopes[0] == Scope::Each => Box::pin(each::run(context, &calls[0])).await,
             None if scopes[0] == Scope::Libraries => {
-                let mut commands = Commands::at_once(calls[0].command, calls[0].db, &calls[0].args);
-                context.client().attach(&mut commands, true);
-                Box::pin(libraries::change(context.host, commands)).await
+                let call = (calls[0].command, calls[0].db, &calls[0].args[..]);
+                Box::pin(libraries::change(context, call)).await
             }
             None if context.client().stale && is_local_read(&calls[0], &context.slots) => {
                 Box::pin(each::run(context, &calls[0])).await

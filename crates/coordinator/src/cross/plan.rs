@@ -8,7 +8,7 @@ use commands::cross::step::{BYTES_MAX, Progress, STEP, Step, Stop};
 use commands::cross::{self, SOURCE, Work};
 use commands::libraries::ADVANCE;
 use commands::split::Gather;
-use commands::{Flags, Reply, transaction};
+use commands::{Command, Flags, Reply, by_name, transaction};
 use shard::Refusal;
 
 use super::{Call, Context, request, send, send_all};
@@ -135,7 +135,18 @@ impl Plan {
                     if spec.name == "function"
                         && (self.changes_libraries || sub.flags.contains(Flags::WRITE)) =>
                 {
-                    self.use_libraries(call);
+                    self.use_libraries(call, &ADVANCE);
+                    self.changes_libraries = true;
+                    continue;
+                }
+                // Libraries have no lock of their own. A read of all keys waits for a transaction that changes them.
+                Some(sub)
+                    if matches!(
+                        sub.name,
+                        "function|list" | "function|dump" | "function|stats"
+                    ) =>
+                {
+                    self.use_libraries(call, by_name(b"dbsize").expect("DBSIZE is a command"));
                     continue;
                 }
                 None if self.changes_libraries && calls_function(call) => {
@@ -171,14 +182,13 @@ impl Plan {
         }
     }
 
-    /// Adds a `FUNCTION` command for shard 0 alone, within a generation of its own. See [`crate::libraries`].
-    fn use_libraries(&mut self, call: &Call<'_>) {
+    /// Adds a `FUNCTION` command for shard 0 alone, and then one that locks all of that shard. See [`crate::libraries`].
+    fn use_libraries(&mut self, call: &Call<'_>, locking: &Command) {
         let work = self.work.entry(META).or_default();
         let position = work.push(call.command, call.db, &call.args);
-        work.push(&ADVANCE, call.db, &[ADVANCE.spec.name.as_bytes()]);
+        work.push(locking, call.db, &[locking.spec.name.as_bytes()]);
         let parts = vec![(META, position, Vec::new())];
         self.sources.push(Source::Parts(None, parts));
-        self.changes_libraries = true;
     }
 
     fn step<H>(
