@@ -76,7 +76,10 @@ fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> us
         "piccolo|import" => crate::import::cost(args, keyspace),
         "decide" | "commit" => cross::protocol::cost(command, args[1], keyspace).unwrap_or(0),
         "slots-accept" | "slots-drop" => cross::handover::cost(command, args, keyspace),
-        "prepare" | "lock" | "forget" => args[1].len() * 4,
+        "prepare" => cross::protocol::cost(command, args[1], keyspace)
+            .unwrap_or(0)
+            .max(args[1].len() * 4),
+        "lock" | "forget" => args[1].len() * 4,
         "take" => by_name(args[1])
             .filter(|taken| taken.spec.arity_matches(args.len() - 1))
             .map_or(0, |taken| of_data(taken, &args[1..], keyspace, db)),

@@ -18,6 +18,7 @@ mod ops;
 mod overlay;
 mod owner;
 pub mod protocol;
+mod replies;
 mod scan;
 pub mod step;
 mod work;
@@ -28,7 +29,8 @@ pub use halt::{GUARD, Guard, Halt, blocked, halts_local_read, needs_all_slots, s
 pub(crate) use halt::{blocker, keys_of};
 pub(crate) use ops::{CACHE, PUBLISH};
 pub use ops::{SOURCE, decode};
-pub use owner::{EXPECT, belief};
+pub use owner::{EXPECT, belief, is_batched};
+pub use replies::STRETCH;
 pub use scan::Scan;
 pub use work::Work;
 

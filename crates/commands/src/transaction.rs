@@ -10,18 +10,17 @@
 //! | watched keys | the database u8, what `encode_version` writes, varint length of the key, key |
 //! | commands | as [`crate::log`] writes it |
 //!
-//! A command that fails undoes none of the others, as in Redis.
+//! A command that fails undoes none of the others, as in Redis. From format 3 on, a command that has run keeps its reply: where the
+//! replies grow too large, later commands fail instead.
 
-use base::{Db, field, varint};
+use base::{Db, Format, field, varint};
 use keyspace::{Discarded, Keyspace, Version};
 
 use crate::argument::Outcome;
 use crate::log::{self, LogError};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{apply_if_full, reads};
-use crate::{
-    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, apply, eviction,
-};
+use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction};
 
 /// Reads how its keys stand: an array of what [`Watched::push`] takes.
 pub static WATCH: Command = Command {
@@ -48,8 +47,16 @@ pub static EXEC: Command = Command {
     handler: Handler::Flush(exec),
 };
 
-/// Once the replies of a transaction take so much, the rest are left out.
-const REPLY_BYTES: usize = 128 << 20;
+/// The limit of the replies to a transaction's reads. Those to its writes may exceed the data that it has removed or replaced by as much.
+const REPLY_BYTES: usize = 192 << 20;
+
+/// The reply to a command that was not run, because earlier ones have used up the memory for replies.
+pub const NOT_RUN: Reply<'static> = Reply::refusal(
+    "ERR not executed: the replies to the commands before it are too large; ask for less at once",
+);
+
+/// Before format 3, replies are left out once the earlier ones take so much.
+const FORMAT2_REPLY_BYTES: usize = 128 << 20;
 
 const TOO_MUCH: Reply<'static> = Reply::refusal(
     "ERR the command was run, but the replies of the transaction exceed 128 MiB, so this one is left out",
@@ -200,22 +207,7 @@ fn adds_something(keyspace: &Keyspace, mut commands: &[u8]) -> bool {
 }
 
 fn exec(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Applied {
-    run_all(keyspace, args, context, |_| true)
-}
-
-/// Runs a command of which nobody hears the reply: what only reads in a transaction is left out.
-pub fn apply_unheard(
-    keyspace: &mut Keyspace,
-    command: &'static Command,
-    args: &[&[u8]],
-    context: WriteContext,
-) -> Applied {
-    if command.id == EXEC.id {
-        return run_all(keyspace, args, context, |command| {
-            command.handler.is_write()
-        });
-    }
-    apply(keyspace, command, args, context)
+    run_all(keyspace, args, context, Some(REPLY_BYTES)).0
 }
 
 /// What was committed has to be run, or replicas would differ.
@@ -224,30 +216,29 @@ fn unfit(error: LogError) -> ! {
     panic!("a transaction of the log cannot be run: {error}")
 }
 
-/// Runs the queued commands that matter.
-fn run_all(
+/// Runs a call of [`EXEC`]. Also returns the size of the replies to its writes, which is the same on all replicas.
+///
+/// `read_bytes` limits the replies to its reads; `None` leaves the reads out.
+pub fn run_all(
     keyspace: &mut Keyspace,
     args: &[&[u8]],
     context: WriteContext,
-    matters: impl Fn(&Command) -> bool,
-) -> Applied {
+    read_bytes: Option<usize>,
+) -> (Applied, usize) {
     let (mut watched, mut commands) = (args[1], args[2]);
     while !watched.is_empty() {
         let (db, version, key) = take_watched(&mut watched).unwrap_or_else(|error| unfit(error));
         if !keyspace.is_watched_at(db, key, version) {
-            return Applied {
-                reply: Reply::NullArray,
-                discarded: None,
-            };
+            return (Reply::NullArray.into(), 0);
         }
     }
     if keyspace.is_full() && adds_something(keyspace, commands) {
-        return Applied {
-            reply: FULL,
-            discarded: None,
-        };
+        return (FULL.into(), 0);
     }
-    let mut all = Collected::default();
+    let mut all = Collected::new(keyspace.format());
+    let read_limit = read_bytes.unwrap_or(0).min(REPLY_BYTES);
+    let write_limit = REPLY_BYTES + commands.len() + keyspace.data_bytes();
+    let (mut read, mut written) = (0, 0);
     // A call takes about so much of them.
     all.replies.reserve((commands.len() / 16).min(64));
     let mut seed = context.seed;
@@ -257,7 +248,13 @@ fn run_all(
             log::decode_listed(&mut commands, &mut args).unwrap_or_else(|error| unfit(error));
         // Not the step by which the commands of an entry differ, or some would draw the same chance.
         seed = seed.wrapping_add(0xd134_2543_de82_ef95);
-        if !matters(command) {
+        let is_write = command.handler.is_write();
+        if !is_write && read_bytes.is_none() {
+            continue;
+        }
+        let is_stopped = written > REPLY_BYTES && written + keyspace.data_bytes() > write_limit;
+        if (is_stopped || !is_write && read > read_limit) && keyspace.format() >= Format::V3 {
+            all.push(NOT_RUN.into());
             continue;
         }
         let context = WriteContext {
@@ -265,36 +262,52 @@ fn run_all(
             seed,
             ..context
         };
-        all.push(apply_if_full(keyspace, command, &args, context));
+        let bytes = all.push(apply_if_full(keyspace, command, &args, context));
+        *(if is_write { &mut written } else { &mut read }) += bytes;
     }
-    all.finish(Reply::Array)
+    (all.finish(Reply::Array), written)
 }
 
 /// The results of a transaction's commands.
-#[derive(Default)]
 pub(crate) struct Collected {
     replies: Vec<Reply<'static>>,
     reply_bytes: usize,
+    limit_bytes: usize,
     discarded: Option<Box<Discarded>>,
 }
 
 impl Collected {
+    pub(crate) fn new(format: Format) -> Collected {
+        Collected {
+            replies: Vec::new(),
+            reply_bytes: 0,
+            limit_bytes: match format {
+                Format::V1 | Format::V2 => FORMAT2_REPLY_BYTES,
+                _ => usize::MAX,
+            },
+            discarded: None,
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.replies.len()
     }
 
+    /// Returns the size of the reply.
     #[inline]
-    pub(crate) fn push(&mut self, applied: Applied) {
+    pub(crate) fn push(&mut self, applied: Applied) -> usize {
         match (&mut self.discarded, applied.discarded) {
             (Some(all), Some(more)) => all.join(*more),
             (all, more) => *all = all.take().or(more),
         }
-        if self.reply_bytes > REPLY_BYTES {
+        let bytes = applied.reply.size_bytes();
+        if self.reply_bytes > self.limit_bytes {
             self.replies.push(TOO_MUCH);
         } else {
-            self.reply_bytes += applied.reply.size_bytes();
+            self.reply_bytes += bytes;
             self.replies.push(applied.reply);
         }
+        bytes
     }
 
     pub(crate) fn finish(
@@ -311,7 +324,7 @@ impl Collected {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::by_name;
+    use crate::{apply, by_name};
     use base::Timestamp;
 
     fn keyspace() -> Keyspace {
@@ -398,19 +411,18 @@ mod tests {
             seed: 7,
         };
         let args: [&[u8]; 3] = [b"exec", b"", &commands];
-        let left =
-            |apply: fn(&mut Keyspace, &'static Command, &[&[u8]], WriteContext) -> Applied| {
-                let mut keyspace = keyspace();
-                let Reply::Array(replies) = apply(&mut keyspace, &EXEC, &args, context).reply
-                else {
-                    panic!("a transaction answers with an array");
-                };
-                let mut bytes = Vec::new();
-                keyspace.begin_snapshot();
-                while !keyspace.snapshot_step(usize::MAX, &mut bytes) {}
-                (replies.len(), bytes)
+        let left = |read_bytes| {
+            let mut keyspace = keyspace();
+            let Reply::Array(replies) = run_all(&mut keyspace, &args, context, read_bytes).0.reply
+            else {
+                panic!("a transaction answers with an array");
             };
-        let ((heard, one), (unheard, other)) = (left(apply), left(apply_unheard));
+            let mut bytes = Vec::new();
+            keyspace.begin_snapshot();
+            while !keyspace.snapshot_step(usize::MAX, &mut bytes) {}
+            (replies.len(), bytes)
+        };
+        let ((heard, one), (unheard, other)) = (left(Some(REPLY_BYTES)), left(None));
         assert_eq!((heard, unheard), (5, 3));
         assert!(one == other, "the states differ");
     }

@@ -1,8 +1,8 @@
 //! The commands of one connection that are in flight, and their replies.
 //!
 //! With several shards, a [`Pipeline`] runs the commands. Otherwise, and in format 1, each shard gets its commands as one request,
-//! all at the same time. Replies come back in the order of the commands. If the only shard has begun to give slots away, the
-//! commands from the first halted one on go to a pipeline.
+//! all at the same time. Replies come back in the order of the commands. If the only shard has begun to give slots away, or the
+//! replies have grown too large, the unanswered commands go to a pipeline.
 
 use std::cell::{Cell, RefCell};
 use std::pin::{Pin, pin};
@@ -158,6 +158,17 @@ impl Batch {
             .is_some()
     }
 
+    /// Whether a command may write, so that its reply cannot be asked for again.
+    pub fn may_write(&self) -> bool {
+        self.pipeline.has_writes || self.kind != Kind::Plain || self.written().next().is_some()
+    }
+
+    /// Gives that reply to all commands of a batch that [`Replies::for_each`](crate::Replies::for_each) has returned, in place of
+    /// submitting it.
+    pub fn refuse(&mut self, reply: Reply<'static>) {
+        self.pipeline.refuse_rest(reply);
+    }
+
     /// The number of replies to come.
     pub(crate) fn len(&self) -> usize {
         self.len + self.known.len()
@@ -174,7 +185,7 @@ impl Batch {
             Ok(_) => part.is_incomplete.then_some(Refusal::Uncertain),
             Err(refusal) => Some(refusal),
         });
-        let refusals = refusals.chain(self.pipeline.refusal.map(|(refusal, _)| refusal));
+        let refusals = refusals.chain(self.pipeline.refusal());
         refusals.min_by_key(|refusal| *refusal == Refusal::DiskFull)
     }
 
@@ -388,7 +399,11 @@ impl Batch {
                 let halted = replies.iter().position(|reply| Halt::of(reply).is_some());
                 let halt = halted.and_then(|at| replies.drain(at..).next());
                 replies.drain(..replies.len().min(self.needs_all_slots.into()));
-                if let Some(halt) = halt {
+                let format = self.shared.client.as_ref().and_then(|client| client.format);
+                let lacks_reads = replies.len() < self.len
+                    && !part.commands.has_writes()
+                    && format > Some(Format::V1);
+                if let Some(halt) = halt.or_else(|| lacks_reads.then(Halt::again)) {
                     Box::pin(self.reroute(host, &halt)).await;
                 }
             }
@@ -444,7 +459,7 @@ impl Batch {
         part.commands.clear();
     }
 
-    /// Shows the reply of each command, in their order, and empties the batch. Where the replies had
+    /// Shows the reply of each command, in their order, and empties the batch unless its pipeline has paused. Where the replies had
     /// become too large, the last one shown is `None`.
     pub(crate) fn take_replies(&mut self, pool: &Pool, mut show: impl FnMut(Option<&Reply<'_>>)) {
         for part in &mut self.parts {
@@ -453,7 +468,12 @@ impl Batch {
         }
         let len = std::mem::take(&mut self.len);
         self.size_bytes = 0;
-        self.shared.client = None;
+        if self.pipeline.is_paused {
+            let done = self.pipeline.replies.len();
+            self.len = len - done;
+        } else {
+            self.shared.client = None;
+        }
         if self.known.is_empty() {
             return self.take_shard_replies(len, show);
         }
@@ -473,6 +493,9 @@ impl Batch {
             }
         };
         self.take_shard_replies(len, show);
+        if self.pipeline.is_paused {
+            self.known = known.map(|(after, reply)| (after - shown, reply)).collect();
+        }
     }
 
     fn take_shard_replies(&mut self, len: usize, mut show: impl FnMut(Option<&Reply<'_>>)) {

@@ -19,7 +19,7 @@ pub(crate) mod whole_shard;
 
 use std::rc::Rc;
 
-use base::{Db, Rng, ShardId, SlotMap, SlotRange, Timestamp};
+use base::{Db, Format, Rng, ShardId, SlotMap, SlotRange, Timestamp};
 use commands::cross::Halt;
 use commands::cross::protocol::{self, AWAIT};
 use commands::{Command, Reply};
@@ -67,6 +67,8 @@ pub(crate) struct Client {
     pub(crate) caller: Caller,
     pub(crate) no_touch: bool,
     pub(crate) stale: bool,
+    /// The cluster's format, for the commands of a batch.
+    pub(crate) format: Option<Format>,
 }
 
 impl Client {
@@ -102,15 +104,19 @@ impl Shared {
             epoch,
             written,
         } = self;
+        // A batch that pauses gets another context, whose transactions need other ids.
+        let rng = Rng::new(std::mem::replace(seed, Rng::new(!*seed).draw()));
         Context {
             host,
             client: client.as_ref(),
             slots: Rc::clone(slots),
-            rng: Rng::new(*seed),
+            rng,
             epoch,
             written,
             waits: 0,
             needs_leader: false,
+            is_stretch: false,
+            timed_out: None,
         }
     }
 }
@@ -128,6 +134,10 @@ pub(crate) struct Context<'c, H> {
     waits: u32,
     /// A command has halted, perhaps at a local replica that lags, so stale reads go to leaders from now on.
     needs_leader: bool,
+    /// The transaction in progress stands for a stretch of a pipeline.
+    is_stretch: bool,
+    /// Present and set once the batch has waited for a leader in vain. It replaces the client's, so that no request waits again.
+    timed_out: Option<HangUp>,
 }
 
 impl<'c, H> Context<'c, H> {
@@ -138,6 +148,9 @@ impl<'c, H> Context<'c, H> {
     /// Completes a request of the client's commands. Returns whether a guard now precedes them.
     fn attach(&self, commands: &mut Commands, shard: ShardId) -> bool {
         self.client().attach(commands, self.needs_leader);
+        if let Some(timed_out) = &self.timed_out {
+            commands.set_hang_up(timed_out);
+        }
         // Once slots have moved, shard 0 takes an unguarded write for that of a node that knows no other shard.
         commands.guard(shard == META && (self.slots.epoch() > 0 || self.slots.shards() == 1))
     }
@@ -148,7 +161,7 @@ impl<H> Context<'_, H> {
     fn request(&self, command: &Command, argument: &[u8]) -> Commands {
         let mut commands = request(command, argument);
         if let Some(client) = self.client {
-            commands.set_hang_up(&client.hang_up);
+            commands.set_hang_up(self.timed_out.as_ref().unwrap_or(&client.hang_up));
         }
         commands
     }

@@ -150,12 +150,14 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             self.pool.give_batch(self.batch);
             return None;
         }
-        let no_touch = session.no_touch && self.replicas.format() > Format::V1;
+        let format = self.replicas.format();
+        let no_touch = session.no_touch && format > Format::V1;
         let client = Client {
             hang_up: session.hang_up.clone(),
             caller: session.caller.clone(),
             no_touch,
             stale: session.stale,
+            format: Some(format),
         };
         self.batch.seal(client, || self.replicas.random());
         if self.shards > 1 {

@@ -120,9 +120,20 @@ impl Session {
 pub struct Replies(Box<Batch>);
 
 impl Replies {
-    /// Yields them in order. `None` means that they grew too large: all writes took effect, and the connection must be closed.
-    pub fn for_each(mut self, pool: &Pool, visit: impl FnMut(Option<&Reply<'_>>)) {
+    /// Yields them in order. `None`, before format 3, means that they grew too large: all writes took effect, and the connection
+    /// must be closed.
+    ///
+    /// If a batch has paused because of the size of its replies, returns its other commands. Submit them once the replies are sent.
+    pub fn for_each(
+        mut self,
+        pool: &Pool,
+        visit: impl FnMut(Option<&Reply<'_>>),
+    ) -> Option<Box<Batch>> {
         self.0.take_replies(pool, visit);
+        if !self.0.is_empty() {
+            return Some(self.0);
+        }
         pool.give_batch(self.0);
+        None
     }
 }

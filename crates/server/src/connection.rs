@@ -21,7 +21,7 @@ use tracing::debug;
 use crate::buffers::KEPT_BYTES;
 use crate::clients::Client;
 use crate::server::CoreServer;
-use crate::session::{Asked, Session, Step};
+use crate::session::{Asked, OVER_LIMIT, Session, Step};
 use crate::stats::Stats;
 use crate::stream::{Detached, Stream};
 
@@ -228,11 +228,20 @@ impl Serving<'_, '_, '_> {
                 Step::NeedsInput => false,
                 Step::Submit(mut batch) => {
                     self.submit(&mut batch, session).await;
-                    session.answer(batch, &taken[from..], &mut output, server);
+                    while let Some(mut rest) =
+                        session.answer(batch, &taken[from..], &mut output, server)
+                    {
+                        let read_ahead = server.shared().config.query_limit_bytes;
+                        if !self.send_reading(&output, read_ahead).await? {
+                            return Ok(End::Closed("closed by the server"));
+                        }
+                        output.clear();
+                        self.submit(&mut rest, session).await;
+                        batch = rest;
+                    }
                     session.finish(&mut output, server).await;
                     if let Some(why) = session.closing {
-                        self.send(&output).await?;
-                        return Ok(End::Closed(why));
+                        return self.close_after(&output, why).await;
                     }
                     !self.input.is_empty()
                 }
@@ -304,6 +313,7 @@ impl Serving<'_, '_, '_> {
                     output.clear();
                     true
                 }
+                Step::Close(why @ OVER_LIMIT) => return self.close_after(&output, why).await,
                 Step::Close(why) => {
                     self.send(&output).await?;
                     return Ok(End::Closed(why));

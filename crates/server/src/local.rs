@@ -9,6 +9,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use commands::Reply;
+use resp::{Limits, Parser};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::Instant;
 
@@ -20,6 +22,7 @@ use crate::session_commands::authenticate;
 
 const BACKLOG: usize = 256;
 const STOPPING: &str = "TRYAGAIN the node is stopping; nothing was executed";
+const NO_ROOM: &str = "TRYAGAIN unsent responses take too much memory; nothing was executed";
 const PROTECTED: &str =
     "DENIED no password is set, so only clients on this machine are served; set redis.password";
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -40,8 +43,10 @@ pub enum Credentials {
 /// The bounds of one [`LocalClient::call`].
 #[derive(Clone, Copy, Debug)]
 pub struct CallLimits {
-    /// All replies together.
+    /// All replies together. Beyond it the call fails, unless the client has written: its further commands are refused then.
     pub reply_bytes: usize,
+    /// The front end has no memory for replies that it must not drop, so writes are refused.
+    pub refuses_writes: bool,
     /// This long after the call began, blocking commands reply as if their own timeout had passed.
     pub blocking: Duration,
 }
@@ -63,7 +68,8 @@ type Output = Result<Vec<u8>, CallError>;
 /// A client in this process, which speaks RESP2 through channels.
 pub struct LocalClient {
     calls: mpsc::Sender<Call>,
-    outputs: mpsc::Receiver<Output>,
+    outputs: mpsc::Receiver<(Output, bool)>,
+    has_written: bool,
 }
 
 impl LocalClient {
@@ -84,7 +90,14 @@ impl LocalClient {
     /// # Errors
     /// [`CallError`].
     pub async fn messages(&mut self) -> Output {
-        self.outputs.recv().await.ok_or(CallError::Closed)?
+        let output;
+        (output, self.has_written) = self.outputs.recv().await.ok_or(CallError::Closed)?;
+        output
+    }
+
+    /// Whether a command may have written, so that its reply cannot be asked for again.
+    pub fn has_written(&self) -> bool {
+        self.has_written
     }
 }
 
@@ -179,7 +192,11 @@ async fn serve(mut session: Session, login: Login, core: &CoreServer) {
     }
     let ((calls, mut inbox), (outbox, outputs)) = (mpsc::channel(1), mpsc::channel(1));
     // If the caller has gone, this closes the channels.
-    drop(login.outcome.send(Ok(LocalClient { calls, outputs })));
+    drop(login.outcome.send(Ok(LocalClient {
+        calls,
+        outputs,
+        has_written: false,
+    })));
     let client = session.client();
     let link = Link {
         client: &client,
@@ -205,7 +222,12 @@ async fn serve(mut session: Session, login: Login, core: &CoreServer) {
         core.stats.note_output(output_bytes);
         client.counters.output_bytes.add(output_bytes);
         let has_ended = output.is_err();
-        if link.unless_closed(link.outbox.send(output)).await.is_err() || has_ended {
+        if link
+            .unless_closed(link.outbox.send((output, session.keeps_replies)))
+            .await
+            .is_err()
+            || has_ended
+        {
             return;
         }
     }
@@ -235,7 +257,7 @@ fn log_in(session: &mut Session, credentials: &Credentials) -> bool {
 /// What a socket is to a connection.
 struct Link<'c> {
     client: &'c Client,
-    outbox: mpsc::Sender<Output>,
+    outbox: mpsc::Sender<(Output, bool)>,
 }
 
 impl Link<'_> {
@@ -268,6 +290,15 @@ async fn run(
     session.note_activity();
     core.stats.note_input(input.len());
     link.client.note_read(input.len());
+    if limits.refuses_writes {
+        session.state.fence.raise(Reply::error(NO_ROOM));
+    }
+    let too_large = || {
+        let mib = limits.reply_bytes >> 20;
+        format!(
+            "TRYAGAIN not executed: the replies before it exceed {mib} MiB; send the rest in another request"
+        )
+    };
     loop {
         let mut consumed = 0;
         let step = session.take_commands(input, &mut consumed, &mut output, core);
@@ -276,19 +307,29 @@ async fn run(
         match step {
             Step::NeedsInput => input = &[],
             Step::Submit(mut batch) => {
-                {
-                    let mut submitted = pin!(core.core.run_batch(&mut batch));
-                    if link.unless_closed(&mut submitted).await.is_err() {
-                        session.state.hang_up.set();
-                        submitted.await;
+                session.keeps_replies |= batch.may_write();
+                let mut is_rest = false;
+                loop {
+                    if replies.len() + output.len() > limits.reply_bytes && is_rest {
+                        batch.refuse(Reply::error(too_large()));
+                    } else {
+                        let mut submitted = pin!(core.core.run_batch(&mut batch));
+                        if link.unless_closed(&mut submitted).await.is_err() {
+                            session.state.hang_up.set();
+                            submitted.await;
+                        }
+                    }
+                    match session.answer(batch, taken, &mut output, core) {
+                        Some(rest) => (batch, is_rest) = (rest, true),
+                        None => break,
                     }
                 }
-                session.answer(batch, taken, &mut output, core);
                 session.finish(&mut output, core).await;
             }
             Step::Wait { mut batch, timeout } => {
                 let left = deadline.saturating_duration_since(Instant::now());
                 let timeout = timeout.map_or(left, |timeout| timeout.min(left));
+                session.keeps_replies = true;
                 let _keys = link.client.blocking_keys.note(&batch);
                 let _blocked = link.client.block();
                 link.unless_closed(batch.wait(&*core.core, over(link.client, Some(timeout))))
@@ -322,7 +363,14 @@ async fn run(
             return Err(CallError::Closed);
         }
         if replies.len() + output.len() > limits.reply_bytes {
-            return Err(CallError::TooLarge(limits.reply_bytes));
+            if !session.keeps_replies {
+                return Err(CallError::TooLarge(limits.reply_bytes));
+            }
+            let (mut parser, mut args, refusal) = (Parser::new(), Vec::new(), too_large());
+            while let Ok(Some(length)) = parser.parse(input, &Limits::default(), &mut args) {
+                resp::encode::error(&mut output, &refusal);
+                input = &input[length..];
+            }
         }
         replies.append(&mut output);
         if input.is_empty() {

@@ -49,6 +49,9 @@ const FLUSH_BYTES: usize = 256 << 10;
 /// The same while replies are held back behind a [`coordinator::Fence`].
 const HELD_BYTES: usize = 16 << 20;
 
+/// A reason to close a connection. The earlier replies must still arrive, though the client may be sending.
+pub(crate) const OVER_LIMIT: &str = "its replies exceed redis.output_buffer_limit";
+
 /// What a connection is to do after a session has taken commands.
 pub(crate) enum Step {
     /// Send the output and read more.
@@ -167,6 +170,10 @@ pub(crate) struct Session {
     silent: bool,
     /// How many replies of [`Step::Submit`] are left out, the first ones.
     left_out: usize,
+    /// The replies that a paused batch has given so far.
+    seen: Seen,
+    /// Its replies may carry data that a write has removed, so the output limit must not drop them.
+    pub(crate) keeps_replies: bool,
     /// The queued data commands, for statistics.
     queued: Calls,
     /// The commands of the connection in the EXEC that is in flight.
@@ -273,6 +280,8 @@ impl Session {
             silence: Silence::None,
             silent: false,
             left_out: 0,
+            seen: Seen::default(),
+            keeps_replies: false,
             queued: Calls::default(),
             calls: Vec::new(),
             began: Instant::now(),
@@ -774,17 +783,20 @@ impl Session {
     }
 
     /// Appends the replies to the batch of [`Step::Submit`] or [`Step::Wait`]. `taken` is the input that led to it.
+    ///
+    /// Returns the rest of a batch that has paused, which is to be submitted and answered once the output is sent.
     pub(crate) fn answer(
         &mut self,
         batch: Box<Batch>,
         taken: &[u8],
         output: &mut Vec<u8>,
         server: &CoreServer,
-    ) {
+    ) -> Option<Box<Batch>> {
         let mut left_out = std::mem::take(&mut self.left_out);
         let mut calls = std::mem::take(&mut self.calls);
-        let mut seen = Seen::default();
-        self.state.complete(batch).for_each(&server.pool, |reply| {
+        let (mut seen, kept) = (std::mem::take(&mut self.seen), self.keeps_replies);
+        self.keeps_replies |= batch.may_write();
+        let rest = self.state.complete(batch).for_each(&server.pool, |reply| {
             let Some(mut reply) = reply else {
                 return self.close_over_limit();
             };
@@ -809,11 +821,17 @@ impl Session {
                 self.reply(reply, output);
             }
         });
+        self.keeps_replies = kept;
+        if rest.is_some() && self.closing.is_none() {
+            (self.seen, self.left_out) = (seen, left_out);
+            return rest;
+        }
         self.count_answered(taken);
         self.client.counters.watched_keys.set(self.state.watched());
         if self.pending_exec.is_none() {
             output.append(&mut self.heard_after);
         }
+        None
     }
 
     /// To be awaited after [`Session::answer`] for [`Step::Submit`], before the output is sent.
@@ -827,7 +845,7 @@ impl Session {
             let is_silent = exec.is_silent;
             let reply = Box::pin(exec.carry_out(server)).await;
             if !is_silent {
-                self.reply(&reply, output);
+                render(&reply, self.protocol, output);
             }
             output.append(&mut self.heard_after);
         }
@@ -869,7 +887,7 @@ impl Session {
                 limit_bytes = self.shared.config.output_limit_bytes,
                 "disconnecting a client: its replies exceed redis.output_buffer_limit"
             );
-            self.closing = Some("its replies exceed redis.output_buffer_limit");
+            self.closing = Some(OVER_LIMIT);
         }
     }
 
@@ -879,7 +897,9 @@ impl Session {
             self.stats.note_error(text);
             self.failed = true;
         }
-        if output.len() + reply.size_bytes() > self.shared.config.output_limit_bytes {
+        if output.len() + reply.size_bytes() > self.shared.config.output_limit_bytes
+            && !self.keeps_replies
+        {
             self.close_over_limit();
             return;
         }

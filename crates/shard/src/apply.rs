@@ -7,10 +7,10 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use base::{Db, Timestamp};
-use commands::cross::{self, Guard};
+use base::{Db, Format, Timestamp};
+use commands::cross::{self, Guard, Halt};
 use commands::log::{BatchHeader, decode, decode_logged};
-use commands::transaction::{self, EXEC, apply_unheard};
+use commands::transaction::{self, EXEC, NOT_RUN};
 use commands::{
     Applied, Command, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, WriteContext,
     apply, attempt_script, cost, eviction,
@@ -29,6 +29,12 @@ const SWEEP_LIMIT: usize = 256;
 
 /// Budgets count flushed data as gone. Once an entry has added this much after a flush, it frees that data itself.
 const REFILL_BYTES: usize = 16 << 20;
+
+/// From format 3 on, the writes of clients halt once the earlier ones of their entry have returned this much. No reply of a write
+/// is dropped then: it may be all that is left of what the write removed.
+const WRITTEN_REPLY_BYTES: usize = 64 << 20;
+/// Shorter replies do not count towards that, so that the state does not depend on the wording of errors.
+const SHORT_REPLY_BYTES: usize = 512;
 
 /// The allowance with which a batch never stops.
 pub(crate) const UNLIMITED: usize = usize::MAX;
@@ -149,6 +155,8 @@ pub(crate) struct Batch {
     /// The data size after a flush in this entry, while its memory is not yet freed.
     flushed_to: Option<usize>,
     guard: Guard,
+    /// See [`WRITTEN_REPLY_BYTES`].
+    written_reply_bytes: usize,
 }
 
 /// The replies to a request so far.
@@ -209,6 +217,7 @@ impl Batch {
             script: None,
             flushed_to: None,
             guard: Guard::default(),
+            written_reply_bytes: 0,
         }
     }
 
@@ -247,14 +256,14 @@ impl Batch {
         }
         for (before, id, commands) in forwarded.skip(self.learnt) {
             while self.position < u64::from(before) {
-                self.apply_next(decoder, allowance, keyspace, apply_unheard, effects)?;
+                self.apply_next(decoder, allowance, keyspace, None, effects)?;
             }
             let replies = self.answer(commands, decoder, allowance, keyspace, effects)?;
             effects.learnt.push((id, replies));
             self.learnt += 1;
         }
         while self.left_bytes > 0 {
-            self.apply_next(decoder, allowance, keyspace, apply_unheard, effects)?;
+            self.apply_next(decoder, allowance, keyspace, None, effects)?;
         }
         self.finish(keyspace, effects);
         Some(())
@@ -277,12 +286,21 @@ impl Batch {
         if let Some(client) = commands.caller.marks_writes {
             keyspace.notice_client(client);
         }
-        let mut args = Vec::new();
+        let (mut args, keeps_replies) = (Vec::new(), self.header.format >= Format::V3);
+        let last_write = commands.order.iter().rposition(|it| *it == Access::Write);
         for (done, access) in commands.order.iter().enumerate().skip(answer.done) {
             let full = answer.reply_bytes > Response::LIMIT_BYTES;
             let reply = match access {
-                Access::Write => self.apply_next(decoder, allowance, keyspace, apply, effects),
-                Access::Read if full => continue,
+                Access::Write => {
+                    let read_bytes = Response::LIMIT_BYTES.saturating_sub(answer.reply_bytes);
+                    self.apply_next(decoder, allowance, keyspace, Some(read_bytes), effects)
+                }
+                Access::Read if full && !keeps_replies => continue,
+                // Sent again, it would see the writes that follow it.
+                Access::Read if full && Some(done) < last_write && !self.halts_writes() => {
+                    Some(NOT_RUN)
+                }
+                Access::Read if full => Some(Halt::again()),
                 Access::Read => {
                     let mut reads = &commands.reads[answer.read_bytes..];
                     let (command, db) = decode_read(&mut reads, &mut args);
@@ -298,7 +316,7 @@ impl Batch {
                 self.answer = Some(Answer { done, ..answer });
                 return None;
             };
-            if !full {
+            if !full || keeps_replies {
                 answer.reply_bytes += reply.size_bytes();
                 answer.replies.push(reply);
             }
@@ -322,13 +340,17 @@ impl Batch {
         }
     }
 
-    /// Runs the next command with `apply`.
+    fn halts_writes(&self) -> bool {
+        self.written_reply_bytes > WRITTEN_REPLY_BYTES && self.header.format >= Format::V3
+    }
+
+    /// Runs the next command. `read_bytes` is for [`transaction::run_all`].
     fn apply_next(
         &mut self,
         decoder: &mut Decoder<'_>,
         allowance: &mut usize,
         keyspace: &mut Keyspace,
-        apply: impl FnOnce(&mut Keyspace, &'static Command, &[&[u8]], WriteContext) -> Applied,
+        read_bytes: Option<usize>,
         effects: &mut Effects,
     ) -> Option<Reply<'static>> {
         if decoder.next == decoder.decoded.len() {
@@ -349,7 +371,9 @@ impl Batch {
         };
         let args = &decoder.args[args.clone()];
         if self.script.is_none() {
-            if let Some(reply) = self.guard.check(keyspace, command, args) {
+            let again =
+                || (self.halts_writes() && cross::is_batched(command, args)).then(Halt::again);
+            if let Some(reply) = self.guard.check(keyspace, command, args).or_else(again) {
                 self.guard.note(command, args, &reply);
                 (self.position, self.left_bytes) = (self.position + 1, left_bytes);
                 return Some(reply);
@@ -357,11 +381,20 @@ impl Batch {
             charge(allowance, command, args, keyspace, db)?;
             eviction::admit(keyspace, command, args, context);
         }
-        let run = || apply(keyspace, command, args, context);
-        let Applied { reply, discarded } = match cost::is_script(command) {
-            true => self.run_script(allowance, run)?,
-            false => run(),
+        let (Applied { reply, discarded }, reply_bytes) = if command.id == EXEC.id {
+            transaction::run_all(keyspace, args, context, read_bytes)
+        } else {
+            let mut run = || apply(keyspace, command, args, context);
+            let applied = match cost::is_script(command) {
+                true => self.run_script(allowance, run)?,
+                false => run(),
+            };
+            let reply_bytes = applied.reply.size_bytes();
+            (applied, reply_bytes)
         };
+        if reply_bytes > SHORT_REPLY_BYTES && cross::is_batched(command, args) {
+            self.written_reply_bytes += reply_bytes;
+        }
         self.guard.note(command, args, &reply);
         self.position += 1;
         self.left_bytes = left_bytes;
@@ -541,3 +574,6 @@ fn decode_read<'r>(reads: &mut &'r [u8], args: &mut Vec<&'r [u8]>) -> (&'static 
     args.clear();
     decode(reads, args).expect("it was encoded here, or checked when it came")
 }
+
+#[cfg(test)]
+mod tests;

@@ -31,9 +31,8 @@ pub struct Request {
 pub struct Response {
     /// Whose request this answers.
     pub ticket: Ticket,
-    /// One reply for each command, in order, or why none of them was taken. There are fewer replies
-    /// once they have grown over [`Response::LIMIT_BYTES`]; all writes took effect even so, and the
-    /// connection that waits must end.
+    /// One reply for each command, in order, or why none of them was taken. A request of reads has fewer replies once they have
+    /// grown over [`Response::LIMIT_BYTES`]. Before format 3, so has one with writes, all of which took effect even so.
     pub outcome: Result<Vec<Reply<'static>>, Refusal>,
     /// The request's commands, so that those that halted can be sent elsewhere, and their memory can be used again. They are
     /// emptied after any refusal but [`Refusal::NotLeader`].
@@ -41,7 +40,7 @@ pub struct Response {
 }
 
 impl Response {
-    /// Once the replies of one request take this much, no more are made: they exist all at once.
+    /// Once the replies of one request take this much, its further reads do not run: the replies exist all at once.
     pub const LIMIT_BYTES: usize = 256 << 20;
 }
 
@@ -72,6 +71,11 @@ impl HangUp {
     /// The client has closed its connection.
     pub fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether it has.
+    pub fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
     }
 }
 
@@ -331,9 +335,7 @@ impl Commands {
 
     /// Whether their client has closed its connection.
     pub fn is_abandoned(&self) -> bool {
-        self.hang_up
-            .as_ref()
-            .is_some_and(|hang_up| hang_up.0.load(Ordering::Relaxed))
+        self.hang_up.as_ref().is_some_and(HangUp::is_set)
     }
 
     /// Lets this node's replica answer even as a follower, unless a command writes, blocks or watches.

@@ -5,6 +5,7 @@ mod reply;
 mod request;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
@@ -13,7 +14,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use http_body_util::BodyExt;
 use server::{CallLimits, LocalClient};
-use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
 use self::reply::Encoding;
@@ -26,12 +27,14 @@ pub(crate) const ALL_BODIES_BYTES: usize = 4 * BODY_BYTES;
 /// This much of a refused body is still read, because most clients see no response until they have sent all.
 const DISCARDED_BYTES: usize = 8 * BODY_BYTES;
 const LARGE_REPLY_BYTES: usize = 32 << 10;
-pub(crate) const ALL_REPLIES_BYTES: usize = 128 << 20;
+/// A response to writes is never dropped, so it may exceed this. Further writes are refused until it is sent.
+const ALL_REPLIES_BYTES: usize = 128 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(50);
 /// Blocking commands time out well before the call does, so that no popped element is lost.
 const CALL_LIMITS: CallLimits = CallLimits {
     reply_bytes: 64 << 20,
+    refuses_writes: false,
     blocking: Duration::from_secs(30),
 };
 
@@ -67,7 +70,11 @@ pub(crate) async fn serve(
         // On its own: if MULTI is refused, the commands must not run one by one.
         call(&mut client, &[b"MULTI"]).await?;
     }
-    let replies = run(&mut client, resp).await?;
+    let limits = CallLimits {
+        refuses_writes: app.reply_bytes.load(Ordering::Relaxed) > ALL_REPLIES_BYTES,
+        ..CALL_LIMITS
+    };
+    let replies = run(&mut client, resp, limits).await?;
     let encode: fn(Vec<u8>, Encoding) -> Result<Response, Failure> = match kind {
         Kind::Single => reply::single,
         Kind::Pipeline => reply::pipeline,
@@ -77,7 +84,7 @@ pub(crate) async fn serve(
     if replies.len() < LARGE_REPLY_BYTES {
         return encode(replies, encoding);
     }
-    let share = reserve_reply(&app, replies.len())?;
+    let share = reserve_reply(&app, replies.len(), &client)?;
     // On another thread, so that probes do not wait.
     let encoded = tokio::task::spawn_blocking(move || {
         let _share = share;
@@ -89,7 +96,7 @@ pub(crate) async fn serve(
         .into_parts();
     let bytes = body.collect().await.expect("it is in memory").to_bytes();
     let unsent = Unsent {
-        _share: reserve_reply(&app, bytes.len())?,
+        _share: reserve_reply(&app, bytes.len(), &client)?,
         bytes,
     };
     Ok(Response::from_parts(
@@ -101,7 +108,7 @@ pub(crate) async fn serve(
 /// A response body that keeps its share of [`ALL_REPLIES_BYTES`] until it is written.
 struct Unsent {
     bytes: Bytes,
-    _share: OwnedSemaphorePermit,
+    _share: Share,
 }
 
 impl AsRef<[u8]> for Unsent {
@@ -110,26 +117,40 @@ impl AsRef<[u8]> for Unsent {
     }
 }
 
-fn reserve_reply(app: &App, bytes: usize) -> Result<OwnedSemaphorePermit, Failure> {
-    let share = Arc::clone(&app.reply_bytes)
-        .try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
-    share.map_err(|_| {
-        Failure::new(format!(
+/// Bytes that count towards [`ALL_REPLIES_BYTES`] until it is dropped.
+struct Share(Arc<AtomicUsize>, usize);
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+fn reserve_reply(app: &App, bytes: usize, client: &LocalClient) -> Result<Share, Failure> {
+    let all = app.reply_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+    let share = Share(Arc::clone(&app.reply_bytes), bytes);
+    if all > ALL_REPLIES_BYTES && !client.has_written() {
+        return Err(Failure::new(format!(
             "UNCERTAIN the request ran, but unsent responses would exceed {} MiB",
             ALL_REPLIES_BYTES >> 20
-        ))
-    })
+        )));
+    }
+    Ok(share)
 }
 
 /// Runs a command whose reply matters only if it is an error.
 pub(crate) async fn call(client: &mut LocalClient, args: &[&[u8]]) -> Result<(), Failure> {
     let mut resp = Vec::new();
     resp::client::request(&mut resp, args);
-    reply::check(&run(client, resp).await?)
+    reply::check(&run(client, resp, CALL_LIMITS).await?)
 }
 
-async fn run(client: &mut LocalClient, resp: Vec<u8>) -> Result<Vec<u8>, Failure> {
-    let cause = match timeout(CALL_TIMEOUT, client.call(resp, CALL_LIMITS)).await {
+async fn run(
+    client: &mut LocalClient,
+    resp: Vec<u8>,
+    limits: CallLimits,
+) -> Result<Vec<u8>, Failure> {
+    let cause = match timeout(CALL_TIMEOUT, client.call(resp, limits)).await {
         Ok(Ok(replies)) => return Ok(replies),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no reply within {CALL_TIMEOUT:?}"),

@@ -21,6 +21,7 @@ mod probes;
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -57,8 +58,8 @@ struct App {
     requests: Arc<Semaphore>,
     /// One permit per byte of the request bodies in memory.
     body_bytes: Semaphore,
-    /// The same for large replies, until they are sent.
-    reply_bytes: Arc<Semaphore>,
+    /// The bytes of large replies, until they are sent.
+    reply_bytes: Arc<AtomicUsize>,
     responses: metrics::Responses,
     history: history::History,
 }
@@ -87,7 +88,7 @@ pub fn start(listener: TcpListener, config: Config, server: Server) -> io::Resul
     let app = Arc::new(App {
         requests: Arc::new(Semaphore::new(config.max_connections * 3 / 4)),
         body_bytes: Semaphore::new(api::ALL_BODIES_BYTES),
-        reply_bytes: Arc::new(Semaphore::new(api::ALL_REPLIES_BYTES)),
+        reply_bytes: Arc::default(),
         responses: metrics::Responses::default(),
         history: history::History::default(),
         config,

@@ -47,6 +47,11 @@ impl Halt {
         }
     }
 
+    /// The reply to a command that only has to be sent again: a [`Halt::Moved`] without a slot map.
+    pub fn again() -> Reply<'static> {
+        Reply::Push(vec![Reply::Null])
+    }
+
     /// The reply of [`Halt::Moved`].
     pub(crate) fn moved(keyspace: &Keyspace) -> Reply<'static> {
         let mut slots = Vec::new();

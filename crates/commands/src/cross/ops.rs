@@ -80,6 +80,7 @@ pub fn decode<'a>(
         &PUT,
         &CACHE,
         &PUBLISH,
+        &super::STRETCH,
         &crate::libraries::ADVANCE,
         &transaction::WATCH,
         &transaction::EXEC,

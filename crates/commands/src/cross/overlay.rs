@@ -6,7 +6,7 @@ use base::{Db, SlotRange, Timestamp};
 use keyspace::{Expiry, Keyspace};
 
 use super::deferred::{self, Deferred};
-use super::step::{Pending, Stop, memory_limit};
+use super::step::{Pending, Stop};
 use super::{keys_of, spans_keyspace};
 use crate::argument::parse_integer;
 use crate::scan::parse_cursor;
@@ -25,12 +25,13 @@ pub(super) struct Overlay<'k> {
     deferred: BTreeMap<(Db, Vec<u8>), Deferred<'k>>,
     /// The memory of the copied strings, and what the writes have added.
     bytes: usize,
+    limit_bytes: usize,
     /// The database of the base that lies under each one; none after a flush.
     under: Vec<Option<Db>>,
 }
 
 impl<'k> Overlay<'k> {
-    pub(super) fn new(base: &'k Keyspace, time: Timestamp) -> Overlay<'k> {
+    pub(super) fn new(base: &'k Keyspace, time: Timestamp, limit_bytes: usize) -> Overlay<'k> {
         Overlay {
             base,
             time,
@@ -38,6 +39,7 @@ impl<'k> Overlay<'k> {
             copied: BTreeSet::new(),
             deferred: BTreeMap::new(),
             bytes: 0,
+            limit_bytes,
             under: Db::all().map(Some).collect(),
         }
     }
@@ -52,15 +54,18 @@ impl<'k> Overlay<'k> {
 
     /// Checks that the speculation may take this much more memory.
     pub(super) fn check_memory(&self, bytes: usize) -> Result<(), Stop> {
-        match self.bytes.saturating_add(bytes) <= memory_limit(self.base) {
+        match self.bytes.saturating_add(bytes) <= self.limit_bytes {
             true => Ok(()),
             false => Err(Stop::NoMemory),
         }
     }
 
     fn scratch(&mut self) -> &mut Keyspace {
-        self.scratch
-            .get_or_insert_with(|| Box::new(self.base.scratch(self.time)))
+        self.scratch.get_or_insert_with(|| {
+            let mut scratch = Box::new(self.base.scratch(self.time));
+            scratch.set_format(self.base.format());
+            scratch
+        })
     }
 
     /// Runs a command of one shard.

@@ -124,10 +124,13 @@ pub(super) fn leaving(
 /// commands halted alone, later ones would overtake it. So all of them halt once shard 0 has given slots away or holds any lock,
 /// and other nodes guard all their writes to shard 0 from then on. A blocking command is always alone.
 pub(super) fn lacks_guard(keyspace: &Keyspace, command: &Command, args: &[&[u8]]) -> bool {
-    let is_of_client =
-        || [EXEC.id, IMPORT.id].contains(&command.id) || log::called_by_id(command.id).is_some();
     keyspace.shard() == ShardId(0)
         && (keyspace.checks_owners() || keyspace.is_whole() && !keyspace.locks().is_empty())
-        && is_of_client()
+        && is_batched(command, args)
+}
+
+/// Whether it is a client's call that can share a request with others.
+pub fn is_batched(command: &Command, args: &[&[u8]]) -> bool {
+    ([EXEC.id, IMPORT.id].contains(&command.id) || log::called_by_id(command.id).is_some())
         && Wait::of(command, args).is_none()
 }

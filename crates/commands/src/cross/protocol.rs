@@ -367,7 +367,12 @@ impl Proposal {
             {
                 Err(Vote::Refused(eviction::NO_MEMORY))
             }
-            bytes => Ok((claim, bytes)),
+            bytes => {
+                let at = self.terms.time.unwrap_or(keyspace.stamp());
+                super::replies::admit(keyspace, &self.work.ops, (at, self.terms.id.nonce), bytes)
+                    .map_err(Vote::Refused)?;
+                Ok((claim, bytes))
+            }
         }
     }
 }
@@ -552,7 +557,7 @@ fn run(
     time: Timestamp,
     reply: impl FnOnce(Vec<Reply<'static>>) -> Reply<'static>,
 ) -> Applied {
-    let mut all = crate::transaction::Collected::default();
+    let mut all = crate::transaction::Collected::new(keyspace.format());
     keyspace.at_time(time, |keyspace| {
         work::for_each(ops, |command, db, args| {
             all.push(run_handler(
@@ -608,14 +613,14 @@ fn awaited(keyspace: &Keyspace, mut bytes: &[u8], context: ReadContext) -> Optio
     )
 }
 
-/// The estimated cost of the commands that a call of [`DECIDE`] or [`COMMIT`] runs.
+/// The estimated cost of the commands that a call of [`PREPARE`], [`DECIDE`] or [`COMMIT`] may run.
 pub(crate) fn cost(command: &Command, bytes: &[u8], keyspace: &Keyspace) -> Option<usize> {
     Some(match command.id == COMMIT.id {
         true => work::cost_of(
             &keyspace.locks().holder(ids(bytes).next()?)?.staged,
             keyspace,
         ),
-        false => work::cost_of(&Proposal::decode(bytes)?.work.ops, keyspace),
+        false => work::cost_of(proposed(bytes)?, keyspace),
     })
 }
 

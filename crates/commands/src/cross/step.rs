@@ -19,7 +19,6 @@ use super::{
 use crate::argument::owned;
 use crate::spec::{Flags, Spec};
 use crate::split::Split;
-use crate::transaction::Collected;
 use crate::work::Meter;
 use crate::{Command, CommandId, Handler, ReadContext, Reply, WriteContext, geo, scripts, wire};
 
@@ -164,7 +163,7 @@ impl<'a> Step<'a> {
             base: keyspace,
             slots: slots.as_ref().unwrap_or(keyspace.slot_map()),
             is_misrouted: false,
-            overlay: Overlay::new(keyspace, time),
+            overlay: Overlay::new(keyspace, time, memory_limit(keyspace)),
             time,
             seed: self.seed,
             pending: VecDeque::new(),
@@ -187,7 +186,7 @@ impl<'a> Step<'a> {
             run.defer(command, db, &args);
         }
         let outcome = match decode(&mut { self.call }, &mut args) {
-            None => run.catch_up(true),
+            None => run.catch_up(Some(super::replies::limit(self.ops))),
             Some((command, db)) if runs_script(&command.spec) => {
                 scripts::speculate(&mut run, command, db, &args)
             }
@@ -430,7 +429,7 @@ impl Speculation<'_> {
             return Err(Stop::Next(shard));
         }
         if self.depends_on_pending(command, args) {
-            self.catch_up(false)?;
+            self.catch_up(None)?;
         }
         let meter = Meter::start();
         let reply = self.execute(
@@ -503,18 +502,22 @@ impl Speculation<'_> {
             || self.pending.iter().any(matters)
     }
 
-    /// Runs the pending writes, and the reads too if their replies are wanted.
-    fn catch_up(&mut self, wants_replies: bool) -> Result<Reply<'static>, Stop> {
-        let mut replies = Collected::default();
+    /// Runs the pending writes, and the reads too if there is a limit for their replies.
+    fn catch_up(&mut self, reply_limit: Option<usize>) -> Result<Reply<'static>, Stop> {
+        let (mut replies, mut bytes) = (Vec::new(), 0);
         while let Some(pending) = self.pending.pop_front() {
-            if wants_replies || pending.command.handler.is_write() {
+            if reply_limit.is_some_and(|limit| bytes > limit) {
+                return Err(Stop::TooLarge);
+            }
+            if reply_limit.is_some() || pending.command.handler.is_write() {
                 let reply = self.execute(pending.command, &pending.args(), pending.context)?;
-                if wants_replies {
-                    replies.push(reply.into());
+                if reply_limit.is_some() {
+                    bytes += reply.size_bytes();
+                    replies.push(reply);
                 }
             }
         }
-        Ok(replies.finish(Reply::Array).reply)
+        Ok(Reply::Array(replies))
     }
 
     /// Runs a command on the overlay, and notes the versions that it depends on.

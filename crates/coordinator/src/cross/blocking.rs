@@ -33,7 +33,7 @@ pub(crate) async fn attempt<H: Host>(
         .replies
         .pop()
         .filter(|reply| !matches!(reply, Reply::Null | Reply::NullArray));
-    call.refusal.map_or(Ok(reply), |(refusal, _)| Err(refusal))
+    call.refusal().map_or(Ok(reply), Err)
 }
 
 /// Runs the command until it finds something, or `over` gives the reply.

@@ -1,15 +1,19 @@
 //! Runs the commands of a batch on several shards, so that their effects appear in order.
 //!
 //! Consecutive commands of one shard form a request, and requests go one after another. A stretch that changes shards often is
-//! tried as one transaction first, which takes three rounds however long it is.
+//! tried as one transaction first, which takes three rounds however long it is. No limit of that transaction shows in the replies:
+//! if it fails without an effect, the commands run one by one.
+//!
+//! A pipeline pauses once its replies have grown large, and goes on when the front end has taken them.
 
 use base::{Db, ShardId, SlotMap};
 use commands::cross::{self, Halt};
 use commands::split::{Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
 use commands::{Command, Flags, Reply, growth};
-use shard::{Commands, Refusal};
+use shard::{Commands, HangUp, Refusal};
 
+use super::plan::Failure;
 use super::{Call, Context, each};
 use crate::{Host, libraries, refusals};
 
@@ -17,6 +21,8 @@ use crate::{Host, libraries, refusals};
 const HALTS_MAX: u32 = 3;
 /// Up to this many requests are not worth a transaction.
 const REQUESTS_MAX: usize = 3;
+/// With replies of this size, the pipeline pauses.
+const PAUSE_BYTES: usize = 64 << 20;
 
 /// How a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,11 +112,17 @@ pub(crate) struct Pipeline {
     /// In their log encoding.
     bytes: Vec<u8>,
     scopes: Vec<Scope>,
-    has_writes: bool,
-    /// There are fewer than commands after a refusal, or if they grew too large.
+    pub(crate) has_writes: bool,
+    /// There are fewer than commands after a refusal, in a pause, or before format 3 if they grew too large.
     pub(crate) replies: Vec<Reply<'static>>,
     /// Why the next commands have no reply, and how many of them it concerns. Later ones were not sent.
-    pub(crate) refusal: Option<(Refusal, usize)>,
+    refusal: Option<(Refusal, usize)>,
+    /// It must run again for the commands that have no reply.
+    pub(crate) is_paused: bool,
+    /// A write has met a full disk. Later ones are refused too, while reads go on.
+    is_disk_full: bool,
+    /// The commands before this one are not tried as one transaction again.
+    apart_until: usize,
 }
 
 /// Why a pipeline ends early.
@@ -153,10 +165,34 @@ impl Pipeline {
         ((!self.has_writes).then_some(&self.bytes), &mut self.replies)
     }
 
-    /// Shows each reply and empties the pipeline; see [`Replies::for_each`](crate::Replies::for_each).
+    /// Why a command was refused, if one was.
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
+        let refusal = self.refusal.map(|(refusal, _)| refusal);
+        refusal.or(self.is_disk_full.then_some(Refusal::DiskFull))
+    }
+
+    /// Gives that reply to the commands that wait in a pause.
+    pub(crate) fn refuse_rest(&mut self, reply: Reply<'static>) {
+        self.replies.resize(self.scopes.len(), reply);
+        self.is_paused = false;
+    }
+
+    /// Shows each reply and keeps only the commands that wait in a pause; see [`Replies::for_each`](crate::Replies::for_each).
     pub(crate) fn take_replies(&mut self, mut show: impl FnMut(Option<&Reply<'_>>)) {
-        let missing = self.scopes.len() - self.replies.len();
-        self.replies.iter().for_each(|reply| show(Some(reply)));
+        let (done, missing) = (self.replies.len(), self.scopes.len() - self.replies.len());
+        std::mem::take(&mut self.replies)
+            .iter()
+            .for_each(|reply| show(Some(reply)));
+        if self.is_paused {
+            let done_bytes: usize = Call::all(&self.bytes)
+                .take(done)
+                .map(|call| call.bytes.len())
+                .sum();
+            self.bytes.drain(..done_bytes);
+            self.scopes.drain(..done);
+            self.apart_until = self.apart_until.saturating_sub(done);
+            return;
+        }
         match self.refusal.take() {
             Some((refusal, count)) => {
                 let (own, behind) = (refusals::reply(refusal), refusals::behind(refusal));
@@ -165,9 +201,8 @@ impl Pipeline {
             None if missing > 0 => show(None),
             None => {}
         }
-        self.replies = Vec::new();
         self.scopes.clear();
-        self.has_writes = false;
+        (self.has_writes, self.is_disk_full, self.apart_until) = (false, false, 0);
         self.bytes.clear();
         self.bytes.shrink_to(Pipeline::KEPT_BYTES);
     }
@@ -179,16 +214,25 @@ impl Pipeline {
             self.scopes.len(),
             "the commands were checked and encoded here"
         );
-        let mut epoch = context.slots.epoch();
+        // Before a pause, the commands may have been routed by another map.
+        let mut epoch =
+            Some(context.slots.epoch()).filter(|_| !std::mem::take(&mut self.is_paused));
+        let (mut counted, mut reply_bytes) = (0, 0);
         let mut run = Run {
             calls: &calls,
             scopes: &mut self.scopes,
             replies: &mut self.replies,
             halts: 0,
-            apart_until: 0,
+            apart_until: &mut self.apart_until,
+            is_disk_full: &mut self.is_disk_full,
         };
         while run.replies.len() < calls.len() {
-            if std::mem::replace(&mut epoch, context.slots.epoch()) != epoch {
+            let new = &run.replies[std::mem::replace(&mut counted, run.replies.len())..];
+            reply_bytes += new.iter().map(Reply::size_bytes).sum::<usize>();
+            if reply_bytes > PAUSE_BYTES {
+                return self.is_paused = true;
+            }
+            if epoch.replace(context.slots.epoch()) != epoch {
                 let rest = calls.iter().zip(&mut *run.scopes).skip(run.replies.len());
                 for (call, scope) in rest {
                     *scope = Scope::of(call.command, &call.args, &context.slots);
@@ -198,6 +242,9 @@ impl Pipeline {
                 Ok(()) => {}
                 Err(End::Refused(refusal, _))
                     if refusals::is_certain(refusal) && context.has_lost_shards() => {}
+                Err(End::Refused(Refusal::DiskFull, _)) if !*run.is_disk_full => {
+                    *run.is_disk_full = true;
+                }
                 Err(End::Refused(refusal, count)) => return self.refusal = Some((refusal, count)),
                 Err(End::TooLarge) => return,
             }
@@ -211,16 +258,23 @@ struct Run<'r> {
     replies: &'r mut Vec<Reply<'static>>,
     /// How often the next command has met a lock.
     halts: u32,
-    /// The commands before this one have met a conflict as one transaction.
-    apart_until: usize,
+    apart_until: &'r mut usize,
+    is_disk_full: &'r mut bool,
 }
 
 impl Run<'_> {
     /// Runs the next commands, or waits for what keeps them from running.
     async fn advance<H: Host>(&mut self, context: &mut Context<'_, H>) -> Result<(), End> {
         let next = self.replies.len();
-        let (calls, scopes) = (&self.calls[next..], &self.scopes[next..]);
-        if next >= self.apart_until {
+        let (calls, mut scopes) = (&self.calls[next..], &self.scopes[next..]);
+        if *self.is_disk_full {
+            scopes = &scopes[..calls.iter().take_while(|call| !is_write(call)).count()];
+            if scopes.is_empty() {
+                self.replies.push(refusals::reply(Refusal::DiskFull));
+                return Ok(());
+            }
+        }
+        if next >= *self.apart_until {
             let joint = scopes
                 .iter()
                 .take_while(|scope| matches!(scope, Scope::Shard(_) | Scope::Split))
@@ -234,18 +288,14 @@ impl Run<'_> {
                     1
                 }
             });
-            self.apart_until = next + joint;
-            if rounds.sum::<usize>() > REQUESTS_MAX && !context.client().stale {
+            *self.apart_until = next + joint;
+            let (client, stretch) = (context.client(), &calls[..joint]);
+            // A read that runs in a log entry counts as a use of its key.
+            let would_touch =
+                client.no_touch && stretch.iter().any(is_write) && !stretch.iter().all(is_write);
+            if rounds.sum::<usize>() > REQUESTS_MAX && !client.stale && !would_touch {
                 // Boxed here and below, so that transactions do not enlarge every connection's future.
-                let replies =
-                    Box::pin(super::transaction::run_together(context, &calls[..joint])).await;
-                self.replies.extend(
-                    replies
-                        .map_err(|refusal| End::Refused(refusal, joint))?
-                        .into_iter()
-                        .flatten(),
-                );
-                return Ok(());
+                return Box::pin(self.run_together(context, stretch)).await;
             }
         }
         let reply = match scopes[0].shard().filter(|_| self.halts < HALTS_MAX) {
@@ -269,6 +319,45 @@ impl Run<'_> {
         self.replies
             .push(reply.map_err(|refusal| End::Refused(refusal, 1))?);
         (self.halts, context.waits) = (0, 0);
+        Ok(())
+    }
+
+    /// Tries a stretch as one transaction. The commands that get no reply run one by one afterwards.
+    async fn run_together<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        calls: &[Call<'_>],
+    ) -> Result<(), End> {
+        context.is_stretch = true;
+        let outcome = super::transaction::run_together(context, calls).await;
+        context.is_stretch = false;
+        // The reads after the last write can run again, whatever became of it.
+        let written = calls.iter().rposition(is_write).map_or(0, |last| last + 1);
+        match outcome {
+            Ok(replies) => self.replies.extend(replies),
+            Err(Failure::RepliesLost(mut replies)) => {
+                replies.truncate(written);
+                let is_lost = replies.iter().any(Option::is_none);
+                let lost = || refusals::reply(Refusal::Uncertain);
+                self.replies
+                    .extend(replies.into_iter().map(|it| it.unwrap_or_else(lost)));
+                if is_lost {
+                    return Err(End::Refused(Refusal::Uncertain, 0));
+                }
+            }
+            // Some of the commands may fit.
+            Err(Failure::Refused(Refusal::DiskFull)) => {}
+            // A client that has hung up may have sent its writes again by now.
+            Err(Failure::Refused(refusal))
+                if refusal == Refusal::Uncertain || context.client().hang_up.is_set() =>
+            {
+                return Err(End::Refused(refusal, written));
+            }
+            Err(Failure::Refused(Refusal::Unreachable)) if !context.has_lost_shards() => {
+                context.timed_out.insert(HangUp::default()).set();
+            }
+            Err(_) => {}
+        }
         Ok(())
     }
 
@@ -307,13 +396,18 @@ impl Run<'_> {
                 self.halts += u32::from(!has_moved);
                 Ok(())
             }
-            None if is_whole => Ok(()),
+            // Reads that have no reply are sent again.
+            None if is_whole || !calls.iter().any(is_write) => Ok(()),
             None => Err(End::TooLarge),
         }
     }
 }
 
+fn is_write(call: &Call<'_>) -> bool {
+    call.command.handler.is_write()
+}
+
 /// Whether a `READONLY` connection can get the reply from local replicas, without a transaction.
 fn is_local_read(call: &Call<'_>, slots: &SlotMap) -> bool {
-    !call.command.handler.is_write() && each::route_of_parts(call, slots).is_some()
+    !is_write(call) && each::route_of_parts(call, slots).is_some()
 }

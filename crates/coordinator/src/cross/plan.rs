@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use base::{ShardId, SlotMap, Timestamp};
+use base::{Db, Format, ShardId, SlotMap, Timestamp};
 use commands::cross::step::{BYTES_MAX, Progress, STEP, Step, Stop};
-use commands::cross::{self, SOURCE, Work};
+use commands::cross::{self, SOURCE, STRETCH, Work};
 use commands::libraries::ADVANCE;
 use commands::split::Gather;
 use commands::{Command, Flags, Reply, by_name, transaction};
@@ -18,6 +18,8 @@ use crate::refusals::{self, text};
 
 /// How often one command may move on to another shard.
 const STEPS_MAX: usize = 4096;
+/// The limit of the replies to a stretch of a pipeline. Each shard gets an equal part.
+const STRETCH_REPLY_BYTES: u64 = 256 << 20;
 
 const TOO_MANY_STEPS: Reply<'static> = text(
     "ERR the script changes between shards more than 4096 times; nothing was written; split it up, or give its keys one {tag}",
@@ -33,7 +35,7 @@ const CALL_AFTER_CHANGE: Reply<'static> = text(
 );
 const NOSCRIPT: Reply<'static> = text("NOSCRIPT No matching script. Please use EVAL.");
 
-/// Why an attempt ended without a commit. It had no effect, unless the refusal is `Uncertain`.
+/// Why an attempt has no replies. It had no effect, unless they were lost or the refusal is `Uncertain`.
 pub(super) enum Failure {
     /// Another attempt may succeed.
     Conflict,
@@ -42,6 +44,8 @@ pub(super) enum Failure {
     /// The error for the client.
     Error(Reply<'static>),
     Refused(Refusal),
+    /// It has committed, but only these replies have arrived.
+    RepliesLost(Vec<Option<Reply<'static>>>),
 }
 
 impl From<Refusal> for Failure {
@@ -163,11 +167,9 @@ impl Plan {
                 Some(route) => {
                     let (parts, gather) = cross::parts_of(route, &call.args);
                     let parts = parts.into_iter().map(|part| {
-                        let position = self.work.entry(part.shard).or_default().push(
-                            call.command,
-                            call.db,
-                            &part.args,
-                        );
+                        let work = self.work.entry(part.shard);
+                        let work = work.or_insert_with(|| first_work(context));
+                        let position = work.push(call.command, call.db, &part.args);
                         (part.shard, position, part.places)
                     });
                     Source::Parts(gather, parts.collect())
@@ -338,8 +340,9 @@ impl Plan {
         Ok(())
     }
 
-    /// The replies to the commands; `None` if a shard's are missing.
-    pub(super) fn into_replies(mut self) -> Option<Vec<Reply<'static>>> {
+    /// The replies to the commands.
+    pub(super) fn into_replies(mut self) -> Result<Vec<Reply<'static>>, Failure> {
+        let has_writes = self.has_writes();
         let reply = |source| match source {
             Source::Known(reply) => Some(reply),
             Source::Parts(gather, parts) => {
@@ -354,8 +357,25 @@ impl Plan {
                 ))
             }
         };
-        self.sources.into_iter().map(reply).collect()
+        let replies: Vec<_> = self.sources.into_iter().map(reply).collect();
+        match replies.iter().all(Option::is_some) {
+            true => Ok(replies.into_iter().flatten().collect()),
+            false if has_writes => Err(Failure::RepliesLost(replies)),
+            // A transaction without writes can run again.
+            false => Err(Failure::Conflict),
+        }
     }
+}
+
+/// The work of a shard before the first command is added.
+fn first_work<H>(context: &Context<'_, H>) -> Work {
+    let mut work = Work::default();
+    if context.is_stretch && context.client().format >= Some(Format::V3) {
+        let limit = STRETCH_REPLY_BYTES / u64::from(context.slots.shards());
+        let args = [STRETCH.spec.name.as_bytes(), &limit.to_le_bytes()];
+        work.push(&STRETCH, Db::default(), &args);
+    }
+    work
 }
 
 fn calls_function(call: &Call<'_>) -> bool {

@@ -53,22 +53,18 @@ pub(super) async fn run<H: Host>(
             Err(Failure::Error(error)) if is_exec => Ok(refusals::exec_aborted(&error)),
             Err(Failure::Error(error)) => Ok(error),
             Err(Failure::Refused(refusal)) => Err(refusal),
+            Err(Failure::RepliesLost(_)) => Err(Refusal::Uncertain),
         };
     }
     Err(Refusal::Busy)
 }
 
-/// Tries independent commands as one transaction, once. `None` if that had no effect and they must run one by one.
+/// Tries independent commands as one transaction, once.
 pub(super) async fn run_together<H: Host>(
     context: &mut Context<'_, H>,
     calls: &[Call<'_>],
-) -> Result<Option<Vec<Reply<'static>>>, Refusal> {
-    match Transaction::new(calls, &[]).attempt(context).await {
-        Ok(replies) => Ok(Some(replies)),
-        // Some of the commands may fit on a full disk.
-        Err(Failure::Refused(refusal)) if refusal != Refusal::DiskFull => Err(refusal),
-        Err(_) => Ok(None),
-    }
+) -> Result<Vec<Reply<'static>>, Failure> {
+    Transaction::new(calls, &[]).attempt(context).await
 }
 
 struct Transaction<'t> {
@@ -203,8 +199,7 @@ impl<'t> Transaction<'t> {
         if plan.changes_libraries && !libraries::spread(context.host).await {
             return Err(Failure::Refused(Refusal::Uncertain));
         }
-        let lost = failure_of_lost_reply(&plan);
-        plan.into_replies().ok_or(lost)
+        plan.into_replies()
     }
 
     /// Queues for the known locks. Returns a time after it got all of them.
@@ -385,11 +380,8 @@ impl<'t> Transaction<'t> {
             commands.set_caller(&context.client().caller);
             commands
         };
-        let mut decide = of_client(request(
-            &DECIDE,
-            &self.proposal(id, plan, id.home, &others)?,
-        ));
-        decide.set_hang_up(&context.client().hang_up);
+        let decide =
+            of_client(context.request(&DECIDE, &self.proposal(id, plan, id.home, &others)?));
         let time = match send(context.host, id.home, decide).await {
             Err(Refusal::Uncertain) => self.inquire(context.host, id, &others, plan).await?,
             outcome => {

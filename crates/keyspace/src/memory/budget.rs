@@ -115,8 +115,17 @@ impl Keyspace {
         while size > target && self.evict_one(random) {
             (size, random) = (self.data_bytes(), mixed(random));
         }
-        self.is_over_budget = size >= fits_below
-            || (size >= self.budget.refuse_bytes && Db::all().all(|db| self.evictable(db) == 0));
+        self.is_over_budget = size >= fits_below || self.refuses_at(size);
+    }
+
+    /// Whether `maxmemory` would refuse commands once the data has grown by that much.
+    pub fn is_full_after(&self, growth_bytes: usize) -> bool {
+        self.refuses_at(self.data_bytes().saturating_add(growth_bytes))
+    }
+
+    #[inline]
+    fn refuses_at(&self, size: usize) -> bool {
+        size >= self.budget.refuse_bytes && Db::all().all(|db| self.evictable(db) == 0)
     }
 
     fn evictable(&self, db: Db) -> usize {

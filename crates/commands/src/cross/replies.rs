@@ -1,0 +1,125 @@
+//! Bounds the replies of a transaction that spans shards (format 3).
+//!
+//! A prepared transaction must run, and the reply of a command may be all that is left of what it removed. So a shard checks the size
+//! of the replies before it votes: by an estimate, or if that is too high by running the commands on an [`Overlay`].
+
+use std::collections::BTreeMap;
+
+use base::{Format, Timestamp};
+use keyspace::{Keyspace, NoTouch};
+
+use super::overlay::Overlay;
+use super::protocol::internal;
+use super::step::BYTES_MAX;
+use super::{decode, keys_of, spans_keyspace, work};
+use crate::argument::is;
+use crate::spec::KeyFlags;
+use crate::split::Split;
+use crate::{Command, Handler, Reply, eviction, growth};
+
+/// The first command on each shard of a transaction that stands for a stretch of a pipeline. It has no effect. Its argument is the
+/// limit of the shard's replies, as a little-endian u64.
+pub static STRETCH: Command = internal(620, "stretch", 2, Handler::Read(|_, _, _| Reply::Ok));
+
+const TOO_LARGE: Reply<'static> = Reply::refusal(
+    "ERR the replies of the transaction exceed 192 MiB on one shard; nothing was written; split it up",
+);
+
+/// The limit in the [`STRETCH`] with which these commands begin, if they do.
+fn stretch_limit(mut ops: &[u8]) -> Option<usize> {
+    let mut args = Vec::new();
+    decode(&mut ops, &mut args).filter(|(command, _)| command.id == STRETCH.id)?;
+    usize::try_from(u64::from_le_bytes(args[1].try_into().ok()?)).ok()
+}
+
+/// None of these commands may begin once the replies before it take more than this.
+pub(super) fn limit(ops: &[u8]) -> usize {
+    stretch_limit(ops).unwrap_or(BYTES_MAX)
+}
+
+/// Refuses commands whose replies would exceed their [`limit`], and a stretch in which `maxmemory` may refuse a command.
+pub(super) fn admit(
+    keyspace: &Keyspace,
+    ops: &[u8],
+    (time, seed): (Timestamp, u64),
+    growth_bytes: usize,
+) -> Result<(), Reply<'static>> {
+    if keyspace.format() < Format::V3 {
+        return Ok(());
+    }
+    let of_stretch = stretch_limit(ops);
+    // The prediction leaves out the rounding of allocations.
+    if of_stretch.is_some() && growth_bytes > 0 && keyspace.is_full_after(2 * growth_bytes) {
+        return Err(eviction::OOM);
+    }
+    let limit = of_stretch.unwrap_or(BYTES_MAX);
+    if estimate(keyspace, ops) <= limit {
+        return Ok(());
+    }
+    // Replicas differ in their free memory. The copies are no larger than the keys and their admitted growth.
+    let (mut overlay, _no_touch) = (Overlay::new(keyspace, time, usize::MAX), NoTouch::begin());
+    let (mut rest, mut args, mut bytes) = (ops, Vec::new(), 0);
+    let mut position = 0;
+    while let Some((command, db)) = decode(&mut rest, &mut args)
+        && !rest.is_empty()
+    {
+        let reply = overlay.run(command, &args, work::context(db, time, seed, position));
+        bytes += reply.map_or(0, |reply| reply.size_bytes());
+        if bytes > limit {
+            return Err(TOO_LARGE);
+        }
+        position += 1;
+    }
+    Ok(())
+}
+
+/// The most data that the replies before the last one can hold; `usize::MAX` if only running the commands shows that.
+fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
+    let (mut args, mut added, mut total) = (Vec::new(), BTreeMap::new(), 0_usize);
+    while let Some((command, db)) = decode(&mut ops, &mut args)
+        && !ops.is_empty()
+    {
+        let spec = &command.spec;
+        let repeats = matches!(spec.name, "srandmember" | "hrandfield" | "zrandmember");
+        if repeats && args.len() > 2 || spans_keyspace(spec) || spec.name == "function" {
+            return usize::MAX;
+        }
+        if returns_data(command, &args) {
+            for (db, key) in keys_of(spec, db, &args) {
+                let stored = keyspace.entry(db, key).map_or(0, |it| it.data_bytes());
+                let size = stored.saturating_add(added.get(key).copied().unwrap_or(0));
+                // Each argument may name the same field or entry.
+                let times = match spec.split {
+                    Split::ByKey(_) => 1,
+                    _ => args.len() - 1,
+                };
+                total = total.saturating_add(size.saturating_mul(times));
+            }
+        }
+        if command.handler.is_write() {
+            let stores_arguments = !growth::is_predicted(command)
+                && !matches!(spec.name, "restore" | "put" | "move")
+                && (matches!(spec.split, Split::ByKey(_)) || spec.key_positions(&args).count() < 2);
+            let bytes = match stores_arguments {
+                true => args.iter().map(|arg| arg.len()).sum(),
+                false => usize::MAX,
+            };
+            for key in spec.key_positions(&args) {
+                let added: &mut usize = added.entry(args[key]).or_default();
+                *added = added.saturating_add(bytes);
+            }
+        }
+    }
+    total
+}
+
+/// Whether the reply to a call can hold stored data.
+fn returns_data(command: &Command, args: &[&[u8]]) -> bool {
+    let mut keys = command.spec.keys.iter();
+    match command.spec.name {
+        "set" => args[3..].iter().any(|arg| is(arg, "get")),
+        "incr" | "decr" | "incrby" | "decrby" | "hincrby" | "zincrby" => false,
+        "xclaim" | "xautoclaim" => true,
+        _ => !command.handler.is_write() || keys.any(|key| key.flags.contains(KeyFlags::ACCESS)),
+    }
+}

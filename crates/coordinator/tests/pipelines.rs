@@ -1,0 +1,430 @@
+//! A pipeline across shards gets the replies that its commands would get one by one, although it is tried as one transaction.
+//!
+//! Of the two shards, the first has the tag `b` and the second the tag `a`.
+
+#![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
+
+use std::cell::{Cell, RefCell};
+use std::future::ready;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::LazyLock;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use base::{Clock, Format, NodeId, Rng, ShardId, SlotMap, Timestamp};
+use commands::cross::{self, Guard};
+use commands::{Reply, WriteContext, apply, eviction};
+use coordinator::acl::{Catalog, Users};
+use coordinator::{Event, Freshness, Host, Pool, Replicas, Round, Session, Taken, View};
+use keyspace::{Budget, Keyspace, Settings};
+use shard::{Commands, Refusal, Response, Ticket};
+
+const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
+const MIB: usize = 1 << 20;
+
+static CATALOG: LazyLock<Catalog> = LazyLock::new(|| Catalog::new(std::iter::empty()));
+static USERS: LazyLock<Users> = LazyLock::new(|| Users::new(&CATALOG));
+
+/// Sees each request with its shard and the name of its first command, and may refuse it.
+type Fault = Box<dyn Fn(&Cluster, ShardId, &str, &Commands) -> Option<Refusal>>;
+
+/// Shards of one replica each, without a log.
+struct Cluster {
+    shards: RefCell<[Keyspace; 2]>,
+    rng: RefCell<Rng>,
+    fault: Fault,
+    transactions: Cell<usize>,
+    /// The size of the most replies that a batch has held at once.
+    held_bytes: Cell<usize>,
+}
+
+impl Cluster {
+    fn new() -> Cluster {
+        let keyspace = |shard| {
+            let mut keyspace = Keyspace::new(1);
+            keyspace.set_stamp(NOW);
+            keyspace.set_share(ShardId(shard), 2);
+            keyspace
+        };
+        Cluster {
+            shards: RefCell::new([0, 1].map(keyspace)),
+            rng: RefCell::new(Rng::new(1)),
+            fault: Box::new(|_, _, _, _| None),
+            transactions: Cell::new(0),
+            held_bytes: Cell::new(0),
+        }
+    }
+
+    /// The list `{b}uploads` has that many elements of 1 MiB.
+    fn with_uploads(count: usize) -> Cluster {
+        let (cluster, push) = (
+            Cluster::new(),
+            format!("rpush {{b}}uploads {}", "x".repeat(MIB)),
+        );
+        (0..count).for_each(|_| drop(cluster.send(&push)));
+        cluster
+    }
+
+    fn run(&self, shard: ShardId, commands: &Commands) -> Vec<Reply<'static>> {
+        let keyspace = &mut self.shards.borrow_mut()[shard.0 as usize];
+        let (mut guard, mut replies) = (Guard::default(), Vec::new());
+        commands.for_each(|command, db, args| {
+            let (is_write, stamp) = (command.handler.is_write(), NOW);
+            let context = WriteContext { db, stamp, seed: 1 };
+            let halt = match is_write {
+                true => guard.check(keyspace, command, args),
+                false => cross::blocked(keyspace, command, args),
+            };
+            eviction::admit(keyspace, command, args, context);
+            let reply = halt.unwrap_or_else(|| apply(keyspace, command, args, context).reply);
+            if is_write {
+                guard.note(command, args, &reply);
+            }
+            replies.push(reply);
+        });
+        replies
+    }
+
+    fn send(&self, calls: &str) -> Vec<String> {
+        self.send_as(&mut Session::new(&USERS), calls)
+    }
+
+    /// Sends a pipeline. Each call ends with `;`, and `~` stands for a space within an argument.
+    fn send_as(&self, session: &mut Session, calls: &str) -> Vec<String> {
+        let (pool, mut replies) = (Pool::default(), Vec::new());
+        let mut calls = calls.split_terminator(';').peekable();
+        while calls.peek().is_some() {
+            let mut round: Round<'_, _, ()> = Round::new(self, &pool, |_| true);
+            while let Some(call) = calls.peek().filter(|_| !round.is_full()) {
+                let words: Vec<String> = call.split(' ').map(|it| it.replace('~', " ")).collect();
+                let args: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+                let taken = match args[0] {
+                    b"multi" => round.multi(session),
+                    b"exec" => round.exec(session).0,
+                    b"ping" => round.reply(Reply::Simple("PONG")),
+                    name => round.execute(session, commands::by_name(name).unwrap(), &args, ()),
+                };
+                match taken {
+                    Taken::Reply(reply) => replies.push(brief(&reply)),
+                    Taken::Batched => {}
+                    Taken::Later => break,
+                }
+                calls.next();
+            }
+            let mut rest = round.finish(session);
+            while let Some(mut batch) = rest {
+                let polled = pin!(batch.submit(self)).poll(&mut Context::from_waker(Waker::noop()));
+                assert_eq!(polled, Poll::Ready(()), "shards answer at once");
+                let mut bytes = 0;
+                rest = session.complete(batch).for_each(&pool, |reply| {
+                    bytes += reply.unwrap().size_bytes();
+                    replies.push(brief(reply.unwrap()));
+                });
+                self.held_bytes.set(bytes.max(self.held_bytes.get()));
+            }
+        }
+        replies
+    }
+}
+
+/// An error's code, a long string's size, or the reply itself.
+fn brief(reply: &Reply<'_>) -> String {
+    match reply {
+        Reply::Error(text) => text.split(' ').next().unwrap().to_owned(),
+        Reply::Bulk(bytes) if bytes.len() >= MIB => format!("{}MiB", bytes.len() / MIB),
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::Integer(number) => number.to_string(),
+        Reply::Simple(text) => (*text).to_owned(),
+        Reply::Array(replies) => replies.iter().map(brief).collect::<Vec<_>>().join(" "),
+        other => format!("{other:?}"),
+    }
+}
+
+impl Host for Cluster {
+    fn submit(&self, shard: ShardId, commands: Commands) -> impl Future<Output = Response> {
+        let refusal = (self.fault)(self, shard, commands.call().0.spec.name, &commands);
+        ready(Response {
+            ticket: Ticket(0),
+            outcome: refusal.map_or_else(|| Ok(self.run(shard, &commands)), Err),
+            commands,
+        })
+    }
+
+    fn wait(
+        &self,
+        shard: ShardId,
+        commands: Commands,
+        _: impl Future<Output = ()>,
+    ) -> impl Future<Output = Response> {
+        self.submit(shard, commands)
+    }
+
+    fn broadcast(&self, _: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
+        ready(Vec::new())
+    }
+
+    fn adopt_settings(&self, _: Settings) {}
+
+    fn routing(&self) -> Rc<SlotMap> {
+        Rc::new(SlotMap::even(2))
+    }
+
+    fn adopt_slots(&self, _: &SlotMap) {}
+
+    fn note(&self, event: Event) {
+        let is_completed = matches!(event, Event::Completed { .. });
+        self.transactions
+            .set(self.transactions.get() + usize::from(is_completed));
+    }
+}
+
+struct Stopped;
+
+impl Clock for Stopped {
+    fn now(&self) -> Timestamp {
+        NOW
+    }
+
+    fn monotonic(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+impl Replicas for Cluster {
+    type Guard<'r> = &'r Keyspace;
+    type Clock = Stopped;
+
+    fn shards(&self) -> u32 {
+        2
+    }
+
+    fn slot_map(&self) -> Rc<SlotMap> {
+        self.routing()
+    }
+
+    fn unavailable(&self) -> String {
+        String::new()
+    }
+
+    fn format(&self) -> Format {
+        Format::V3
+    }
+
+    fn leads(&self, _: ShardId) -> bool {
+        false
+    }
+
+    fn leader(&self, _: ShardId) -> Option<NodeId> {
+        Some(NodeId(1))
+    }
+
+    fn read(&self, _: ShardId, _: Freshness) -> Option<View<'_, Self>> {
+        None
+    }
+
+    fn random(&self) -> u64 {
+        self.rng.borrow_mut().draw()
+    }
+}
+
+/// The replies to `count` pairs of a call that returns 1 MiB and an INCR.
+fn counted(count: usize) -> Vec<String> {
+    (1..=count)
+        .flat_map(|number| ["1MiB".to_owned(), number.to_string()])
+        .collect()
+}
+
+#[test]
+fn all_popped_elements_arrive() {
+    let cluster = Cluster::with_uploads(150);
+    assert_eq!(
+        cluster.send(&"lpop {b}uploads;incr {a}taken;".repeat(150)),
+        counted(150)
+    );
+}
+
+#[test]
+fn large_replies_arrive_in_parts() {
+    let cluster = Cluster::with_uploads(1);
+    for (counter, call) in [
+        "lindex {b}uploads 0",
+        "lmove {b}uploads {b}uploads left right",
+    ]
+    .iter()
+    .enumerate()
+    {
+        let replies = cluster.send(&format!("{call};ping;incr {{a}}{counter};ping;").repeat(200));
+        let expected: Vec<_> = counted(200)
+            .into_iter()
+            .flat_map(|it| [it, "PONG".into()])
+            .collect();
+        assert_eq!(replies, expected, "{call}");
+    }
+    let reads = cluster.send(&"lindex {b}uploads 0;get {a}0;".repeat(200));
+    assert_eq!(reads, ["1MiB", "200"].repeat(200));
+    assert_eq!(cluster.held_bytes.get() / MIB, 64);
+}
+
+#[test]
+fn small_replies_from_a_large_key_take_one_transaction() {
+    let cluster = Cluster::with_uploads(2);
+    cluster.send(&format!("lpush {{b}}uploads {}", ["x"; 200].join(" ")));
+    let replies = cluster.send(&"lpop {b}uploads;set {a}last 1;".repeat(200));
+    assert_eq!(replies, ["x", "Ok"].repeat(200));
+    assert_eq!(cluster.transactions.get(), 1);
+}
+
+#[test]
+fn a_transaction_delivers_all_replies_or_has_no_effect() {
+    let cluster = Cluster::with_uploads(200);
+    let exec = |count| {
+        cluster
+            .send(&format!(
+                "multi;{}exec",
+                "lpop {b}uploads;incr {a}taken;".repeat(count)
+            ))
+            .pop()
+            .unwrap()
+    };
+    assert_eq!(exec(200), "EXECABORT");
+    assert_eq!(
+        cluster.send("llen {b}uploads;exists {a}taken"),
+        ["200", "0"]
+    );
+    assert_eq!(exec(150), counted(150).join(" "));
+}
+
+#[test]
+fn maxmemory_applies_to_each_command() {
+    let value = "x".repeat(1000);
+    let calls =
+        |key| format!("set {{b}}{key} {value};set {{a}}{key} 1;exists {{b}}{key};del {{a}}{key};");
+    let calls: String = (0..10).map(calls).collect();
+    let [together, apart] = [(); 2].map(|()| {
+        let cluster = Cluster::new();
+        cluster.shards.borrow_mut()[0].set_budget(Budget {
+            refuse_bytes: 3000,
+            ..Budget::UNLIMITED
+        });
+        cluster
+    });
+    // The second time, the shard is full from the start.
+    for refused in [7, 10] {
+        let expected: Vec<_> = calls
+            .split_terminator(';')
+            .flat_map(|call| apart.send(call))
+            .collect();
+        assert_eq!(
+            expected.iter().filter(|reply| *reply == "OOM").count(),
+            refused
+        );
+        assert_eq!(together.send(&calls), expected);
+    }
+}
+
+#[test]
+fn the_commands_before_an_unreachable_shard_run_and_wait_only_once() {
+    let (mut cluster, waits) = (Cluster::new(), Rc::new(Cell::new(0)));
+    let counter = Rc::clone(&waits);
+    cluster.fault = Box::new(move |_, shard, _, commands| {
+        (shard == ShardId(1)).then(|| {
+            counter.set(counter.get() + usize::from(!commands.is_abandoned()));
+            Refusal::Unreachable
+        })
+    });
+    let calls = "incr b;incr a;incr b;incr a";
+    assert_eq!(
+        cluster.send(calls),
+        ["1", "CLUSTERDOWN", "CLUSTERDOWN", "CLUSTERDOWN"]
+    );
+    assert_eq!(waits.get(), 1);
+
+    // A client that has hung up may have sent them again.
+    let mut session = Session::new(&USERS);
+    session.hang_up.set();
+    assert_eq!(cluster.send_as(&mut session, calls), ["CLUSTERDOWN"; 4]);
+    assert_eq!(cluster.send("get b"), ["1"]);
+}
+
+#[test]
+fn a_full_disk_refuses_only_writes() {
+    let mut cluster = Cluster::new();
+    cluster.fault = Box::new(|_, shard, _, commands| {
+        (shard == ShardId(1) && commands.has_writes()).then_some(Refusal::DiskFull)
+    });
+    let replies = cluster.send("incr b;exists a;incr a;get b;incr b;exists a");
+    assert_eq!(replies, ["1", "0", "MISCONF", "1", "MISCONF", "0"]);
+}
+
+#[test]
+fn only_commands_whose_replies_were_lost_are_uncertain() {
+    let mut cluster = Cluster::new();
+    cluster.send("rpush a x y z");
+    cluster.fault = Box::new(|cluster, shard, name, commands| {
+        (name == "commit").then(|| {
+            cluster.run(shard, commands);
+            Refusal::Uncertain
+        })
+    });
+    let replies = cluster.send("incr b;lpop a;incr b;lpop a;get b");
+    assert_eq!(replies, ["UNCERTAIN", "x", "UNCERTAIN", "y", "CLUSTERDOWN"]);
+    assert_eq!(
+        cluster.send("lpop a;get b;llen a;get b"),
+        ["z", "2", "0", "2"]
+    );
+}
+
+#[test]
+fn reads_without_touch_stay_out_of_the_log() {
+    let mut cluster = Cluster::new();
+    cluster.fault = Box::new(|_, shard, _, commands| {
+        assert!(shard == ShardId(1) || !commands.has_writes());
+        None
+    });
+    let mut session = Session::new(&USERS);
+    session.no_touch = true;
+    let replies = cluster.send_as(&mut session, "get b;incr a;get b;incr a");
+    assert_eq!(replies, ["Null", "1", "Null", "2"]);
+}
+
+#[test]
+fn function_commands_wait_for_a_transaction_that_changes_libraries() {
+    let load = |version| {
+        format!(
+            "function load replace #!lua~name=l\nredis.register_function('f',function()~return~{version}~end)"
+        )
+    };
+    let (delete, dump) = (
+        "function delete l".to_owned(),
+        "multi;function dump;exec".to_owned(),
+    );
+    for (call, expected) in [(load(2), ["2"; 2]), (delete, ["ERR"; 2]), (dump, ["1"; 2])] {
+        // The commit reaches shard 0 only once another command waits for it.
+        let (mut cluster, delayed) = (Cluster::new(), Rc::new(RefCell::new(None)));
+        let commit = Rc::clone(&delayed);
+        cluster.fault = Box::new(move |cluster, shard, name, commands| {
+            if name == "commit" && cluster.transactions.get() == 0 {
+                commit.replace(Some(commands.copy_of_call()));
+                return Some(Refusal::Unreachable);
+            }
+            if let Some(commit) = commit.borrow_mut().take_if(|_| name == "await") {
+                cluster.run(shard, &commit);
+            }
+            None
+        });
+        cluster.send(&format!("multi;{};incr a;exec", load(1)));
+        assert_eq!(cluster.send("get a"), ["1"]);
+        let reply = cluster.send(&call).pop().unwrap();
+        assert!(delayed.borrow().is_none(), "{call} did not wait: {reply}");
+        let shards = if call.starts_with("multi") {
+            ["b"; 2]
+        } else {
+            ["b", "a"]
+        };
+        assert_eq!(
+            shards.map(|key| cluster.send(&format!("fcall f 1 {key}")).remove(0)),
+            expected
+        );
+    }
+}

@@ -1,0 +1,147 @@
+//! The limits of replies: a write that has run keeps its reply, and replicas that answer nobody stop at the same command.
+
+use base::Format;
+
+use super::*;
+use crate::request::Ticket;
+
+const MIB: usize = 1 << 20;
+
+/// Calls end with `;`. `BIG` stands for a value of 1 MiB, and `~` for a space within an argument.
+fn for_each_call(calls: &str, mut visit: impl FnMut(&'static Command, &[&[u8]])) {
+    for call in calls.split_terminator(';') {
+        let word = |word: &str| match word {
+            "BIG" => vec![b'x'; MIB],
+            _ => word.replace('~', " ").into_bytes(),
+        };
+        let words: Vec<Vec<u8>> = call.split(' ').map(word).collect();
+        let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        visit(commands::by_name(args[0]).unwrap(), &args);
+    }
+}
+
+fn pipeline(calls: &str) -> Commands {
+    let mut commands = Commands::default();
+    for_each_call(calls, |command, args| {
+        commands.push(command, Db::default(), args);
+    });
+    commands
+}
+
+fn multi(calls: &str) -> Commands {
+    let mut queued = Vec::new();
+    for_each_call(calls, |command, args| {
+        commands::log::encode(&mut queued, command.id, Db::default(), &args[1..]);
+    });
+    Commands::at_once(&EXEC, Db::default(), &[b"exec", b"", &queued])
+}
+
+struct Replicas {
+    format: Format,
+    leader: Keyspace,
+    follower: Keyspace,
+}
+
+impl Replicas {
+    fn new(format: Format, calls: &str) -> Replicas {
+        let mut replicas = Replicas {
+            format,
+            leader: Keyspace::new(1),
+            follower: Keyspace::new(1),
+        };
+        replicas.apply(pipeline(calls));
+        replicas
+    }
+
+    /// Applies an entry of one request. Returns its replies as runs of equal ones, such as `3 big, 1 halt`.
+    fn apply(&mut self, commands: Commands) -> String {
+        let (mut bytes, mut effects) = (Vec::new(), Effects::default());
+        let header = BatchHeader {
+            format: self.format,
+            ..BatchHeader::new(Timestamp::from_millis(1), 1)
+        };
+        header.encode(&mut bytes);
+        bytes.extend_from_slice(&commands.writes);
+        replay(1, &bytes, &mut self.follower, &mut effects);
+        let (ticket, keyspace) = (Ticket(0), &mut self.leader);
+        let mut batch = Batch::begin(1, &bytes, vec![Request { ticket, commands }], keyspace);
+        batch
+            .run(
+                &bytes,
+                std::iter::empty(),
+                &mut { UNLIMITED },
+                keyspace,
+                &mut effects,
+            )
+            .unwrap();
+        assert_eq!(self.leader.data_bytes(), self.follower.data_bytes());
+        let mut replies = effects.responses.remove(0).outcome.unwrap();
+        if let [Reply::Array(all)] = &mut replies[..] {
+            replies = std::mem::take(all);
+        }
+        let kind = |reply: &Reply<'_>| match reply {
+            Reply::Push(_) => "halt".to_owned(),
+            Reply::Integer(number) => format!("={number}"),
+            Reply::Error(text) => text.split([':', ',', '.']).next().unwrap().to_owned(),
+            _ if reply.size_bytes() > MIB => "big".to_owned(),
+            _ => "small".to_owned(),
+        };
+        let kinds: Vec<String> = replies.iter().map(kind).collect();
+        let runs = kinds
+            .chunk_by(String::eq)
+            .map(|run| format!("{} {}", run.len(), run[0]));
+        runs.collect::<Vec<_>>().join(", ")
+    }
+}
+
+#[test]
+fn writes_halt_once_their_entry_has_returned_too_much() {
+    for (format, replies, left) in [
+        (Format::V3, "64 big, 6 halt", "1 =6"),
+        (Format::V2, "70 big", "1 =0"),
+    ] {
+        let mut replicas = Replicas::new(format, &"rpush l BIG;".repeat(70));
+        assert_eq!(replicas.apply(pipeline(&"lpop l;".repeat(70))), replies);
+        assert_eq!(replicas.apply(multi("llen l")), left);
+    }
+}
+
+#[test]
+fn large_reads_do_not_displace_the_reply_of_a_write() {
+    let mut replicas = Replicas::new(Format::V3, "set a BIG;rpush l BIG BIG");
+    let calls = "get a;".repeat(258) + "lpop l;get a";
+    assert_eq!(
+        replicas.apply(pipeline(&calls)),
+        "256 big, 2 ERR not executed, 1 big, 1 halt"
+    );
+    assert_eq!(
+        replicas.apply(multi(&calls)),
+        "192 big, 66 ERR not executed, 1 big, 1 ERR not executed"
+    );
+}
+
+#[test]
+fn a_transaction_returns_all_that_it_removes_and_repeats_only_so_much() {
+    let mut replicas = Replicas::new(Format::V3, &"rpush l BIG;".repeat(201));
+    assert_eq!(replicas.apply(multi(&"lpop l;".repeat(200))), "200 big");
+    let calls = "lmove l l left right;".repeat(200) + "lpop l";
+    assert_eq!(replicas.apply(multi(&calls)), "193 big, 8 ERR not executed");
+    assert_eq!(replicas.apply(multi("llen l")), "1 =1");
+}
+
+#[test]
+fn a_script_whose_reply_is_too_large_removes_nothing() {
+    let script = "eval local~v,t=redis.call('lpop','l'),{}~for~i=1,130~do~t[i]=v~end~return~t 0";
+    for (format, reply, left) in [
+        (
+            Format::V3,
+            "1 ERR the script's reply exceeds 128 MiB",
+            "1 =1",
+        ),
+        (Format::V2, "1 ERR the script was run", "1 =0"),
+    ] {
+        let mut replicas = Replicas::new(format, "rpush l BIG");
+        assert_eq!(replicas.apply(pipeline(script)), reply);
+        assert_eq!(replicas.apply(multi("llen l")), left);
+    }
+}
