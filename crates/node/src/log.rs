@@ -17,6 +17,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::{ReplicaId, ShardId};
+use shard::Priority;
 use wal::{Disk, Records, RoomOnDisk, SyncJob, Wal, WalError};
 
 use crate::LogNumber;
@@ -62,6 +63,10 @@ impl fmt::Display for Fsync {
 pub struct LogLimits {
     /// Kept free on a full disk for votes and snapshot markers.
     pub reserved_bytes: u64,
+    /// Kept free beyond that for entries of [`Priority::Recovery`].
+    pub recovery_bytes: u64,
+    /// Kept free beyond both for entries of [`Priority::Freeing`].
+    pub freeing_bytes: u64,
     /// The queue is written in parts of this size, since a full disk may have space for one part only. A larger append is
     /// admitted only if it fits: it would block all that follow.
     pub part_bytes: usize,
@@ -73,9 +78,23 @@ impl Default for LogLimits {
     fn default() -> LogLimits {
         LogLimits {
             reserved_bytes: 64 << 10,
+            recovery_bytes: 128 << 10,
+            freeing_bytes: 256 << 10,
             part_bytes: 4 << 20,
             congested_bytes: 64 << 20,
         }
+    }
+}
+
+impl LogLimits {
+    /// The space of a full log that entries of that priority must leave.
+    fn kept_from(&self, priority: Priority) -> u64 {
+        self.reserved_bytes
+            + match priority {
+                Priority::Data => self.recovery_bytes + self.freeing_bytes,
+                Priority::Freeing => self.recovery_bytes,
+                Priority::Recovery => 0,
+            }
     }
 }
 
@@ -229,13 +248,13 @@ impl<D: Disk> NodeLog<D> {
     }
 
     /// Whether so many bytes of commands are admitted.
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub fn has_room(&self, bytes: usize, priority: Priority) -> bool {
         let fits = |reserve| {
             self.room.load(Ordering::Relaxed)
                 >= self.queued_bytes.load(Ordering::Relaxed) + bytes as u64 + reserve
         };
         match self.is_full() {
-            true => fits(self.limits.reserved_bytes),
+            true => fits(self.limits.kept_from(priority)),
             false => {
                 bytes <= self.limits.part_bytes || fits(0) || self.room_on_disk.fits(bytes as u64)
             }
@@ -478,6 +497,7 @@ mod tests {
             reserved_bytes: 0,
             part_bytes: 100,
             congested_bytes: 200,
+            ..LogLimits::default()
         };
         (
             NodeLog::new(wal, marker, fsync, limits),

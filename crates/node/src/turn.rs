@@ -44,7 +44,7 @@ use std::time::Duration;
 use base::{Format, NodeId, ReplicaId, ShardId};
 use keyspace::Settings;
 use meta::{ReplicaProgress, ReplicaStatus};
-use shard::{Effects, Job, JobDone, Mark, Origin, Refusal, Request, Response, Shard};
+use shard::{Effects, Job, JobDone, Mark, Origin, Priority, Refusal, Request, Response, Shard};
 use wal::WalError;
 
 use crate::transfer::Wanted;
@@ -157,6 +157,19 @@ enum LogState {
     Full,
     /// It was damaged. The process is about to end; until then nothing moves.
     Failed,
+}
+
+impl LogState {
+    /// Whether a leader may propose so many bytes: its own log has space for them, and so has a majority.
+    fn admits(
+        self,
+        bytes: usize,
+        priority: Priority,
+        shard: &Shard,
+        outside: &impl Outside,
+    ) -> bool {
+        self == LogState::Takes && outside.has_room(bytes, priority) && shard.others_take(priority)
+    }
 }
 
 /// A leader may have sent so much before it hears that a disk is full.
@@ -307,7 +320,14 @@ impl Turn {
         }
         if let Some(shard) = &mut self.shard {
             let is_full = outside.is_full();
-            shard.note_disk(is_full, is_full && !outside.has_room(ON_ITS_WAY_BYTES));
+            let lowest = if !is_full || outside.has_room(ON_ITS_WAY_BYTES, Priority::Freeing) {
+                Priority::Data
+            } else if outside.has_room(0, Priority::Freeing) {
+                Priority::Freeing
+            } else {
+                Priority::Recovery
+            };
+            shard.note_disk(is_full, lowest);
             if shard.holds_back_until().is_some() {
                 shard.release(clock.now(outside).monotonic);
             }
@@ -321,8 +341,10 @@ impl Turn {
             for news in inputs.from_peers.drain(..) {
                 if let (FromPeer::Raft { bytes, .. }, Some(shard)) = (&news, &mut self.shard) {
                     // One message is taken whatever its size: what has no room has the log cut, if that helps.
-                    shard.take_entries(takes && outside.has_room(size));
+                    let fits = outside.has_room(size, Priority::Freeing);
                     size += bytes.len();
+                    let fits_reserve = fits || outside.has_room(size, Priority::Recovery);
+                    shard.take_entries(takes && fits, takes && fits_reserve);
                 }
                 self.hear(news, now, &mut inputs.requests, &inputs.leaves, out);
             }
@@ -583,7 +605,7 @@ impl Turn {
                 // A look at each tick finds expired keys; from then on it goes on until none is left, a
                 // limited number at a time.
                 let may_sweep = (tick || self.sweeping) && shard.is_idle() && sweeps < SWEEPS;
-                if may_sweep && self.log_state == LogState::Takes && outside.has_room(0) {
+                if may_sweep && self.log_state.admits(0, Priority::Freeing, shard, outside) {
                     let now = clock.now(outside);
                     self.sweeping =
                         outside.read_keyspace(|keyspace| shard.wants_sweep(keyspace, now));
@@ -668,7 +690,7 @@ impl Turn {
         let short_bytes = self.config.short_read_bytes;
         // What was committed while others ran was applied before the next ones run.
         let may_begin = matches!(self.worker, Worker::Idle | Worker::CaughtUp);
-        shard.note_log(self.log_state == LogState::Takes && outside.has_room(0));
+        shard.note_log(self.log_state.admits(0, Priority::Freeing, shard, outside));
         outside.read_keyspace(|keyspace| {
             shard.answer_reads(now, keyspace, random, short_bytes, effects);
             if may_begin && let Some(reads) = shard.take_long_reads(keyspace, random, short_bytes) {

@@ -12,7 +12,7 @@ use node::{
     FromPeer, Inputs, Interest, Lease, Leave, LogNumber, Order, Outputs, Outside, Position,
     ReplayCost, Turn,
 };
-use shard::{Job, JobDone, Request, Shard};
+use shard::{Job, JobDone, Priority, Request, Shard};
 use tokio::sync::{Notify, oneshot};
 use wal::WalError;
 
@@ -610,8 +610,8 @@ impl Outside for Surroundings<'_> {
         self.log.durable()
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
-        self.log.has_room(bytes)
+    fn has_room(&self, bytes: usize, priority: Priority) -> bool {
+        self.log.has_room(bytes, priority)
     }
 
     fn is_full(&self) -> bool {

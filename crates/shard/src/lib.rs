@@ -49,5 +49,5 @@ pub use message::{MessageError, is_urgent};
 pub use origins::Origin;
 pub use recovery::{Recovery, RecoveryError, Replayed};
 pub use request::{Caller, Commands, CommandsError, HangUp, Refusal, Request, Response, Ticket};
-pub use shard::{ChangeRefused, Incoming, Progress, Shard, WantedEntries};
+pub use shard::{ChangeRefused, Incoming, Priority, Progress, Shard, WantedEntries};
 pub use snapshot::{SnapshotMeta, SnapshotMetaError};

@@ -17,6 +17,9 @@
 //! entries or a snapshot if a forked learner is to be replaced. The context of a vote or of an answer to entries is the
 //! sender's [`Suspicion`](crate::Suspicion).
 //!
+//! In format 3, the commit term of an answer is 2 if the sender has only its reserve left ([`Priority`](crate::Priority)), and that
+//! of entries is 1 if they may use the reserve.
+//!
 //! What follows is of newer minor versions and is ignored.
 
 use base::varint::{VarintError, put, put_bytes, take, take_bytes};

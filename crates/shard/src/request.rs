@@ -13,6 +13,8 @@ use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth};
 use keyspace::Keyspace;
 use thiserror::Error;
 
+use crate::Priority;
+
 /// Tells a request from others; the driver chooses it and finds the waiting session by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket(pub u64);
@@ -308,9 +310,23 @@ impl Commands {
         commands
     }
 
-    /// Whether none of them makes the data grow.
-    pub fn only_frees(&self) -> bool {
-        !self.grows
+    /// Their claim to the last space of a full log. `keyspace` is the leader's.
+    pub fn priority(&self, keyspace: &Keyspace) -> Priority {
+        if self.grows {
+            return Priority::Data;
+        }
+        let mut releases_locks = true;
+        self.for_each_write(|command, _, args| {
+            // Coordinators also release what a full disk has refused to lock, as often as their clients retry.
+            let is_held = |id| keyspace.locks().holder(id).is_some();
+            releases_locks &= command.id == protocol::RESOLVE.id
+                || [protocol::COMMIT.id, protocol::RELEASE.id].contains(&command.id)
+                    && protocol::ids(args[1]).next().is_some_and(is_held);
+        });
+        match releases_locks {
+            true => Priority::Recovery,
+            false => Priority::Freeing,
+        }
     }
 
     /// The reads, except TOUCH, do not count as uses of their keys. Nodes of format 1 cannot decode such a request.

@@ -41,6 +41,7 @@ use crate::pacing::Pacing;
 use crate::reads::Reads;
 use crate::request::{Commands, Refusal, Request, Ticket};
 use crate::snapshot::SnapshotMeta;
+pub use disks::Priority;
 pub(crate) use members::change as change_membership;
 pub use members::{ChangeRefused, Progress};
 pub use snapshots::Incoming;
@@ -106,6 +107,8 @@ pub struct Shard {
     disks: disks::Disks,
     /// Whether the log has room for entries that a leader sends.
     takes_entries: bool,
+    /// The same for entries that the leader marks as needing the reserve.
+    takes_marked_entries: bool,
     /// No entry can be made, not even to judge expiry.
     is_stopped: bool,
     /// Entries are being read from the disk for followers.
@@ -199,6 +202,7 @@ impl Shard {
             catch_up_bytes: Shard::CATCH_UP_BYTES,
             disks: disks::Disks::default(),
             takes_entries: true,
+            takes_marked_entries: true,
             is_stopped: false,
             reads_entries: false,
             map_changed: map.is_some(),
@@ -487,7 +491,7 @@ impl Shard {
             && self.applied_term == self.term()
             && self.check.proposed <= (self.applied_term, self.applied);
         if is_ready
-            && !self.others_are_full()
+            && self.others_take(Priority::Data)
             && let Some(next) = self.check.next_entry()
         {
             let mut data = vec![entry::CHECK];

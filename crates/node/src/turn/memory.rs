@@ -11,10 +11,10 @@ use std::time::Duration;
 use base::{Db, Format};
 use commands::eviction::{EVICT, FULL, NO, YES};
 use keyspace::{Budget, Keyspace, Policy, Relief};
-use shard::{Commands, Request, Shard};
+use shard::{Commands, Priority, Request, Shard};
 
 use super::outside::TurnClock;
-use super::{LogState, Outside, Turn, Worker};
+use super::{Outside, Turn, Worker};
 use crate::memory::{Capacity, Limits, NodeMemory};
 
 /// So many keys go at a time at most, and twice as many as there were writes since the last time.
@@ -276,7 +276,8 @@ impl Turn {
                 keyspace.is_full(),
             )
         });
-        if (excess == 0 && !is_full) || self.log_state != LogState::Takes || !outside.has_room(0) {
+        if (excess == 0 && !is_full) || !self.log_state.admits(0, Priority::Freeing, shard, outside)
+        {
             return;
         }
         let (now, random) = (clock.now(outside), outside.draw());

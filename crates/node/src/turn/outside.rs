@@ -5,7 +5,9 @@ use std::time::Duration;
 use base::{Moment, NodeId, ReplicaId};
 use keyspace::{Discarded, Keyspace, Notice};
 use meta::ClusterMap;
-use shard::{ChangeOutcome, ChangeRefused, Job, MessageError, Response, Ticket, WantedEntries};
+use shard::{
+    ChangeOutcome, ChangeRefused, Job, MessageError, Priority, Response, Ticket, WantedEntries,
+};
 use wal::WalError;
 
 use crate::Interest;
@@ -82,7 +84,7 @@ pub trait Outside {
     /// All records up to here are durable.
     fn durable(&self) -> LogNumber;
     /// Whether so many bytes of commands may be appended.
-    fn has_room(&self, bytes: usize) -> bool;
+    fn has_room(&self, bytes: usize, priority: Priority) -> bool;
     /// Whether the disk is known to be full.
     fn is_full(&self) -> bool;
     /// What requests take that wait in the node's other shards, as [`Turn::waiting_bytes`](crate::Turn::waiting_bytes) tells.

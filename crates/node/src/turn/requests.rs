@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use shard::{Refusal, Request, Shard};
+use shard::{Priority, Refusal, Request, Shard};
 
 use super::guests::is_guest;
 use super::outside::TurnClock;
 use super::routes::refused;
-use super::{Inputs, LogState, Outputs, Outside, Turn};
+use super::{Inputs, Outputs, Outside, Turn};
 
 /// Requests are put into one entry until it is this large.
 const ENTRY_BYTES: usize = 16 << 20;
@@ -18,10 +18,6 @@ const IN_FLIGHT_BYTES: usize = 64 << 20;
 /// While an entry is on its way to other replicas and back, writes gather for the next one, at most so long:
 /// what an entry costs all replicas in messages and syncs is shared by all that it holds.
 const GATHERING: Duration = Duration::from_millis(2);
-
-/// So much of the last room on a full disk is for commands that only free: once they have, the next snapshot may fit and
-/// let the log be cut.
-const FREEING_BYTES: usize = 256 << 10;
 
 impl Turn {
     /// What requests take that wait here, for this leader or another one, or for the answer of one. `inputs` are those that the
@@ -148,29 +144,10 @@ impl Turn {
                 if !self.waits.is_empty() {
                     writes = self.waits.ride_along(writes);
                 }
-                let Some(shard) = &mut self.shard else { return };
-                let others_take = !shard.others_are_full();
-                let takes = |bytes| self.log_state == LogState::Takes && outside.has_room(bytes);
-                let takes_more = |bytes| others_take && takes(bytes + FREEING_BYTES);
-                if !takes_more(size) {
-                    // One that is too large for what is left is no reason to refuse the others.
-                    let too_large = |request: &mut Request| {
-                        !request.commands.only_frees() && !takes_more(request.commands.size_bytes())
-                    };
-                    let refused = writes.extract_if(.., too_large).collect();
-                    Shard::refuse(refused, Refusal::DiskFull, &mut self.effects);
-                    let sizes = writes.iter().map(|request| request.commands.size_bytes());
-                    size = sizes.sum();
-                    if !takes_more(size) {
-                        let growing =
-                            |request: &mut Request| !takes(size) || !request.commands.only_frees();
-                        let growing = writes.extract_if(.., growing).collect();
-                        Shard::refuse(growing, Refusal::DiskFull, &mut self.effects);
-                    }
-                    if writes.is_empty() {
-                        return;
-                    }
-                }
+                self.refuse_without_space(&mut writes, size, outside);
+                let Some(shard) = self.shard.as_mut().filter(|_| !writes.is_empty()) else {
+                    return;
+                };
                 let now = clock.now(outside);
                 self.proposed_at = now.monotonic;
                 let origin = |ticket| self.guests.origin(ticket);
@@ -201,6 +178,38 @@ impl Turn {
                 }
             }
         }
+    }
+
+    /// Refuses the writes that a full disk has no space for, those of the lowest priority first. All take `size` bytes at most.
+    fn refuse_without_space(
+        &mut self,
+        writes: &mut Vec<Request>,
+        size: usize,
+        outside: &mut impl Outside,
+    ) {
+        let Some(shard) = &self.shard else { return };
+        if self.log_state.admits(size, Priority::Data, shard, outside) {
+            return;
+        }
+        let mut ranked: Vec<_> = outside.read_keyspace(|keyspace| {
+            let rank = |request: Request| (request.commands.priority(keyspace), request);
+            writes.drain(..).map(rank).collect()
+        });
+        let admits = |bytes, priority| self.log_state.admits(bytes, priority, shard, outside);
+        // One that is too large for what is left is no reason to refuse the others.
+        let is_too_large = |(priority, request): &mut (Priority, Request)| {
+            !admits(request.commands.size_bytes(), *priority)
+        };
+        let mut refused: Vec<_> = ranked.extract_if(.., is_too_large).collect();
+        for lowest in Priority::ALL {
+            let sizes = ranked.iter().map(|(_, it)| it.commands.size_bytes());
+            if !admits(sizes.sum(), lowest) {
+                refused.extend(ranked.extract_if(.., |(priority, _)| *priority == lowest));
+            }
+        }
+        writes.extend(ranked.into_iter().map(|(_, request)| request));
+        let refused = refused.into_iter().map(|(_, request)| request).collect();
+        Shard::refuse(refused, Refusal::DiskFull, &mut self.effects);
     }
 
     /// A leader does not take what other nodes may have given up in its term. They may ask again.

@@ -5,10 +5,10 @@
 
 use base::ShardId;
 use commands::settings::ADOPT;
-use shard::Commands;
+use shard::{Commands, Priority};
 
 use super::outside::TurnClock;
-use super::{LogState, Outside, Turn};
+use super::{Outside, Turn};
 
 /// Has all settings, for they are decided there.
 const META: ShardId = ShardId(0);
@@ -19,7 +19,7 @@ impl Turn {
         let (Some(settings), Some(shard)) = (&self.settings, shard) else {
             return;
         };
-        let may_propose = self.log_state == LogState::Takes && outside.has_room(0);
+        let may_propose = self.log_state.admits(0, Priority::Freeing, shard, outside);
         if self.config.shard == META || !may_propose {
             return;
         }

@@ -149,7 +149,7 @@ impl Shard {
         if let MemberChange::Remove { replica } = change {
             self.answered.remove(&replica.0);
             self.elections.remove(&replica.0);
-            self.disks.heard(replica.0, false);
+            self.disks.heard(replica.0, 0);
         }
         let applied = self.raft.apply_conf_change(&change.to_raft());
         let state = applied.expect("a change of one member is always possible");

@@ -48,8 +48,13 @@ impl Shard {
                 // Raft counts ticks to the same end, and has had none.
                 self.raft.raft.election_elapsed = self.config.election_ticks();
             }
-            // They would wait in memory. The leader has them, and hears where the log here ends.
-            MessageType::MsgAppend if !self.takes_entries => message.entries.clear(),
+            MessageType::MsgAppend => {
+                let is_marked = std::mem::take(&mut message.commit_term) != 0;
+                if !(self.takes_entries || is_marked && self.takes_marked_entries) {
+                    // They would wait in memory. The leader has them, and hears where the log here ends.
+                    message.entries.clear();
+                }
+            }
             MessageType::MsgSnapshot => {
                 let offer = offer.ok_or(MessageError::Truncated)?;
                 self.take_offer(from, &mut message, &offer);
@@ -70,7 +75,7 @@ impl Shard {
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
         );
         // Raft makes nothing of this field in an answer.
-        let is_full = answers && std::mem::take(&mut message.commit_term) != 0;
+        let lowest_priority = answers.then(|| std::mem::take(&mut message.commit_term));
         // Nor of this one, but in a rejection; who rejects is not spared either.
         let is_watched = message.reject || message.log_term != 0;
         let grace =
@@ -100,13 +105,13 @@ impl Shard {
             }
             self.election.heard(now);
         }
-        if answers
+        if let Some(lowest_priority) = lowest_priority
             && self.is_leader()
             && let Some(progress) = self.raft.raft.prs().get(sender)
         {
             self.thrift.heard(sender, progress.matched, is_watched);
             self.answered.insert(sender, now);
-            self.disks.heard(sender, is_full);
+            self.disks.heard(sender, lowest_priority);
         }
         Ok(())
     }
@@ -127,9 +132,10 @@ impl Shard {
         self.pacing.is_announcing()
     }
 
-    /// Whether the log has room for what a leader sends.
-    pub fn take_entries(&mut self, takes_entries: bool) {
+    /// Whether the log has room for what a leader sends, and whether it has if the leader marks that as needing the reserve.
+    pub fn take_entries(&mut self, takes_entries: bool, takes_marked_entries: bool) {
         self.takes_entries = takes_entries;
+        self.takes_marked_entries = takes_marked_entries;
     }
 
     /// Keeps messages until what was handed out so far is durable.
@@ -168,10 +174,14 @@ impl Shard {
                     message.reject_hint = self.pacing.grace(self.now).as_millis() as u64;
                     continue;
                 }
+                MessageType::MsgAppend => {
+                    message.commit_term = u64::from(self.needs_reserve());
+                    continue;
+                }
                 MessageType::MsgAppendResponse => {}
                 _ => continue,
             }
-            message.commit_term = u64::from(self.disks.is_used_up);
+            message.commit_term = self.reported_priority() as u64;
             if !message.reject {
                 message.log_term = u64::from(self.thrift.is_watched);
             }

@@ -46,7 +46,9 @@ impl Storage {
 
     pub(crate) fn limits(self) -> LogLimits {
         let mut limits = LogLimits {
-            reserved_bytes: 4 << 10,
+            // Together they are all that a simulated segment holds.
+            reserved_bytes: 3 << 9,
+            recovery_bytes: 5 << 9,
             ..LogLimits::default()
         };
         if self.small_limits {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::{Moment, Rng};
 use keyspace::Keyspace;
 use node::{LogNumber, Outside};
-use shard::Job;
+use shard::{Job, Priority};
 use wal::WalError;
 
 use super::log::NodeLog;
@@ -52,8 +52,8 @@ impl Outside for SimOutside<'_> {
         self.log.durable()
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
-        self.log.has_room(bytes)
+    fn has_room(&self, bytes: usize, priority: Priority) -> bool {
+        self.log.has_room(bytes, priority)
     }
 
     fn is_full(&self) -> bool {

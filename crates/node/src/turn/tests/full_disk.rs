@@ -1,9 +1,12 @@
 //! Followers whose disks are full.
 
-use commands::Reply;
-use shard::Refusal;
+use base::{Db, Format, ShardId};
+use commands::cross::protocol::{self, LOCK, RELEASE, RESOLVE};
+use commands::{Command, Reply};
+use keyspace::{Claim, TransactionId};
+use shard::{Commands, Priority, Refusal};
 
-use super::world::{HEARTBEAT, World, replica_id};
+use super::world::{At, ELECTION, HEARTBEAT, World, replica_id};
 use crate::Order;
 
 #[test]
@@ -92,4 +95,119 @@ fn an_entry_is_taken_whatever_its_size_as_long_as_there_is_room_at_all() {
     world.settle();
     let last = |at: usize| world.nodes[at].turn.shard().unwrap().last_index();
     assert_eq!(last(follower), last(leader));
+}
+
+/// The disk of that node has only the space left that is reserved for recovery.
+fn exhaust(world: &mut World, at: At) {
+    let outside = &mut world.nodes[at].outside;
+    (outside.room, outside.lowest_priority) = (Some(1000), Priority::Recovery);
+}
+
+fn others(leader: At) -> Vec<At> {
+    (0..3).filter(|at| *at != leader).collect()
+}
+
+fn last_index(world: &World, at: At) -> u64 {
+    world.nodes[at].turn.shard().unwrap().last_index()
+}
+
+fn transaction(nonce: u64) -> TransactionId {
+    TransactionId {
+        nonce,
+        home: ShardId(0),
+        epoch: 0,
+    }
+}
+
+fn step(world: &mut World, at: At, command: &Command, argument: &[u8]) -> u64 {
+    let mut commands = Commands::default();
+    let args = [command.spec.name.as_bytes(), argument];
+    commands.push(command, Db::default(), &args);
+    let ticket = world.submit(at, commands);
+    world.pass(2 * HEARTBEAT);
+    ticket
+}
+
+#[test]
+fn a_new_leader_serves_reads_from_the_reserve_of_its_followers() {
+    let (mut world, leader) = World::led(3, 3);
+    world.ask(leader, &[&["mset", "k", "v", "gone", "v"]]);
+    world.pass(HEARTBEAT);
+    (others(leader).into_iter()).for_each(|at| exhaust(&mut world, at));
+    // The leader does not know yet, so the reserve must take this entry.
+    let in_flight = world.ask(leader, &[&["del", "gone"]]);
+    world.pass(3 * HEARTBEAT);
+    assert_eq!(world.replies(in_flight), [Reply::ONE]);
+    let later = world.ask(leader, &[&["del", "k"]]);
+    world.settle();
+    assert_eq!(world.refusal(later), Refusal::DiskFull);
+
+    world.isolate(leader);
+    world.pass(4 * ELECTION);
+    let read = world.ask(others(leader)[0], &[&["exists", "k", "gone"]]);
+    world.pass(HEARTBEAT);
+    assert_eq!(world.replies(read), [Reply::ONE]);
+}
+
+#[test]
+fn the_reserve_releases_locks_and_takes_no_new_ones() {
+    let (mut world, leader) = World::led(3, 3);
+    let lock = |nonce| protocol::lock_argument(transaction(nonce), 1500, &Claim::default());
+    let id = |nonce| protocol::ids_argument([transaction(nonce)]);
+    step(&mut world, leader, &LOCK, &lock(1));
+    step(&mut world, leader, &LOCK, &lock(2));
+    let holders = |world: &World| {
+        let locks = world.nodes[leader].outside.keyspace.locks();
+        locks.holders().len()
+    };
+    (0..3).for_each(|at| exhaust(&mut world, at));
+    world.pass(HEARTBEAT);
+    for (command, argument) in [(&LOCK, lock(3)), (&RELEASE, id(3))] {
+        let refused = step(&mut world, leader, command, &argument);
+        assert_eq!(world.refusal(refused), Refusal::DiskFull);
+    }
+    assert_eq!(holders(&world), 2);
+    step(&mut world, leader, &RELEASE, &id(1));
+    assert_eq!(holders(&world), 1);
+    step(&mut world, leader, &RESOLVE, &id(2));
+    assert_eq!(holders(&world), 0);
+}
+
+#[test]
+fn a_read_of_an_expired_key_does_not_wait_for_exhausted_followers() {
+    let (mut world, leader) = World::led(3, 3);
+    world.ask(leader, &[&["set", "k", "v", "px", "1000"]]);
+    world.pass(HEARTBEAT);
+    (others(leader).into_iter()).for_each(|at| exhaust(&mut world, at));
+    let before = last_index(&world, leader);
+    world.pass(4 * ELECTION);
+    let read = world.ask(leader, &[&["exists", "k"]]);
+    world.settle();
+    assert_eq!(world.replies(read), [Reply::ONE]);
+    assert_eq!(last_index(&world, leader), before);
+}
+
+#[test]
+fn a_follower_keeps_its_reserve_while_the_others_make_a_majority() {
+    let (mut world, leader) = World::led(3, 3);
+    let follower = world.follower();
+    exhaust(&mut world, follower);
+    world.pass(HEARTBEAT);
+    let before = last_index(&world, follower);
+    let write = world.ask(leader, &[&["incr", "n"]]);
+    world.pass(3 * HEARTBEAT);
+    assert_eq!(world.replies(write), [Reply::ONE]);
+    assert_eq!(last_index(&world, follower), before);
+}
+
+#[test]
+fn format_2_neither_reports_the_reserve_nor_asks_for_it() {
+    let mut world = World::in_format(Format::V2, 3, 3);
+    let leader = world.elect();
+    world.pass(HEARTBEAT);
+    (others(leader).into_iter()).for_each(|at| exhaust(&mut world, at));
+    world.pass(HEARTBEAT);
+    let frees = world.ask(leader, &[&["del", "k"]]);
+    world.pass(3 * HEARTBEAT);
+    assert_eq!(world.answer(frees), None);
 }

@@ -7,7 +7,7 @@ use base::{Db, Moment, NodeId, ReplicaId, ShardId, Timestamp};
 use commands::Reply;
 use keyspace::{Classes, Keyspace};
 use meta::{Member, Membership, Role};
-use shard::{Commands, Config, Recovery, Refusal, Request, SnapshotMeta, Ticket};
+use shard::{Commands, Config, Priority, Recovery, Refusal, Request, SnapshotMeta, Ticket};
 use wal::WalError;
 
 use crate::wire::{Item, Outcome, Parcel, WaitNews, items};
@@ -61,6 +61,8 @@ pub(super) struct FakeOutside {
     pub(super) has_no_room: bool,
     /// The disk is full but for so many bytes of the log.
     pub(super) room: Option<usize>,
+    /// The lowest priority that may use them.
+    pub(super) lowest_priority: Priority,
     pub(super) is_congested: bool,
     pub(super) is_keyspace_wanted: bool,
     pub(super) waiting_elsewhere: usize,
@@ -117,8 +119,13 @@ impl Outside for FakeOutside {
         LogNumber(self.durable)
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
-        !self.has_no_room && self.room.is_none_or(|room| bytes <= room)
+    fn has_room(&self, bytes: usize, priority: Priority) -> bool {
+        let kept = match priority {
+            Priority::Data => crate::LogLimits::default().freeing_bytes as usize,
+            Priority::Freeing | Priority::Recovery => 0,
+        };
+        let fits = |room| priority >= self.lowest_priority && bytes + kept <= room;
+        !self.has_no_room && self.room.is_none_or(fits)
     }
 
     fn is_full(&self) -> bool {
@@ -197,6 +204,10 @@ pub(super) fn commands_of(calls: &[&[&str]]) -> Commands {
 impl World {
     /// So many nodes, of which the first so many have a voter each.
     pub(super) fn new(nodes: usize, voters: usize) -> World {
+        World::in_format(base::Format::LATEST, nodes, voters)
+    }
+
+    pub(super) fn in_format(format: base::Format, nodes: usize, voters: usize) -> World {
         let members = (0..voters).map(|at| Member {
             replica: replica_id(at),
             node: node_id(at),
@@ -205,7 +216,10 @@ impl World {
         let membership = Membership::new(members);
         let meta = SnapshotMeta::founding(membership, None);
         let nodes = (0..nodes).map(|at| {
-            let mut turn = Turn::new(turn_config(at));
+            let mut turn = Turn::new(TurnConfig {
+                format,
+                ..turn_config(at)
+            });
             let mut keyspace = Keyspace::new(7);
             if at < voters {
                 let config = Config {
@@ -238,6 +252,7 @@ impl World {
                     is_held: false,
                     has_no_room: false,
                     room: None,
+                    lowest_priority: Priority::Data,
                     waiting_elsewhere: 0,
                     is_congested: false,
                     is_keyspace_wanted: false,
@@ -304,11 +319,15 @@ impl World {
 
     /// A session on that node asks for something; its ticket.
     pub(super) fn ask(&mut self, at: At, calls: &[&[&str]]) -> u64 {
+        self.submit(at, commands_of(calls))
+    }
+
+    pub(super) fn submit(&mut self, at: At, commands: Commands) -> u64 {
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         self.nodes[at].inputs.requests.push(Request {
             ticket: Ticket(ticket),
-            commands: commands_of(calls),
+            commands,
         });
         ticket
     }
