@@ -309,6 +309,9 @@ impl Witness {
         until: Duration,
         now: Duration,
     ) -> Result<(), Violation> {
+        if let Some(map) = shard.map() {
+            self.leases.note_map(map);
+        }
         let leads = (shard.term(), shard.is_leader());
         self.leases.turned(key_of(shard), leads, until, now)
     }

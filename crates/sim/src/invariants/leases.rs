@@ -2,29 +2,44 @@
 //! another leads.
 //!
 //! Stale reads would follow, but only from clients that ask the right two nodes in the right milliseconds.
+//!
+//! A resize can give the id of a removed shard to a new one. They are different Raft groups, which the cluster map tells apart
+//! by the id of their first replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::{ReplicaId, ShardId};
+use meta::ClusterMap;
 
 use super::{Invariant, ReplicaKey, Violation, violated};
+
+/// One of the shards that have had an id, named by its first replica. For a shard of the bootstrap, that is 0.
+type Incarnation = (ShardId, ReplicaId);
 
 /// Until when whom a lease protects, in true time, and in which term.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    held: BTreeMap<ShardId, BTreeMap<ReplicaId, (u64, Duration)>>,
+    held: BTreeMap<Incarnation, BTreeMap<ReplicaId, (u64, Duration)>>,
     /// The highest term in which somebody led.
-    newest: BTreeMap<ShardId, u64>,
-}
-
-/// A resize can give the id of a removed shard to a new one, whose terms begin far higher. The removed one owns no slot, so its
-/// last leader does no harm.
-fn supersedes(term: u64, earlier: u64) -> bool {
-    (1..1_000_000).contains(&term.saturating_sub(earlier))
+    newest: BTreeMap<Incarnation, u64>,
+    /// The shards that resizes have added.
+    added: BTreeSet<Incarnation>,
 }
 
 impl Leases {
+    /// A replica of shard 0 has this map. No node creates a shard before one has had it in a map.
+    pub(super) fn note_map(&mut self, map: &ClusterMap) {
+        let added = map.resizing.added.iter();
+        (self.added).extend(added.map(|(shard, it)| (*shard, it.first_replica)));
+    }
+
+    fn incarnation(&self, key: ReplicaKey) -> Incarnation {
+        let bootstrapped = (key.shard, ReplicaId(0));
+        let mut earlier = self.added.range(bootstrapped..=(key.shard, key.replica));
+        earlier.next_back().copied().unwrap_or(bootstrapped)
+    }
+
     /// A replica has taken a turn and has a lease until then, if that is not past.
     pub(super) fn turned(
         &mut self,
@@ -33,15 +48,16 @@ impl Leases {
         until: Duration,
         now: Duration,
     ) -> Result<(), Violation> {
+        let incarnation = self.incarnation(key);
         if leads {
-            let newest = self.newest.entry(key.shard).or_default();
+            let newest = self.newest.entry(incarnation).or_default();
             *newest = term.max(*newest);
         }
-        let held = self.held.entry(key.shard).or_default();
+        let held = self.held.entry(incarnation).or_default();
         held.retain(|replica, (_, until)| *replica != key.replica && *until > now);
         let former = held
             .iter()
-            .find(|(_, (earlier, _))| leads && supersedes(term, *earlier));
+            .find(|(_, (earlier, _))| leads && *earlier < term);
         if let Some((replica, (earlier, until))) = former {
             return violated(
                 Invariant::Leases,
@@ -63,8 +79,8 @@ impl Leases {
 
     /// A leader of that term has read for a client without asking anybody.
     pub(super) fn read(&self, key: ReplicaKey, term: u64) -> Result<(), Violation> {
-        match self.newest.get(&key.shard) {
-            Some(&newest) if supersedes(newest, term) => violated(
+        match self.newest.get(&self.incarnation(key)) {
+            Some(&newest) if newest > term => violated(
                 Invariant::Leases,
                 format!(
                     "replica {} reads shard {} as the leader of term {term}, and another leads in term {newest}",
@@ -80,12 +96,28 @@ impl Leases {
 mod tests {
     use super::*;
 
+    fn key(replica: u64) -> ReplicaKey {
+        ReplicaKey {
+            shard: ShardId(1),
+            replica: ReplicaId(replica),
+        }
+    }
+
+    #[test]
+    fn only_a_new_incarnation_may_lead_beside_a_lease_whatever_the_terms() {
+        let at = Duration::from_millis;
+        for (replica, term, is_new) in [(9, 2_000_002, false), (10, 6, true), (11, 6, true)] {
+            let mut leases = Leases::default();
+            leases.added.insert((ShardId(1), ReplicaId(10)));
+            assert_eq!(leases.turned(key(1), (5, true), at(300), at(0)), Ok(()));
+            let led = leases.turned(key(replica), (term, true), at(0), at(100));
+            assert_eq!(led.is_ok(), is_new);
+            assert_eq!(leases.read(key(1), 5).is_ok(), is_new);
+        }
+    }
+
     #[test]
     fn a_leader_beside_a_lease_is_seen() {
-        let key = |replica| ReplicaKey {
-            shard: ShardId(0),
-            replica: ReplicaId(replica),
-        };
         let at = Duration::from_millis;
         let mut leases = Leases::default();
         assert_eq!(leases.turned(key(1), (5, true), at(300), at(0)), Ok(()));
@@ -97,11 +129,6 @@ mod tests {
         assert_eq!(leases.turned(key(2), (6, true), at(0), at(300)), Ok(()));
         assert_eq!(leases.turned(key(1), (5, true), at(600), at(300)), Ok(()));
         assert_eq!(leases.turned(key(1), (5, true), at(0), at(310)), Ok(()));
-        assert_eq!(leases.turned(key(2), (6, true), at(900), at(320)), Ok(()));
-        // A new shard with the same id.
-        assert_eq!(
-            leases.turned(key(3), (2_000_002, true), at(0), at(330)),
-            Ok(())
-        );
+        assert_eq!(leases.turned(key(2), (6, true), at(0), at(320)), Ok(()));
     }
 }
