@@ -294,6 +294,11 @@ pub enum Fault {
         /// Where.
         machine: Machine,
     },
+    /// An operator installs the [next version](crate::newer), which runs from the next start on.
+    Upgrade {
+        /// Where.
+        machine: Machine,
+    },
     /// An operator changes the replication factor.
     Replicas {
         /// The new one.
@@ -330,6 +335,7 @@ impl Fault {
             | Fault::Resize { .. }
             | Fault::Configure { .. }
             | Fault::Join { .. }
+            | Fault::Upgrade { .. }
             | Fault::Replicas { .. }
             | Fault::Remove { .. } => Duration::ZERO,
         }

@@ -28,13 +28,9 @@ const FRAME: Kind = Kind(200);
 const ITEM: u8 = 200;
 const SLICE: u8 = 200;
 
-/// The newest format that a node reports. Where versions are mixed, the older nodes hold the cluster at format 1.
-pub fn formats(is_newest: bool) -> u32 {
-    let format = if is_newest {
-        Format::LATEST
-    } else {
-        Format::V1
-    };
+/// The newest format that a node reports. Where versions are mixed, the older nodes hold the cluster at theirs.
+pub fn formats(is_newer: bool, oldest: Format) -> u32 {
+    let format = if is_newer { Format::LATEST } else { oldest };
     format.number().into()
 }
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use base::{Rng, ShardId, Slot};
+use base::{Format, Rng, ShardId, Slot};
 use commands::Reply;
 use serde::{Deserialize, Serialize};
 
@@ -143,8 +143,8 @@ pub fn generate(plan: &Plan) -> Vec<Pipeline> {
     }
     // A later load would hide that an earlier one went wrong.
     let loads_until = rng.between(Duration::ZERO, plan.turmoil.1);
-    // Mixed versions use format 1, which cannot order libraries across shards.
-    let loads = plan.shards == 1 || plan.newer.0 == 0;
+    // Format 1 cannot order libraries across shards.
+    let loads = plan.shards == 1 || plan.oldest_format() >= Format::V2;
     let mut at = Duration::from_secs(1);
     while at < plan.quiet_end() {
         let all = [

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use base::Rng;
+use base::{Format, Rng};
 use serde::{Deserialize, Serialize};
 
 use crate::fault::{Fault, Machines};
@@ -19,6 +19,7 @@ pub mod file;
 mod queues;
 mod resizes;
 mod storage;
+mod versions;
 
 pub use storage::{Storage, SyncMode};
 
@@ -51,6 +52,9 @@ pub struct Plan {
     pub apply_allowance: Option<usize>,
     /// Where nodes run the [next version](crate::newer).
     pub newer: Machines,
+    /// If there are any, the newest format that the other nodes support.
+    #[serde(default = "versions::first_format")]
+    pub older_format: u32,
     /// Whose election timeout is twice that of the others, as while a setting is being changed.
     pub patient: Machines,
     /// How large the disks of machines are, where a log could fill them.
@@ -148,6 +152,14 @@ impl Plan {
         faults.any(|(_, fault)| matches!(fault, Fault::Resize { .. }))
     }
 
+    /// The oldest format that the cluster may use in this run.
+    pub fn oldest_format(&self) -> Format {
+        match self.newer {
+            Machines(0) => Format::LATEST,
+            _ => Format::from_number(self.older_format).expect("the plan names a known format"),
+        }
+    }
+
     fn generate(seed: u64, has_transactions: bool, has_resizes: bool) -> Plan {
         let mut chance = Rng::of(seed, 1);
         let founders = *chance.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7]);
@@ -166,6 +178,7 @@ impl Plan {
         let lasts = chance.millis(5_000, 25_000);
         let (apart, begins) = founding(seed);
         let long_reads = Rng::of(seed, 5).per_mille(150);
+        let (newer, older_format) = versions::of(seed, has_transactions);
         let mut plan = Plan {
             seed,
             founders,
@@ -177,12 +190,8 @@ impl Plan {
             lone_follower_reads: Rng::of(seed, 97).per_mille(500),
             long_reads,
             apply_allowance: apply_allowance(seed).filter(|_| !long_reads),
-            // Mixed versions use format 1, which has no transactions across shards.
-            newer: if has_transactions {
-                Machines(0)
-            } else {
-                newer(seed)
-            },
+            newer,
+            older_format,
             patient: patient(seed),
             // Small disks may stay full, and a resize then waits for ever. Faults still fill disks for a while.
             disk_bytes: disk_bytes(seed, shards).filter(|_| !has_resizes),
@@ -201,6 +210,7 @@ impl Plan {
         };
         plan.faults = faults::of(&plan);
         storage::add_to(&mut plan);
+        versions::add_upgrade(&mut plan);
         if plan.is_tight() {
             plan.keys = 1;
         }
@@ -302,16 +312,6 @@ impl Plan {
         }
         requests.sort_by_key(|request| (request.at, request.client));
         requests
-    }
-}
-
-/// In one run of five, as an upgrade goes on. The first machine stays behind: once all nodes are newer, none of
-/// this version may join.
-fn newer(seed: u64) -> Machines {
-    let mut chance = Rng::of(seed, 4);
-    match chance.per_mille(200) {
-        true => Machines(chance.draw() as u16 & !1),
-        false => Machines(0),
     }
 }
 

@@ -67,6 +67,8 @@ pub struct Settings {
     pub apply_stall: std::ops::Range<Duration>,
     /// Whether clients run the multi-key workload, or pipelines that span shards.
     pub has_transactions: bool,
+    /// See [`Plan::oldest_format`](crate::plan::Plan::oldest_format).
+    pub oldest_format: base::Format,
     /// How many shards a founder makes.
     pub shards: u32,
     /// How many voters they should have.

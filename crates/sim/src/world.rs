@@ -99,6 +99,8 @@ pub struct Report {
     pub committed: u64,
     /// How many batches of slots have moved.
     pub handovers: u64,
+    /// The cluster's format at the end.
+    pub format: Option<base::Format>,
     /// How many operations clients sent, and how they ended.
     pub calls: Calls,
     /// How the transactions of the multi-key workload ended.
@@ -168,6 +170,7 @@ impl World {
             apply_stall: health::apply_stall(&plan),
             has_transactions: !plan.work.is_empty()
                 || plan.shards > 1 && !plan.pipelines.is_empty(),
+            oldest_format: plan.oldest_format(),
             shards: plan.shards,
             replicas: plan.replicas,
             zones: plan.zones,
@@ -283,6 +286,7 @@ impl World {
             events: self.events,
             committed: self.scene.witness.committed(),
             handovers: self.scene.witness.handovers(),
+            format: self.newest_map().map(meta::ClusterMap::format),
             calls,
             transactions,
             crashed_at: self.scene.crashed_at.clone(),

@@ -26,6 +26,7 @@ fn holds(seed: u64, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
         long_reads: faults.is_empty() && seed.is_multiple_of(2),
         apply_allowance: None,
         newer: Machines(0),
+        older_format: 1,
         patient: Machines(0),
         disk_bytes: None,
         storage: Storage::default(),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::Format;
 use sim::fault::{Fault, Machines};
 use sim::network::Machine;
 use sim::plan::Plan;
@@ -21,6 +22,7 @@ fn plan() -> Plan {
         replicas: 3,
         lease: true,
         newer: NEWER,
+        older_format: 1,
         work: Vec::new(),
         wall_offsets: vec![0; 5],
         turmoil: (seconds(3), seconds(42)),
@@ -127,4 +129,26 @@ fn what_all_nodes_read_is_used() {
         .unwrap_or_else(|violation| panic!("{violation}\n{trace}"));
     let told = "supports formats up to 1, but the cluster uses format 3: start a newer version";
     assert!(trace.contains(told), "{trace}");
+}
+
+#[test]
+fn transactions_and_resizes_run_in_format_2_and_through_an_upgrade() {
+    for upgrades in [false, true] {
+        let plans = (1..).map(Plan::with_resizes).filter(|plan| {
+            let has = |wanted: fn(&Fault) -> bool| plan.faults.iter().any(|(_, it)| wanted(it));
+            plan.oldest_format() == Format::V2
+                && has(|fault| matches!(fault, Fault::Upgrade { .. })) == upgrades
+                && !has(Fault::takes_a_disk)
+        });
+        let mut formats = Vec::new();
+        for plan in plans.take(3) {
+            let result = run(&plan, None, false).result;
+            let report = result.unwrap_or_else(|it| panic!("seed {}: {it}", plan.seed));
+            if report.handovers > 0 && report.transactions.answered > 0 {
+                formats.extend(report.format);
+            }
+        }
+        let expected = if upgrades { Format::LATEST } else { Format::V2 };
+        assert_eq!(formats.into_iter().max(), Some(expected));
+    }
 }

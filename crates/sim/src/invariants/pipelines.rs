@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::ShardId;
+use base::{Format, ShardId};
 use commands::Reply;
 
 use super::replay::Executed;
@@ -173,8 +173,8 @@ impl Checker<'_> {
             let is_missing =
                 earlier.step.writes_pair() && earlier.committed.is_empty() && !may_abort;
             // Format 1 keeps the order only within a shard.
-            let is_ordered =
-                self.plan.newer.0 == 0 || found.contains(&shard_of(earlier.pair, shards));
+            let is_ordered = self.plan.oldest_format() >= Format::V2
+                || found.contains(&shard_of(earlier.pair, shards));
             require(!(is_missing && is_ordered), "was committed behind a hole")?;
             let overtook = |own: &(ShardId, usize)| {
                 earlier

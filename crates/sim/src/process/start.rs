@@ -152,7 +152,7 @@ impl Process {
                 address: address(home.machine).to_string(),
                 redis: format!("m{}:6379", home.machine.0),
                 version: "sim".into(),
-                formats: newer::formats(is_newer || scene.newer.0 == 0),
+                formats: newer::formats(is_newer, settings.oldest_format),
                 zone: home
                     .machine
                     .0

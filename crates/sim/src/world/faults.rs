@@ -121,6 +121,7 @@ impl World {
                 self.after_step(machine);
             }
             Fault::Join { machine } => self.start(machine),
+            Fault::Upgrade { machine } => self.scene.newer.0 |= 1 << machine.0,
             Fault::Lead { .. }
             | Fault::Move { .. }
             | Fault::Resize { .. }

@@ -1,0 +1,54 @@
+//! Runs with nodes of two versions, and the rolling upgrade that ends some of them.
+
+use base::{Format, Rng};
+
+use super::Plan;
+use crate::fault::{Death, DiskFate, Fault, Machines};
+use crate::network::Machine;
+
+pub(super) fn first_format() -> u32 {
+    Format::V1.number().into()
+}
+
+/// [`Plan::newer`] and [`Plan::older_format`]. One run in five has mixed versions. The first machine stays behind: once all
+/// nodes are newer, none of the older version may join.
+pub(super) fn of(seed: u64, has_transactions: bool) -> (Machines, u32) {
+    let mut rng = Rng::of(seed, 4);
+    let newer = match rng.per_mille(200) {
+        true => Machines(rng.draw() as u16 & !1),
+        false => Machines(0),
+    };
+    // Format 1 has no transactions across shards.
+    let format = match has_transactions || rng.per_mille(500) {
+        true => Format::V2,
+        false => Format::V1,
+    };
+    (newer, format.number().into())
+}
+
+/// In half of the runs in format 2, the older nodes restart one by one with the next version, so the format rises under load.
+pub(super) fn add_upgrade(plan: &mut Plan) {
+    let mut rng = Rng::of(plan.seed, 14);
+    if plan.oldest_format() != Format::V2 || rng.per_mille(500) {
+        return;
+    }
+    let (begin, end) = plan.turmoil;
+    let older = (0..plan.machines).rev().map(Machine);
+    let older: Vec<Machine> = older.filter(|it| !plan.newer.has(*it)).collect();
+    // The last quarter of the faults, at least, meets the new format.
+    let step = (end - begin) * 3 / 4 / older.len() as u32;
+    let mut at = begin;
+    for machine in older {
+        let down = rng.between(step / 20, step / 10);
+        at += rng.between(step / 4, step);
+        let restart = Fault::Crash {
+            machine,
+            death: *rng.pick(&[Death::Stop, Death::Kill]),
+            down,
+            disk: DiskFate::Kept,
+        };
+        plan.faults
+            .extend([(at, Fault::Upgrade { machine }), (at, restart)]);
+    }
+    plan.faults.sort_by_key(|(at, _)| *at);
+}
