@@ -169,9 +169,9 @@ impl Plan {
             true => &[2, 2, 3, 3, 3, 4],
             false => &[1, 1, 1, 1, 2, 3],
         });
-        let shards = match has_resizes {
-            true => resizes::initial_shards(seed),
-            false => shards,
+        let (shards, most_shards) = match has_resizes {
+            true => (resizes::initial_shards(seed), resizes::SHARDS_MAX),
+            false => (shards, shards),
         };
         let replicas = *chance.pick(&[3, 3, 3, 3, 5, 1]);
         let most = *chance.pick(&[1, 1, 5, 20]);
@@ -193,8 +193,7 @@ impl Plan {
             newer,
             older_format,
             patient: patient(seed),
-            // Small disks may stay full, and a resize then waits for ever. Faults still fill disks for a while.
-            disk_bytes: disk_bytes(seed, shards).filter(|_| !has_resizes),
+            disk_bytes: disk_bytes(seed, most_shards),
             storage: Storage::default(),
             keys: *chance.pick(&[1, 2, 4]),
             delay: (Duration::from_micros(50), Duration::from_millis(most)),

@@ -137,6 +137,8 @@ pub struct Process {
     next_second: Duration,
     /// Control gets every other one.
     ticks: u64,
+    /// When a turn last found the log full, in true time.
+    pub was_full_at: Option<Duration>,
     /// The setting of this start.
     pub fsync: node::Fsync,
     /// How often the machine had lost power at this start.
@@ -224,6 +226,22 @@ impl Process {
     /// Whether the log has no space left.
     pub fn log_is_full(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.is_full())
+    }
+
+    /// See [`node::NodeLog::has_room`].
+    pub fn log_has_room(&self, bytes: usize, priority: shard::Priority) -> bool {
+        let log = self.log.as_ref();
+        log.is_none_or(|log| log.has_room(bytes, priority))
+    }
+
+    /// The slot map by which this node routes.
+    pub fn slot_map(&self) -> base::SlotMap {
+        self.known.slots.get()
+    }
+
+    /// The cluster's format, as this node knows it.
+    pub fn format(&self) -> base::Format {
+        self.known.format()
     }
 
     /// Whether the disk says of all that is in the log that it is durable.

@@ -11,6 +11,7 @@ mod health;
 mod lives;
 mod pipelines;
 pub mod scale;
+mod space;
 mod table;
 mod transactions;
 
@@ -52,6 +53,8 @@ struct Site {
     process: Option<Process>,
     /// The node that ran here last.
     node: Option<NodeId>,
+    /// When a node first served from this disk.
+    serving_since: Option<Duration>,
     /// A process is stopped as by SIGSTOP, and what happens to it meanwhile.
     paused: Option<Vec<Event>>,
     /// When it goes on; with two pauses at once, after the later one.
@@ -70,6 +73,17 @@ struct Site {
     former: Option<Former>,
 }
 
+impl Site {
+    /// Whether a node runs here, or is to.
+    fn is_wanted(&self) -> bool {
+        !self.is_gone && (self.process.is_some() || self.is_to_start)
+    }
+
+    fn is_serving(&self) -> bool {
+        self.process.as_ref().is_some_and(Process::is_serving)
+    }
+}
+
 /// See the module.
 pub struct World {
     plan: Plan,
@@ -81,6 +95,7 @@ pub struct World {
     transactions: Transactions,
     sessions: table::Sessions,
     health: Health,
+    shortages: space::Shortages,
     /// The greatest and the least error of any wall clock at any time, in milliseconds.
     clock_errors: (i64, i64),
     /// Which process was paused or crashed by which fault does not matter; wishes of operators do.
@@ -191,6 +206,7 @@ impl World {
                 boot: 0,
                 process: None,
                 node: None,
+                serving_since: None,
                 paused: None,
                 resumes: Duration::ZERO,
                 is_gone: false,
@@ -210,6 +226,7 @@ impl World {
             transactions: Transactions::default(),
             sessions: table::Sessions::default(),
             health: Health::default(),
+            shortages: space::Shortages::default(),
             clock_errors: (i64::MIN, i64::MAX),
             wishes: BTreeMap::new(),
             events: 0,
@@ -249,6 +266,7 @@ impl World {
             if self.step(event) {
                 break;
             }
+            self.note_shortages();
             if let Some(violation) = self.scene.violation.take() {
                 return Err(violation);
             }
@@ -432,6 +450,9 @@ impl World {
         let Some(process) = &mut site.process else {
             return;
         };
+        if process.is_serving() {
+            site.serving_since.get_or_insert(self.scene.now());
+        }
         let paused = std::mem::take(&mut process.paused);
         if let Some(doom) = process.doom.take() {
             self.end_process(machine, &doom);

@@ -36,8 +36,7 @@ fn plan(seed: u64) -> Plan {
         pipelines: sim::pipeline::generate(&usual),
         work: Vec::new(),
         replicas: 3,
-        // A resize waits for ever on disks that stay full.
-        disk_bytes: None,
+        disk_bytes: Plan::with_resizes(seed).disk_bytes,
         // With them, a batch of slots takes seconds, and the run ends before the last one.
         long_reads: false,
         wall_offsets: vec![0; machines.into()],
@@ -63,4 +62,36 @@ fn a_cluster_follows_its_last_target_and_reuses_shard_ids() {
         reused += u32::from(trace.contains("term: 2000001"));
     }
     assert!(reused >= 6, "{reused}");
+}
+
+#[test]
+fn a_resize_waits_for_full_disks_and_ends_once_they_are_enlarged() {
+    let seconds = Duration::from_secs;
+    let mut enlarged = 0;
+    for seed in 1..=4 {
+        let mut plan = Plan {
+            founders: 3,
+            machines: 3,
+            shards: 2,
+            newer: sim::fault::Machines(0),
+            // The resize is accepted, and then the disks stay full.
+            disk_bytes: Some(43 << 10),
+            apply_allowance: None,
+            apart: seconds(1),
+            turmoil: (seconds(3), seconds(10)),
+            faults: vec![(seconds(9), Fault::Resize { shards: 4 })],
+            requests: Vec::new(),
+            pipelines: Vec::new(),
+            ..plan(seed)
+        };
+        plan.work = sim::workload::generate(&plan);
+        let outcome = run(&plan, None, true);
+        let trace = outcome.trace.join("\n");
+        if let Err(violation) = outcome.result {
+            panic!("seed {seed}: {violation}\n{trace}");
+        }
+        let (_, after) = trace.split_once("gets a larger disk").unwrap_or_default();
+        enlarged += u32::from(after.contains("resized to 4 shards"));
+    }
+    assert!(enlarged >= 2, "{enlarged}");
 }

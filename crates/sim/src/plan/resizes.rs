@@ -8,7 +8,7 @@ use super::Plan;
 use crate::fault::{Death, Fault, ProtocolStep, StepCrash, Victim};
 
 /// No resize goes beyond this number of shards.
-const SHARDS_MAX: u32 = 5;
+pub(super) const SHARDS_MAX: u32 = 5;
 
 /// The number of shards at the start. A single shard has a path of its own, so it is the most likely.
 pub(super) fn initial_shards(seed: u64) -> u32 {

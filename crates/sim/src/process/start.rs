@@ -220,6 +220,7 @@ impl Process {
             next_tick: now.monotonic + chance.between(Duration::ZERO, settings.heartbeat / 2),
             next_second: now.monotonic,
             ticks: 0,
+            was_full_at: None,
             fsync: settings.storage.draw_fsync(&mut chance),
             boot,
             alarm: None,

@@ -57,7 +57,11 @@ impl Process {
             None => self.next_turns.remove(&shard),
         };
         let (paused, records) = (outside.paused, outside.records);
-        if host.turn.leads() && log.is_full() {
+        if log.is_full() {
+            self.was_full_at = Some(scene.now());
+        }
+        let lacks_majority = |it: &shard::Shard| !it.others_take(shard::Priority::Freeing);
+        if host.turn.leads() && (log.is_full() || host.turn.shard().is_some_and(lacks_majority)) {
             scene.note_no_room();
         }
         if paused > Duration::ZERO {

@@ -6,19 +6,21 @@ use std::time::Duration;
 use base::{Format, ShardId};
 use meta::ClusterMap;
 
-use super::World;
-use crate::history::Outcome;
+use super::{Site, World};
+use crate::history::{Call, Outcome};
 use crate::invariants::{Invariant, state_digest, violated};
 use crate::network::Machine;
-use crate::op::Op;
+use crate::op::{Op, Words};
 use crate::plan::Plan;
 use crate::scene::Event;
 
 /// So long after the last fault each shard has a leader.
 const LEADER_WITHIN: Duration = Duration::from_secs(3);
-/// So long after it all replicas are equal.
+/// So long after it all replicas are equal, not counting the time that a resize waits for full disks.
 const EQUAL_WITHIN: Duration = Duration::from_secs(30);
-/// How often that is looked at.
+/// A node asks to join once a second, and the answer takes some round trips.
+const JOIN_RETRY: Duration = Duration::from_millis(1_250);
+/// How often recovery is checked.
 const EVERY: Duration = Duration::from_millis(250);
 
 /// How recovery goes.
@@ -77,14 +79,23 @@ impl World {
                 return false;
             }
         }
+        let is_late = |site: &&Site| self.must_be_up(site, now) && !site.is_serving();
+        if let Some(site) = self.sites.iter().find(is_late) {
+            let (machine, late) = (site.machine.0, now - quiet_since);
+            let text = format!("m{machine} does not serve {late:?} after the last fault");
+            self.scene.judge(violated(Invariant::Liveness, text));
+            return false;
+        }
         let is_done =
             self.health.had_leaders && self.clients.are_done() && self.transactions.are_done();
+        self.relieve_resize(EVERY);
+        let limit = EQUAL_WITHIN + self.shortages.resize_waited;
         match self.differs() {
             None if is_done => return true,
-            Some(what) if now >= quiet_since + EQUAL_WITHIN => {
+            Some(what) if now >= quiet_since + limit => {
                 self.scene.judge(violated(
                     Invariant::Liveness,
-                    format!("{EQUAL_WITHIN:?} after the last fault {what}"),
+                    format!("{limit:?} after the last fault {what}"),
                 ));
                 return false;
             }
@@ -226,29 +237,38 @@ impl World {
         (least, map.wanted_voters())
     }
 
-    /// Whether a request that was sent there at that time must succeed.
-    pub(super) fn must_serve(&self, machine: Machine, called: Duration) -> bool {
-        let serves = self.sites[machine.index()]
-            .process
-            .as_ref()
-            .is_some_and(|process| process.is_serving() && !process.is_stopping());
-        // Small disks are full now and then, until there is a snapshot.
-        let no_room = self.scene.no_room;
-        let had_room = no_room.is_none_or(|(_, last)| last < called);
-        // Behind two full followers, a new leader cannot commit the entry that lets it serve reads.
-        let processes = self.sites.iter().filter_map(|site| site.process.as_ref());
-        let has_room = processes.filter(|process| process.log_is_full()).count() < 2;
-        called >= self.quiet_since() && serves && had_room && has_room
+    /// Whether a node must be serving there at that time: one was started, and the cluster has not removed or rejected it.
+    fn must_be_up(&self, site: &Site, at: Duration) -> bool {
+        let has_joined = site.serving_since.is_some_and(|since| since <= at);
+        // Joining changes the map, so it takes a leader of shard 0 that has space.
+        let had_space = self.shortages.last_of_map().unwrap_or_default() + LEADER_WITHIN;
+        let since = match has_joined {
+            true => self.quiet_since(),
+            false => self.quiet_since().max(had_space) + JOIN_RETRY,
+        };
+        site.is_wanted() && at >= since
+    }
+
+    /// Whether commands that were sent there at that time must succeed.
+    pub(super) fn must_serve(
+        &self,
+        machine: Machine,
+        called: Duration,
+        commands: &[Words],
+    ) -> bool {
+        self.must_be_up(&self.sites[machine.index()], called)
+            && !self.shortages.excuse(machine, called, commands)
     }
 
     /// Once all is well, requests are served.
     pub(super) fn check_service(&mut self, call: usize, outcome: &Outcome) {
-        let called = self.history.calls[call].called;
-        if !self.must_serve(self.clients.machines[call], called) {
+        let Call {
+            called, op, key, ..
+        } = self.history.calls[call];
+        if matches!(op, Op::PopUntilGone(_)) || matches!(outcome, Outcome::Answered(..)) {
             return;
         }
-        let hangs_up = matches!(self.history.calls[call].op, Op::PopUntilGone(_));
-        if !hangs_up && !matches!(outcome, Outcome::Answered(..)) {
+        if self.must_serve(self.clients.machines[call], called, &[op.words(key)]) {
             self.scene.judge(violated(
                 Invariant::Liveness,
                 format!(

@@ -189,4 +189,5 @@ impl World {
 fn replace_disk(site: &mut Site, size: Option<u64>) {
     site.disk = new_disk(size);
     site.disks += 1;
+    site.serving_since = None;
 }

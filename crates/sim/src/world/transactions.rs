@@ -1,6 +1,6 @@
 //! The clients of the [multi-key workload](crate::workload). Each has one connection at a time.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use commands::Reply;
@@ -21,8 +21,6 @@ pub(super) struct Transactions {
     /// The work that each client has not begun.
     planned: BTreeMap<u32, VecDeque<usize>>,
     open: BTreeMap<usize, (Machine, Dialog)>,
-    /// The open work that began when its node had to serve it.
-    owed: BTreeSet<usize>,
     history: Vec<Transaction>,
     /// The first work that failed without a fault. An anomaly is reported before it.
     unserved: Option<String>,
@@ -72,9 +70,6 @@ impl World {
             replies: Vec::new(),
             returned: now,
         };
-        if self.must_serve(machine, now) {
-            self.transactions.owed.insert(number);
-        }
         self.transactions.open.insert(number, (machine, dialog));
         self.scene.after(PATIENCE, Event::WorkTimeout(number));
         self.continue_work(number, Vec::new());
@@ -141,12 +136,15 @@ impl World {
                 self.scene.judge(violated(Invariant::Serializability, text));
             }
         }
-        let is_owed = self.transactions.owed.remove(&number);
         if dialog.has_failed() {
             self.scene.note(shown);
             // A stalled apply keeps locks for longer than a transaction waits.
             let is_stalled = dialog.called < self.settings.apply_stall.end;
-            if is_owed && self.must_serve(machine, dialog.called) && !is_stalled {
+            let mut sent = Vec::new();
+            while sent.len() < dialog.sent {
+                sent.extend(work.next_commands(&dialog.replies[..sent.len()]));
+            }
+            if self.must_serve(machine, dialog.called, &sent) && !is_stalled {
                 self.transactions.unserved.get_or_insert_with(shown);
             }
         }
