@@ -16,6 +16,7 @@ use crate::workload::{self, PlannedWork, Work};
 
 mod faults;
 pub mod file;
+mod lagging;
 mod queues;
 mod resizes;
 mod storage;
@@ -207,6 +208,9 @@ impl Plan {
             pipelines: Vec::new(),
             work: Vec::new(),
         };
+        if has_transactions {
+            lagging::leave_time(&mut plan);
+        }
         plan.faults = faults::of(&plan);
         storage::add_to(&mut plan);
         versions::add_upgrade(&mut plan);
@@ -222,6 +226,7 @@ impl Plan {
             }
             plan.faults.sort_by_key(|(at, _)| *at);
             plan.work = workload::generate(&plan);
+            lagging::add_to(&mut plan);
         }
         if let Some(mut queued) = queues::of(&plan) {
             plan.requests.append(&mut queued);

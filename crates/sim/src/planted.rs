@@ -83,11 +83,15 @@ pub enum Planted {
     ReadAtFormerOwner,
     /// A follower reads without waiting until it has applied its log up to the read index.
     FollowerReadsTooEarly,
+    /// A pipeline of follower reads goes on to other shards after it has read a changed key.
+    FollowerReadsOutOfOrder,
+    /// An MGET of several shards runs on followers although one of its keys has changed.
+    FollowerReadsTorn,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 35] = [
+    pub const ALL: [Planted; 37] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -123,6 +127,8 @@ impl Planted {
         Planted::AbortedAfterAccepted,
         Planted::ReadAtFormerOwner,
         Planted::FollowerReadsTooEarly,
+        Planted::FollowerReadsOutOfOrder,
+        Planted::FollowerReadsTorn,
     ];
 
     /// Whether a run of that plan could show the bug at all; others need not be tried.
@@ -168,6 +174,9 @@ impl Planted {
                 several && plan.strikes_leader(|fault| is_partition(fault) || is_pause(fault))
             }
             Planted::FollowerReadsTooEarly => several && plan.lease,
+            Planted::FollowerReadsOutOfOrder | Planted::FollowerReadsTorn => {
+                several && plan.lease && !plan.work.is_empty() && has(is_link)
+            }
             Planted::LeaseAsFlag => several && plan.lease && plan.strikes_leader(is_pause),
             Planted::LeaseOnStaleClock => {
                 several && plan.lease && plan.strikes_leader(is_partition)

@@ -52,6 +52,8 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => &[3, 13, 23],
         Planted::ReadAtFormerOwner => &[13],
         Planted::FollowerReadsTooEarly => &[59, 88, 112],
+        Planted::FollowerReadsOutOfOrder => &[],
+        Planted::FollowerReadsTorn => &[],
     }
 }
 
@@ -74,6 +76,8 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 Planted::ClampedCommit => Invariant::StateMachineSafety,
                 Planted::CommitBeforePrepared
                 | Planted::ReadPastLock
+                | Planted::FollowerReadsOutOfOrder
+                | Planted::FollowerReadsTorn
                 | Planted::DecisionDroppedEarly => Invariant::Serializability,
                 Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => {
                     Invariant::Ownership

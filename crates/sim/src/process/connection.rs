@@ -43,7 +43,9 @@ pub(super) struct Connection {
     pub(super) is_closed: bool,
     in_flight: Option<Task<Box<Batch>>>,
     /// The batch in flight waits for read indexes.
-    is_reading: bool,
+    pub(super) is_reading: bool,
+    /// For planted bugs: where the replicas stood when it began to.
+    pub(super) read_from: super::follower_reads::Positions,
     /// When its blocking command times out, and whether it has.
     pub(super) blocked_until: Option<Duration>,
     is_over: Rc<Cell<bool>>,
@@ -64,6 +66,7 @@ impl Connection {
             is_closed: false,
             in_flight: None,
             is_reading: false,
+            read_from: Vec::new(),
             blocked_until: None,
             is_over: Rc::default(),
             held_until: None,

@@ -8,11 +8,13 @@ use std::time::Duration;
 use base::{NodeId, ShardId};
 use coordinator::read_index::{self, ReadHost};
 use coordinator::{Freshness, Replicas};
+use keyspace::LogPosition;
 use node::Order;
 use node::dispatch::{self, Driver};
 use node::wire::Kind;
 
 use super::Process;
+use super::connection::Connection;
 use super::host::Port;
 use super::reads::Local;
 use crate::clock::MachineClock;
@@ -21,6 +23,9 @@ use crate::scene::Scene;
 
 /// How long other connections have to join a question.
 const YIELD: Duration = Duration::from_micros(100);
+
+/// The last entries that keyspaces have applied.
+pub(super) type Positions = Vec<(ShardId, Option<LogPosition>)>;
 
 /// What the futures of follower reads and their process tell each other.
 #[derive(Default)]
@@ -145,6 +150,33 @@ impl Process {
         }
         let body = [number, &answer].concat();
         dispatch::send(&mut self.driver(scene), from, Kind::Answer, &body);
+    }
+
+    /// [`Planted::FollowerReadsOutOfOrder`] and [`Planted::FollowerReadsTorn`]: to a connection that waits for read indexes, the
+    /// keyspaces claim to stand where they stood when it asked, so it takes all keys for unchanged. No read gets staler by
+    /// that. Returns the true positions.
+    pub(super) fn hide_changes(&mut self, connection: &mut Connection, scene: &Scene) -> Positions {
+        let has_mget = || connection.input.iter().any(|words| words[0] == b"mget");
+        let is_planted = scene.has(Planted::FollowerReadsTorn) && has_mget()
+            || scene.has(Planted::FollowerReadsOutOfOrder) && !has_mget();
+        if !is_planted {
+            return Positions::new();
+        }
+        let hosts = self.shards.iter();
+        let positions: Positions = hosts
+            .map(|(shard, it)| (*shard, it.keyspace.position()))
+            .collect();
+        match connection.is_reading {
+            true => self.set_positions(&connection.read_from),
+            false => connection.read_from.clone_from(&positions),
+        }
+        positions
+    }
+
+    pub(super) fn set_positions(&mut self, positions: &Positions) {
+        for &(shard, position) in positions {
+            self.host(shard).keyspace.set_position(position);
+        }
     }
 
     pub(super) fn take_read_answer(&mut self, body: &[u8]) {

@@ -294,11 +294,13 @@ impl Process {
         clock: &MachineClock,
         scene: &mut Scene,
     ) -> bool {
+        let positions = self.hide_changes(connection, scene);
         let local = Local::new(self, clock, scene);
         let hold = connection.run(&local, &self.front.pool, clock.monotonic(scene.now()));
         for shard in local.leased.into_inner() {
             self.end_read(shard, scene);
         }
+        self.set_positions(&positions);
         match (caller, hold) {
             (Caller::Call(call), Some(_)) => {
                 self.answer(call, &connection.output[0], scene);
