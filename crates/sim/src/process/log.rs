@@ -208,7 +208,8 @@ impl NodeLog {
 
     /// A clean stop.
     pub fn close(mut self, now: Duration) {
-        while self.finish_sync().is_some() || self.write(now) {}
+        // As in the runtime, the writer takes no step after a failure.
+        while self.finish_sync().is_some() || self.failed.is_none() && self.write(now) {}
         self.check(self.log.close());
     }
 
