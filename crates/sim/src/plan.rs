@@ -135,7 +135,7 @@ impl Plan {
         // The oracle has neither older formats nor settings.
         plan.newer = Machines(0);
         plan.faults
-            .retain(|(_, fault)| !matches!(fault, Fault::Configure { .. }));
+            .retain(|(_, fault)| !matches!(fault, Fault::Configure { .. } | Fault::Upgrade { .. }));
         (plan.requests, plan.pipelines) = (Vec::new(), Vec::new());
         plan.work = table::generate(&plan);
         plan

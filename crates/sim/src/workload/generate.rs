@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::Rng;
+use base::{Format, Rng};
 
 use super::{Bank, FLOOR, PlannedWork, Pool, Via, WIDTH, Work};
 use crate::network::Machine;
@@ -37,7 +37,14 @@ pub fn generate(plan: &Plan) -> Vec<PlannedWork> {
         Generator::queues,
     ];
     mix.extend(others.into_iter().filter(|_| rng.per_mille(500)));
-    let rare = [Generator::expiry, Generator::databases, Generator::budgets];
+    // In format 2, a key that expired on a shard with a fast clock stays expired when it moves, while the keys that share its
+    // expiry may live on.
+    let expiry: fn(&mut Generator) -> Work =
+        match plan.resizes() && plan.oldest_format() < Format::V3 {
+            true => Generator::bank,
+            false => Generator::expiry,
+        };
+    let rare = [expiry, Generator::databases, Generator::budgets];
     let mut rare_rng = Rng::of(plan.seed, 63);
     mix.extend(rare.into_iter().filter(|_| rare_rng.per_mille(250)));
     let clients = FIRST_CLIENT..FIRST_CLIENT + 2 + rng.below(4) as u32;
