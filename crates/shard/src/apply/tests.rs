@@ -1,4 +1,4 @@
-//! The limits of replies: a write that has run keeps its reply, and replicas that answer nobody stop at the same command.
+//! The limits of reads and replies: a write that has run keeps its reply, and replicas that answer nobody stop at the same command.
 
 use base::Format;
 
@@ -144,4 +144,12 @@ fn a_script_whose_reply_is_too_large_removes_nothing() {
         assert_eq!(replicas.apply(pipeline(script)), reply);
         assert_eq!(replicas.apply(multi("llen l")), left);
     }
+}
+
+#[test]
+fn a_worker_runs_the_reads_behind_a_script() {
+    let reads = pipeline("eval_ro return~1 0;exists key;eval_ro return~2 0;");
+    let now = Timestamp::from_millis(1);
+    let replies = read_all(&reads, &Keyspace::new(1), now, 0, &mut { UNLIMITED });
+    assert_eq!(replies, Some([1, 0, 2].map(Reply::Integer).into()));
 }
