@@ -5,6 +5,8 @@
 //! does not wait for it; a network that delivers forwarded commands twice for a node that retries
 //! them.
 
+use base::Format;
+
 use crate::fault::{Death, Fault};
 use crate::plan::{Plan, SyncMode};
 
@@ -87,11 +89,19 @@ pub enum Planted {
     FollowerReadsOutOfOrder,
     /// An MGET of several shards runs on followers although one of its keys has changed.
     FollowerReadsTorn,
+    /// Validation does not see changes of consumer groups, as in format 2.
+    GroupChangesUnseen,
+    /// A shard does not take over the time of a transaction, as in format 2.
+    TimeNotTakenOver,
+    /// A transaction reads a key that has changed after its time.
+    ReadAfterOwnTime,
+    /// SCAN and DBSIZE do not wait for prepared transactions.
+    ScanPastPrepared,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 37] = [
+    pub const ALL: [Planted; 41] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -129,7 +139,20 @@ impl Planted {
         Planted::FollowerReadsTooEarly,
         Planted::FollowerReadsOutOfOrder,
         Planted::FollowerReadsTorn,
+        Planted::GroupChangesUnseen,
+        Planted::TimeNotTakenOver,
+        Planted::ReadAfterOwnTime,
+        Planted::ScanPastPrepared,
     ];
+
+    /// The format that has this bug, if it is one of a release.
+    pub fn format(self) -> Option<Format> {
+        matches!(
+            self,
+            Planted::GroupChangesUnseen | Planted::TimeNotTakenOver
+        )
+        .then_some(Format::V2)
+    }
 
     /// Whether a run of that plan could show the bug at all; others need not be tried.
     pub fn may_show(self, plan: &Plan) -> bool {
@@ -196,6 +219,10 @@ impl Planted {
             Planted::PipelineHole | Planted::GhostWrite => several && !plan.pipelines.is_empty(),
             Planted::UnorderedLibraries => plan.shards > 1 && !plan.pipelines.is_empty(),
             Planted::HangUpUnnoticed => plan.has_queues(),
+            Planted::GroupChangesUnseen
+            | Planted::TimeNotTakenOver
+            | Planted::ReadAfterOwnTime
+            | Planted::ScanPastPrepared => plan.has_table(),
             Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => plan.resizes(),
             Planted::ReadAtFormerOwner => several && plan.resizes(),
             Planted::CommitBeforePrepared

@@ -51,6 +51,10 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::DecisionDroppedEarly => &[93, 130],
         Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => &[13, 23],
         Planted::ReadAtFormerOwner => &[173],
+        Planted::GroupChangesUnseen => &[57, 287],
+        Planted::TimeNotTakenOver => &[7, 17, 27],
+        Planted::ReadAfterOwnTime => &[27, 37, 67],
+        Planted::ScanPastPrepared => &[147, 257, 287],
         Planted::FollowerReadsTooEarly => &[59, 88, 112],
         Planted::FollowerReadsOutOfOrder => &[4, 93],
         Planted::FollowerReadsTorn => &[4, 93, 213],
@@ -82,6 +86,12 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => {
                     Invariant::Ownership
                 }
+                Planted::GroupChangesUnseen => violation
+                    .text
+                    .contains("xreadgroup")
+                    .then_some(Invariant::Oracle)?,
+                Planted::TimeNotTakenOver | Planted::ReadAfterOwnTime => Invariant::Time,
+                Planted::ScanPastPrepared => Invariant::Scan,
                 _ => violation.invariant,
             };
             (violation.invariant == wanted).then_some(())?;

@@ -66,6 +66,8 @@ struct Oracle<'o> {
     states: Vec<BTreeMap<Key, KeyState>>,
     /// The time and the session of each key's last change.
     changed_at: BTreeMap<Key, (Timestamp, usize)>,
+    /// The first write that went back in time. Wrong replies are reported before it.
+    wrong_time: Option<Violation>,
     /// The position of the first SWAPDB.
     first_swap: Option<usize>,
     /// The requests of item 4, each with its session and its first position.
@@ -92,6 +94,7 @@ pub(super) fn check(
         observed,
         states: vec![BTreeMap::new()],
         changed_at: BTreeMap::new(),
+        wrong_time: None,
         first_swap: None,
         whole_reads: Vec::new(),
     };
@@ -110,7 +113,8 @@ pub(super) fn check(
         oracle.check_scan(cursor)?;
         oracle.check_watch(cursor)?;
     }
-    compare_states(&oracle.model, replayed).map(|()| steps.len())
+    compare_states(&oracle.model, replayed)?;
+    oracle.wrong_time.map_or(Ok(steps.len()), Err)
 }
 
 impl<'r> Cursor<'r> {
@@ -191,26 +195,8 @@ impl Oracle<'_> {
             None => self.model.run(cursor.db, request, step.time),
         };
         let (expected, keys) = (Value::of(request, &reply, time), self.model.keys());
-        if expected.has_error(TIME_WENT_BACK) {
-            return cursor.fails(Invariant::Time, number, "it read a later time from its key");
-        }
-        for (key, state) in &keys {
-            let former = self.states[position].get(key);
-            if former.map(|it| it.version) == Some(state.version) {
-                continue;
-            }
-            if let Some((time, session)) = self.changed_at.get(key).filter(|it| it.0 > step.time) {
-                let (name, own) = (key.1.escape_ascii(), step.time);
-                let what = format!(
-                    "it changed {name} at {own:?}, and session {session} before it at {time:?}"
-                );
-                return cursor.fails(Invariant::Time, number, &what);
-            }
-            // The model may only have dropped expired fields, which the shard had swept earlier.
-            if !former.is_some_and(|it| it.may_expire && it.is_hash) {
-                self.changed_at
-                    .insert(key.clone(), (step.time, cursor.record.number));
-            }
+        if self.wrong_time.is_none() {
+            self.wrong_time = self.check_time(step, cursor, &expected, &keys).err();
         }
         if request.commands().concat().contains(&b"swapdb".to_vec()) {
             self.first_swap.get_or_insert(position);
@@ -248,6 +234,38 @@ impl Oracle<'_> {
         } else if !waits_on {
             let what = format!("one keyspace gives {expected:?}");
             return cursor.fails(Invariant::Oracle, number, &what);
+        }
+        Ok(())
+    }
+
+    /// Whether a step that has led to these keys ran no earlier than the last writes to them.
+    fn check_time(
+        &mut self,
+        step: &Step,
+        cursor: &Cursor<'_>,
+        reply: &Value,
+        keys: &BTreeMap<Key, KeyState>,
+    ) -> Result<(), Violation> {
+        let fails = |what: &str| cursor.fails(Invariant::Time, step.request, what);
+        if reply.has_error(TIME_WENT_BACK) {
+            return fails("it read a later time from its key");
+        }
+        for (key, state) in keys {
+            let former = self.states.last().and_then(|before| before.get(key));
+            if former.map(|it| it.version) == Some(state.version) {
+                continue;
+            }
+            if let Some((time, session)) = self.changed_at.get(key).filter(|it| it.0 > step.time) {
+                let (name, own) = (key.1.escape_ascii(), step.time);
+                return fails(&format!(
+                    "it changed {name} at {own:?}, and session {session} before it at {time:?}"
+                ));
+            }
+            // The model may only have dropped expired fields, which the shard had swept earlier.
+            if !former.is_some_and(|it| it.may_expire && it.is_hash) {
+                let change = (step.time, cursor.record.number);
+                self.changed_at.insert(key.clone(), change);
+            }
         }
         Ok(())
     }

@@ -51,6 +51,8 @@ pub struct FrontEnd {
     next_recovery: Duration,
     /// The steps of the commit protocol that are in flight, by ticket.
     pub(super) steps: BTreeMap<u64, (ProtocolStep, ShardId)>,
+    /// For a planted bug: the times of the steps of speculation among them.
+    pub(super) step_times: BTreeMap<u64, u64>,
     /// How many random numbers the coordinator has drawn.
     pub(super) draws: Cell<u64>,
     /// Input or a response has arrived.

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use base::ShardId;
-use commands::{Handler, ReadContext, Reply};
+use base::{ShardId, varint};
+use commands::cross::protocol::HOLDING;
+use commands::{Handler, ReadContext, Reply, log};
 use coordinator::{Freshness, Replicas};
 use keyspace::Keyspace;
 use shard::{Commands, Refusal, Request, Response, Ticket};
@@ -57,6 +58,14 @@ impl Process {
         let Some(step) = step else {
             return true;
         };
+        if step == ProtocolStep::Step && scene.has(Planted::ReadAfterOwnTime) {
+            // A later step runs at the shard's own time, which hides changes. Its answer names the transaction's all the same.
+            let (mut rest, mut argument) = (args[1], vec![0]);
+            let time = varint::take(&mut rest).expect("a step begins with its time");
+            argument.extend_from_slice(rest);
+            self.front.step_times.insert(request.ticket.0, time);
+            request.commands = Commands::at_once(command, db, &[args[0], &argument]);
+        }
         if step == ProtocolStep::Accept && scene.has(Planted::DroppedBeforeAccepted) {
             let yes = Reply::Array(vec![Reply::Integer(0)]);
             self.respond(forged(request.ticket, yes), scene);
@@ -75,6 +84,12 @@ impl Process {
 
     /// The coordinator is about to receive a response.
     pub(super) fn on_response(&mut self, response: &mut Response, scene: &mut Scene) {
+        if scene.has(Planted::ScanPastPrepared)
+            && let Ok([Reply::Bulk(prepared), _, ..]) = response.outcome.as_deref_mut()
+            && (response.commands.as_reads()).is_some_and(starts_with_holding)
+        {
+            prepared.to_mut().clear();
+        }
         let Some((step, shard)) = self.front.steps.remove(&response.ticket.0) else {
             return;
         };
@@ -83,6 +98,15 @@ impl Process {
             let outcome = format!("{:?}", response.outcome);
             format!("m{m} has {step:?} of shard {}: {outcome:.60}", shard.0)
         });
+        if let Some(time @ 1..) = self.front.step_times.remove(&response.ticket.0)
+            && let Ok([Reply::Array(progress)]) = response.outcome.as_deref_mut()
+            && let Some(Reply::Bulk(head)) = progress.first_mut()
+        {
+            let (mut rest, mut forged) = (&head[..], Vec::new());
+            varint::take(&mut rest).expect("progress begins with its time");
+            varint::put(&mut forged, time);
+            *head = [&forged, rest].concat().into();
+        }
         if step == ProtocolStep::Holding && scene.has(Planted::DecisionDroppedEarly) {
             response.outcome = Ok(vec![Reply::Bulk(Vec::new().into())]);
         }
@@ -120,6 +144,10 @@ impl Process {
             );
         }
     }
+}
+
+fn starts_with_holding(mut reads: &[u8]) -> bool {
+    log::decode(&mut reads, &mut Vec::new()).is_ok_and(|(command, _)| command.id == HOLDING.id)
 }
 
 fn forged(ticket: Ticket, reply: Reply<'static>) -> Response {
