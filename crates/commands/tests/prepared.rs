@@ -1,8 +1,7 @@
 //! Reads that take no lock wait for a prepared write, which clients may already see at the transaction's home.
 
 use base::{Db, Format, ShardId, SlotMap, Timestamp};
-use commands::blocking::ENDS;
-use commands::cross::protocol::{self, HOLDING, LOCK, ONLY_WRITERS, PREPARE, Proposal, Terms};
+use commands::cross::protocol::{self, HOLDING, LOCK, PREPARE, Proposal, Terms};
 use commands::cross::{self, EXPECT, Halt, Work};
 use commands::transaction::WATCH;
 use commands::{Command, Reply, WriteContext, apply, by_name};
@@ -49,21 +48,23 @@ fn shard() -> Keyspace {
 }
 
 #[test]
-fn a_read_of_the_whole_shard_learns_which_transactions_write() {
-    let expected = Reply::Bulk(protocol::ids_argument([id(2)]).into());
-    assert_eq!(run(&mut shard(), &HOLDING, ONLY_WRITERS), expected);
+fn a_reader_learns_which_transactions_write_its_keys() {
+    let keys = [&b"written"[..], b"read", b"locked"];
+    for (keys, writer) in [(&[][..], Some(2)), (&keys, Some(2)), (&keys[1..], None)] {
+        let expected = Reply::Bulk(protocol::ids_argument(writer.map(id)).into());
+        let argument = protocol::writers_argument(keys);
+        assert_eq!(run(&mut shard(), &HOLDING, &argument), expected);
+    }
 }
 
 #[test]
-fn starting_points_and_the_only_shard_wait_from_format_3_on() {
+fn watch_and_the_only_shard_wait_from_format_3_on() {
     for (format, halt) in [(Format::V2, None), (Format::V3, Some(Halt::Locked(id(2))))] {
         let mut keyspace = shard();
         keyspace.set_format(format);
-        for command in [&WATCH, &ENDS] {
-            let keys = [&b"read"[..], b"written", b"locked"];
-            let halts = keys.map(|key| Halt::of(&run(&mut keyspace, command, key)));
-            assert_eq!(halts, [None, halt, None]);
-        }
+        let keys = [&b"read"[..], b"written", b"locked"];
+        let halts = keys.map(|key| Halt::of(&run(&mut keyspace, &WATCH, key)));
+        assert_eq!(halts, [None, halt, None]);
         // The transaction's home has given all its slots to this shard.
         let belief = cross::belief(&SlotMap::default(), ShardId(0));
         assert_eq!(Halt::of(&run(&mut keyspace, &EXPECT, &belief)), halt);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::vec;
 
 use base::{Db, Format, ShardId, SlotMap};
-use commands::blocking::{ENDS, Wait};
+use commands::blocking::Wait;
 use commands::cross::{Halt, belief};
 use commands::split::{self, Gather, Route};
 use commands::{Command, Reply};
@@ -609,7 +609,7 @@ impl Part {
     /// Returns the shard's reply if that has no ids.
     async fn resolve_ends(
         &mut self,
-        host: &impl Host,
+        context: &Context<'_, impl Host>,
         shard: ShardId,
     ) -> Result<Option<Reply<'static>>, Refusal> {
         let (command, db, args) = self.commands.call();
@@ -617,12 +617,10 @@ impl Part {
         if open.is_empty() {
             return Ok(None);
         }
-        let mut keys: Vec<&[u8]> = vec![ENDS.spec.name.as_bytes()];
-        keys.extend(open.iter().map(|(key, _)| args[*key]));
-        let ends = Commands::at_once(&ENDS, db, &keys);
-        let mut replies = host.submit(shard, ends).await.outcome?;
-        let Some(Reply::Array(ids)) = replies.first() else {
-            return Ok(replies.pop());
+        let keys: Vec<&[u8]> = open.iter().map(|(key, _)| args[*key]).collect();
+        let ends = Box::pin(blocking::ends_of(context, shard, db, &keys)).await?;
+        let Reply::Array(ids) = &ends else {
+            return Ok(Some(ends));
         };
         let mut resolved = args.clone();
         for ((_, place), id) in open.iter().zip(ids) {
@@ -643,7 +641,7 @@ impl Part {
         shard: ShardId,
         mut over: Pin<&mut impl Future<Output = Reply<'static>>>,
     ) -> Result<Option<Reply<'static>>, Refusal> {
-        match self.resolve_ends(context.host, shard).await? {
+        match self.resolve_ends(context, shard).await? {
             Some(halt) if Halt::of(&halt).is_some() => {
                 return Box::pin(context.follow(shard, &halt)).await.map(|_| None);
             }

@@ -3,7 +3,7 @@
 //! - `pipeline` runs a connection's commands in their order, and waits when one meets a lock.
 //! - `transaction` runs commands that span shards atomically, through a `plan`.
 //! - `each` runs commands on several shards without a transaction.
-//! - `whole_shard` reads all keys of one shard without a lock.
+//! - `unlocked` runs the reads that ignore locks.
 //! - `blocking` waits for keys of several shards.
 //! - `cut` reads all shards at one moment.
 //! - `recovery` finishes the transactions of coordinators that have died.
@@ -15,7 +15,7 @@ mod pipeline;
 mod plan;
 mod recovery;
 mod transaction;
-pub(crate) mod whole_shard;
+pub(crate) mod unlocked;
 
 use std::rc::Rc;
 

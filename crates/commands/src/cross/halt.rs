@@ -124,13 +124,13 @@ pub(crate) fn blocker(
     if spec.name == "function" && keyspace.format() >= Format::V3 {
         return locks.blocker(Some(b""), Mode::Shared);
     }
-    // Scripts check each of their calls, and eviction each key.
-    if runs_script(spec) || command.id == eviction::EVICT.id {
+    // Scripts check each of their calls, and eviction each key. The coordinator waits for ENDS.
+    if runs_script(spec) || [eviction::EVICT.id, ENDS.id].contains(&command.id) {
         return None;
     }
     let mut keys = spec.key_positions(args).map(|key| args[key]);
-    // These only note where a later command starts from, which must be after all that has committed.
-    if [WATCH.id, ENDS.id].contains(&command.id) {
+    // It only notes where EXEC starts from, which must be after all that has committed.
+    if command.id == WATCH.id {
         let waits = keyspace.format() >= Format::V3;
         return keys.find_map(|key| locks.writer(key)).filter(|_| waits);
     }

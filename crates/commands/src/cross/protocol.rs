@@ -13,7 +13,7 @@
 //! | [`AWAIT`], [`HOLDING`] | a participant | reads the state of the locks |
 
 use base::{Db, Format, ShardId, Timestamp, varint};
-use keyspace::{Claim, Decision, Holder, Keyspace, Mode, RESERVED_BYTES_MAX, TransactionId};
+use keyspace::{Claim, Decision, Holder, Keyspace, Locks, Mode, RESERVED_BYTES_MAX, TransactionId};
 
 use super::handover::{ACCEPT, STAGE};
 use super::work::{self, Work};
@@ -105,19 +105,13 @@ pub static FORGET: Command = internal(
         Reply::Ok
     }),
 );
-/// Returns the transactions that are here, as [`ids`] reads them. Its argument is empty or [`ONLY_WRITERS`].
+/// Returns the transactions that are here, as [`ids`] reads them. Its argument is empty or a [`writers_argument`].
 pub static HOLDING: Command = internal(
     428,
     "holding",
     2,
-    Handler::Read(|keyspace, args, _| {
-        let holders = keyspace.locks().holders();
-        let wanted = holders.filter(|holder| args[1] != ONLY_WRITERS || holder.is_writing(None));
-        owned(ids_argument(wanted.map(|holder| holder.id)))
-    }),
+    Handler::Read(|keyspace, args, _| owned(holding(keyspace.locks(), args[1]))),
 );
-/// Asks [`HOLDING`] for the transactions that [are writing](Holder::is_writing). The release of format 2 returns all.
-pub const ONLY_WRITERS: &[u8] = &[1];
 /// Takes [`await_argument`]. Returns the time, or [`PENDING`]; a leader holds that reply back for a while.
 pub static AWAIT: Command = internal(
     429,
@@ -594,6 +588,29 @@ fn resolve(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Reply<'static>> {
     locks.remove(id);
     locks.epoch = locks.epoch.max(id.epoch.saturating_add(1));
     Some(Reply::Null)
+}
+
+/// Asks [`HOLDING`] only for the transactions that [are writing](Holder::is_writing) one of these keys, or without keys any: a 1,
+/// and each key behind its length. The release of format 2 ignores it and returns all.
+pub fn writers_argument(keys: &[&[u8]]) -> Vec<u8> {
+    let mut out = vec![1];
+    keys.iter().for_each(|key| varint::put_bytes(&mut out, key));
+    out
+}
+
+fn holding(locks: &Locks, argument: &[u8]) -> Vec<u8> {
+    match argument {
+        [] => ids_argument(locks.holders().map(|holder| holder.id)),
+        [_] => {
+            let writers = locks.holders().filter(|holder| holder.is_writing(None));
+            ids_argument(writers.map(|holder| holder.id))
+        }
+        [_, keys @ ..] => {
+            let mut keys = keys;
+            let keys = std::iter::from_fn(|| varint::take_bytes(&mut keys).ok());
+            ids_argument(keys.filter_map(|key| locks.writer(key)))
+        }
+    }
 }
 
 /// The argument of [`AWAIT`], which waits until the transaction is gone, or with `or_granted` has its locks.

@@ -14,7 +14,7 @@ use shard::Commands;
 
 use super::Topology;
 use super::scope::{Scan, Scans, Share};
-use crate::cross::whole_shard;
+use crate::cross::unlocked;
 use crate::host::join_all;
 use crate::message::{self, Message};
 use crate::refusals::{self, text};
@@ -132,7 +132,7 @@ impl<N: Replicas + Host> Client<'_, N> {
         };
         let requests = shards.into_iter().map(async |shard| {
             if !session.stale && node.format() > Format::V1 {
-                return whole_shard::read(node, shard, add).await;
+                return unlocked::read(node, shard, &[], add).await;
             }
             let mut commands = Commands::default();
             add(&mut commands);

@@ -9,15 +9,16 @@ use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{self, Poll, Waker};
 
-use base::{Db, ShardId, SlotMap};
+use base::{Db, Format, ShardId, SlotMap};
 use commands::blocking::{ENDS, Probe, READY, READY_IN_GROUP, Wait};
 use commands::cross::Halt;
 use commands::{Command, Reply};
 use keyspace::Kind;
 use shard::{Commands, Refusal};
 
-use super::{Context, Pipeline, send_all};
+use super::{Context, Pipeline, send, unlocked};
 use crate::Host;
+use crate::host::join_all;
 
 /// Runs a blocking command once, without blocking. `None` if it finds nothing.
 pub(crate) async fn attempt<H: Host>(
@@ -132,20 +133,35 @@ fn borrowed(args: &[Vec<u8>]) -> Vec<&[u8]> {
     args.iter().map(Vec::as_slice).collect()
 }
 
+/// The reply of [`ENDS`] for streams of one shard.
+pub(crate) async fn ends_of<H: Host>(
+    context: &Context<'_, H>,
+    shard: ShardId,
+    db: Db,
+    keys: &[&[u8]],
+) -> Result<Reply<'static>, Refusal> {
+    let args = [&[ENDS.spec.name.as_bytes()], keys].concat();
+    if context.client().format <= Some(Format::V1) {
+        return send(context.host, shard, Commands::at_once(&ENDS, db, &args)).await;
+    }
+    let add = |commands: &mut Commands| commands.push(&ENDS, db, &args);
+    let mut replies = unlocked::read(context.host, shard, keys, add).await?;
+    Ok(replies.pop().unwrap_or(Reply::Null))
+}
+
 /// The id of each stream's last entry; `None` if they must be asked for again, by the current slot map.
 async fn last_ids<'k>(
     context: &mut Context<'_, impl Host>,
     db: Db,
     keys: &BTreeMap<ShardId, Vec<&'k [u8]>>,
 ) -> Result<Option<BTreeMap<&'k [u8], Vec<u8>>>, Refusal> {
-    let requests = keys.iter().map(|(shard, keys)| {
-        (
-            *shard,
-            Commands::at_once(&ENDS, db, &[&[&b"ends"[..]], &keys[..]].concat()),
-        )
-    });
-    let mut ends = BTreeMap::new();
-    for (shard, outcome) in send_all(context.host, requests.collect()).await {
+    let asking = &*context;
+    let requests = keys
+        .iter()
+        .map(async |(shard, keys)| (*shard, ends_of(asking, *shard, db, keys).await));
+    let (mut outcomes, mut ends) = (join_all(requests).await, BTreeMap::new());
+    outcomes.sort_by_key(|(shard, _)| *shard);
+    for (shard, outcome) in outcomes {
         let ids = match outcome {
             Err(_) if context.has_lost_shards() => return Ok(None),
             Ok(halt) if Halt::of(&halt).is_some() => {

@@ -7,7 +7,7 @@ use commands::cross::{self, EXPECT, Halt, Scan};
 use commands::split::{Route, Split};
 use shard::{Commands, Refusal};
 
-use super::{Call, Context, whole_shard};
+use super::{Call, Context, unlocked};
 use crate::Host;
 use crate::host::join_all;
 
@@ -107,7 +107,7 @@ async fn send_part<H: Host>(
     };
     let is_read = !call.command.handler.is_write();
     let mut replies = if is_read && cross::spans_keyspace(spec) && !context.client().stale {
-        whole_shard::read(context.host, shard, add).await?
+        unlocked::read(context.host, shard, &[], add).await?
     } else {
         let mut commands = Commands::default();
         add(&mut commands);

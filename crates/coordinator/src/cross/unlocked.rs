@@ -1,4 +1,4 @@
-//! Reads of a whole shard that take no lock: `SCAN`, `DBSIZE` and `RANDOMKEY`.
+//! Reads that ignore locks: `SCAN`, `DBSIZE`, `RANDOMKEY`, and that of the ids from which a blocking `XREAD` starts.
 //!
 //! A transaction that is prepared on the shard may have committed at its home, where clients already see it. So the read waits
 //! for the transactions that were prepared when it first arrived. Later ones began to commit after it, so it cannot starve.
@@ -13,15 +13,17 @@ use shard::{Commands, Refusal};
 use super::{WAITS_MAX, ask};
 use crate::{Host, refusals};
 
-/// Returns the replies to the reads that `add_reads` appends, or only the first halt among them. Format 2 and later.
+/// Returns the replies to the reads that `add_reads` appends, or only the first halt among them. They use these `keys`, or
+/// without any all of the shard. Format 2 and later.
 pub(crate) async fn read(
     host: &impl Host,
     shard: ShardId,
+    keys: &[&[u8]],
     add_reads: impl Fn(&mut Commands),
 ) -> Result<Vec<Reply<'static>>, Refusal> {
     let (mut awaited, mut waits) = (None::<Vec<TransactionId>>, 0);
     loop {
-        let mut commands = super::request(&HOLDING, protocol::ONLY_WRITERS);
+        let mut commands = super::request(&HOLDING, &protocol::writers_argument(keys));
         add_reads(&mut commands);
         let mut replies = host.submit(shard, commands).await.outcome?;
         if let Some(halted) = replies.iter().position(|reply| Halt::of(reply).is_some()) {
