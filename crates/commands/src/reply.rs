@@ -113,6 +113,15 @@ impl<'k> Reply<'k> {
         }
     }
 
+    /// The size that limits in the log count, which is part of the format. The wording of an error is not, so all short ones count alike.
+    #[inline]
+    pub(crate) fn logged_bytes(&self) -> usize {
+        match self {
+            Reply::Error(_) => self.size_bytes().max(512),
+            _ => self.size_bytes(),
+        }
+    }
+
     /// What a type, a length and line ends take at the most.
     const HEAD: usize = 16;
 

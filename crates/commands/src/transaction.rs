@@ -300,7 +300,7 @@ impl Collected {
             (Some(all), Some(more)) => all.join(*more),
             (all, more) => *all = all.take().or(more),
         }
-        let bytes = applied.reply.size_bytes();
+        let bytes = applied.reply.logged_bytes();
         if self.reply_bytes > self.limit_bytes {
             self.replies.push(TOO_MUCH);
         } else {

@@ -64,7 +64,7 @@ pub(super) fn admit(
         && !rest.is_empty()
     {
         let reply = overlay.run(command, &args, work::context(db, time, seed, position));
-        bytes += reply.map_or(0, |reply| reply.size_bytes());
+        bytes += reply.map_or(0, |reply| reply.logged_bytes());
         if bytes > limit {
             return Err(TOO_LARGE);
         }

@@ -11,6 +11,8 @@ use crate::{Reply, format1, score};
 const MAX_DEPTH: usize = 30;
 /// A reply is no larger.
 const MAX_BYTES: usize = 128 << 20;
+/// What each value counts beside its text. A larger reply rolls the script back, so this is part of the format.
+const VALUE_BYTES: usize = 32;
 
 /// A table with one field.
 fn field(heap: &mut Heap, name: &str, value: Value) -> Result<Value, Error> {
@@ -159,7 +161,7 @@ fn convert(
     levels: usize,
     left: &mut usize,
 ) -> Reply<'static> {
-    *left = left.saturating_sub(size_of::<Reply<'_>>());
+    *left = left.saturating_sub(VALUE_BYTES);
     match value {
         // Nobody will see it.
         _ if *left == 0 => Reply::Null,
