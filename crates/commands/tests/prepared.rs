@@ -24,8 +24,12 @@ fn run(keyspace: &mut Keyspace, command: &'static Command, argument: &[u8]) -> R
 
 /// Transaction 1 is prepared and reads, 2 is prepared and writes, and 3 has only its lock.
 fn shard() -> Keyspace {
+    holding(&["get read", "incr written", "incr locked"])
+}
+
+fn holding(calls: &[&str]) -> Keyspace {
     let mut keyspace = Keyspace::new(1);
-    for (nonce, call) in (1..).zip(["get read", "incr written", "incr locked"]) {
+    for (nonce, call) in (1..).zip(calls) {
         let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
         let mut work = Work::default();
         work.push(by_name(args[0]).unwrap(), Db::default(), &args);
@@ -43,7 +47,7 @@ fn shard() -> Keyspace {
         };
         run(&mut keyspace, command, &argument);
     }
-    assert_eq!(keyspace.locks().holders().len(), 3);
+    assert_eq!(keyspace.locks().holders().len(), calls.len());
     keyspace
 }
 
@@ -68,5 +72,20 @@ fn watch_and_the_only_shard_wait_from_format_3_on() {
         // The transaction's home has given all its slots to this shard.
         let belief = cross::belief(&SlotMap::default(), ShardId(0));
         assert_eq!(Halt::of(&run(&mut keyspace, &EXPECT, &belief)), halt);
+    }
+}
+
+#[test]
+fn commands_without_keys_wait_for_a_transaction_that_uses_their_state() {
+    // A transaction that reads the libraries locks the shard as DBSIZE does.
+    for (prepared, command, subcommand, waits) in [
+        ("dbsize", "function", "flush", true),
+        ("dbsize", "function", "list", false),
+        ("script flush", "script", "flush", true),
+        ("incr key", "script", "flush", false),
+    ] {
+        let command = by_name(command.as_bytes()).unwrap();
+        let reply = run(&mut holding(&[prepared]), command, subcommand.as_bytes());
+        assert_eq!(Halt::of(&reply), waits.then_some(Halt::Locked(id(1))));
     }
 }

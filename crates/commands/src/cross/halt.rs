@@ -1,12 +1,12 @@
 //! Keeps ordinary commands away from locked keys, and from slots of other shards.
 
 use base::{Db, Format, SlotMap};
-use keyspace::{Keyspace, Mode, TransactionId};
+use keyspace::{Holder, Keyspace, Locks, Mode, TransactionId};
 
-use super::{EXPECT, owner, runs_script};
+use super::{EXPECT, owner, runs_script, work};
 use crate::blocking::{ENDS, TAKE};
 use crate::import::IMPORT;
-use crate::spec::{Flags, Spec};
+use crate::spec::{Categories, Flags, Spec};
 use crate::split::Split;
 use crate::transaction::{self, EXEC, WATCH};
 use crate::{Command, CommandId, Handler, Reply, by_name, eviction, log, sort};
@@ -120,9 +120,8 @@ pub(crate) fn blocker(
     {
         return locks.blocker(None, mode);
     }
-    // A transaction that changes the libraries locks all keys of shard 0, so any one key stands for them.
-    if spec.name == "function" && keyspace.format() >= Format::V3 {
-        return locks.blocker(Some(b""), Mode::Shared);
+    if !spec.subcommands.is_empty() && spec.categories.contains(Categories::SCRIPTING) {
+        return blocker_of_scripts(locks, spec, args).filter(|_| keyspace.format() >= Format::V3);
     }
     // Scripts check each of their calls, and eviction each key. The coordinator waits for ENDS.
     if runs_script(spec) || [eviction::EVICT.id, ENDS.id].contains(&command.id) {
@@ -135,6 +134,26 @@ pub(crate) fn blocker(
         return keys.find_map(|key| locks.writer(key)).filter(|_| waits);
     }
     keys.find_map(|key| locks.blocker(Some(key), mode))
+}
+
+/// For FUNCTION and SCRIPT, which name no key.
+fn blocker_of_scripts(locks: &Locks, spec: &Spec, args: &[&[u8]]) -> Option<TransactionId> {
+    if spec.name == "function" {
+        // A transaction that uses the libraries locks all keys of shard 0, so any one key stands for them.
+        let mode = match spec.subcommand(args[1])?.flags.contains(Flags::WRITE) {
+            true => Mode::Exclusive,
+            false => Mode::Shared,
+        };
+        return locks.blocker(Some(b""), mode);
+    }
+    let uses_cache = |holder: &&Holder| {
+        let mut found = false;
+        work::for_each(&holder.staged, |command, _, _| {
+            found |= command.spec.name == spec.name
+        });
+        found
+    };
+    locks.holders().find(uses_cache).map(|holder| holder.id)
 }
 
 fn blocker_of_any(keyspace: &Keyspace, mut commands: &[u8]) -> Option<TransactionId> {
