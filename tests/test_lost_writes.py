@@ -9,6 +9,7 @@ import redis
 
 from support.sizes import FULL
 from support.waiting import wait_until
+from test_backup import redis_cli
 from test_verify import ask
 
 SHARDS = 8
@@ -161,3 +162,11 @@ def test_a_script_across_idle_shards_runs_at_the_present_time(nodes):
         before = now()
         seconds, micros = script("redis.call('mget', 'a', 'b') return redis.call('time')", 2, "a", "b")
         assert before <= int(seconds) * 1000 + int(micros) // 1000 <= now()
+
+
+def test_function_libraries_are_exported_after_a_resize(node, tool, tmp_path):
+    node.client().function_load("#!lua name=kept\nredis.register_function('f', function() return 1 end)")
+    assert ask(node, "shard", "resize", 2).returncode == 0
+    file = tmp_path / "functions.rdb"
+    assert redis_cli(tool("PICCOLO_REDIS_CLI"), node, "--functions-rdb", file).returncode == 0
+    assert b"name=kept" in file.read_bytes()

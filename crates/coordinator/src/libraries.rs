@@ -13,6 +13,7 @@ use std::time::Duration;
 use base::field::Fields;
 use base::{Db, Format, ShardId, SlotRange};
 use commands::cross::Halt;
+use commands::cross::protocol::{self, AWAIT};
 use commands::libraries::{ADOPT, ADVANCE, GENERATION, STATE};
 use commands::{Command, Reply};
 use shard::{Commands, Refusal};
@@ -66,6 +67,30 @@ pub(crate) async fn change<H: Host>(
         true => reply,
         false => refusals::LIBRARIES_PENDING,
     })
+}
+
+/// `FUNCTION DUMP` for a caller without a session.
+///
+/// # Errors
+/// The error reply.
+pub async fn dump(node: &(impl Host + Replicas)) -> Result<Vec<u8>, Reply<'static>> {
+    let function = commands::by_name(b"function").expect("FUNCTION is a command");
+    for _ in 0..HALTS_MAX {
+        let mut commands = Commands::at_once(function, Db::default(), &[b"function", b"dump"]);
+        commands.guard(node.format() > Format::V1);
+        let outcome = node.submit(META, commands).await.outcome;
+        let mut replies = outcome.map_err(refusals::reply)?;
+        match (replies.iter().find_map(Halt::of), replies.pop()) {
+            (Some(Halt::Locked(id)), _) => {
+                call(node, META, &AWAIT, &[&protocol::await_argument(id, false)]).await;
+            }
+            (Some(_), _) => {}
+            (None, Some(Reply::Bulk(payload))) => return Ok(payload.into_owned()),
+            (None, Some(error @ Reply::Error(_))) => return Err(error),
+            (None, _) => return Err(refusals::text("ERR the function libraries are too large")),
+        }
+    }
+    Err(refusals::reply(Refusal::Busy))
 }
 
 /// Brings a change that a transaction has made on shard 0 to the other shards. Returns whether all have it.

@@ -9,12 +9,12 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::sync::Arc;
 use std::time::Instant;
 
-use base::{Clock, Db};
+use base::Clock;
 use commands::{ExportedConfig, RdbFile, Reply};
 use coordinator::acl::{DEFAULT, Users, setting_of};
 use coordinator::refusals;
 use keyspace::Settings;
-use runtime::{CAPTURES_MAX, CaptureError, CapturedShard, Commands, Core, Store, SystemClock};
+use runtime::{CAPTURES_MAX, CaptureError, CapturedShard, Core, Store, SystemClock};
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tracing::{info, warn};
@@ -124,15 +124,7 @@ async fn dump_functions(core: &Core) -> Result<Vec<u8>, Reply<'static>> {
     if core.store().shards() == 0 {
         return Err(refusals::no_shards(&core.store().why_not()));
     }
-    let mut commands = Commands::default();
-    let function = commands::by_name(b"function").expect("FUNCTION is a command");
-    commands.push(function, Db::default(), &[b"function", b"dump"]);
-    let response = core.submit(0, commands).await;
-    match response.outcome.map_err(refusals::reply)?.pop() {
-        Some(Reply::Bulk(payload)) => Ok(payload.into_owned()),
-        Some(error @ Reply::Error(_)) => Err(error),
-        _ => Err(Reply::error("ERR the function libraries are too large")),
-    }
+    coordinator::libraries::dump(core).await
 }
 
 /// The default user is left out while it only follows each node's configuration file.
