@@ -468,6 +468,8 @@ impl Batch {
         }
         let len = std::mem::take(&mut self.len);
         self.size_bytes = 0;
+        // Local reads may have served the rest.
+        self.pipeline.is_paused &= self.pipeline.replies.len() < len;
         if self.pipeline.is_paused {
             let done = self.pipeline.replies.len();
             self.len = len - done;

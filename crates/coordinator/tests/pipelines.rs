@@ -296,6 +296,15 @@ fn a_transaction_delivers_all_replies_or_has_no_effect() {
 }
 
 #[test]
+fn the_replies_of_speculated_commands_are_limited_too() {
+    let cluster = Cluster::with_uploads(1);
+    let peek = "eval redis.call('incr','{a}n')~return~redis.call('lindex',KEYS[1],0) 1 {b}uploads;";
+    let replies = cluster.send(&format!("multi;{}exec", peek.repeat(200)));
+    assert_eq!(replies.last().unwrap(), "EXECABORT");
+    assert_eq!(cluster.send("exists {a}n"), ["0"]);
+}
+
+#[test]
 fn maxmemory_applies_to_each_command() {
     let value = "x".repeat(1000);
     let calls =

@@ -132,6 +132,7 @@ impl Plan {
         context: &Context<'_, H>,
         calls: &[Call<'_>],
     ) -> Result<(), Failure> {
+        let mut known_bytes = 0;
         for call in calls {
             let spec = &call.command.spec;
             match (call.args.get(1)).and_then(|name| spec.subcommand(name)) {
@@ -176,6 +177,12 @@ impl Plan {
                 }
                 None => Source::Known(self.speculate(context, call).await?),
             };
+            if let Source::Known(reply) = &source {
+                known_bytes += reply.size_bytes();
+            }
+            if known_bytes > BYTES_MAX && calls.len() > 1 {
+                return Err(Failure::Error(TOO_LARGE));
+            }
             self.sources.push(source);
         }
         match self.size_bytes() > BYTES_MAX {
