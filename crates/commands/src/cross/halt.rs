@@ -149,7 +149,7 @@ fn blocker_of_scripts(locks: &Locks, spec: &Spec, args: &[&[u8]]) -> Option<Tran
     let uses_cache = |holder: &&Holder| {
         let mut found = false;
         work::for_each(&holder.staged, |command, _, _| {
-            found |= command.spec.name == spec.name
+            found |= command.spec.name == spec.name;
         });
         found
     };
