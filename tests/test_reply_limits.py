@@ -93,3 +93,17 @@ def test_http_keeps_unread_responses_to_writes_and_refuses_further_writes(node):
         assert result(node, "/get/small") == "1"
         assert [len(response.read()) // MIB for response in responses] == [50] * 3
     wait_until(lambda: fetch(node, "/getdel/small").json == {"result": "1"}, "writes run again")
+
+
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_reads_get_the_values_that_a_later_command_deletes(make_node, is_transaction):
+    keys = [f"{{b}}{number}" for number in range(60)]
+    with make_node(cluster__shards=2).start().connect(timeout=60) as connection:
+        for key in keys:
+            connection.call("SETRANGE", key, 5 * MIB - 1, "x")
+        calls = [(name, key) for key in keys for name in ("GET", "DEL")]
+        if is_transaction:
+            replies = pipeline(connection, [("MULTI",), *calls, ("EXEC",)])[-1]
+        else:
+            replies = pipeline(connection, calls)
+        assert [len(reply) if isinstance(reply, bytes) else reply for reply in replies] == [5 * MIB, 1] * 60

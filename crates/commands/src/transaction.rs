@@ -47,13 +47,43 @@ pub static EXEC: Command = Command {
     handler: Handler::Flush(exec),
 };
 
-/// The limit of the replies to a transaction's reads. Those to its writes may exceed the data that it has removed or replaced by as much.
+/// The replies to a transaction's writes may exceed the data that it has removed or replaced by this much.
 const REPLY_BYTES: usize = 192 << 20;
 
 /// The reply to a command that was not run, because earlier ones have used up the memory for replies.
 pub const NOT_RUN: Reply<'static> = Reply::refusal(
     "ERR not executed: the replies to the commands before it are too large; ask for less at once",
 );
+
+/// The memory for the replies to those reads of a request that cannot be sent again: the ones in a transaction or before a write.
+///
+/// The write may remove what the read returns. So a request can read all data of the shard, if the node has the memory.
+#[derive(Default)]
+pub struct ReadBudget {
+    used_bytes: usize,
+    /// The size of the shard's data when `FREE_BYTES` were used up.
+    data_bytes: Option<usize>,
+}
+
+impl ReadBudget {
+    /// Replies may take this much in any case.
+    const FREE_BYTES: usize = 256 << 20;
+
+    /// Counts the reply to a read.
+    pub fn spend(&mut self, bytes: usize) {
+        self.used_bytes += bytes;
+    }
+
+    /// Whether the next read must return [`NOT_RUN`]. Replicas differ in it, so no write may depend on it.
+    pub fn is_spent(&mut self, keyspace: &Keyspace) -> bool {
+        let Some(excess) = self.used_bytes.checked_sub(Self::FREE_BYTES) else {
+            return false;
+        };
+        let data = *self.data_bytes.get_or_insert_with(|| keyspace.data_bytes());
+        let removed = data.saturating_sub(keyspace.data_bytes());
+        excess > data.min(keyspace.free_memory().saturating_add(removed))
+    }
+}
 
 /// Before format 3, replies are left out once the earlier ones take so much.
 const FORMAT2_REPLY_BYTES: usize = 128 << 20;
@@ -207,7 +237,7 @@ fn adds_something(keyspace: &Keyspace, mut commands: &[u8]) -> bool {
 }
 
 fn exec(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Applied {
-    run_all(keyspace, args, context, Some(REPLY_BYTES)).0
+    run_all(keyspace, args, context, Some(&mut ReadBudget::default())).0
 }
 
 /// What was committed has to be run, or replicas would differ.
@@ -218,12 +248,12 @@ fn unfit(error: LogError) -> ! {
 
 /// Runs a call of [`EXEC`]. Also returns the size of the replies to its writes, which is the same on all replicas.
 ///
-/// `read_bytes` limits the replies to its reads; `None` leaves the reads out.
+/// Without a budget for `reads`, they are left out.
 pub fn run_all(
     keyspace: &mut Keyspace,
     args: &[&[u8]],
     context: WriteContext,
-    read_bytes: Option<usize>,
+    mut reads: Option<&mut ReadBudget>,
 ) -> (Applied, usize) {
     let (mut watched, mut commands) = (args[1], args[2]);
     while !watched.is_empty() {
@@ -236,9 +266,8 @@ pub fn run_all(
         return (FULL.into(), 0);
     }
     let mut all = Collected::new(keyspace.format());
-    let read_limit = read_bytes.unwrap_or(0).min(REPLY_BYTES);
     let write_limit = REPLY_BYTES + commands.len() + keyspace.data_bytes();
-    let (mut read, mut written) = (0, 0);
+    let mut written = 0;
     // A call takes about so much of them.
     all.replies.reserve((commands.len() / 16).min(64));
     let mut seed = context.seed;
@@ -248,12 +277,14 @@ pub fn run_all(
             log::decode_listed(&mut commands, &mut args).unwrap_or_else(|error| unfit(error));
         // Not the step by which the commands of an entry differ, or some would draw the same chance.
         seed = seed.wrapping_add(0xd134_2543_de82_ef95);
-        let is_write = command.handler.is_write();
-        if !is_write && read_bytes.is_none() {
-            continue;
-        }
+        let mut budget = match (command.handler.is_write(), reads.as_deref_mut()) {
+            (true, _) => None,
+            (false, None) => continue,
+            (false, budget) => budget,
+        };
         let is_stopped = written > REPLY_BYTES && written + keyspace.data_bytes() > write_limit;
-        if (is_stopped || !is_write && read > read_limit) && keyspace.format() >= Format::V3 {
+        let is_spent = budget.as_mut().is_some_and(|it| it.is_spent(keyspace));
+        if (is_stopped || is_spent) && keyspace.format() >= Format::V3 {
             all.push(NOT_RUN.into());
             continue;
         }
@@ -263,7 +294,10 @@ pub fn run_all(
             ..context
         };
         let bytes = all.push(apply_if_full(keyspace, command, &args, context));
-        *(if is_write { &mut written } else { &mut read }) += bytes;
+        match budget {
+            Some(budget) => budget.spend(bytes),
+            None => written += bytes,
+        }
     }
     (all.finish(Reply::Array), written)
 }
@@ -411,9 +445,9 @@ mod tests {
             seed: 7,
         };
         let args: [&[u8]; 3] = [b"exec", b"", &commands];
-        let left = |read_bytes| {
+        let left = |reads: Option<&mut ReadBudget>| {
             let mut keyspace = keyspace();
-            let Reply::Array(replies) = run_all(&mut keyspace, &args, context, read_bytes).0.reply
+            let Reply::Array(replies) = run_all(&mut keyspace, &args, context, reads).0.reply
             else {
                 panic!("a transaction answers with an array");
             };
@@ -422,7 +456,7 @@ mod tests {
             while !keyspace.snapshot_step(usize::MAX, &mut bytes) {}
             (replies.len(), bytes)
         };
-        let ((heard, one), (unheard, other)) = (left(Some(REPLY_BYTES)), left(None));
+        let ((heard, one), (unheard, other)) = (left(Some(&mut ReadBudget::default())), left(None));
         assert_eq!((heard, unheard), (5, 3));
         assert!(one == other, "the states differ");
     }

@@ -10,7 +10,7 @@ use std::ops::Range;
 use base::{Db, Format, Timestamp};
 use commands::cross::{self, Guard, Halt};
 use commands::log::{BatchHeader, decode, decode_logged};
-use commands::transaction::{self, EXEC, NOT_RUN};
+use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
 use commands::{
     Applied, Command, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, WriteContext,
     apply, attempt_script, cost, eviction,
@@ -167,6 +167,7 @@ struct Answer {
     read_bytes: usize,
     replies: Vec<Reply<'static>>,
     reply_bytes: usize,
+    reads: ReadBudget,
 }
 
 /// Decodes the commands of an entry several at a time, so that their keys are prefetched together.
@@ -290,17 +291,16 @@ impl Batch {
         let last_write = commands.order.iter().rposition(|it| *it == Access::Write);
         for (done, access) in commands.order.iter().enumerate().skip(answer.done) {
             let full = answer.reply_bytes > Response::LIMIT_BYTES;
+            // A read that is sent again would see the writes that follow it.
+            let is_pinned = Some(done) < last_write && !self.halts_writes();
             let reply = match access {
                 Access::Write => {
-                    let read_bytes = Response::LIMIT_BYTES.saturating_sub(answer.reply_bytes);
-                    self.apply_next(decoder, allowance, keyspace, Some(read_bytes), effects)
+                    let reads = Some(&mut answer.reads);
+                    self.apply_next(decoder, allowance, keyspace, reads, effects)
                 }
                 Access::Read if full && !keeps_replies => continue,
-                // Sent again, it would see the writes that follow it.
-                Access::Read if full && Some(done) < last_write && !self.halts_writes() => {
-                    Some(NOT_RUN)
-                }
-                Access::Read if full => Some(Halt::again()),
+                Access::Read if full && !is_pinned => Some(Halt::again()),
+                Access::Read if full && answer.reads.is_spent(keyspace) => Some(NOT_RUN),
                 Access::Read => {
                     let mut reads = &commands.reads[answer.read_bytes..];
                     let (command, db) = decode_read(&mut reads, &mut args);
@@ -317,7 +317,11 @@ impl Batch {
                 return None;
             };
             if !full || keeps_replies {
-                answer.reply_bytes += reply.size_bytes();
+                let bytes = reply.size_bytes();
+                answer.reply_bytes += bytes;
+                if *access == Access::Read {
+                    answer.reads.spend(bytes);
+                }
                 answer.replies.push(reply);
             }
         }
@@ -344,13 +348,13 @@ impl Batch {
         self.written_reply_bytes > WRITTEN_REPLY_BYTES && self.header.format >= Format::V3
     }
 
-    /// Runs the next command. `read_bytes` is for [`transaction::run_all`].
+    /// Runs the next command. `reads` is for [`transaction::run_all`].
     fn apply_next(
         &mut self,
         decoder: &mut Decoder<'_>,
         allowance: &mut usize,
         keyspace: &mut Keyspace,
-        read_bytes: Option<usize>,
+        reads: Option<&mut ReadBudget>,
         effects: &mut Effects,
     ) -> Option<Reply<'static>> {
         if decoder.next == decoder.decoded.len() {
@@ -382,7 +386,7 @@ impl Batch {
             eviction::admit(keyspace, command, args, context);
         }
         let (Applied { reply, discarded }, reply_bytes) = if command.id == EXEC.id {
-            transaction::run_all(keyspace, args, context, read_bytes)
+            transaction::run_all(keyspace, args, context, reads)
         } else {
             let mut run = || apply(keyspace, command, args, context);
             let applied = match cost::is_script(command) {

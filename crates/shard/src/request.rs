@@ -42,7 +42,7 @@ pub struct Response {
 }
 
 impl Response {
-    /// Once the replies of one request take this much, its further reads do not run: the replies exist all at once.
+    /// Once the replies of one request take this much, the reads after its last write do not run: the replies exist all at once.
     pub const LIMIT_BYTES: usize = 256 << 20;
 }
 

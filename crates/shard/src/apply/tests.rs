@@ -109,15 +109,36 @@ fn writes_halt_once_their_entry_has_returned_too_much() {
 #[test]
 fn large_reads_do_not_displace_the_reply_of_a_write() {
     let mut replicas = Replicas::new(Format::V3, "set a BIG;rpush l BIG BIG");
-    let calls = "get a;".repeat(258) + "lpop l;get a";
+    // Reads get 256 MiB and the size of the data, which is 3 MiB and the rounding of allocations.
+    let room = 256 + replicas.leader.data_bytes().div_ceil(MIB);
+    let calls = "get a;".repeat(room + 2) + "lpop l;get a";
     assert_eq!(
         replicas.apply(pipeline(&calls)),
-        "256 big, 2 ERR not executed, 1 big, 1 halt"
+        format!("{room} big, 2 ERR not executed, 1 big, 1 halt")
     );
+    replicas.apply(pipeline("rpush l BIG"));
     assert_eq!(
         replicas.apply(multi(&calls)),
-        "192 big, 66 ERR not executed, 1 big, 1 ERR not executed"
+        format!("{room} big, 2 ERR not executed, 1 big, 1 ERR not executed")
     );
+}
+
+#[test]
+fn reads_get_all_that_later_writes_remove_even_without_free_memory() {
+    for request in [pipeline, multi] {
+        let mut replicas = Replicas::new(Format::V3, &"rpush l BIG;".repeat(270));
+        replicas.leader.set_free_memory(4 * MIB);
+        let replies = replicas.apply(request(&"lindex l 0;ltrim l 1 -1;".repeat(270)));
+        assert_eq!(replies, ["1 big, 1 small"; 270].join(", "));
+    }
+}
+
+#[test]
+fn reads_before_a_write_stay_within_the_free_memory() {
+    let mut replicas = Replicas::new(Format::V3, &"rpush l BIG;".repeat(20));
+    replicas.leader.set_free_memory(4 * MIB);
+    let replies = replicas.apply(pipeline(&("lindex l 0;".repeat(270) + "incr n")));
+    assert_eq!(replies, "260 big, 10 ERR not executed, 1 =1");
 }
 
 #[test]
