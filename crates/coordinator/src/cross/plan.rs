@@ -80,6 +80,8 @@ pub(super) struct Plan {
     /// The replies to each shard's commands.
     pub(super) replies: BTreeMap<ShardId, Vec<Reply<'static>>>,
     sources: Vec<Source>,
+    /// A reply may depend on the time to the millisecond, as a TTL does.
+    shows_time: bool,
     /// The number of steps, and whether the last one needs no validation.
     steps: (usize, bool),
     /// The scripts of EVAL and SCRIPT LOAD calls, for an EVALSHA later in the transaction.
@@ -135,6 +137,11 @@ impl Plan {
         let mut known_bytes = 0;
         for call in calls {
             let spec = &call.command.spec;
+            self.shows_time |= !context.is_stretch
+                && matches!(
+                    spec.name,
+                    "ttl" | "pttl" | "httl" | "hpttl" | "xinfo" | "xpending"
+                );
             match (call.args.get(1)).and_then(|name| spec.subcommand(name)) {
                 Some(sub)
                     if spec.name == "function"
@@ -332,16 +339,23 @@ impl Plan {
         let mut shards: Vec<ShardId> = self.sources.iter().flat_map(Source::shards).collect();
         shards.sort_unstable();
         shards.dedup();
-        let requests = shards
-            .into_iter()
-            .map(|shard| (shard, self.step(context, shard, &[], &[], &[])));
-        for (shard, outcome) in send_all(context.host, requests.collect()).await {
-            let Ok(Reply::Array(replies)) = self.note(outcome?)?.outcome else {
-                return Err(Failure::Conflict);
-            };
-            // Speculation does not change libraries.
-            if shard != META || !self.changes_libraries {
-                self.replies.insert(shard, replies);
+        // If replies show the time, one shard goes first and fixes it for the others.
+        let fixes_time = self.shows_time && self.time.is_none() && shards.len() > 1;
+        let (first, rest) = shards.split_at(usize::from(fixes_time));
+        for shards in [first, rest] {
+            let requests = shards
+                .iter()
+                .map(|shard| (*shard, self.step(context, *shard, &[], &[], &[])));
+            for (shard, outcome) in send_all(context.host, requests.collect()).await {
+                let progress = self.note(outcome?)?;
+                self.time = self.time.or(fixes_time.then_some(progress.time));
+                let Ok(Reply::Array(replies)) = progress.outcome else {
+                    return Err(Failure::Conflict);
+                };
+                // Speculation does not change libraries.
+                if shard != META || !self.changes_libraries {
+                    self.replies.insert(shard, replies);
+                }
             }
         }
         Ok(())
