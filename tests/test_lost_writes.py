@@ -164,6 +164,34 @@ def test_a_script_across_idle_shards_runs_at_the_present_time(nodes):
         assert before <= int(seconds) * 1000 + int(micros) // 1000 <= now()
 
 
+def test_a_transaction_of_reads_has_one_time(nodes):
+    client = nodes[0].client()
+    client.pipeline().set("a", 1, px=600_000).set("b", 1, px=600_000).set("c", 1, px=600_000).execute()
+    for _ in range(ROUNDS):
+        assert len(set(client.pipeline().pttl("a").pttl("b").pttl("c").execute())) == 1
+
+
+def test_randomkey_finds_a_key_that_moves_between_shards(nodes):
+    client, has_ended = nodes[0].client(), threading.Event()
+    client.set("a", 1)
+
+    def poll():
+        own, found = nodes[1].client(), set()
+        while not has_ended.is_set():
+            found.add(own.randomkey())
+        return found
+
+    with ThreadPoolExecutor(1) as pool:
+        found = pool.submit(poll)
+        try:
+            for _ in range(ROUNDS // 4):
+                client.rename("a", "b")
+                client.rename("b", "a")
+        finally:
+            has_ended.set()
+    assert {"a"} <= found.result() <= {"a", "b"}
+
+
 def test_function_libraries_are_exported_after_a_resize(node, tool, tmp_path):
     node.client().function_load("#!lua name=kept\nredis.register_function('f', function() return 1 end)")
     assert ask(node, "shard", "resize", 2).returncode == 0

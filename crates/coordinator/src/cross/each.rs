@@ -66,7 +66,13 @@ pub(super) async fn run<H: Host>(
             }
         }
         if refusal.is_none() && halts.is_empty() {
-            return Ok(cross::merge(gather, replies, context.rng.draw()));
+            let is_one_moment = replies.len() == 1 || context.client().stale;
+            let reply = cross::merge(gather, replies, context.rng.draw());
+            // Null says that the database is empty, but a key may have gone to a shard that had answered already.
+            if reply == Reply::Null && call.command.spec.name == "randomkey" && !is_one_moment {
+                break;
+            }
+            return Ok(reply);
         }
         refusal = refusal.filter(|_| !context.has_lost_shards());
         for (shard, halt) in halts {
