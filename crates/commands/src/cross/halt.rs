@@ -6,7 +6,7 @@ use keyspace::{Holder, Keyspace, Locks, Mode, TransactionId};
 use super::{EXPECT, owner, runs_script, work};
 use crate::blocking::{ENDS, TAKE};
 use crate::import::IMPORT;
-use crate::spec::{Categories, Flags, Spec};
+use crate::spec::{Flags, Spec};
 use crate::split::Split;
 use crate::transaction::{self, EXEC, WATCH};
 use crate::{Command, CommandId, Handler, Reply, by_name, eviction, log, sort};
@@ -120,7 +120,7 @@ pub(crate) fn blocker(
     {
         return locks.blocker(None, mode);
     }
-    if !spec.subcommands.is_empty() && spec.categories.contains(Categories::SCRIPTING) {
+    if !spec.subcommands.is_empty() && matches!(spec.name, "function" | "script") {
         return blocker_of_scripts(locks, spec, args).filter(|_| keyspace.format() >= Format::V3);
     }
     // Scripts check each of their calls, and eviction each key. The coordinator waits for ENDS.
