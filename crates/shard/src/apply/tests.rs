@@ -109,17 +109,16 @@ fn writes_halt_once_their_entry_has_returned_too_much() {
 #[test]
 fn large_reads_do_not_displace_the_reply_of_a_write() {
     let mut replicas = Replicas::new(Format::V3, "set a BIG;rpush l BIG BIG");
-    // Reads get 256 MiB and the size of the data, which is 3 MiB and the rounding of allocations.
-    let room = 256 + replicas.leader.data_bytes().div_ceil(MIB);
-    let calls = "get a;".repeat(room + 2) + "lpop l;get a";
+    // Reads get 256 MiB and the size of the data.
+    let calls = "get a;".repeat(261) + "lpop l;get a";
     assert_eq!(
         replicas.apply(pipeline(&calls)),
-        format!("{room} big, 2 ERR not executed, 1 big, 1 halt")
+        "259 big, 2 ERR not executed, 1 big, 1 halt"
     );
     replicas.apply(pipeline("rpush l BIG"));
     assert_eq!(
         replicas.apply(multi(&calls)),
-        format!("{room} big, 2 ERR not executed, 1 big, 1 ERR not executed")
+        "259 big, 2 ERR not executed, 1 big, 1 ERR not executed"
     );
 }
 
