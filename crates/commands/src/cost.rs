@@ -88,7 +88,7 @@ fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> us
         "eval" => args[1].len() * 16,
         "script" => args.get(2).map_or(0, |text| text.len() * 16),
         // The payload may be compressed.
-        "restore" | "put" => args[3].len() * 64,
+        "restore" | "restore-asking" | "put" => args[3].len() * 64,
         "flushall" | "flushdb" => keyspace.memory_used() / FREE,
         "setrange" | "setbit" | "bitfield" => growth::predict(keyspace, command, db, args),
         "lpop" | "rpop" | "spop" | "zpopmin" | "zpopmax" => args.get(2).map_or(0, elements),

@@ -98,7 +98,7 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
         }
         if command.handler.is_write() {
             let stores_arguments = !growth::is_predicted(command)
-                && !matches!(spec.name, "restore" | "put" | "move")
+                && !matches!(spec.name, "restore" | "restore-asking" | "put" | "move")
                 && (matches!(spec.split, Split::ByKey(_)) || spec.key_positions(&args).count() < 2);
             let bytes = match stores_arguments {
                 true => args.iter().map(|arg| arg.len()).sum(),
