@@ -18,7 +18,7 @@ use crate::op::{Failure, Words};
 /// Runs the calls in its arguments, each behind its length, and returns their replies.
 const RUN: &str = "local r,i={},1 while ARGV[i] do \
     r[#r+1]=redis.pcall(unpack(ARGV,i+1,i+ARGV[i])) i=i+ARGV[i]+1 end return r";
-/// The error of [`CLOCK`].
+/// The error of the script `CLOCK`.
 pub const TIME_WENT_BACK: &str = "ERR the time is before that of the last call";
 /// Stores the time in its last key, after it has looked at the first.
 const CLOCK: &str = "redis.call('exists',KEYS[1]) local t=redis.call('time') t=t[1]*1000+t[2]/1000 \
