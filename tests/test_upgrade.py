@@ -245,10 +245,11 @@ def test_client_commands_skip_nodes_of_format_1(make_cluster, released):
         assert admin.call("CLIENT", "PAUSE", 60_000, "WRITE") == "OK"
         assert outdated.call("SET", "k", 1) == "OK"
         assert admin.call("CLIENT", "UNPAUSE") == "OK"
-        assert admin.call("RPUSH", "list", *[b"x"] * 1_100_000) == 1_100_000
-        wait_until(lambda: last.read_local("LLEN", "list") == 1_100_000, "the old node applies the command")
         assert admin.call("CLIENT", "KILL", "NAME", "worker") == 1
         assert admin.call("CLIENT", "KILL", "ID", outdated.call("CLIENT", "ID")) == 1
+        # This comes last: format 1 sends no heartbeats while it applies it, so its peers may drop it.
+        assert admin.call("RPUSH", "list", *[b"x"] * 1_100_000) == 1_100_000
+        wait_until(lambda: last.read_local("LLEN", "list") == 1_100_000, "the old node applies the command")
 
 
 def test_format_1_receives_an_entry_that_is_sent_from_the_log_without_a_copy(make_cluster, released):
