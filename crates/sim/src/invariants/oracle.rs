@@ -155,6 +155,19 @@ impl<'r> Cursor<'r> {
         forms
     }
 
+    /// Whether the answer says that a script is missing, and the session's own request to load it has failed. The model has them all.
+    fn lacks_script(&self, answer: &Reply<'_>) -> bool {
+        let load = match answer {
+            Reply::Error(text) if text.starts_with("NOSCRIPT") => "script load",
+            Reply::Error(text) if text.starts_with("ERR Function not found") => "function load",
+            _ => return false,
+        };
+        let mut requests = self.record.session.requests.iter();
+        let own =
+            requests.position(|it| matches!(it, Request::Call(call) if call.starts_with(load)));
+        own.is_some_and(|number| self.answer(number).is_none())
+    }
+
     fn blocks(&self, number: usize) -> bool {
         self.forms(number).len() > 1
     }
@@ -284,6 +297,7 @@ impl Oracle<'_> {
                     break;
                 }
                 Some(Reply::NullArray) if round == 1 => {}
+                Some(answer) if cursor.lacks_script(answer) => {}
                 // Its timeout may have passed while the shard had no leader.
                 Some(Reply::NullArray)
                     if cursor.blocks(number) && record.moments[0].1 < self.observed.quiet_since => {
