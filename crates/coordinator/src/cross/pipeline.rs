@@ -242,6 +242,8 @@ impl Pipeline {
                 Ok(()) => {}
                 Err(End::Refused(refusal, _))
                     if refusals::is_certain(refusal) && context.has_lost_shards() => {}
+                // The full shard may no longer own the keys.
+                Err(End::Refused(Refusal::DiskFull, _)) if context.learn(&Reply::Null) => {}
                 Err(End::Refused(Refusal::DiskFull, _)) if !*run.is_disk_full => {
                     *run.is_disk_full = true;
                 }
