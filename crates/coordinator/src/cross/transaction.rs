@@ -221,7 +221,7 @@ impl<'t> Transaction<'t> {
             let mut queued = None;
             for (at, (_, outcome)) in (next..).zip(send_all(context.host, requests.collect()).await)
             {
-                match Vote::of(outcome.map_err(failure_of_vote)?) {
+                match Vote::of(outcome.map_err(|refusal| failure_of_vote(context, refusal))?) {
                     Vote::Conflict => queued = queued.or(Some(at)),
                     vote => latest = latest.max(Some(self.accept(context, vote)?.0)),
                 }
@@ -230,7 +230,7 @@ impl<'t> Transaction<'t> {
             if let Some(at) = queued {
                 // The attempt ends unless all are confirmed: a late release would drop a lock that it has taken again.
                 for outcome in tell(context.host, &RELEASE, id, &shards[next..end]).await {
-                    outcome.map_err(failure_of_vote)?;
+                    outcome.map_err(|refusal| failure_of_vote(context, refusal))?;
                 }
                 self.holding.truncate(next);
                 let granted = self.await_turn(context, id, shards[at], has_waited).await?;
@@ -339,7 +339,7 @@ impl<'t> Transaction<'t> {
                 self.holding.push(shard);
             }
             match vote
-                .map_err(failure_of_vote)
+                .map_err(|refusal| failure_of_vote(context, refusal))
                 .and_then(|vote| self.accept(context, vote))
             {
                 Ok((time, expiry)) => {
@@ -383,7 +383,7 @@ impl<'t> Transaction<'t> {
         let decide =
             of_client(context.request(&DECIDE, &self.proposal(id, plan, id.home, &others)?));
         let time = match send(context.host, id.home, decide).await {
-            Err(Refusal::Uncertain) => self.inquire(context.host, id, &others, plan).await?,
+            Err(Refusal::Uncertain) => self.inquire(context, id, &others, plan).await?,
             outcome => {
                 let vote = Vote::of(outcome?);
                 self.holding.retain(|shard| *shard != id.home);
@@ -421,13 +421,14 @@ impl<'t> Transaction<'t> {
     }
 
     /// Finds out what became of a decision whose reply was lost, and returns the time of the commit.
-    async fn inquire(
+    async fn inquire<H: Host>(
         &mut self,
-        host: &impl Host,
+        context: &Context<'_, H>,
         id: TransactionId,
         others: &[ShardId],
         plan: &Plan,
     ) -> Result<Timestamp, Failure> {
+        let host = context.host;
         match ask(host, id.home, &RESOLVE, &protocol::ids_argument([id])).await {
             Ok(Reply::Integer(time)) => return Ok(Timestamp::from_millis(time.cast_unsigned())),
             // The home also answers so for a commit that it has dropped, but it drops none that a participant still holds.
@@ -436,7 +437,7 @@ impl<'t> Transaction<'t> {
                     && let Ok(Reply::Bulk(held)) = ask(host, *other, &HOLDING, &[]).await
                     && protocol::ids(&held).any(|held| held == id)
                 {
-                    return Err(Failure::Conflict);
+                    return Err(failure_of_vote(context, Refusal::Uncertain));
                 }
             }
             // Only the home knows whether the others may be released.
@@ -471,9 +472,13 @@ fn failure_of_lost_reply(plan: &Plan) -> Failure {
     }
 }
 
-/// A vote that was lost with its leader can be asked for again in another attempt.
-fn failure_of_vote(refusal: Refusal) -> Failure {
+/// A vote that was lost with its leader can be asked for again in another attempt, unless the client has hung up: it may have
+/// sent its writes again by now.
+fn failure_of_vote<H>(context: &Context<'_, H>, refusal: Refusal) -> Failure {
     match refusal {
+        Refusal::Uncertain if context.client().hang_up.is_set() => {
+            Failure::Refused(Refusal::Unreachable)
+        }
         Refusal::Uncertain => Failure::Conflict,
         refusal => Failure::Refused(refusal),
     }
