@@ -49,7 +49,9 @@ def test_a_pipeline_on_one_shard_outlasts_the_limits_of_a_batch_and_of_the_outpu
 
 @pytest.mark.parametrize("has_replica", [True, False])
 def test_large_replies_reach_the_clients_of_another_node(make_cluster, has_replica):
-    cluster = make_cluster(2, cluster__replicas=3 if has_replica else 1, cluster__election_ms=3000).start()
+    # The timeouts are raised as docs/limits.md asks for values of this size.
+    timeouts = {"cluster__heartbeat_ms": 1000, "cluster__election_ms": 3000}
+    cluster = make_cluster(2, cluster__replicas=3 if has_replica else 1, **timeouts).start()
     leader = cluster.leader()
     (other,) = cluster.others(leader)
     keys = ["one", "two", "three"]
