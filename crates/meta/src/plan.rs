@@ -84,7 +84,7 @@ pub struct ObservedShard {
     pub membership: Membership,
     /// The replicas, voters and learners, that answer and lack no more than a little of the leader's log.
     pub caught_up: BTreeSet<ReplicaId>,
-    /// Whether a change of members is under way.
+    /// Whether a change of members is under way. Also set while the report lacks a voter of the map and may be older than that voter.
     pub change_pending: bool,
 }
 

@@ -15,6 +15,7 @@ mod one_cluster;
 pub mod oracle;
 mod ownership;
 mod pipelines;
+mod placement;
 mod power_loss;
 mod queues;
 mod replay;
@@ -71,6 +72,8 @@ pub enum Invariant {
     OneCluster,
     /// Each slot has exactly one owner, which has its keys.
     Ownership,
+    /// The cluster map has every voter.
+    Placement,
     /// What was acknowledged is committed, once; what was refused is not.
     Acknowledged,
     /// What was pushed to a queue goes to one who waits for it, once, and nobody waits while it lies there.
@@ -156,6 +159,7 @@ pub struct Witness {
     leases: leases::Leases,
     clusters: one_cluster::OneCluster,
     ownership: ownership::Ownership,
+    placement: placement::Placement,
     power: power_loss::PowerLoss,
 }
 
@@ -288,6 +292,9 @@ impl Witness {
                 }
                 leader_completeness::check(shard, self.logs.get(&key), &self.machine)?;
             }
+        }
+        if !self.may_have_lost_writes() {
+            self.placement.turned(shard)?;
         }
         self.machine.note_progress(shard);
         if shard.applied() != before.applied {

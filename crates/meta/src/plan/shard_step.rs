@@ -20,7 +20,7 @@ pub(super) fn next(
     let seen = view.shard(shard).filter(|seen| !seen.change_pending)?;
     leave_early(view, shard, seen, targets, leaders)
         .or_else(|| tidy_up(view, shard, seen, targets))
-        .or_else(|| remove_quarantined(view, shard, seen))
+        .or_else(|| remove_unusable(view, shard, seen))
         .or_else(|| bring_in(view, shard, seen, targets))
         .or_else(|| exchange(view, shard, seen, targets, leaders))
 }
@@ -81,15 +81,17 @@ fn tidy_up(
         })
 }
 
-/// A quarantined replica goes as soon as the others can do without it.
-fn remove_quarantined(view: &View<'_>, shard: ShardId, seen: &ObservedShard) -> Option<Step> {
-    let mut members = seen.membership.members().iter();
-    let member = members
-        .find(|member| view.is_quarantined(member) && leaves_majority(view, seen, member))?;
+/// A replica goes as soon as the others can do without it if it is quarantined, or if the map lacks it: then its node destroys it.
+fn remove_unusable(view: &View<'_>, shard: ShardId, seen: &ObservedShard) -> Option<Step> {
+    let role = |member: &Member| view.placement(shard, member.replica).map(|it| it.role);
+    let is_destroyed = |member: &Member| role(member).is_none() && member.replica != seen.leader;
+    let member = seen.membership.members().iter().find(|member| {
+        (view.is_quarantined(member) || is_destroyed(member)) && leaves_majority(view, seen, member)
+    })?;
     let replica = member.replica;
-    Some(match view.placement(shard, replica)?.role {
-        Role::Learner => Step::Change(Change::Unplace { shard, replica }),
-        Role::Voter => remove(shard, member),
+    Some(match role(member) {
+        Some(Role::Learner) => Step::Change(Change::Unplace { shard, replica }),
+        Some(Role::Voter) | None => remove(shard, member),
     })
 }
 

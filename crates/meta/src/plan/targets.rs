@@ -231,12 +231,23 @@ impl Targets {
             }
             false
         });
+        // The loads include what such a shard cannot carry out, and `shrink` would undo a move that they call for.
+        if view.map.shard_ids().any(|it| self.is_stuck(view, it)) {
+            return;
+        }
         while let Some((shard, from, to)) = self.evening_move(view, &settled, &free) {
             self.remove(shard, from);
             self.add(shard, to);
             free.entry(to).and_modify(|free| *free -= 1);
             settled.remove(&shard);
         }
+    }
+
+    /// Whether the shard should be on other nodes, and has no leader to take it there.
+    fn is_stuck(&self, view: &View<'_>, shard: ShardId) -> bool {
+        let placed = view.map.placements_of(shard).map(|(_, it)| it.node);
+        view.shard(shard).is_none()
+            && placed.collect::<BTreeSet<_>>() != self.of(shard).holders().collect()
     }
 
     /// A move to a zone that has at least two voters fewer than the source's.

@@ -551,3 +551,37 @@ fn a_disk_that_refuses_writes_leads_nothing_until_it_has_room() {
         assert_eq!(model.settle(), 0);
     });
 }
+
+#[test]
+fn a_voter_that_the_map_lacks_is_replaced() {
+    each(3, 2, 3, |model| {
+        let shard = ShardId(1);
+        let state = &model.shards[&shard];
+        let voters = state.membership.voters().map(|voter| voter.replica);
+        let replica = voters.filter(|&it| Some(it) != state.leader).min().unwrap();
+        let unplace = Change::Unplace { shard, replica };
+        model.map.apply(&unplace).unwrap();
+        model.settle();
+        model.assert_settled(3);
+    });
+}
+
+#[test]
+fn a_shard_without_a_quorum_does_not_keep_the_others_moving() {
+    for (nodes, shards) in [(5, 3), (5, 4), (5, 7), (6, 4), (6, 5), (7, 8)] {
+        for first in 1..nodes {
+            for second in first + 1..=nodes {
+                let mut model = Model::founded(nodes, shards, 3, 0);
+                model.is_rough = false;
+                model.settle();
+                model.kill(first);
+                model.kill(second);
+                model.pass(DOWN_AFTER + 100);
+                let allocated = model.allocated;
+                model.pass(20);
+                let case = format!("{nodes} nodes, {shards} shards, without {first} and {second}");
+                assert_eq!(model.allocated, allocated, "{case}");
+            }
+        }
+    }
+}

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{Incarnation, NodeId, ShardId};
+use base::{Incarnation, NodeId, ReplicaId, ShardId};
 use meta::{
     Change, Move, NodeState, NodeStatus, Observed, ObservedShard, Outcome, PlanConfig, Rejected,
-    Step, plan,
+    ReplicaStatus, Role, Step, plan,
 };
 use shard::{Refusal, Ticket};
 
@@ -51,6 +51,8 @@ pub(super) struct Balancer {
     changes: BTreeMap<u64, UnderWay>,
     next_ticket: u64,
     moves: BTreeMap<ShardId, (Move, Duration, Option<u64>)>,
+    /// For each voter of the map, an epoch at which it had that role already.
+    voting_by: BTreeMap<ReplicaId, u64>,
 }
 
 impl Balancer {
@@ -65,6 +67,10 @@ impl Balancer {
     ) {
         self.moves
             .insert(shard, (wanted, now + MOVE_PATIENCE, term));
+    }
+
+    fn is_in_flight(&self, change: &Change) -> bool {
+        self.changes.values().any(|it| it.change == *change)
     }
 
     pub(super) fn wanted_move(&self, shard: ShardId) -> Option<Move> {
@@ -97,6 +103,12 @@ impl Control {
             return;
         }
         let Some(map) = &self.map else { return };
+        let known = &self.balancer.voting_by;
+        let placed = map.placements.values().flatten();
+        self.balancer.voting_by = placed
+            .filter(|(_, placement)| placement.role == Role::Voter)
+            .map(|(&replica, _)| (replica, known.get(&replica).copied().unwrap_or(map.epoch)))
+            .collect();
         let observed = self.observed(now);
         let config = PlanConfig {
             moves: self
@@ -156,7 +168,9 @@ impl Control {
             shards: shards
                 .filter_map(|shard| {
                     let (node, leading) = self.leading(shard)?;
-                    Some((shard, ObservedShard::from_status(node, leading)?))
+                    let mut seen = ObservedShard::from_status(node, leading)?;
+                    seen.change_pending |= self.may_predate_a_voter(&seen, leading);
+                    Some((shard, seen))
                 })
                 .collect(),
             nearly_full: with(NodeStatus::is_nearly_full),
@@ -171,6 +185,32 @@ impl Control {
         }
     }
 
+    /// Whether a leader's report lacks a voter of the map, and does not prove that it was removed. The report may be delayed, or come
+    /// from a deposed leader that woke from a pause. It is proof if the leader and a majority of its voters were still in its term
+    /// when they knew the voter from the map: the map calls a replica a voter only after its shard has added it.
+    fn may_predate_a_voter(&self, seen: &ObservedShard, leading: &ReplicaStatus) -> bool {
+        let placed = self
+            .map
+            .iter()
+            .flat_map(|map| map.placements_of(leading.shard));
+        let missing = placed.filter(|&(replica, placement)| {
+            placement.role == Role::Voter && seen.membership.get(replica).is_none()
+        });
+        let since = |replica| self.balancer.voting_by.get(&replica).copied();
+        let epochs = missing.map(|(replica, _)| since(replica).unwrap_or(self.epoch()));
+        let Some(epoch) = epochs.max() else {
+            return false;
+        };
+        let confirms = |node, replica| {
+            let status = self.replica_on(node, leading.shard, replica);
+            status.is_some_and(|status| status.term <= leading.term)
+                && self.status_of(node).is_some_and(|it| it.epoch >= epoch)
+        };
+        let voters = || seen.membership.voters();
+        let confirming = voters().filter(|voter| confirms(voter.node, voter.replica));
+        !confirms(seen.leader_node, seen.leader) || 2 * confirming.count() <= voters().count()
+    }
+
     fn carry_out(
         &mut self,
         step: Step,
@@ -179,6 +219,13 @@ impl Control {
         actions: &mut Vec<Action>,
     ) {
         match step {
+            // The plan took it for a learner. By the time that the map drops it, it may have been promoted.
+            Step::Change(Change::Unplace { shard, replica })
+                if self.balancer.is_in_flight(&Change::Place {
+                    shard,
+                    replica,
+                    role: Role::Voter,
+                }) => {}
             Step::Change(change) => {
                 self.change(change, Purpose::Plan, now, actions);
             }
@@ -248,11 +295,7 @@ impl Control {
         actions: &mut Vec<Action>,
     ) -> bool {
         let balancer = &mut self.balancer;
-        let is_under_way = balancer
-            .changes
-            .values()
-            .any(|under_way| under_way.change == change);
-        if is_under_way || balancer.changes.len() >= CHANGES_MAX {
+        if balancer.is_in_flight(&change) || balancer.changes.len() >= CHANGES_MAX {
             return false;
         }
         balancer.next_ticket += 1;

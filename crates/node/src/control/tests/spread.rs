@@ -739,3 +739,49 @@ fn a_follower_that_reaches_the_leader_can_tell_who_leads() {
     assert_eq!(network.machines[3].hints[&META], Some(node));
     assert_eq!(network.machines[3].hosts[0], address(0));
 }
+
+#[test]
+fn a_voter_leaves_the_map_only_on_a_report_that_is_newer_than_its_placement() {
+    let mut member = Member::new(2, true);
+    let (shard, node, role) = (ShardId(1), NodeId(9), Role::Voter);
+    let meta_replica = member.allocate();
+    let founded = member.map.membership_at_founding(shard);
+    let replica = ReplicaId(member.map.next_replica);
+    member.map.apply(&Change::Allocate { shard, node }).unwrap();
+    let place = Change::Place {
+        shard,
+        replica,
+        role,
+    };
+    member.map.apply(&place).unwrap();
+    member.hear(ControlInput::Map(member.map.clone()));
+    let mut own = status(&[(0, meta_replica.0)]);
+    own.replicas[0].leads = true;
+    own.replicas[0].membership = Some(member.map.membership_at_founding(META));
+    member.hear(ControlInput::Status(own));
+
+    let placed = member.map.epoch;
+    let mut unplaces = |epoch, membership: &Membership| {
+        let mut theirs = status(&[(1, founded.members()[0].replica.0)]);
+        theirs.epoch = epoch;
+        theirs.replicas[0].leads = true;
+        theirs.replicas[0].membership = Some(membership.clone());
+        member.actions.clear();
+        member.hear_status(&theirs);
+        member.now.monotonic += Duration::from_secs(1);
+        member.hear(ControlInput::Tick);
+        member.actions.iter().any(|action| {
+            matches!(action, Action::Shard { order: ShardOrder::Change { change, .. }, .. }
+                if *change == Change::Unplace { shard, replica })
+        })
+    };
+    assert!(!unplaces(placed - 1, &founded), "it may predate the voter");
+    let mut without_majority = founded.clone();
+    without_majority.insert(meta::Member {
+        replica: ReplicaId(77),
+        node: NodeId(7),
+        role,
+    });
+    assert!(!unplaces(placed, &without_majority), "it may be deposed");
+    assert!(unplaces(placed, &founded));
+}
