@@ -61,8 +61,8 @@ pub const NOT_RUN: Reply<'static> = Reply::refusal(
 #[derive(Default)]
 pub struct ReadBudget {
     used_bytes: usize,
-    /// The size of the shard's data when `FREE_BYTES` were used up.
-    data_bytes: Option<usize>,
+    /// The size of the replies and of the shard's data at the first read beyond `FREE_BYTES`.
+    start: Option<(usize, usize)>,
 }
 
 impl ReadBudget {
@@ -76,12 +76,14 @@ impl ReadBudget {
 
     /// Whether the next read must return [`NOT_RUN`]. Replicas differ in it, so no write may depend on it.
     pub fn is_spent(&mut self, keyspace: &Keyspace) -> bool {
-        let Some(excess) = self.used_bytes.checked_sub(Self::FREE_BYTES) else {
+        if self.used_bytes < Self::FREE_BYTES {
             return false;
-        };
-        let data = *self.data_bytes.get_or_insert_with(|| keyspace.data_bytes());
-        let removed = data.saturating_sub(keyspace.data_bytes());
-        excess > data.min(keyspace.free_memory().saturating_add(removed))
+        }
+        let now = (self.used_bytes, keyspace.data_bytes());
+        let start = *self.start.get_or_insert(now);
+        let removed = start.1.saturating_sub(now.1);
+        // Replies are copied on their way to the client.
+        now.0 - start.0 > start.1.min(keyspace.free_memory() / 3 + removed)
     }
 }
 
@@ -338,7 +340,7 @@ impl Collected {
         if self.reply_bytes > self.limit_bytes {
             self.replies.push(TOO_MUCH);
         } else {
-            self.reply_bytes += bytes;
+            self.reply_bytes += applied.reply.size_bytes();
             self.replies.push(applied.reply);
         }
         bytes

@@ -300,12 +300,14 @@ impl Batch {
                 }
                 Access::Read if full && !keeps_replies => continue,
                 Access::Read if full && !is_pinned => Some(Halt::again()),
-                Access::Read if full && answer.reads.is_spent(keyspace) => Some(NOT_RUN),
                 Access::Read => {
                     let mut reads = &commands.reads[answer.read_bytes..];
                     let (command, db) = decode_read(&mut reads, &mut args);
                     charge(allowance, command, &args, keyspace, db).map(|()| {
                         answer.read_bytes = commands.reads.len() - reads.len();
+                        if full && answer.reads.is_spent(keyspace) {
+                            return NOT_RUN;
+                        }
                         let (now, random) = (keyspace.stamp(), self.header.seed);
                         let context = ReadContext { db, now, random };
                         run(command, &args, keyspace, context, commands.no_touch)

@@ -191,7 +191,7 @@ impl Turn {
             memory.node.replace_used(memory.published.0, used);
             memory.published = (used, applied);
         }
-        if tick && memory.node.shards() > 1 {
+        if tick {
             outside.read_keyspace(|keyspace| {
                 let free = |limits: Limits| {
                     limits

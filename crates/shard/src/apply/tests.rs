@@ -113,12 +113,12 @@ fn large_reads_do_not_displace_the_reply_of_a_write() {
     let calls = "get a;".repeat(261) + "lpop l;get a";
     assert_eq!(
         replicas.apply(pipeline(&calls)),
-        "259 big, 2 ERR not executed, 1 big, 1 halt"
+        "260 big, 1 ERR not executed, 1 big, 1 halt"
     );
     replicas.apply(pipeline("rpush l BIG"));
     assert_eq!(
         replicas.apply(multi(&calls)),
-        "259 big, 2 ERR not executed, 1 big, 1 ERR not executed"
+        "260 big, 1 ERR not executed, 1 big, 1 ERR not executed"
     );
 }
 
@@ -135,9 +135,30 @@ fn reads_get_all_that_later_writes_remove_even_without_free_memory() {
 #[test]
 fn reads_before_a_write_stay_within_the_free_memory() {
     let mut replicas = Replicas::new(Format::V3, &"rpush l BIG;".repeat(20));
-    replicas.leader.set_free_memory(4 * MIB);
+    replicas.leader.set_free_memory(12 * MIB);
     let replies = replicas.apply(pipeline(&("lindex l 0;".repeat(270) + "incr n")));
     assert_eq!(replies, "260 big, 10 ERR not executed, 1 =1");
+}
+
+#[test]
+fn a_read_after_a_refused_one_gets_its_own_reply() {
+    let mut replicas = Replicas::new(Format::V3, &("rpush l BIG;".repeat(20) + "set a BIG"));
+    replicas.leader.set_free_memory(0);
+    let calls = "get a;".repeat(258) + "del l;strlen a;incr n";
+    assert_eq!(
+        replicas.apply(pipeline(&calls)),
+        "257 big, 1 ERR not executed, 1 =1, 1 =1048576, 1 =1"
+    );
+}
+
+#[test]
+fn a_small_value_is_read_after_large_ones_were_read_and_deleted() {
+    for request in [pipeline, multi] {
+        let calls = "rpush l BIG;".repeat(258) + "set small 1";
+        let mut replicas = Replicas::new(Format::V3, &calls);
+        let replies = replicas.apply(request("lrange l 0 -1;del l;strlen small;del small"));
+        assert_eq!(replies, "1 big, 3 =1");
+    }
 }
 
 #[test]
