@@ -139,11 +139,12 @@ pub fn outputs(driver: &mut impl Driver, shard: ShardId, out: &mut Outputs, last
             driver.deliver(shard, FromPeer::Unsent { to, forwards });
         }
     }
-    for (ticket, outcome) in out.changes.drain(..) {
-        driver.control(ControlInput::ChangeDone { ticket, outcome });
-    }
+    // First, so that the balancer sees each change either in flight or in the map.
     if let Some(map) = out.map.take() {
         driver.control(ControlInput::Map(map));
+    }
+    for (ticket, outcome) in out.changes.drain(..) {
+        driver.control(ControlInput::ChangeDone { ticket, outcome });
     }
     if out.wants_snapshot && !last.wants_snapshot {
         driver.want_snapshot(shard);

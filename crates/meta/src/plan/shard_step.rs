@@ -84,7 +84,10 @@ fn tidy_up(
 /// A replica goes as soon as the others can do without it if it is quarantined, or if the map lacks it: then its node destroys it.
 fn remove_unusable(view: &View<'_>, shard: ShardId, seen: &ObservedShard) -> Option<Step> {
     let role = |member: &Member| view.placement(shard, member.replica).map(|it| it.role);
-    let is_destroyed = |member: &Member| role(member).is_none() && member.replica != seen.leader;
+    let is_destroyed = |member: &Member| {
+        let was_placed = member.replica.0 < view.map.next_replica;
+        was_placed && role(member).is_none() && member.replica != seen.leader
+    };
     let member = seen.membership.members().iter().find(|member| {
         (view.is_quarantined(member) || is_destroyed(member)) && leaves_majority(view, seen, member)
     })?;

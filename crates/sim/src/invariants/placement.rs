@@ -26,12 +26,15 @@ impl Placement {
             return Ok(());
         }
         *known = position;
+        let mut has_changed = members != replica.membership();
         members.clone_from(replica.membership());
         let epoch = self.map.as_ref().map_or(0, |map| map.epoch);
-        let Some(map) = replica.map().filter(|map| map.epoch > epoch) else {
+        if let Some(map) = replica.map().filter(|map| map.epoch > epoch) {
+            (self.map, has_changed) = (Some(map.clone()), true);
+        }
+        let Some(map) = self.map.as_ref().filter(|_| has_changed) else {
             return Ok(());
         };
-        self.map = Some(map.clone());
         for (&shard, (_, members)) in &self.members {
             let mut voters = members.voters().map(|voter| voter.replica);
             if let Some(voter) = voters.find(|&voter| {
