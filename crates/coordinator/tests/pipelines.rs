@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use base::{Clock, Format, NodeId, Rng, ShardId, SlotMap, Timestamp};
+use base::{Clock, Format, NodeId, Rng, ShardId, SlotMap, SlotRange, Timestamp};
 use commands::cross::{self, Guard};
 use commands::{Reply, WriteContext, apply, eviction};
 use coordinator::acl::{Catalog, Users};
@@ -34,6 +34,7 @@ struct Cluster {
     shards: RefCell<[Keyspace; 2]>,
     rng: RefCell<Rng>,
     fault: Fault,
+    routing: RefCell<Rc<SlotMap>>,
     transactions: Cell<usize>,
     /// The size of the most replies that a batch has held at once.
     held_bytes: Cell<usize>,
@@ -51,6 +52,7 @@ impl Cluster {
             shards: RefCell::new([0, 1].map(keyspace)),
             rng: RefCell::new(Rng::new(1)),
             fault: Box::new(|_, _, _, _| None),
+            routing: RefCell::new(Rc::new(SlotMap::even(2))),
             transactions: Cell::new(0),
             held_bytes: Cell::new(0),
         }
@@ -167,7 +169,7 @@ impl Host for Cluster {
     fn adopt_settings(&self, _: Settings) {}
 
     fn routing(&self) -> Rc<SlotMap> {
-        Rc::new(SlotMap::even(2))
+        self.routing.borrow().clone()
     }
 
     fn adopt_slots(&self, _: &SlotMap) {}
@@ -364,6 +366,50 @@ fn a_full_disk_refuses_only_writes() {
     });
     let replies = cluster.send("incr b;exists a;incr a;get b;incr b;exists a");
     assert_eq!(replies, ["1", "0", "MISCONF", "1", "MISCONF", "0"]);
+}
+
+#[test]
+fn a_full_disk_of_a_former_owner_refuses_nothing() {
+    let mut cluster = Cluster::new();
+    let moved = Rc::new(SlotMap::even(2).with_owner(SlotRange::ALL, ShardId(0)));
+    let routing = cluster.routing();
+    cluster.shards.get_mut()[0] = Keyspace::new(1);
+    cluster.shards.get_mut()[0].set_stamp(NOW);
+    // The node learns of the move while the request is in flight.
+    cluster.fault = Box::new(move |cluster, shard, _, _| {
+        (shard == ShardId(1)).then(|| {
+            cluster.routing.replace(Rc::clone(&moved));
+            Refusal::DiskFull
+        })
+    });
+    assert_eq!(routing.owner_of_key(b"a"), ShardId(1));
+    assert_eq!(cluster.send("incr a;incr b"), ["1", "1"]);
+}
+
+#[test]
+fn a_lost_vote_is_repeated_only_for_a_client_that_still_waits() {
+    for (has_hung_up, reply, values) in [(false, "Ok", "1 1"), (true, "CLUSTERDOWN", "Null Null")] {
+        let (mut cluster, is_first) = (Cluster::new(), Cell::new(true));
+        cluster.fault = Box::new(move |_, _, name, _| {
+            (name == "prepare" && is_first.replace(false)).then_some(Refusal::Uncertain)
+        });
+        let mut session = Session::new(&USERS);
+        if has_hung_up {
+            session.hang_up.set();
+        }
+        assert_eq!(cluster.send_as(&mut session, "mset a 1 b 1"), [reply]);
+        assert_eq!(cluster.send("mget a b"), [values]);
+    }
+}
+
+#[test]
+fn randomkey_of_an_empty_database_writes_to_no_log() {
+    let mut cluster = Cluster::new();
+    cluster.fault = Box::new(|_, _, name, commands| {
+        assert!(!commands.has_writes(), "{name}");
+        None
+    });
+    assert_eq!(cluster.send("randomkey"), ["Null"]);
 }
 
 #[test]

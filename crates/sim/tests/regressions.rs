@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use sim::plan::{Plan, file};
+use sim::plan::file;
 use sim::run::run;
 
 #[track_caller]
@@ -109,14 +109,4 @@ fn a_sole_founder_that_has_lost_its_disk_joins_those_who_came_since() {
 #[test]
 fn a_function_whose_load_was_refused_may_be_missing() {
     holds("refused_function_load");
-}
-
-#[test]
-fn a_transaction_is_routed_again_when_a_full_shard_has_lost_its_keys() {
-    assert_eq!(run(&Plan::of(3543), None, false).result.err(), None);
-}
-
-#[test]
-fn a_lost_vote_is_not_repeated_for_a_client_that_has_hung_up() {
-    assert_eq!(run(&Plan::of(4282), None, false).result.err(), None);
 }

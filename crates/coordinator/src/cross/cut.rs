@@ -232,10 +232,11 @@ fn shards_of_store(host: &impl Host) -> Vec<ShardId> {
     shards.into_iter().collect()
 }
 
-/// `KEYS` outside a transaction.
-pub(super) async fn keys<H: Host>(
+/// Runs a read on every shard at one moment, outside a transaction.
+pub(super) async fn read<H: Host>(
     context: &mut Context<'_, H>,
     call: &Call<'_>,
+    gather: Gather,
 ) -> Result<Reply<'static>, Refusal> {
     let host = context.host;
     let mut cut = Cut::new(host, context.rng.draw(), KEYS_TIMEOUT_MAX);
@@ -273,7 +274,7 @@ pub(super) async fn keys<H: Host>(
             commands: 1,
             shards: parts.len(),
         });
-        return Ok(Gather::Append.gather(parts, 0));
+        return Ok(gather.gather(parts, 0));
     }
 }
 

@@ -4,7 +4,7 @@
 use base::{Db, ShardId};
 use commands::Reply;
 use commands::cross::{self, EXPECT, Halt, Scan};
-use commands::split::{Route, Split};
+use commands::split::{Gather, Route, Split};
 use shard::{Commands, Refusal};
 
 use super::{Call, Context, unlocked};
@@ -32,7 +32,7 @@ pub(super) async fn run<H: Host>(
     call: &Call<'_>,
 ) -> Result<Reply<'static>, Refusal> {
     if call.command.spec.name == "keys" && !context.client().stale {
-        return super::cut::keys(context, call).await;
+        return super::cut::read(context, call, Gather::Append).await;
     }
     if call.command.spec.split == Split::ByCursor {
         return scan(context, call).await;
@@ -70,7 +70,7 @@ pub(super) async fn run<H: Host>(
             let reply = cross::merge(gather, replies, context.rng.draw());
             // Null says that the database is empty, but a key may have gone to a shard that had answered already.
             if reply == Reply::Null && call.command.spec.name == "randomkey" && !is_one_moment {
-                break;
+                return Box::pin(super::cut::read(context, call, Gather::AnyOne)).await;
             }
             return Ok(reply);
         }
