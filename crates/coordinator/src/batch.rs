@@ -169,6 +169,14 @@ impl Batch {
         self.pipeline.refuse_rest(reply);
     }
 
+    /// About the size of the replies that it holds, and never less.
+    #[inline]
+    pub fn reply_bytes(&self) -> usize {
+        let sum = |replies: &[Reply<'_>]| replies.iter().map(Reply::size_bytes).sum::<usize>();
+        let parts = self.parts.iter().flat_map(|part| &part.outcome);
+        parts.map(|replies| sum(replies)).sum::<usize>() + sum(&self.pipeline.replies)
+    }
+
     /// The number of replies to come.
     pub(crate) fn len(&self) -> usize {
         self.len + self.known.len()

@@ -796,6 +796,12 @@ impl Session {
         let mut calls = std::mem::take(&mut self.calls);
         let (mut seen, kept) = (std::mem::take(&mut self.seen), self.keeps_replies);
         self.keeps_replies |= batch.may_write();
+        // A buffer that doubles as it fills would need three times their size.
+        if self.keeps_replies
+            && let bytes @ HELD_BYTES.. = batch.reply_bytes()
+        {
+            output.reserve_exact(bytes + FLUSH_BYTES);
+        }
         let rest = self.state.complete(batch).for_each(&server.pool, |reply| {
             let Some(mut reply) = reply else {
                 return self.close_over_limit();
