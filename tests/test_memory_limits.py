@@ -11,6 +11,7 @@ import pytest
 import redis
 
 from support.resp import ReplyError
+from support.resp import command as encode
 from support.waiting import wait_until
 
 MIB = 1 << 20
@@ -260,3 +261,70 @@ def test_a_large_write_is_in_memory_about_twice(make_cluster):
     copies = [(peak(node) - base) / len(value) for node, base in zip(cluster.nodes, before)]
     assert max(copies) < 2.8, copies
     assert leader.client().get("large") == value
+
+
+def store_feed(client, tag=""):
+    """1.5 MB of data, of which SORT can make 1 GB."""
+    client.mset({f"{tag}doc:{number}": "x" * 10_000 for number in range(100)})
+    client.rpush(f"{tag}feed", *[number % 100 for number in range(100_000)])
+    return ("SORT", f"{tag}feed", "BY", "nosort", "GET", f"{tag}doc:*", "STORE", f"{tag}page")
+
+
+def test_a_sort_that_outgrows_the_memory_is_refused_and_replayed_so(make_cluster):
+    cluster = make_cluster(3)
+    for node in cluster.nodes:
+        cap(node).spawn("--threads", "2")
+    cluster.wait_until_ok()
+    client = cluster.nodes[0].client()
+    for node in cluster.nodes:
+        guard(node)
+    sort = store_feed(client)
+    assert accepted(client, [sort, sort[:-2], ("EVAL", "return redis.call(unpack(ARGV))", 0, *sort)]) == 0
+    assert client.execute_command(*sort, "LIMIT", 0, 1000) == 1000
+    for node in cluster.nodes:
+        assert peak(node) < PROCESS_LIMIT / 2
+        node.kill()
+    for node in cluster.nodes:
+        node.spawn("--threads", "2")
+    cluster.wait_until_ok()
+    assert cluster.nodes[0].client().llen("page") == 1000
+
+
+@pytest.mark.parametrize("tag", ["", "{b}"])
+def test_such_a_sort_is_refused_across_shards(make_node, tag):
+    node = cap(make_node(cluster__shards=2)).start("--threads", "2")
+    client = node.client()
+    guard(node)
+    sort = store_feed(client, tag)
+    script = "redis.call('incr', '{a}runs') redis.call('incr', '{b}runs') return redis.call(unpack(ARGV))"
+    for calls in [sort], [("INCR", "{a}n"), ("INCR", "{b}n"), sort], [("EVAL", script, 0, *sort)]:
+        with client.pipeline(transaction=False) as pipeline:
+            for call in calls:
+                pipeline.execute_command(*call)
+            assert isinstance(pipeline.execute(raise_on_error=False)[-1], redis.OutOfMemoryError), calls[0][0]
+    assert client.exists(f"{tag}page") == 0
+    assert peak(node) < PROCESS_LIMIT / 2
+
+
+def test_reads_cannot_exhaust_the_memory(make_node):
+    node = cap(make_node()).start("--threads", "2")
+    client = node.client()
+    guard(node)
+    client.set("big", "x" * MIB)
+    repeated = ("MGET", *["big"] * 900)
+    assert accepted(client, [("INCR", "n"), repeated, ("INCR", "n")]) == 2
+    assert accepted(client, [("EVAL_RO", "return #redis.call(unpack(ARGV))", 0, *repeated)]) == 0
+    for value in "i", "{}", "string.rep('x', 1000) .. i":
+        with pytest.raises(redis.OutOfMemoryError):
+            client.eval_ro(f"local t = {{}} for i = 1, 2^28 do t[i] = {value} end", 0)
+    assert peak(node) < PROCESS_LIMIT
+
+
+def test_large_replies_are_copied_once(make_node):
+    """A buffer that doubled up to their size would not fit the address space."""
+    node = cap(make_node()).start("--threads", "2")
+    with node.connect() as connection:
+        connection.call("SET", "big", "x" * MIB)
+        calls = [("INCR", "n"), *[("GET", "big")] * 257, ("INCR", "n")]
+        connection.send(b"".join(encode(*call) for call in calls))
+        assert [connection.reply() for _ in calls][-2:] == [b"x" * MIB, 2]

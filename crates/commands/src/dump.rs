@@ -12,7 +12,7 @@ use crate::keys::delete;
 use crate::lifetime::{Unit, absolute, invalid_expire_time};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, eviction, transient};
 
 const RESTORE: Spec = Spec {
     name: "restore",
@@ -153,22 +153,29 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
             Some(Timestamp::from_millis(at.cast_unsigned()))
         }
     };
+    let refusal = |why| match why {
+        rdb::TOO_LARGE => eviction::NO_MEMORY,
+        _ => BAD_DATA,
+    };
+    let limit = transient::limit(keyspace);
     let opened;
     let value = if keyspace.format() == Format::V1 {
         rdb::Value::read_strict(open(keyspace, args[3])?)
     } else {
         opened = rdb::open_value(args[3]).map_err(|_| NOT_A_PAYLOAD)?;
-        rdb::Value::read(opened.as_ref().map_err(|_| BAD_DATA)?)
+        rdb::Value::read_within(opened.as_ref().map_err(|_| BAD_DATA)?, limit)
     };
-    let value = value.map_err(|_| BAD_DATA)?;
+    let value = value.map_err(refusal)?;
     let is_past = expires_at.is_some_and(|at| at <= context.stamp);
     if is_past {
         // What is malformed is refused all the same.
-        reading::put(&mut Keyspace::new(0), db, key, None, value).map_err(|_| BAD_DATA)?;
+        let mut scratch = Keyspace::new(0);
+        transient::grant(&mut scratch, limit.saturating_mul(2));
+        reading::put(&mut scratch, db, key, None, value).map_err(refusal)?;
         delete(keyspace, db, key);
         return Ok(Reply::Ok);
     }
-    let expired = reading::put(keyspace, db, key, expires_at, value).map_err(|_| BAD_DATA)?;
+    let expired = reading::put(keyspace, db, key, expires_at, value).map_err(refusal)?;
     if let (Some(idle), Some(entry)) = (options.idle, keyspace.entry(db, key)) {
         let idle = idle.saturating_mul(1000);
         let used_at = context.stamp.millis().saturating_sub(idle);

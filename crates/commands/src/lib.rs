@@ -74,6 +74,7 @@ mod streams;
 mod strings;
 mod table;
 pub mod transaction;
+pub mod transient;
 pub mod wire;
 mod work;
 

@@ -166,9 +166,16 @@ impl<'k> Reply<'k> {
     /// The same, borrowing nothing; or a refusal. Some calls have the same data repeated as often as they like, so what they
     /// borrow may be far more than all the memory that there is.
     pub fn into_owned(self) -> Reply<'static> {
-        match self.size_bytes() > Self::OWNED_BYTES_MAX {
-            true => TOO_LONG,
-            false => self.owned(),
+        self.into_owned_within(|| usize::MAX)
+    }
+
+    /// The same, or `OOM` if it is larger than `limit`, which is asked only for a large reply.
+    pub fn into_owned_within(self, limit: impl FnOnce() -> usize) -> Reply<'static> {
+        match self.size_bytes() {
+            ..=crate::transient::LEAST_BYTES => self.owned(),
+            bytes if bytes > Self::OWNED_BYTES_MAX => TOO_LONG,
+            bytes if bytes > limit() => crate::eviction::NO_MEMORY,
+            _ => self.owned(),
         }
     }
 

@@ -18,7 +18,7 @@ use crate::selection::sorted_part;
 use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::split::Split;
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
 const READ: KeyFlags = KeyFlags::RO.with(KeyFlags::ACCESS);
 
@@ -248,29 +248,33 @@ fn sorted<'k>(
     let Data { keyspace, db, now } = data;
     let mut elements = Vec::new();
     let mut push = |element| elements.push(element);
-    let stretch = |len| match sorting.as_it_stands {
-        true if sorting.descending => {
-            let range = sorting.range(len);
-            len - range.end..len - range.start
-        }
-        true => sorting.range(len),
-        false => 0..len,
+    let check = |range: Range<usize>| transient::check(keyspace, range.len(), 0).map(|()| range);
+    let stretch = |len| {
+        check(match sorting.as_it_stands {
+            true if sorting.descending => {
+                let range = sorting.range(len);
+                len - range.end..len - range.start
+            }
+            true => sorting.range(len),
+            false => 0..len,
+        })
     };
     let kind = keyspace.get(db, key, now).map(|entry| entry.kind());
     match kind {
         None => {}
         Some(Kind::List) => {
             if let Some(list) = keyspace.list(db, key, now)? {
-                list.range(stretch(list.len()), &mut push);
+                list.range(stretch(list.len())?, &mut push);
             }
         }
         Some(Kind::SortedSet) => {
             if let Some(set) = keyspace.sorted_set(db, key, now)? {
-                set.for_each(stretch(set.len()), false, &mut |member, _| push(member));
+                set.for_each(stretch(set.len())?, false, &mut |member, _| push(member));
             }
         }
         Some(Kind::Set) => {
             if let Some(set) = keyspace.members(db, key, now)? {
+                check(0..set.len())?;
                 set.for_each(&mut push);
             }
         }
@@ -347,6 +351,7 @@ fn results<'k>(
     if count > Reply::OWNED_BYTES_MAX / size_of::<Reply<'_>>() {
         return Err(TOO_LONG);
     }
+    transient::check(data.keyspace, count, 0)?;
     let mut results = Vec::with_capacity(count);
     for element in elements {
         results.extend(patterns.iter().map(|pattern| pattern.get(element, data)));
@@ -373,7 +378,10 @@ fn sort(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     let WriteContext { db, stamp: now, .. } = context;
     let sorting = Sorting::parse(args, true)?;
     let data = Data { keyspace, db, now };
-    let results = match answer(results(data, args[1], &sorting)?).into_owned() {
+    let results = results(data, args[1], &sorting)?;
+    let found = results.iter().map(|it| it.unwrap_or(Element::Bytes(b"")));
+    transient::check_copy(keyspace, found)?;
+    let results = match answer(results).into_owned() {
         Reply::Array(results) => results,
         refusal => return Err(refusal),
     };

@@ -155,11 +155,14 @@ pub fn apply(
 }
 
 /// The same inside a transaction or script that was admitted: only the hard ceiling of the budget refuses it.
+///
+/// `read_limit` bounds the reply if the command only reads.
 pub(crate) fn apply_if_full(
     keyspace: &mut Keyspace,
     command: &'static Command,
     args: &[&[u8]],
     context: WriteContext,
+    read_limit: fn(&Keyspace) -> usize,
 ) -> Applied {
     if eviction::exceeds_headroom(keyspace, command, context.db, args) {
         return Applied {
@@ -167,15 +170,26 @@ pub(crate) fn apply_if_full(
             discarded: None,
         };
     }
-    run_handler(keyspace, command, args, context)
+    run_within(keyspace, command, args, context, read_limit)
 }
 
-/// Runs a command regardless of memory limits.
+/// Runs a command, whatever its predicted growth.
 pub(crate) fn run_handler(
     keyspace: &mut Keyspace,
     command: &'static Command,
     args: &[&[u8]],
     context: WriteContext,
+) -> Applied {
+    run_within(keyspace, command, args, context, |_| usize::MAX)
+}
+
+#[inline]
+fn run_within(
+    keyspace: &mut Keyspace,
+    command: &'static Command,
+    args: &[&[u8]],
+    context: WriteContext,
+    read_limit: fn(&Keyspace) -> usize,
 ) -> Applied {
     let WriteContext { db, stamp, seed } = context;
     match command.handler {
@@ -190,7 +204,7 @@ pub(crate) fn run_handler(
                 random: seed,
             };
             let before = Lookups::of_thread();
-            let reply = run(keyspace, args, context).into_owned();
+            let reply = run(keyspace, args, context).into_owned_within(|| read_limit(keyspace));
             keyspace.note_lookups_of_entry(Lookups::of_thread().since(before));
             Applied {
                 reply,

@@ -20,7 +20,9 @@ use crate::argument::Outcome;
 use crate::log::{self, LogError};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{apply_if_full, reads};
-use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction};
+use crate::{
+    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction, transient,
+};
 
 /// Reads how its keys stand: an array of what [`Watched::push`] takes.
 pub static WATCH: Command = Command {
@@ -295,7 +297,13 @@ pub fn run_all(
             seed,
             ..context
         };
-        let bytes = all.push(apply_if_full(keyspace, command, &args, context));
+        let bytes = all.push(apply_if_full(
+            keyspace,
+            command,
+            &args,
+            context,
+            transient::read_limit,
+        ));
         match budget {
             Some(budget) => budget.spend(bytes),
             None => written += bytes,

@@ -41,7 +41,7 @@ pub use libraries::{read_libraries, write_libraries};
 pub use payload::{
     NotAPayload, VERSION_READ, VERSION_WRITTEN, open, open_strict, seal, seal_oldest,
 };
-pub use reader::STRING_BYTES_MAX;
+pub use reader::{STRING_BYTES_MAX, TOO_LARGE};
 pub use stream::{EntriesRead, Id, Idempotence, Producer, Stream, StreamPart};
 pub use stream_state::{Consumer, Group, Pending, StreamState, StreamType};
 pub use value::{Hash, List, Set, SortedSet, Value};

@@ -27,17 +27,29 @@ pub(crate) const NUMBER_16: u8 = 0xc1;
 pub(crate) const NUMBER_32: u8 = 0xc2;
 pub(crate) const COMPRESSED: u8 = 0xc3;
 
+/// The value may be well-formed, but it exceeds the limit of [`Value::read_within`](crate::Value::read_within).
+pub const TOO_LARGE: Corrupt = Corrupt("a value is too large");
+
 const CUT_SHORT: Corrupt = Corrupt("a value is truncated");
 
 /// What is left of a value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'b> {
     rest: &'b [u8],
+    /// How many more bytes its compressed strings may yield.
+    inflatable_bytes: usize,
 }
 
 impl<'b> Reader<'b> {
     pub(crate) fn new(bytes: &'b [u8]) -> Reader<'b> {
-        Reader { rest: bytes }
+        Reader::within(bytes, usize::MAX)
+    }
+
+    pub(crate) fn within(rest: &'b [u8], inflatable_bytes: usize) -> Reader<'b> {
+        Reader {
+            rest,
+            inflatable_bytes,
+        }
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Result<&'b [u8], Corrupt> {
@@ -95,7 +107,9 @@ impl<'b> Reader<'b> {
                 let packed = self.size_after(first)?;
                 let first = self.byte()?;
                 let len = self.size_after(first)?;
-                return Ok(Cow::Owned(lzf::decompress(self.take(packed)?, len)?));
+                let packed = self.take(packed)?;
+                self.inflatable_bytes = self.inflatable_bytes.checked_sub(len).ok_or(TOO_LARGE)?;
+                return Ok(Cow::Owned(lzf::decompress(packed, len)?));
             }
             first => {
                 let len = self.size_after(first)?;

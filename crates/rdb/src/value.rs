@@ -41,7 +41,15 @@ impl<'b> Value<'b> {
     /// # Errors
     /// It is no value of Redis 2.6 to 8.8 or Valkey 9.1, or one of a foreign type.
     pub fn read(value: &'b [u8]) -> Result<Value<'b>, Corrupt> {
-        Value::read_as(value, false)
+        Value::read_within(value, usize::MAX)
+    }
+
+    /// As [`Value::read`], but its compressed strings may yield only so many bytes together.
+    ///
+    /// # Errors
+    /// Also [`TOO_LARGE`](crate::TOO_LARGE), here or while its elements are visited.
+    pub fn read_within(value: &'b [u8], inflated_bytes: usize) -> Result<Value<'b>, Corrupt> {
+        Value::read_as(Reader::within(value, inflated_bytes), false)
     }
 
     /// As [`Value::read`] in Piccolo's format 1, whose log entries must keep their results.
@@ -50,11 +58,10 @@ impl<'b> Value<'b> {
     /// Also for types after those of Redis 7.2, for the shorter listpack lengths of Redis 8.8, and for a stream node whose
     /// entries are all deleted.
     pub fn read_strict(value: &'b [u8]) -> Result<Value<'b>, Corrupt> {
-        Value::read_as(value, true)
+        Value::read_as(Reader::new(value), true)
     }
 
-    fn read_as(value: &'b [u8], is_strict: bool) -> Result<Value<'b>, Corrupt> {
-        let mut rest = Reader::new(value);
+    fn read_as(mut rest: Reader<'b>, is_strict: bool) -> Result<Value<'b>, Corrupt> {
         let form = Form::of_number(rest.byte()?)?;
         if is_strict && form > Form::Stream3 {
             return Err(Corrupt("unknown value type"));

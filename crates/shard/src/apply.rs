@@ -13,7 +13,7 @@ use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
 use commands::{
     Applied, Command, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, WriteContext,
-    apply, attempt_script, cost, eviction,
+    apply, attempt_script, cost, eviction, transient,
 };
 use keyspace::{
     ALL_CHANGED, Budget, Class, Classes, Keyspace, Located, Lookups, NoTouch, Notice, Sought,
@@ -571,7 +571,10 @@ fn run(
     }
     let _no_touch = (no_touch && command.spec.name != "touch").then(NoTouch::begin);
     let before = Lookups::of_thread();
-    let reply = run(keyspace, args, context).into_owned();
+    // Internal commands have limits of their own, and borrow nothing.
+    let limit =
+        || commands::by_id(command.id).map_or(usize::MAX, |_| transient::read_limit(keyspace));
+    let reply = run(keyspace, args, context).into_owned_within(limit);
     keyspace.note_lookups(Lookups::of_thread().since(before));
     reply
 }

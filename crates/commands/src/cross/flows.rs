@@ -16,7 +16,7 @@ use crate::argument::{is, parse_integer};
 use crate::spec::{Find, KeyFlags};
 use crate::split::Split;
 use crate::table::run_handler;
-use crate::{Command, Reply, WriteContext, by_name, growth, sort};
+use crate::{Command, Reply, WriteContext, by_name, growth, sort, transient};
 
 type Flow = Result<Reply<'static>, Stop>;
 
@@ -270,6 +270,7 @@ impl Call<'_, '_> {
             .collect();
         let predicted = growth::predict(&self.scratch, self.command, self.db, args);
         self.check_memory(predicted)?;
+        transient::grant(&mut self.scratch, super::step::memory_limit(self.run.base));
         self.scratch.want_notices(Classes::ALL);
         let reply = self.dry_run();
         let notices = self.scratch.take_notices();

@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Db, SlotRange, Timestamp};
-use keyspace::{Expiry, Keyspace};
+use keyspace::{Budget, Expiry, Keyspace};
 
 use super::deferred::{self, Deferred};
 use super::step::{Pending, Stop};
 use super::{keys_of, spans_keyspace};
 use crate::argument::parse_integer;
+use crate::eviction::NO_MEMORY;
 use crate::scan::parse_cursor;
 use crate::table::run_handler;
-use crate::{Command, Handler, ReadContext, Reply, WriteContext, growth};
+use crate::{Command, Handler, ReadContext, Reply, WriteContext, growth, transient};
 
 /// Runs commands without changing the shard.
 pub(super) struct Overlay<'k> {
@@ -123,9 +124,18 @@ impl<'k> Overlay<'k> {
     ) -> Result<Reply<'static>, Stop> {
         let predicted = growth::predict(self.scratch(), command, context.db, args);
         self.check_memory(predicted)?;
+        let free = match transient::binds_at_commit(command) {
+            true => 0,
+            false => self.limit_bytes - self.bytes,
+        };
         let scratch = self.scratch();
         let before = scratch.data_bytes();
+        transient::grant(scratch, free);
         let reply = run_handler(scratch, command, args, context).reply;
+        scratch.set_budget(Budget::UNLIMITED);
+        if reply == NO_MEMORY {
+            return Err(Stop::NoMemory);
+        }
         drop(scratch.take_discarded());
         let after = scratch.data_bytes();
         self.bytes = (self.bytes + after).saturating_sub(before);

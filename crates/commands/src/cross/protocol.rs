@@ -13,7 +13,9 @@
 //! | [`AWAIT`], [`HOLDING`] | a participant | reads the state of the locks |
 
 use base::{Db, Format, ShardId, Timestamp, varint};
-use keyspace::{Claim, Decision, Holder, Keyspace, Locks, Mode, RESERVED_BYTES_MAX, TransactionId};
+use keyspace::{
+    Budget, Claim, Decision, Holder, Keyspace, Locks, Mode, RESERVED_BYTES_MAX, TransactionId,
+};
 
 use super::handover::{ACCEPT, STAGE};
 use super::work::{self, Work};
@@ -23,6 +25,7 @@ use crate::spec::{Flags, Spec};
 use crate::table::run_handler;
 use crate::{
     Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction, growth,
+    transient,
 };
 
 /// The most transactions that hold or await locks on one shard.
@@ -552,8 +555,15 @@ fn run(
     reply: impl FnOnce(Vec<Reply<'static>>) -> Reply<'static>,
 ) -> Applied {
     let mut all = crate::transaction::Collected::new(keyspace.format());
+    let budget = *keyspace.budget();
     keyspace.at_time(time, |keyspace| {
         work::for_each(ops, |command, db, args| {
+            if keyspace.format() >= Format::V3 {
+                keyspace.set_budget(match transient::binds_at_commit(command) {
+                    true => budget,
+                    false => Budget::UNLIMITED,
+                });
+            }
             all.push(run_handler(
                 keyspace,
                 command,
@@ -562,6 +572,9 @@ fn run(
             ));
         });
     });
+    if keyspace.format() >= Format::V3 {
+        keyspace.set_budget(budget);
+    }
     all.finish(reply)
 }
 

@@ -4,11 +4,13 @@ use base::{Db, Timestamp};
 use keyspace::{End, Expiry, FieldNames, Group, Idmp, Keyspace, StreamId, StreamMut};
 use rdb::{Corrupt, EntriesRead, StreamPart, Value};
 
+use crate::transient;
+
 /// Puts a value in the place of what the key holds. Returns the hash fields that were left out because they had expired;
 /// if all were, the key is absent.
 ///
 /// # Errors
-/// It is malformed, and nothing has changed.
+/// It is malformed or [too large](rdb::TOO_LARGE), and nothing has changed.
 pub(super) fn put(
     keyspace: &mut Keyspace,
     db: Db,
@@ -17,6 +19,7 @@ pub(super) fn put(
     value: Value<'_>,
 ) -> Result<FieldNames, Corrupt> {
     let (stamp, mut expired) = (keyspace.stamp(), keyspace.field_names());
+    let left_bytes = transient::limit(keyspace);
     let once = |is_new: bool| match is_new {
         true => Ok(()),
         false => Err(Corrupt("duplicate element")),
@@ -57,6 +60,7 @@ pub(super) fn put(
                 stream,
                 group: Vec::new(),
                 consumer: Vec::new(),
+                left_bytes,
             };
             parts.for_each(&mut |part| builder.add(&part))
         }),
@@ -76,6 +80,8 @@ struct StreamBuilder<'s, 'a> {
     /// The names of the last group and of the last consumer.
     group: Vec<u8>,
     consumer: Vec<u8>,
+    /// How much its entries may still take. A payload has the names of fields once per node, however many entries use them.
+    left_bytes: usize,
 }
 
 impl StreamBuilder<'_, '_> {
@@ -86,6 +92,8 @@ impl StreamBuilder<'_, '_> {
                 fields,
                 is_deleted,
             } => {
+                let bytes = fields.iter().map(|field| field.len()).sum();
+                self.left_bytes = self.left_bytes.checked_sub(bytes).ok_or(rdb::TOO_LARGE)?;
                 // One that was deleted counts where its node ends, on which trimming depends.
                 self.stream.append(stream_id(id), fields);
                 if is_deleted {

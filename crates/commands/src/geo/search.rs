@@ -11,7 +11,9 @@ use crate::argument::{Outcome, SYNTAX, integer, is, small_integer};
 use crate::selection::sorted_part;
 use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, score, sorted_sets, work};
+use crate::{
+    Command, CommandId, ReadContext, Reply, WriteContext, score, sorted_sets, transient, work,
+};
 
 const STORED: KeyFlags = KeyFlags::OW.with(KeyFlags::UPDATE);
 
@@ -545,6 +547,7 @@ fn write(
     event: &'static str,
 ) -> Outcome<'static> {
     let (search, found) = find(keyspace, context.db, context.stamp, form, args)?;
+    transient::check_copy(keyspace, found.iter().map(|found| found.member))?;
     let Some(destination) = search.destination else {
         return Ok(answer(&search, found).into_owned());
     };

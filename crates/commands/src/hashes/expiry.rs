@@ -10,7 +10,7 @@ use crate::lifetime::Unit;
 use crate::reply::TOO_LONG;
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
 const READING: Spec = Spec {
     arity: -5,
@@ -343,18 +343,23 @@ fn value_of(found: Found<'_>) -> Reply<'static> {
 }
 
 /// Refuses a write whose reply would be too long, before anything changes. A field may be named many times.
-fn check_reply_size(hash: Option<Hash<'_>>, fields: &[&[u8]]) -> Result<(), Reply<'static>> {
+fn check_reply_size(
+    keyspace: &Keyspace,
+    hash: Option<Hash<'_>>,
+    fields: &[&[u8]],
+) -> Result<(), Reply<'static>> {
     let values = fields.iter().filter_map(|field| find(hash, field));
-    match values.map(|(value, _)| value.len()).sum::<usize>() > Reply::OWNED_BYTES_MAX {
+    let bytes: usize = values.map(|(value, _)| value.len()).sum();
+    match bytes > Reply::OWNED_BYTES_MAX {
         true => Err(TOO_LONG),
-        false => Ok(()),
+        false => transient::check(keyspace, fields.len(), bytes),
     }
 }
 
 fn hgetdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let hash = keyspace.hash(context.db, args[1], context.stamp)?;
     let fields = options::only_fields(&args[2..])?;
-    check_reply_size(hash, fields)?;
+    check_reply_size(keyspace, hash, fields)?;
     let decide = |found: Found<'_>| (value_of(found), found.is_some());
     change_fields(keyspace, (args[1], fields), Change::Remove, context, decide)
 }
@@ -363,7 +368,7 @@ fn hgetex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     let key = args[1];
     let hash = keyspace.hash(context.db, key, context.stamp)?;
     let Options { fields, expiry, .. } = Options::parse(Verb::Get, &args[2..], context.stamp)?;
-    check_reply_size(hash, fields)?;
+    check_reply_size(keyspace, hash, fields)?;
     let Some(expiry) = expiry else {
         let values = fields.iter().map(|field| value_of(find(hash, field)));
         return Ok(Reply::Array(values.collect()));

@@ -21,6 +21,7 @@ use crate::streams::blocking::is_refused_in_script;
 use crate::table::{apply_if_full, by_name_in};
 use crate::{
     Applied, Command, Handler, ReadContext, Reply, WriteContext, cost, eviction, format1, geo,
+    transient,
 };
 
 /// The data that a script may use.
@@ -308,7 +309,9 @@ impl<'k> Running<'k> {
     pub(super) fn headroom(&self) -> usize {
         match &self.access {
             Access::Remote(keyspace, _) => keyspace.free_memory(),
-            _ => self.keyspace().memory_headroom(),
+            // Its tables are copied as they grow, and other shards may run such a script too.
+            Access::Read(keyspace) => keyspace.free_memory() / 3,
+            Access::Write(keyspace) => keyspace.memory_headroom(),
         }
     }
 
@@ -395,7 +398,8 @@ impl<'k> Running<'k> {
         let context = self.context;
         self.reply = match &mut self.access {
             Access::Write(keyspace) => {
-                let Applied { reply, discarded } = apply_if_full(keyspace, command, args, context);
+                let Applied { reply, discarded } =
+                    apply_if_full(keyspace, command, args, context, transient::limit);
                 // Redis never refuses a script for memory after its first write, so no script expects to go on.
                 let is_refused =
                     self.has_written && reply.is_error() && reply == eviction::NO_MEMORY;
@@ -418,7 +422,7 @@ impl<'k> Running<'k> {
                     now: context.stamp,
                     random: context.seed,
                 };
-                run(keyspace, args, context).into_owned()
+                run(keyspace, args, context).into_owned_within(|| keyspace.free_memory() / 3)
             }
         };
         *steps +=

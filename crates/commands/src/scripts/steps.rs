@@ -5,10 +5,11 @@
 use base::Format;
 use keyspace::{Keyspace, Kind};
 
+use crate::eviction::NO_MEMORY;
 use crate::format1::{self, PADDING_WRITES};
 use crate::reply::TOO_LONG;
 use crate::work::{INSERT, Meter, VISIT};
-use crate::{Reply, Spec, WriteContext};
+use crate::{Reply, Spec, WriteContext, transient};
 
 /// Most arguments name an element to look up or to store.
 const ARGUMENT: u64 = 12;
@@ -75,6 +76,9 @@ impl Charge {
             ("restore", Reply::Ok) => value_steps(args[1], INSERT, keyspace, context),
             ("restore", _) => args[3].len() as u64,
             (_, Reply::Error(_)) if *reply == TOO_LONG => Reply::OWNED_BYTES_MAX as u64 / 32,
+            (_, Reply::Error(_)) if *reply == NO_MEMORY && keyspace.format() >= Format::V3 => {
+                transient::LEAST_BYTES as u64 / 32
+            }
             _ => 0,
         };
         self.steps + padding + built + self.meter.steps()

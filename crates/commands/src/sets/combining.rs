@@ -11,7 +11,7 @@ use crate::argument::{Outcome, SYNTAX, integer, is, non_negative};
 use crate::keys::delete;
 use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
 /// What answers with the members.
 const GIVING: Spec = Spec {
@@ -246,6 +246,7 @@ fn store(
 ) -> Outcome<'static> {
     let sets = sets(keyspace, context.db, &args[2..], context.stamp)?;
     let members = combine(&sets).into_iter();
+    transient::check_copy(keyspace, members.as_slice().iter().copied())?;
     // The destination may be one of the sets.
     let members: Vec<Vec<u8>> = members
         .map(|member| member.to_bytes().into_owned())

@@ -12,7 +12,7 @@ use crate::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
 use crate::score;
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
 const UNION: &str = "O(N log N), N being the number of members of all sets";
 const INTER: &str =
@@ -456,7 +456,9 @@ fn keep(
         (context.db, context.stamp),
         what,
     )?;
-    let members = into_owned(call.members());
+    let members = call.members();
+    transient::check_copy(keyspace, members.iter().map(|(member, _)| *member))?;
+    let members = into_owned(members);
     Ok(store(keyspace, context.db, args[1], &members, name))
 }
 

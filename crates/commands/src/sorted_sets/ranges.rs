@@ -10,7 +10,7 @@ use crate::argument::{Outcome, SYNTAX, integer, is};
 use crate::score::{LexRange, ScoreRange};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient};
 
 const RANGE: &str =
     "O(log N + M), N being the size of the set and M the number of members in the range";
@@ -404,7 +404,9 @@ fn zrevrangebylex<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadConte
 fn zrangestore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let query = Query::parse(&args[3..], None, None, true)?;
     let source = keyspace.sorted_set(context.db, args[2], context.stamp)?;
-    let members = into_owned(query.members(source, keyspace.format()));
+    let members = query.members(source, keyspace.format());
+    transient::check_copy(keyspace, members.iter().map(|(member, _)| *member))?;
+    let members = into_owned(members);
     Ok(store(
         keyspace,
         context.db,

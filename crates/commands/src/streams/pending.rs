@@ -7,7 +7,7 @@ use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec, lossy};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
@@ -288,6 +288,7 @@ fn xclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
         .map_while(|arg| ids::try_parse(arg))
         .collect();
     let last_id = claim.options(&args[5 + ids.len()..], now)?;
+    let limit = transient::reply_limit(keyspace);
     let mut made = false;
     let claimed = keyspace.change_stream_metadata(db, key, |stream| {
         made = claim.begin(stream, now);
@@ -295,7 +296,7 @@ fn xclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
         let (mut claimed, mut bytes) = (Vec::new(), 0);
         for id in ids {
             // The same entry may be claimed as often as somebody likes. What would make the reply too long stays where it is.
-            if bytes > Reply::OWNED_BYTES_MAX {
+            if bytes > limit {
                 break;
             }
             if let Claimed::Yes(reply) = claim.claim(stream, id, now, &mut made) {

@@ -15,7 +15,7 @@ use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
 use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec, lossy};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
 /// Keys after the word STREAMS, in the first half of what follows.
 const fn keys(from: i16) -> KeySpec {
@@ -235,7 +235,7 @@ fn xread<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     for (key, id) in reading.streams() {
         // A stream may be named as often as somebody likes. Whoever names each once has all of them.
         let is_again = !seen.insert(key);
-        if is_again && bytes > Reply::OWNED_BYTES_MAX / 4 {
+        if is_again && bytes > transient::reply_limit(keyspace) / 4 {
             continue;
         }
         let stream = keyspace.stream(context.db, key, context.now)?;
@@ -316,11 +316,15 @@ fn xreadgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
             _ => Wanted::PendingAfter(ids::parse(id)?),
         });
     }
-    let (mut streams, mut bytes) = (Vec::new(), 0);
+    let (mut streams, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
     for (&key, wanted) in reading.keys.iter().zip(wanted) {
         // What is pending may be asked for as often as somebody likes.
         if bytes > Reply::OWNED_BYTES_MAX {
             break;
+        }
+        let is_again = reading.keys.len() > 1 && !seen.insert(key);
+        if is_again && bytes > transient::limit(keyspace) {
+            continue;
         }
         if matches!(wanted, Wanted::PendingAfter(_)) {
             // As in Redis, reading a history ends `CLAIM` for the streams after it too.
