@@ -7,6 +7,7 @@ mod snapshot;
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -177,7 +178,12 @@ fn write_file(
         fs::remove_file(left).ok();
         "the export was interrupted: no RDB file was written".to_owned()
     })?;
-    let written = File::create_new(&part)
+    // The file holds all keys and the password hashes.
+    let written = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&part)
         .map_err(anyhow::Error::from)
         .and_then(|mut file| {
             let exported = write(&mut file)?;

@@ -146,6 +146,8 @@ fn line(spec: &Spec, args: &[&[u8]]) -> String {
             ("acl|setuser", 2) if !args[2].iter().any(|byte| b"<>#! \t\r\n".contains(byte)) => {
                 args[2]
             }
+            // An audit log must name the users that were deleted.
+            ("acl|deluser", 2..) => args[place],
             // After a misspelled name or a missing value, any word may be a password.
             ("config|set", 2..)
                 if !args[2..=place]

@@ -2,6 +2,17 @@
 
 pub(crate) const REDACTED: &[u8] = b"(redacted)";
 
+/// The parameters whose values Redis 8.8 or Valkey 9.1 hide. Piccolo refuses most of them, but a refused call is shown too.
+const SECRET_PARAMETERS: [&str; 7] = [
+    "requirepass",
+    "masterauth",
+    "masteruser",
+    "primaryauth",
+    "primaryuser",
+    "tls-key-file-pass",
+    "tls-client-key-file-pass",
+];
+
 /// The arguments, of which those that are or may be a secret are replaced.
 pub(crate) fn redacted<'a>(args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
     let is = |place: usize, word: &str| {
@@ -11,7 +22,7 @@ pub(crate) fn redacted<'a>(args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8
     // Everything from here on.
     let from = match () {
         () if is(0, "auth") => 1,
-        () if is(0, "acl") && is(1, "setuser") => 2,
+        () if is(0, "acl") && (is(1, "setuser") || is(1, "getuser") || is(1, "deluser")) => 2,
         () => usize::MAX,
     };
     let sets = is(0, "config") && is(1, "set");
@@ -24,11 +35,8 @@ pub(crate) fn redacted<'a>(args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8
                 .is_some_and(|place| is(place, word))
         };
         let secret = place >= from
-            || sets
-                && place % 2 == 1
-                && ["requirepass", "masterauth", "masteruser"]
-                    .iter()
-                    .any(|name| before(1, name))
+            // At any position: after a missing value, names and values have changed places.
+            || sets && SECRET_PARAMETERS.iter().any(|name| before(1, name))
             || hello && (before(1, "auth") || before(2, "auth"))
             || migrate && (before(1, "auth") || before(1, "auth2") || before(2, "auth2"));
         if secret { REDACTED } else { arg }
@@ -52,7 +60,16 @@ mod tests {
                 "acl setuser me >x +get",
                 "acl setuser (redacted) (redacted) (redacted)",
             ),
-            ("acl getuser me", "acl getuser me"),
+            ("acl getuser me", "acl getuser (redacted)"),
+            ("acl deluser me you", "acl deluser (redacted) (redacted)"),
+            (
+                "config set primaryauth x TLS-KEY-FILE-PASS y",
+                "config set primaryauth (redacted) TLS-KEY-FILE-PASS (redacted)",
+            ),
+            (
+                "config set save requirepass x",
+                "config set save requirepass (redacted)",
+            ),
             (
                 "config set requirepass x save 1",
                 "config set requirepass (redacted) save 1",

@@ -3,6 +3,7 @@
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -117,6 +118,7 @@ impl DataDir {
             .write(true)
             .create(true)
             .truncate(false)
+            .mode(crate::disk::FILE_MODE)
             .open(&lock_path)
             .map_err(|e| DataDirError::io("open", &lock_path, e))?;
         let mut locked = lock.try_lock();
