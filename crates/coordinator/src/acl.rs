@@ -10,7 +10,7 @@ mod selector;
 mod user;
 mod users;
 
-pub use access::{Access, Denial};
+pub use access::{Access, Denial, Refused};
 pub use allowed::Catalog;
 pub use password::Password;
 pub use selector::Selector;

@@ -149,6 +149,12 @@ impl Batch {
         self.parts[0].commands.call()
     }
 
+    /// Gives that reply to a batch that [blocks](Batch::blocks), in place of [`Batch::wait`].
+    pub fn refuse_wait(&mut self, reply: Reply<'static>) {
+        self.parts[0].outcome = Ok(vec![reply]);
+        self.parts[0].commands.clear();
+    }
+
     /// If it is one command that spans shards, marks its events as that client's and returns true.
     pub fn mark_transaction(&mut self, id: u64) -> bool {
         let client = self.shared.client.as_mut();

@@ -106,9 +106,9 @@ impl<'a> ClientsAnswer<'a> {
     }
 }
 
-/// Whether answering this encoded message takes time in proportion to the node's clients.
+/// Whether answering this encoded message takes time in proportion to the node's clients, or waits for them.
 pub fn is_slow(message: &[u8]) -> bool {
-    message.first() == Some(&CLIENTS)
+    matches!(message, [CLIENTS | SETTINGS, ..])
 }
 
 /// A Pub/Sub message.

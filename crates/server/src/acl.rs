@@ -1,6 +1,7 @@
 //! The connection side of access control: `ACL LOG`, and disconnecting clients whose user has changed. Users and checks are in
 //! [`coordinator::acl`].
 
+mod blocked;
 mod log;
 mod revoke;
 #[cfg(test)]
@@ -10,8 +11,9 @@ use std::sync::LazyLock;
 
 use coordinator::acl::Catalog;
 
+pub(crate) use blocked::BlockedCall;
 pub(crate) use log::{AclLog, Context, Entry};
-pub(crate) use revoke::revoke;
+pub(crate) use revoke::{Departures, revoke};
 
 /// The commands that rules can name.
 pub(crate) static CATALOG: LazyLock<Catalog> =

@@ -14,6 +14,7 @@ use coordinator::sentinel::Transport;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
+use crate::acl::BlockedCall;
 use crate::blocking_keys::BlockingKeys;
 
 /// What is known of one client. Its own core writes; any core reads.
@@ -52,6 +53,9 @@ pub(crate) struct Client {
     waiting: AtomicU8,
     unblocked: Notify,
     pub(crate) blocking_keys: BlockingKeys,
+    pub(crate) blocked_call: BlockedCall,
+    /// It has lost its access: the commands that it has already sent do not run.
+    is_revoked: AtomicBool,
 }
 
 /// The numbers in a client's line of `CLIENT LIST`.
@@ -161,6 +165,15 @@ impl Client {
 
     pub(crate) fn note_encrypted(&self) {
         self.is_encrypted.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_revoked(&self) {
+        self.is_revoked.store(true, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Relaxed)
     }
 
     pub(crate) fn note_referred(&self) {
@@ -474,6 +487,8 @@ impl Clients {
             waiting: AtomicU8::new(Waiting::No as u8),
             unblocked: Notify::new(),
             blocking_keys: BlockingKeys::default(),
+            blocked_call: BlockedCall::default(),
+            is_revoked: AtomicBool::new(false),
         });
         connected.insert(client.id, Arc::clone(&client));
         Some(client)

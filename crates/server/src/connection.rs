@@ -409,7 +409,9 @@ impl Serving<'_, '_, '_> {
         // On the heap, or every idle connection would have room for the largest of them.
         let answer = Box::pin(self.server.ask(asked));
         if blocks {
+            let blocked_in = session.block_in_last_command();
             let reply = self.block_on(answer, session).await?;
+            drop(blocked_in);
             session.has_waited();
             return Ok(reply);
         }

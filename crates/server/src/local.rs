@@ -332,14 +332,17 @@ async fn run(
                 session.keeps_replies = true;
                 let _keys = link.client.blocking_keys.note(&batch);
                 let _blocked = link.client.block();
-                link.unless_closed(batch.wait(&*core.core, over(link.client, Some(timeout))))
+                let over = over(link.client, Some(timeout));
+                link.unless_closed(session.wait_for_keys(&mut batch, &core.core, over))
                     .await?;
                 session.has_waited();
                 session.answer(batch, taken, &mut output, core);
             }
             Step::Ask(asked @ Asked::Replicas(_)) => {
                 let _blocked = link.client.block();
+                let blocked_in = session.block_in_last_command();
                 let reply = link.unless_closed(Box::pin(core.ask(asked))).await?;
+                drop(blocked_in);
                 session.has_waited();
                 session.answer_asked(&reply, taken, &mut output);
             }

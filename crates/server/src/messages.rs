@@ -42,6 +42,7 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
         Message::Settings(encoded) => {
             if let Ok(settings) = keyspace::Settings::decode(encoded) {
                 shared.store().hear_settings(settings);
+                shared.departures.wait_blocking();
             }
         }
         Message::Pause(announcement) => {

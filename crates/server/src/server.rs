@@ -17,7 +17,7 @@ use resp::Limits;
 use runtime::{Core, Store, SystemClock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::acl::{self, AclLog, CATALOG};
+use crate::acl::{self, AclLog, CATALOG, Departures};
 use crate::admin::Admin;
 use crate::audit::Audit;
 use crate::buffers::Buffers;
@@ -165,6 +165,7 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) settings: Arc<Settings>,
     pub(crate) users: Arc<Users>,
+    pub(crate) departures: Arc<Departures>,
     acl_log: Mutex<AclLog>,
     pub(crate) audit: Audit,
     tls_refusals: Arc<Semaphore>,
@@ -229,6 +230,7 @@ impl Server {
         let shared = Shared {
             settings: Arc::new(Settings::new(config.password.as_deref())),
             users: Arc::new(Users::new(&CATALOG)),
+            departures: Arc::default(),
             acl_log: Mutex::default(),
             audit: Audit::default(),
             tls_refusals: Arc::new(Semaphore::new(TLS_REFUSALS_MAX)),
@@ -380,13 +382,14 @@ impl Shared {
         let (settings, key_events) = (Arc::clone(&self.settings), Arc::clone(&self.key_events));
         let (clients, store) = (Arc::clone(&self.clients), Arc::downgrade(&self.store));
         let (users, pubsub) = (Arc::clone(&self.users), Arc::clone(&self.pubsub));
-        let loading = Arc::clone(&self.loading);
+        let (loading, departures) = (Arc::clone(&self.loading), Arc::clone(&self.departures));
         self.store.set_settings_follower(move |newer| {
             let overruled = settings.overrules_file();
             settings.follow(newer);
             let password = settings.password().map(|password| password.text());
+            let before = users.all();
             if users.follow(newer, password.as_deref()) {
-                acl::revoke(&users, &clients, &pubsub);
+                acl::revoke(&before, &users, &clients, &pubsub, &departures);
                 if loading.is_on() {
                     // They were admitted by outdated credentials.
                     clients.list().iter().for_each(|client| client.kill());
@@ -592,7 +595,11 @@ impl CoreServer {
             Asked::FanOut(_) => {
                 Reply::error("ERR this command needs a connection to the cluster port")
             }
-            Asked::Configure(change) => change.carry_out(self).await,
+            Asked::Configure(change) => {
+                let reply = change.carry_out(self).await;
+                self.shared.departures.wait().await;
+                reply
+            }
             Asked::Sentinel(lookup) => lookup.carry_out(self).await,
             Asked::Save => crate::session_commands::save(self.core.store()).await,
             Asked::Shutdown(shutdown) => shutdown.carry_out(self.core.store()).await,

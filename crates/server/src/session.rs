@@ -1,6 +1,7 @@
 //! The RESP front end of one connection: parses commands, runs those of the connection, passes the others to the coordinator,
 //! and encodes the replies in order.
 
+mod access;
 mod cluster;
 mod counting;
 mod listening;
@@ -426,8 +427,8 @@ impl Session {
         still_valid: fn(&ReadGuard<'_>) -> bool,
     ) -> Step {
         self.is_loading = self.shared.loading.is_on();
-        if !self.state.access.refresh(&self.shared.users) {
-            return Step::Close("its user was removed");
+        if !self.refresh_access() {
+            return Step::Close("it has lost its access");
         }
         if let Some(cluster) = &mut self.cluster {
             cluster.refresh();

@@ -19,11 +19,56 @@ pub struct Access {
 }
 
 /// A failed check, for `ACL LOG`.
+#[derive(Debug)]
 pub struct Denial {
     /// `command`, `key` or `channel`.
     pub reason: &'static str,
     /// Its name.
     pub object: Vec<u8>,
+}
+
+/// A call that a user's rules do not allow.
+#[derive(Debug)]
+pub struct Refused {
+    /// The error for the client.
+    pub reply: Reply<'static>,
+    /// The entry for `ACL LOG`, if the error has one.
+    pub denial: Option<Denial>,
+}
+
+impl Refused {
+    /// `None` if the call is allowed; `spec` is the result of [`Spec::check`].
+    pub fn of(user: &User, spec: &'static Spec, args: &[&[u8]]) -> Option<Refused> {
+        if let Some(last) = commands::with_one_destination(spec, args)
+            && let Some(refused) = Refused::of(user, spec, &last)
+        {
+            return Some(refused);
+        }
+        let (reason, object) = match user.check(spec, args).err()? {
+            Denied::Command => ("command", spec.name.as_bytes()),
+            Denied::Key(position) => ("key", args[position]),
+            Denied::Channel(position) => ("channel", args[position]),
+            Denied::Pattern(option) => {
+                return Some(Refused {
+                    reply: Reply::Error(refused_option(option).into()),
+                    denial: None,
+                });
+            }
+        };
+        let action = match reason {
+            "command" => format!("run the '{}' command", spec.name),
+            _ => format!("access one of the {reason}s used as arguments"),
+        };
+        Some(Refused {
+            reply: Reply::error(format_args!(
+                "NOPERM this user has no permissions to {action}"
+            )),
+            denial: Some(Denial {
+                reason,
+                object: object.to_vec(),
+            }),
+        })
+    }
 }
 
 impl Access {
@@ -103,29 +148,10 @@ impl Access {
 
     #[cold]
     fn check_rules(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply<'static>> {
-        if let Some(last) = commands::with_one_destination(spec, args) {
-            self.check_rules(spec, &last)?;
-        }
-        let (reason, object) = match self.user.check(spec, args) {
-            Ok(()) => return Ok(()),
-            Err(Denied::Command) => ("command", spec.name.as_bytes()),
-            Err(Denied::Key(position)) => ("key", args[position]),
-            Err(Denied::Channel(position)) => ("channel", args[position]),
-            Err(Denied::Pattern(option)) => {
-                return Err(Reply::Error(refused_option(option).into()));
-            }
-        };
-        self.denial = Some(Box::new(Denial {
-            reason,
-            object: object.to_vec(),
-        }));
-        let action = match reason {
-            "command" => format!("run the '{}' command", spec.name),
-            _ => format!("access one of the {reason}s used as arguments"),
-        };
-        Err(Reply::error(format_args!(
-            "NOPERM this user has no permissions to {action}"
-        )))
+        Refused::of(&self.user, spec, args).map_or(Ok(()), |refused| {
+            self.denial = refused.denial.map(Box::new);
+            Err(refused.reply)
+        })
     }
 
     /// The last denial, once.

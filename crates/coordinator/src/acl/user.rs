@@ -181,6 +181,25 @@ impl User {
             .any(|permission| permission.allows_channel(channel, is_pattern))
     }
 
+    /// Whether it may read all keys that `other` may. Patterns are compared as they stand, so the answer errs towards no.
+    pub fn reads_keys_of(&self, other: &User) -> bool {
+        let own = self.read_patterns();
+        own.contains(&&b"*"[..]) || other.read_patterns().iter().all(|it| own.contains(it))
+    }
+
+    fn read_patterns(&self) -> Vec<&[u8]> {
+        let mut patterns: Vec<&[u8]> = Vec::new();
+        for permission in self.permissions() {
+            match &permission.keys {
+                None => patterns.push(b"*"),
+                Some(keys) => {
+                    patterns.extend(keys.iter().filter(|key| key.read).map(|key| &*key.pattern));
+                }
+            }
+        }
+        patterns
+    }
+
     fn permissions(&self) -> impl Iterator<Item = &Permission> {
         let selectors = std::iter::once(&self.root).chain(&self.others);
         selectors.map(Selector::permission)

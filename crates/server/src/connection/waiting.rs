@@ -88,7 +88,7 @@ impl Serving<'_, '_, '_> {
             }
         };
         let _keys = client.blocking_keys.note(batch);
-        let waiting = pin!(batch.wait(&*self.server.core, ended));
+        let waiting = pin!(session.wait_for_keys(batch, &self.server.core, ended));
         Ok(self.block_on(waiting, session).await?.is_some())
     }
 
@@ -122,8 +122,7 @@ impl Serving<'_, '_, '_> {
             };
             match event {
                 Event::Answered => return Ok(outcome),
-                Event::Killed => return Ok(None),
-                Event::Pushes => {
+                Event::Pushes if !client.is_revoked() => {
                     if session.must_rediscover() {
                         client.unblock(false);
                     }
@@ -140,6 +139,7 @@ impl Serving<'_, '_, '_> {
                         return Ok(None);
                     }
                 }
+                Event::Killed | Event::Pushes => return Ok(None),
                 Event::Readable => {
                     if !self.read_behind().await? {
                         return Ok(None);
@@ -231,7 +231,7 @@ pub(crate) async fn over(client: &Client, timeout: Option<Duration>) -> Reply<'s
         None => unblocked.as_mut().await,
     };
     if with_error {
-        UNBLOCKED
+        client.blocked_call.refusal().unwrap_or(UNBLOCKED)
     } else {
         Reply::NullArray
     }

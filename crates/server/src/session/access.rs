@@ -1,0 +1,65 @@
+//! The access of a session beyond the check of each command; see [`crate::acl`].
+
+use commands::{Reply, Spec};
+use coordinator::Batch;
+use runtime::Core;
+
+use super::Session;
+
+/// While this lives, a change of the user can refuse the call that the client is blocked in.
+pub(crate) struct BlockedIn<'s>(&'s Session);
+
+impl Drop for BlockedIn<'_> {
+    fn drop(&mut self) {
+        let session = self.0;
+        if let Some(denial) = session.client.blocked_call.end() {
+            let user = session.state.access.user().name();
+            session.note_denied(denial.reason, &denial.object, user, false);
+        }
+    }
+}
+
+impl Session {
+    /// Picks up changes of the user. Returns false if the connection has lost its access.
+    #[inline]
+    pub(super) fn refresh_access(&mut self) -> bool {
+        self.state.access.refresh(&self.shared.users) && !self.client.is_revoked()
+    }
+
+    /// Runs [`Batch::wait`], unless the user has lost the permission since the command arrived. The client must already count as
+    /// blocked, so that a later change can unblock it.
+    pub(crate) async fn wait_for_keys(
+        &self,
+        batch: &mut Batch,
+        core: &Core,
+        over: impl Future<Output = Reply<'static>>,
+    ) {
+        let _blocked = {
+            let (command, _, args) = batch.blocking_call();
+            self.block_in(&command.spec, &args)
+        };
+        let call = &self.client.blocked_call;
+        let refusal = match self.shared.users.get(self.state.access.user().name()) {
+            Some(user) if !self.client.is_revoked() => {
+                call.check(&user);
+                call.refusal()
+            }
+            _ => Some(Reply::error("NOPERM this connection has lost its access")),
+        };
+        match refusal {
+            Some(refusal) => batch.refuse_wait(refusal),
+            None => batch.wait(core, over).await,
+        }
+    }
+
+    /// For `WAIT` and `WAITAOF`, whose arguments name no keys.
+    pub(crate) fn block_in_last_command(&self) -> Option<BlockedIn<'_>> {
+        self.accepted
+            .map(|spec| self.block_in(spec, &[spec.name.as_bytes()]))
+    }
+
+    fn block_in(&self, spec: &'static Spec, args: &[&[u8]]) -> BlockedIn<'_> {
+        self.client.blocked_call.begin(spec, args);
+        BlockedIn(self)
+    }
+}

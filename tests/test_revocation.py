@@ -1,0 +1,91 @@
+"""No client keeps access that its user has lost."""
+
+import pytest
+
+from support.resp import ReplyError, command
+from support.waiting import wait_until
+
+KEYS = [f"jobs:{number}" for number in range(8)]
+ALL = " ".join(KEYS)
+# The blocking call, a push that would serve it, and a read that gives 1 if it took nothing.
+BLOCKING = [
+    ("BLPOP jobs:0 0", "RPUSH jobs:0 a", "LLEN jobs:0"),
+    (f"BRPOP {ALL} 0", "RPUSH jobs:3 a", "LLEN jobs:3"),
+    ("BRPOPLPUSH jobs:0 jobs:1 0", "RPUSH jobs:0 a", "LLEN jobs:0"),
+    ("BLMOVE jobs:0 jobs:2 LEFT LEFT 0", "RPUSH jobs:0 a", "LLEN jobs:0"),
+    (f"BLMPOP 0 8 {ALL} LEFT", "RPUSH jobs:5 a", "LLEN jobs:5"),
+    ("BZPOPMIN jobs:0 0", "ZADD jobs:0 1 a", "ZCARD jobs:0"),
+    (f"BZPOPMAX {ALL} 0", "ZADD jobs:1 1 a", "ZCARD jobs:1"),
+    (f"BZMPOP 0 8 {ALL} MIN", "ZADD jobs:2 1 a", "ZCARD jobs:2"),
+    (f"XREAD BLOCK 0 STREAMS {ALL}" + " $" * 8, "XADD jobs:0 * a b", "XLEN jobs:0"),
+    ("XREADGROUP GROUP g c BLOCK 0 STREAMS jobs:s >", "XADD jobs:s * a b", "XLEN jobs:s"),
+]
+
+
+def worker(node, admin, name="worker"):
+    admin.call("ACL", "SETUSER", name, "reset", "on", ">secret", "~jobs:*", "+@all")
+    connection = node.connect(timeout=5)
+    connection.call("AUTH", name, "secret")
+    return connection
+
+
+def block(node, connection, call):
+    connection.send(command(*call.split()))
+    with node.connect() as observer:
+        wait_until(lambda: b"blocked_clients:1\r" in observer.call("INFO", "clients"), f"{call} blocks")
+
+
+@pytest.mark.parametrize(("nodes", "shards"), [(1, 1), (3, 4)])
+def test_a_blocked_client_that_loses_its_permission_takes_nothing(make_cluster, nodes, shards):
+    cluster = make_cluster(nodes, cluster__shards=shards).start().wait_until_led()
+    if nodes > 1:
+        cluster.wait_until_balanced()
+    node, admin = cluster.nodes[-1], cluster.nodes[0].connect()
+    for call, push, check in BLOCKING:
+        for rule in ["reset", "resetkeys", f"-{call.split()[0]}"]:
+            admin.call("FLUSHALL")
+            admin.call("XGROUP", "CREATE", "jobs:s", "g", "$", "MKSTREAM")
+            with worker(node, admin) as connection:
+                block(node, connection, call)
+                admin.send(command("ACL", "SETUSER", "worker", rule) + command(*push.split()))
+                assert admin.reply() == "OK" and not isinstance(admin.reply(), ReplyError)
+                reply = connection.reply()
+                assert isinstance(reply, ReplyError) and str(reply).startswith("NOPERM"), (call, rule, reply)
+                assert admin.call(*check.split()) == 1, (call, rule)
+                assert admin.call("XPENDING", "jobs:s", "g")[0] == 0
+    assert node.client().acl_log(1)[0]["object"] == "xreadgroup"
+
+
+def test_a_change_that_keeps_the_permission_leaves_a_client_blocked(node):
+    admin = node.connect()
+    connection = worker(node, admin)
+    block(node, connection, "BLPOP jobs:0 0")
+    admin.call("ACL", "SETUSER", "worker", "resetkeys", "~jobs:0", "-get", "resetpass", "off")
+    admin.call("RPUSH", "jobs:0", "a")
+    assert connection.reply() == [b"jobs:0", b"a"]
+    block(node, connection, "WAIT 1 0")
+    admin.call("ACL", "SETUSER", "worker", "-wait")
+    assert str(connection.reply()).startswith("NOPERM")
+    assert connection.call("PING") == "PONG"
+
+
+@pytest.mark.parametrize(
+    ("call", "rules"),
+    [
+        ("MONITOR", "-monitor"),
+        ("CLIENT TRACKING ON BCAST PREFIX jobs:", "-client|tracking"),
+        ("CLIENT TRACKING ON BCAST PREFIX jobs:", "resetkeys %W~jobs:*"),
+        ("CLIENT TRACKING ON", "resetkeys ~other:*"),
+    ],
+)
+def test_a_monitor_or_tracking_client_that_loses_its_permission_is_closed(node, call, rules):
+    admin = node.connect()
+    connection = worker(node, admin)
+    connection.call("HELLO", 3)
+    connection.call("GET", "jobs:0")
+    connection.call(*call.split())
+    admin.call("ACL", "SETUSER", "worker", "-set", "~more:*")
+    assert b"user=worker" in admin.call("CLIENT", "LIST")
+    admin.call("ACL", "SETUSER", "worker", *rules.split())
+    admin.call("SET", "jobs:0", "a")
+    assert b"jobs:0" not in connection.closed()
