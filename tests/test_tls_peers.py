@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from support.certificates import EXPIRED, FUTURE, Authority, connect
+from support.certificates import ECDSA, EXPIRED, FUTURE, VALID, Authority, connect
 from support.cluster import Cluster
 from support.errors import call_when_led
 from support.node import options, run
@@ -139,3 +139,38 @@ def test_an_open_peer_port_is_a_warning_in_log_and_status(make_cluster, network_
     assert shown.startswith("cluster")
     for text in [json.dumps(status["warnings"]), json.dumps(node.log()), shown]:
         assert ("anyone who can reach the peer port" in text) == (guard in (None, "optional"))
+
+
+def test_a_separate_ca_for_peers_keeps_client_certificates_out(make_cluster, ca, tmp_path):
+    clients = Authority(tmp_path / "clients")
+    settings = ca.issue("node").settings | {"tls.ca_file": str(clients.cert), "tls.peer_ca_file": str(ca.cert)}
+    cluster = make_cluster(2, discovery__tls="required", redis__tls_port=0, tls__client_auth="optional", **settings)
+    node = cluster.nodes[0]
+    del cluster.nodes[1].settings["tls.ca_file"], cluster.nodes[1].settings["tls.client_auth"]
+    for each in cluster.nodes:
+        each.spawn(RUST_LOG="info,peer=debug")
+    assert "client certificate" not in str(cluster.wait_until_ok().status(node)["warnings"])
+    for identity in [clients.issue("app", usage="serverAuth,clientAuth"), clients.root]:
+        seen = len(node.log())
+        with pytest.raises((ssl.SSLError, Closed)), connect(node.peer_address, ca.context(identity)) as connection:
+            connection.reply()
+        node.wait_for_text("certificate", after=seen)
+    node.wait_for_text("not signed by a trusted CA")
+    ended = run("--check", *options(node.settings | {"tls.peer_ca_file": str(clients.cert)}), cwd=tmp_path)
+    assert ended.returncode == 2 and "nodes with this tls.peer_ca_file would refuse it" in ended.stderr
+
+
+@pytest.mark.parametrize("setup", ["one file", "same CA", "intermediate", "secret", "no client certificates"])
+def test_a_ca_that_clients_and_peers_share_is_a_warning(make_cluster, ca, setup):
+    intermediate = ca.sign("sub", ["basicConstraints=critical,CA:TRUE"], VALID, ECDSA, "-cert ca.crt")
+    settings = ca.issue("node").settings | {"discovery.tls": "required", "tls.client_auth": "optional"}
+    settings |= {
+        "one file": {},
+        "same CA": {"tls.peer_ca_file": str(ca.cert)},
+        "intermediate": {"tls.peer_ca_file": str(ca.cert), "tls.ca_file": str(intermediate.cert)},
+        "secret": {"discovery.secret": "s" * 32},
+        "no client certificates": {"tls.client_auth": "off"},
+    }[setup]
+    cluster = make_cluster(1, redis__tls_port=0, **settings).start()
+    for text in [str(cluster.status()["warnings"]), str(cluster.nodes[0].log())]:
+        assert ("a client certificate can join" in text) == (setup in ("one file", "same CA", "intermediate"))

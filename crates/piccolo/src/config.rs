@@ -100,8 +100,10 @@ pub(crate) struct Tls {
     /// Set, with `key_file`, whenever a listener uses TLS.
     pub(crate) cert_file: Option<PathBuf>,
     pub(crate) key_file: Option<PathBuf>,
-    /// Set whenever certificates of clients or peers are verified.
+    /// Set whenever certificates of clients are verified, or those of peers without `peer_ca_file`.
     pub(crate) ca_file: Option<PathBuf>,
+    /// Replaces `ca_file` for peers.
+    pub(crate) peer_ca_file: Option<PathBuf>,
     pub(crate) client_auth: TlsMode,
 }
 

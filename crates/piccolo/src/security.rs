@@ -7,6 +7,9 @@ use tracing::warn;
 
 use crate::config::{Config, Host, TlsMode};
 
+const SHARED_CA: &str = "a client certificate can join the cluster as a node unless it is limited to clientAuth, because peers \
+    trust the CA of clients: set tls.peer_ca_file to a separate CA, or set discovery.secret";
+
 /// Reads and validates the certificates, if any are configured.
 ///
 /// # Errors
@@ -20,6 +23,7 @@ pub(crate) fn certificates(config: &Config) -> Result<Option<Certificates>, tls:
         cert_file,
         key_file,
         ca_file: files.ca_file,
+        peer_ca_file: files.peer_ca_file,
         client_auth: match files.client_auth {
             TlsMode::Off => ClientAuth::Off,
             TlsMode::Optional => ClientAuth::Optional,
@@ -49,6 +53,7 @@ pub(crate) fn peer_tls(config: &Config, certificates: Option<&Certificates>) -> 
 pub(crate) struct Warnings {
     of_config: Vec<String>,
     certificates: Option<Certificates>,
+    has_secret: bool,
 }
 
 impl Warnings {
@@ -71,10 +76,21 @@ impl Warnings {
         for warning in &of_config {
             warn!("{warning}");
         }
-        Warnings {
+        let warnings = Warnings {
             of_config,
             certificates,
+            has_secret: config.discovery.secret.is_some(),
+        };
+        if warnings.admits_clients_as_nodes() {
+            warn!("{SHARED_CA}");
         }
+        warnings
+    }
+
+    /// It can change when the files are reloaded.
+    fn admits_clients_as_nodes(&self) -> bool {
+        let certificates = self.certificates.as_ref();
+        !self.has_secret && certificates.is_some_and(Certificates::peers_trust_client_ca)
     }
 
     /// Adds them to a status in JSON.
@@ -87,6 +103,7 @@ impl Warnings {
         {
             warnings.push("this node rejected its new TLS files and still uses the previous ones; see its log");
         }
+        warnings.extend(self.admits_clients_as_nodes().then_some(SHARED_CA));
         let mut status: serde_json::Value = serde_json::from_str(status).expect("a status is JSON");
         let of_cluster = status["warnings"].take();
         let of_cluster = of_cluster.as_array().into_iter().flatten();

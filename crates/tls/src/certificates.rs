@@ -44,11 +44,13 @@ pub struct Config {
     pub cert_file: PathBuf,
     /// Its private key.
     pub key_file: PathBuf,
-    /// The CAs of peers and clients.
+    /// The CAs of clients, and of peers without `peer_ca_file`.
     pub ca_file: Option<PathBuf>,
+    /// The CAs of peers.
+    pub peer_ca_file: Option<PathBuf>,
     /// Needs `ca_file` unless it is off.
     pub client_auth: ClientAuth,
-    /// Whether peers use TLS. Then `ca_file` must accept the node's own certificate.
+    /// Whether peers use TLS. Then their CAs must accept the node's own certificate.
     pub for_peers: bool,
 }
 
@@ -59,6 +61,8 @@ pub struct Expiry {
     pub certificate: u64,
     /// Of `ca_file`.
     pub ca: Option<u64>,
+    /// Of `peer_ca_file`.
+    pub peer_ca: Option<u64>,
 }
 
 /// A handle that is cheap to clone. Ask it anew for each connection, so that reloads take effect.
@@ -76,12 +80,15 @@ struct Files {
     cert: Pem,
     key: Pem,
     ca: Option<Pem>,
+    peer_ca: Option<Pem>,
 }
 
 struct Loaded {
     files: Files,
     not_after: DateTime,
     ca_not_after: Option<DateTime>,
+    peer_ca_not_after: Option<DateTime>,
+    peers_trust_client_ca: bool,
     redis: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
     peers: Option<(TlsAcceptor, TlsConnector)>,
@@ -89,11 +96,12 @@ struct Loaded {
 
 impl Files {
     fn read(config: &Config) -> Result<Files, Error> {
-        let ca = config.ca_file.as_ref();
+        let read = |key, path: Option<&PathBuf>| path.map(|path| Pem::read(key, path)).transpose();
         Ok(Files {
             cert: Pem::read("tls.cert_file", &config.cert_file)?,
             key: Pem::read("tls.key_file", &config.key_file)?,
-            ca: ca.map(|path| Pem::read("tls.ca_file", path)).transpose()?,
+            ca: read("tls.ca_file", config.ca_file.as_ref())?,
+            peer_ca: read("tls.peer_ca_file", config.peer_ca_file.as_ref())?,
         })
     }
 
@@ -102,6 +110,7 @@ impl Files {
         let chain = pair.cert.clone();
         let own = Arc::new(SingleCertAndKey::from(pair));
         let authorities = self.ca.as_ref().map(Authorities::of).transpose()?;
+        let peer_authorities = self.peer_ca.as_ref().map(Authorities::of).transpose()?;
         let needed_by = |key: &str| {
             let missing = || self.cert.error(format!("{key} needs tls.ca_file as well"));
             authorities.clone().ok_or_else(missing)
@@ -123,13 +132,19 @@ impl Files {
                 Verifier::of_clients(needed_by("tls.client_auth")?, mode == ClientAuth::Required)
             }
         });
-        let mut peers = None;
+        let (mut peers, mut peers_trust_client_ca) = (None, false);
         if config.for_peers {
-            let verifier = Verifier::of_peers(needed_by("discovery.tls")?);
+            let (key, of_peers) = match &peer_authorities {
+                Some(of_peers) => ("tls.peer_ca_file", of_peers.clone()),
+                None => ("tls.ca_file", needed_by("discovery.tls")?),
+            };
+            peers_trust_client_ca = config.client_auth != ClientAuth::Off
+                && of_peers.cover_any_of(&needed_by("tls.client_auth")?);
+            let verifier = Verifier::of_peers(of_peers);
             let verified = verifier.verify_chain(&chain[0], &chain[1..], UnixTime::now());
             verified.map_err(|error| {
                 self.cert.error(format!(
-                    "nodes with this tls.ca_file would refuse it: {}",
+                    "nodes with this {key} would refuse it: {}",
                     describe(&error)
                 ))
             })?;
@@ -146,6 +161,8 @@ impl Files {
         Ok(Loaded {
             not_after,
             ca_not_after: authorities.and_then(|all| all.not_after()),
+            peer_ca_not_after: peer_authorities.and_then(|all| all.not_after()),
+            peers_trust_client_ca,
             redis,
             http: server(Arc::new(NoClientAuth)),
             peers,
@@ -205,7 +222,13 @@ impl Certificates {
         Expiry {
             certificate: seconds(loaded.not_after),
             ca: loaded.ca_not_after.map(seconds),
+            peer_ca: loaded.peer_ca_not_after.map(seconds),
         }
+    }
+
+    /// Whether a CA of clients is also trusted for peers, so that a client's certificate can be admitted as a node.
+    pub fn peers_trust_client_ca(&self) -> bool {
+        self.loaded().peers_trust_client_ca
     }
 
     /// Whether the files on disk were rejected, so that earlier ones are in use.
@@ -264,6 +287,7 @@ impl Certificates {
         for (key, date) in [
             ("tls.cert_file", Some(loaded.not_after)),
             ("tls.ca_file", loaded.ca_not_after),
+            ("tls.peer_ca_file", loaded.peer_ca_not_after),
         ] {
             if let Some(date) = date
                 && SystemTime::UNIX_EPOCH + date.unix_duration()

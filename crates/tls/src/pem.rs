@@ -36,6 +36,11 @@ pub(crate) struct Certificate {
     pub(crate) der: CertificateDer<'static>,
     not_before: DateTime,
     pub(crate) not_after: DateTime,
+    /// The encoded names of its issuer and of itself.
+    pub(crate) issuer: Vec<u8>,
+    pub(crate) subject: Vec<u8>,
+    /// Its encoded `SubjectPublicKeyInfo`.
+    pub(crate) public_key: Vec<u8>,
 }
 
 impl Certificate {
@@ -50,7 +55,18 @@ impl Certificate {
             Ok(time) => Some(time.to_date_time()),
             Err(_) => Some(time.decode_as::<GeneralizedTime>().ok()?.to_date_time()),
         };
+        let field = |index: usize| {
+            Some(
+                fields
+                    .get(index + usize::from(has_version))?
+                    .value()
+                    .to_vec(),
+            )
+        };
         Some(Certificate {
+            issuer: field(2)?,
+            subject: field(4)?,
+            public_key: field(5)?,
             not_before: date(times.first()?)?,
             not_after: date(times.get(1)?)?,
             der,

@@ -53,6 +53,16 @@ impl Authorities {
         }
     }
 
+    /// Whether these accept what one of `others` signs: it is one of them, or an intermediate CA of one.
+    pub(crate) fn cover_any_of(&self, others: &Authorities) -> bool {
+        others.listed.iter().any(|other| {
+            self.listed.iter().any(|ca| {
+                ca.public_key == other.public_key
+                    || other.issuer == ca.subject && other.issuer != other.subject
+            })
+        })
+    }
+
     /// When the first of a file's certificates expires.
     pub(crate) fn not_after(&self) -> Option<DateTime> {
         self.listed.iter().map(|ca| ca.not_after).min()

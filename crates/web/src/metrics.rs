@@ -77,6 +77,9 @@ fn write_certificates(out: &mut Exposition, certificates: &tls::Certificates) {
     if let Some(ca) = expiry.ca {
         out.sample(&[("file", "ca_file")], ca);
     }
+    if let Some(ca) = expiry.peer_ca {
+        out.sample(&[("file", "peer_ca_file")], ca);
+    }
     out.family(
         "piccolo_tls_reload_failed",
         "1 if the files on disk were rejected and earlier ones are in use.",

@@ -199,7 +199,11 @@ fn tls(config: &Config, found: &mut Found) {
         (
             "discovery.tls",
             config.discovery.tls != TlsMode::Off,
-            &files[..],
+            if tls.peer_ca_file.is_some() {
+                identity
+            } else {
+                &files[..]
+            },
         ),
         ("redis.tls_port", redis.tls_port.is_some(), identity),
         ("redis.cluster_tls", redis.cluster_tls, identity),

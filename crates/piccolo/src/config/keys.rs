@@ -42,6 +42,7 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("tls.cert_file", Kind::Path),
     ("tls.key_file", Kind::Path),
     ("tls.ca_file", Kind::Path),
+    ("tls.peer_ca_file", Kind::Path),
     ("tls.client_auth", Kind::TlsMode),
     ("storage.fsync", Kind::Word),
     ("storage.segment_size", Kind::Text),
