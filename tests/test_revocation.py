@@ -89,3 +89,67 @@ def test_a_monitor_or_tracking_client_that_loses_its_permission_is_closed(node, 
     admin.call("ACL", "SETUSER", "worker", *rules.split())
     admin.call("SET", "jobs:0", "a")
     assert b"jobs:0" not in connection.closed()
+
+
+def log_in(node, *credentials):
+    connection = node.connect(timeout=30, authenticate=False)
+    assert connection.call(*(["AUTH", *credentials] if credentials else ["ECHO", "OK"])) in ("OK", b"OK")
+    return connection
+
+
+def add_users(admin):
+    for name in ["disabled", "rotated", "unchanged"]:
+        admin.call("ACL", "SETUSER", name, "on", ">old", "~*", "+@all")
+
+
+def withdraw(admin):
+    admin.call("ACL", "SETUSER", "disabled", "off")
+    admin.call("ACL", "SETUSER", "rotated", "resetpass", ">new")
+    admin.call("CONFIG", "SET", "requirepass", "new")
+
+
+def test_logins_on_a_node_that_was_down_are_closed_when_it_catches_up(make_cluster):
+    cluster = make_cluster(3).start().wait_until_led()
+    *others, stale = cluster.nodes
+    add_users(others[0].connect())
+    wait_until(lambda: b"user unchanged" in (stale.data / "map").read_bytes(), "the node has stored the users")
+    cluster.stop(stale)
+    cluster.wait_until_led()
+    # These log in before the change, so they stay.
+    earlier = [log_in(node, *user) for node in others for user in [(), ("disabled", "old"), ("rotated", "old")]]
+    withdraw(earlier[0])
+    assert [connection.call("PING") for connection in earlier] == ["PONG"] * 6
+    for node in others:
+        node.pause()
+    stale.spawn()
+
+    def has_loaded():
+        with stale.connect() as connection:
+            return b"loading:0" in connection.call("INFO", "persistence")
+
+    wait_until(has_loaded, "the node has loaded its data")
+    outdated = [log_in(stale), log_in(stale, "disabled", "old"), log_in(stale, "rotated", "old")]
+    valid = log_in(stale, "unchanged", "old")
+    for node in others:
+        node.resume()
+    assert [connection.closed() for connection in outdated] == [b""] * 3
+    assert [connection.call("PING") for connection in [valid, *earlier]] == ["PONG"] * 7
+
+
+def test_only_logins_made_while_a_node_was_cut_off_are_closed(make_cluster, network_of):
+    network = network_of(3)
+    cluster = make_cluster(3, hosts=network).start().wait_until_led()
+    stale = cluster.leader()
+    others = cluster.others(stale)
+    add_users(stale.connect())
+    earlier = [stale.connect(), log_in(stale, "disabled", "old"), log_in(stale, "rotated", "old")]
+    # A change of users that the node adopts in time confirms its logins so far.
+    earlier[0].call("ACL", "SETUSER", "another")
+    network.partition([cluster.number(stale)], [cluster.number(node) for node in others])
+    leader = cluster.leader(among=others)
+    withdraw(leader.connect())
+    outdated = [stale.connect(timeout=30), log_in(stale, "disabled", "old"), log_in(stale, "rotated", "old")]
+    valid = log_in(stale, "unchanged", "old")
+    network.heal()
+    assert [connection.closed() for connection in outdated] == [b""] * 3
+    assert [connection.call("PING") for connection in [valid, *earlier]] == ["PONG"] * 4

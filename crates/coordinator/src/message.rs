@@ -19,6 +19,7 @@
 //! | 69 call | a line for `MONITOR` | empty |
 //! | 70 idle time | shard u32, database u8, key | [`crate::idle_time::answer`] |
 //! | 71 scan | the fingerprint of an assignment of slots, u64; format 3 | 1 if a recent scan had another, or 0 |
+//! | 80 settings version | | from the leader of shard 0 the version, u64; from others 0 |
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -42,6 +43,7 @@ const MONITOR: u8 = 68;
 const CALL: u8 = 69;
 const IDLE_TIME: u8 = 70;
 const SCAN: u8 = 71;
+const SETTINGS_VERSION: u8 = 80;
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +74,8 @@ pub enum Message<'m> {
     IdleTime(ShardId, Db, &'m [u8]),
     /// Pass this to [`Scans::note`](crate::cluster::Scans::note).
     Scan(u64),
+    /// Report the version of the settings, if you lead shard 0.
+    SettingsVersion,
 }
 
 /// The answer to [`Message::Clients`]: a kind, then the fields.
@@ -194,6 +198,7 @@ impl<'m> Message<'m> {
                 announcement.encode(&mut out);
             }
             Message::Monitor => out.push(MONITOR),
+            Message::SettingsVersion => out.push(SETTINGS_VERSION),
             Message::Scan(assignment) => out = [&[SCAN][..], &assignment.to_le_bytes()].concat(),
             Message::Call(line) => out = [&[CALL], *line].concat(),
             Message::IdleTime(shard, db, key) => {
@@ -251,6 +256,7 @@ impl<'m> Message<'m> {
             [SCAN, assignment @ ..] => {
                 Message::Scan(u64::from_le_bytes(assignment.try_into().ok()?))
             }
+            [SETTINGS_VERSION, ..] => Message::SettingsVersion,
             [MONITOR, ..] => Message::Monitor,
             [CALL, line @ ..] => Message::Call(line),
             [IDLE_TIME, rest @ ..] => {
@@ -292,6 +298,16 @@ pub fn add_names(answer: &[u8], names: &mut BTreeSet<Vec<u8>>) {
 /// The answer to [`Message::Client`], [`Message::Referral`] and [`Message::Scan`].
 pub fn encode_done(is_done: bool) -> Vec<u8> {
     vec![u8::from(is_done)]
+}
+
+/// The answer to [`Message::SettingsVersion`].
+pub fn encode_version(version: Option<u64>) -> Vec<u8> {
+    version.map_or_else(|| vec![0], |version| version.to_le_bytes().into())
+}
+
+/// Reads such an answer.
+pub fn decode_version(answer: &[u8]) -> Option<u64> {
+    answer.try_into().ok().map(u64::from_le_bytes)
 }
 
 fn put_strings(strings: impl IntoIterator<Item = impl AsRef<[u8]>>, out: &mut Vec<u8>) {

@@ -51,8 +51,8 @@ impl Lease {
         }
     }
 
-    /// Reads the clock only if the lease has an end.
-    fn holds(&self, clock: &impl Clock) -> bool {
+    /// Whether the lease holds now. Reads the clock only if the lease has an end.
+    pub fn holds(&self, clock: &impl Clock) -> bool {
         match self.0.load(Ordering::Acquire) {
             0 => false,
             UNLIMITED => true,

@@ -28,6 +28,17 @@ impl Store {
         self.known.get()
     }
 
+    /// The version of the cluster's current settings, if this node leads shard 0 and therefore knows it.
+    pub fn current_settings_version(&self) -> Option<u64> {
+        self.leads(0).then(|| {
+            // The replica has a change a moment before the node adopts it.
+            let applied = self
+                .read_for_status(0)
+                .map(|view| view.settings().version());
+            self.settings().version().max(applied.unwrap_or(0))
+        })
+    }
+
     /// See [`node::KnownSettings::set_listener`].
     pub fn set_settings_follower(&self, follow: impl Fn(&Arc<Settings>) + Send + Sync + 'static) {
         self.known.set_listener(follow);

@@ -201,6 +201,14 @@ impl Store {
         cell.lease.read(cell.keyspace.read()?, self.clock)
     }
 
+    /// Whether this node leads the shard. Where leases are used it must hold one, so that a pause of the process cannot mislead it.
+    pub fn leads(&self, shard: usize) -> bool {
+        let cell = self.running().and_then(|running| running.cells.get(shard));
+        cell.is_some_and(|cell| {
+            cell.lease.holds(&self.clock) || !self.config().lease && cell.status().led
+        })
+    }
+
     /// The keyspace of a shard as the replica here has it, for clients that take what may be old. `None`
     /// without a replica that has something, and during a long apply.
     pub fn read_stale(&self, shard: usize) -> Option<ReadGuard<'_>> {

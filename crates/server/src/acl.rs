@@ -3,6 +3,7 @@
 
 mod blocked;
 mod log;
+mod logins;
 mod revoke;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use coordinator::acl::Catalog;
 
 pub(crate) use blocked::BlockedCall;
 pub(crate) use log::{AclLog, Context, Entry};
+pub(crate) use logins::{Confirmations, Login, confirm_logins, keep_in_touch};
 pub(crate) use revoke::{Departures, revoke};
 
 /// The commands that rules can name.

@@ -14,7 +14,7 @@ use coordinator::sentinel::Transport;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use crate::acl::BlockedCall;
+use crate::acl::{BlockedCall, Login};
 use crate::blocking_keys::BlockingKeys;
 
 /// What is known of one client. Its own core writes; any core reads.
@@ -131,6 +131,8 @@ pub(crate) struct Described {
     pub(crate) name: String,
     /// Which user it is.
     pub(crate) user: String,
+    /// `None` until it is authenticated.
+    pub(crate) login: Option<Login>,
     pub(crate) library_name: String,
     pub(crate) library_version: String,
     pub(crate) last_command: &'static str,

@@ -129,6 +129,10 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
         tokio::task::spawn_local(follow_load(server.clone()));
         tokio::task::spawn_local(look_after(server.clone()));
         tokio::task::spawn_local(crate::sentinel::run(Arc::clone(server.shared())));
+        tokio::task::spawn_local(crate::acl::keep_in_touch(
+            Rc::clone(&core),
+            Arc::clone(server.shared()),
+        ));
         tokio::task::spawn_local(runtime::repair_libraries(Rc::clone(&core)));
         tokio::task::spawn_local(runtime::run_resizes(Rc::clone(&core)));
         tokio::task::spawn_local(runtime::recover_transactions(Rc::clone(&core)));

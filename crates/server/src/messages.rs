@@ -38,6 +38,9 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
             let mut scans = shared.scans.lock().unwrap_or_else(PoisonError::into_inner);
             return message::encode_done(scans.note(assignment, SystemClock.monotonic()));
         }
+        Message::SettingsVersion => {
+            return message::encode_version(shared.store().current_settings_version());
+        }
         Message::Announce(announcement) => shared.sentinel.discovery().receive(announcement),
         Message::Settings(encoded) => {
             if let Ok(settings) = keyspace::Settings::decode(encoded) {

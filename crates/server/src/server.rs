@@ -17,7 +17,7 @@ use resp::Limits;
 use runtime::{Core, Store, SystemClock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::acl::{self, AclLog, CATALOG, Departures};
+use crate::acl::{self, AclLog, CATALOG, Confirmations, Departures};
 use crate::admin::Admin;
 use crate::audit::Audit;
 use crate::buffers::Buffers;
@@ -166,6 +166,7 @@ pub(crate) struct Shared {
     pub(crate) settings: Arc<Settings>,
     pub(crate) users: Arc<Users>,
     pub(crate) departures: Arc<Departures>,
+    pub(crate) confirmations: Arc<Confirmations>,
     acl_log: Mutex<AclLog>,
     pub(crate) audit: Audit,
     tls_refusals: Arc<Semaphore>,
@@ -231,6 +232,7 @@ impl Server {
             settings: Arc::new(Settings::new(config.password.as_deref())),
             users: Arc::new(Users::new(&CATALOG)),
             departures: Arc::default(),
+            confirmations: Arc::default(),
             acl_log: Mutex::default(),
             audit: Audit::default(),
             tls_refusals: Arc::new(Semaphore::new(TLS_REFUSALS_MAX)),
@@ -383,6 +385,7 @@ impl Shared {
         let (clients, store) = (Arc::clone(&self.clients), Arc::downgrade(&self.store));
         let (users, pubsub) = (Arc::clone(&self.users), Arc::clone(&self.pubsub));
         let (loading, departures) = (Arc::clone(&self.loading), Arc::clone(&self.departures));
+        let confirmations = Arc::clone(&self.confirmations);
         self.store.set_settings_follower(move |newer| {
             let overruled = settings.overrules_file();
             settings.follow(newer);
@@ -390,6 +393,13 @@ impl Shared {
             let before = users.all();
             if users.follow(newer, password.as_deref()) {
                 acl::revoke(&before, &users, &clients, &pubsub, &departures);
+                if confirmations.note_change() {
+                    for client in clients.list() {
+                        if confirmations.is_outdated(&client, &users) {
+                            departures.close(&clients, &client);
+                        }
+                    }
+                }
                 if loading.is_on() {
                     // They were admitted by outdated credentials.
                     clients.list().iter().for_each(|client| client.kill());
@@ -404,10 +414,6 @@ impl Shared {
             let Some(store) = store.upgrade() else { return };
             let wanted = Wanted::parse(settings.text_of("notify-keyspace-events").as_bytes());
             key_events.set_wanted(wanted.unwrap_or_default(), &store);
-            // The node is about to join: who came before had nothing to show.
-            if store.shards() == 0 && settings.password().is_some() {
-                clients.list().iter().for_each(|client| client.kill());
-            }
         });
     }
 
@@ -596,6 +602,10 @@ impl CoreServer {
                 Reply::error("ERR this command needs a connection to the cluster port")
             }
             Asked::Configure(change) => {
+                // Or a change right after an election would close the connection that makes it.
+                if !self.shared.confirmations.is_in_touch() {
+                    Box::pin(acl::confirm_logins(&self.shared, self.core.store())).await;
+                }
                 let reply = change.carry_out(self).await;
                 self.shared.departures.wait().await;
                 reply

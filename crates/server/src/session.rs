@@ -253,7 +253,7 @@ struct Mark {
 
 impl Session {
     pub(crate) fn new(shared: Arc<Shared>, client: Arc<Client>, stats: Arc<Stats>) -> Session {
-        Session {
+        let session = Session {
             state: coordinator::Session::new(&shared.users),
             protocol: Protocol::Resp2,
             origin: Origin::InProcess,
@@ -293,7 +293,9 @@ impl Session {
             monitoring: None,
             tracked: None,
             told: None,
-        }
+        };
+        session.note_login(None);
+        session
     }
 
     /// What others may know of the client.
@@ -323,15 +325,6 @@ impl Session {
         self.state
             .fence
             .hold(SystemClock.monotonic(), self.began.elapsed(), mid_command)
-    }
-
-    /// Shows the current user in `CLIENT LIST`.
-    pub(crate) fn note_user(&self) {
-        self.state
-            .access
-            .user()
-            .name()
-            .clone_into(&mut self.client.described().user);
     }
 
     /// Whether this node is connected to others.
@@ -377,7 +370,7 @@ impl Session {
     /// Back to the state of a new connection, as `RESET` asks for.
     pub(crate) fn reset(&mut self) {
         self.state.reset(&self.shared.users);
-        self.note_user();
+        self.note_login(None);
         self.sync_options = SyncOptions::default();
         self.queued.clear();
         self.set_protocol(Protocol::Resp2);

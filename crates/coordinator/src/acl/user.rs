@@ -94,6 +94,11 @@ impl User {
         self.enabled && (self.no_password || self.passwords.iter().fold(false, is_right))
     }
 
+    /// Whether a login with that password, or with none, would still succeed. Not for unverified input: its time varies.
+    pub fn still_accepts(&self, password: Option<&Password>) -> bool {
+        self.is_open() || self.enabled && password.is_some_and(|it| self.passwords.contains(it))
+    }
+
     /// Applies rules, all or none.
     ///
     /// # Errors

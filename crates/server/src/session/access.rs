@@ -23,7 +23,29 @@ impl Session {
     /// Picks up changes of the user. Returns false if the connection has lost its access.
     #[inline]
     pub(super) fn refresh_access(&mut self) -> bool {
-        self.state.access.refresh(&self.shared.users) && !self.client.is_revoked()
+        let was_authenticated = self.state.access.is_authenticated();
+        let exists = self.state.access.refresh(&self.shared.users);
+        if !was_authenticated && self.state.access.is_authenticated() {
+            self.note_login(None);
+        }
+        exists && !self.client.is_revoked()
+    }
+
+    /// Records the current user for `CLIENT LIST`, and the password that the client gave, if any.
+    pub(crate) fn note_login(&self, password: Option<&[u8]>) {
+        let (shared, access) = (&self.shared, &self.state.access);
+        let confirmations = &shared.confirmations;
+        let login = access
+            .is_authenticated()
+            .then(|| confirmations.login(password));
+        let mut described = self.client.described();
+        access.user().name().clone_into(&mut described.user);
+        described.login = login;
+        drop(described);
+        // The node may have caught up between the check of the password and this record.
+        if !confirmations.is_in_touch() && confirmations.is_outdated(&self.client, &shared.users) {
+            shared.departures.close(&shared.clients, &self.client);
+        }
     }
 
     /// Runs [`Batch::wait`], unless the user has lost the permission since the command arrived. The client must already count as

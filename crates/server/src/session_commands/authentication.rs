@@ -159,7 +159,7 @@ pub(crate) fn authenticate(
         .access
         .authenticate(&session.shared.users, &name, password);
     if is_right {
-        session.note_user();
+        session.note_login(Some(password));
     } else {
         session
             .shared
