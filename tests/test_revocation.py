@@ -153,3 +153,67 @@ def test_only_logins_made_while_a_node_was_cut_off_are_closed(make_cluster, netw
     network.heal()
     assert [connection.closed() for connection in outdated] == [b""] * 3
     assert [connection.call("PING") for connection in [valid, *earlier]] == ["PONG"] * 4
+
+
+def is_open(node):
+    with node.connect(authenticate=False) as connection:
+        connection.send(command("ECHO", "open"))
+        reply = connection.reply()
+    assert reply == b"open" or str(reply).startswith("NOAUTH"), reply
+    return reply == b"open"
+
+
+def restart(cluster, node, password):
+    cluster.stop(node)
+    node.settings.pop("redis.password", None)
+    node.settings |= {"redis.password": password} if password else {}
+    node.spawn().wait_until_ready(60)
+
+
+def wait_for_warning(cluster, node, text):
+    cluster.wait_for(lambda status: text in str(status["warnings"]), f"status says {text!r}", node=node)
+
+
+def wait_until_recorded(node):
+    wait_until(lambda: b"redis.password hash" in (node.data / "map").read_bytes(), "the cluster has the hash")
+
+
+def test_a_node_added_without_the_password_requires_it(make_cluster):
+    cluster = make_cluster(3, redis__password="secret").start().wait_until_led()
+    first, *_ = protected = list(cluster.nodes)
+    first.connect().call("SET", "key", "value")
+    added = cluster.add()
+    del added.settings["redis.password"]
+    added.spawn().wait_until_ready(60)
+    assert not is_open(added)
+    assert added.client(password="secret").get("key") == "value"
+    for node in protected:
+        wait_for_warning(cluster, node, "redis.password is not set on n4: clients need")
+    # It needs no other node to know that.
+    wait_until_recorded(added)
+    for node in cluster.nodes:
+        node.kill()
+    assert not is_open(added.spawn())
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_rolling_restart_adds_and_removes_the_password(make_cluster, size):
+    cluster = make_cluster(size).start()
+    nodes = cluster.nodes
+    for done, node in enumerate(nodes, 1):
+        restart(cluster, node, "secret")
+        if 2 * done < size:
+            wait_for_warning(cluster, node, "n2, n3: local clients can read all data")
+            assert [is_open(each) for each in nodes] == [False, True, True]
+        else:
+            wait_until(lambda: not any(map(is_open, nodes)), "all nodes need the password")
+            assert all(each.client(password="secret").ping() for each in nodes)
+    for node in nodes:
+        wait_until_recorded(node)
+    for node in nodes[:-1]:
+        restart(cluster, node, None)
+        assert not is_open(node) and node.client(password="secret").ping()
+    restart(cluster, nodes[-1], None)
+    assert size > 1 or is_open(nodes[0])
+    wait_until(lambda: all(map(is_open, nodes)), "no node needs the password")
+    assert "redis.password" not in str(cluster.status()["warnings"])

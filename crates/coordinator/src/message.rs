@@ -20,6 +20,7 @@
 //! | 70 idle time | shard u32, database u8, key | [`crate::idle_time::answer`] |
 //! | 71 scan | the fingerprint of an assignment of slots, u64; format 3 | 1 if a recent scan had another, or 0 |
 //! | 80 settings version | | from the leader of shard 0 the version, u64; from others 0 |
+//! | 81 password | format 3 | [`NodePassword`]; empty from a node that has not joined |
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,6 +28,7 @@ use std::net::IpAddr;
 use base::field::{Fields, put_record, put_u32, put_u64};
 use base::{Db, ShardId};
 
+use crate::acl::Password;
 use crate::pause::PauseAnnouncement;
 use crate::sentinel::Announcement;
 
@@ -44,6 +46,7 @@ const CALL: u8 = 69;
 const IDLE_TIME: u8 = 70;
 const SCAN: u8 = 71;
 const SETTINGS_VERSION: u8 = 80;
+const PASSWORD: u8 = 81;
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +79,40 @@ pub enum Message<'m> {
     Scan(u64),
     /// Report the version of the settings, if you lead shard 0.
     SettingsVersion,
+    /// Report your `redis.password`.
+    Password,
+}
+
+/// The answer to [`Message::Password`]: two strings, the name and [`Password::text`], which is empty for none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodePassword {
+    /// The node's name.
+    pub name: String,
+    /// The hash of the password in its configuration.
+    pub password: Option<Password>,
+}
+
+impl NodePassword {
+    /// The bytes to send.
+    pub fn encode(&self) -> Vec<u8> {
+        let hash = self
+            .password
+            .as_ref()
+            .map(Password::text)
+            .unwrap_or_default();
+        let mut out = Vec::new();
+        put_strings([&self.name, &hash], &mut out);
+        out
+    }
+
+    /// `None` for an empty or malformed answer.
+    pub fn decode(bytes: &[u8]) -> Option<NodePassword> {
+        let mut strings = strings(bytes);
+        Some(NodePassword {
+            name: String::from_utf8_lossy(strings.next()?).into_owned(),
+            password: Password::of_text(strings.next()?),
+        })
+    }
 }
 
 /// The answer to [`Message::Clients`]: a kind, then the fields.
@@ -198,6 +235,7 @@ impl<'m> Message<'m> {
                 announcement.encode(&mut out);
             }
             Message::Monitor => out.push(MONITOR),
+            Message::Password => out.push(PASSWORD),
             Message::SettingsVersion => out.push(SETTINGS_VERSION),
             Message::Scan(assignment) => out = [&[SCAN][..], &assignment.to_le_bytes()].concat(),
             Message::Call(line) => out = [&[CALL], *line].concat(),
@@ -257,6 +295,7 @@ impl<'m> Message<'m> {
                 Message::Scan(u64::from_le_bytes(assignment.try_into().ok()?))
             }
             [SETTINGS_VERSION, ..] => Message::SettingsVersion,
+            [PASSWORD, ..] => Message::Password,
             [MONITOR, ..] => Message::Monitor,
             [CALL, line @ ..] => Message::Call(line),
             [IDLE_TIME, rest @ ..] => {

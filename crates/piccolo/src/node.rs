@@ -138,7 +138,12 @@ pub(crate) fn run(
         started,
     };
     let linked = Arc::default();
-    let warnings = Warnings::new(&config, peer_address, certificates.cloned());
+    let warnings = Warnings::new(
+        &config,
+        peer_address,
+        certificates.cloned(),
+        Arc::clone(&store),
+    );
     let links = links::to(&linked, warnings, stop.clone());
     let server = new_server(&config, facts, &store, redis_address, links);
     let (end_cores, end) = watch::channel(false);

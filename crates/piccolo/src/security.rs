@@ -1,7 +1,9 @@
 //! The TLS settings of a node, and the warnings about its security.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
+use runtime::Store;
 use tls::{Certificates, ClientAuth};
 use tracing::warn;
 
@@ -48,12 +50,13 @@ pub(crate) fn peer_tls(config: &Config, certificates: Option<&Certificates>) -> 
     })
 }
 
-/// The `warnings` of `PICCOLO STATUS`. They are about the node that answers.
+/// The `warnings` of `PICCOLO STATUS`. Except for missing passwords, they are about the node that answers.
 #[derive(Clone)]
 pub(crate) struct Warnings {
     of_config: Vec<String>,
     certificates: Option<Certificates>,
     has_secret: bool,
+    store: Arc<Store>,
 }
 
 impl Warnings {
@@ -62,6 +65,7 @@ impl Warnings {
         config: &Config,
         peer: SocketAddr,
         certificates: Option<Certificates>,
+        store: Arc<Store>,
     ) -> Warnings {
         let is_guarded =
             config.discovery.secret.is_some() || config.discovery.tls == TlsMode::Required;
@@ -80,6 +84,7 @@ impl Warnings {
             of_config,
             certificates,
             has_secret: config.discovery.secret.is_some(),
+            store,
         };
         if warnings.admits_clients_as_nodes() {
             warn!("{SHARED_CA}");
@@ -104,6 +109,8 @@ impl Warnings {
             warnings.push("this node rejected its new TLS files and still uses the previous ones; see its log");
         }
         warnings.extend(self.admits_clients_as_nodes().then_some(SHARED_CA));
+        let of_passwords = server::password_warning(&self.store);
+        warnings.extend(of_passwords.as_deref());
         let mut status: serde_json::Value = serde_json::from_str(status).expect("a status is JSON");
         let of_cluster = status["warnings"].take();
         let of_cluster = of_cluster.as_array().into_iter().flatten();

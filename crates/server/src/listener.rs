@@ -133,6 +133,10 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
             Rc::clone(&core),
             Arc::clone(server.shared()),
         ));
+        tokio::task::spawn_local(crate::settings::node_passwords::run(
+            Rc::clone(&core),
+            Arc::clone(server.shared()),
+        ));
         tokio::task::spawn_local(runtime::repair_libraries(Rc::clone(&core)));
         tokio::task::spawn_local(runtime::run_resizes(Rc::clone(&core)));
         tokio::task::spawn_local(runtime::recover_transactions(Rc::clone(&core)));

@@ -8,6 +8,7 @@ use runtime::SystemClock;
 
 use crate::server::Shared;
 use crate::session_commands::answer_clients;
+use crate::settings::node_passwords;
 
 pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
     let pubsub = &shared.pubsub;
@@ -37,6 +38,9 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
         Message::Scan(assignment) => {
             let mut scans = shared.scans.lock().unwrap_or_else(PoisonError::into_inner);
             return message::encode_done(scans.note(assignment, SystemClock.monotonic()));
+        }
+        Message::Password => {
+            return node_passwords::own(shared).map_or_else(Vec::new, |own| own.encode());
         }
         Message::SettingsVersion => {
             return message::encode_version(shared.store().current_settings_version());

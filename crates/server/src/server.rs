@@ -39,7 +39,7 @@ use crate::rate::Rate;
 use crate::sentinel::{Sentinel, SentinelFacts};
 use crate::session::{Asked, Session};
 use crate::settings::initial::InitialSettings;
-use crate::settings::{Number, Settings};
+use crate::settings::{Number, Settings, node_passwords};
 use crate::slowlog::SlowLog;
 use crate::stats::{Stats, Totals};
 use crate::stream::Stream;
@@ -167,6 +167,7 @@ pub(crate) struct Shared {
     pub(crate) users: Arc<Users>,
     pub(crate) departures: Arc<Departures>,
     pub(crate) confirmations: Arc<Confirmations>,
+    pub(crate) first_survey: node_passwords::FirstSurvey,
     acl_log: Mutex<AclLog>,
     pub(crate) audit: Audit,
     tls_refusals: Arc<Semaphore>,
@@ -233,6 +234,7 @@ impl Server {
             users: Arc::new(Users::new(&CATALOG)),
             departures: Arc::default(),
             confirmations: Arc::default(),
+            first_survey: node_passwords::FirstSurvey::default(),
             acl_log: Mutex::default(),
             audit: Audit::default(),
             tls_refusals: Arc::new(Semaphore::new(TLS_REFUSALS_MAX)),
@@ -318,9 +320,10 @@ impl Server {
             .ok()
     }
 
-    /// Waits until the initial settings are stored, or the first attempt has failed.
+    /// Waits until the initial settings are stored, or the first attempt has failed, and the node knows whether it inherits a password.
     pub async fn settings_initialized(&self) {
         self.shared.config.initial_settings.attempted().await;
+        node_passwords::settle(&self.shared).await;
     }
 
     /// The number of connected clients.
@@ -387,8 +390,14 @@ impl Shared {
         let (loading, departures) = (Arc::clone(&self.loading), Arc::clone(&self.departures));
         let confirmations = Arc::clone(&self.confirmations);
         self.store.set_settings_follower(move |newer| {
-            let overruled = settings.overrules_file();
+            let (overruled, inherited) = (settings.overrules_file(), settings.inherits_password());
             settings.follow(newer);
+            if settings.inherits_password() && !inherited {
+                tracing::warn!(
+                    "redis.password is not set on this node: clients need the cluster's password until it is removed \
+                     from all nodes"
+                );
+            }
             let password = settings.password().map(|password| password.text());
             let before = users.all();
             if users.follow(newer, password.as_deref()) {

@@ -6,6 +6,7 @@
 
 mod form;
 pub(crate) mod initial;
+pub(crate) mod node_passwords;
 pub(crate) mod table;
 
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -83,7 +84,10 @@ impl Settings {
         }
         let password = match newer.get("requirepass") {
             Some(text) => Password::of_text(text),
-            None => self.file_password.clone(),
+            None => self
+                .file_password
+                .clone()
+                .or_else(|| node_passwords::inherited(newer)),
         };
         *self
             .password
@@ -119,6 +123,14 @@ impl Settings {
     pub(crate) fn password(&self) -> Option<Password> {
         let password = self.password.read();
         password.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether the password that holds is the `redis.password` of other nodes.
+    pub(crate) fn inherits_password(&self) -> bool {
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        self.file_password.is_none()
+            && known.get("requirepass").is_none()
+            && node_passwords::inherited(&known).is_some()
     }
 
     /// Whether the configuration file names another password than the one that holds.
