@@ -26,6 +26,8 @@ const OVERHEAD: usize = 128;
 #[derive(Clone, Default)]
 pub(crate) struct Scripts {
     scripts: BTreeMap<Digest, Script>,
+    /// The scripts that are not loaded, by [`Script::used`]: the order of eviction.
+    called: BTreeMap<u64, Digest>,
     libraries: BTreeMap<Vec<u8>, Arc<[u8]>>,
     /// See [`Keyspace::libraries_generation`].
     generation: u64,
@@ -74,24 +76,24 @@ impl Scripts {
         self.forget_functions();
     }
 
+    /// The script must be new.
     fn add(&mut self, digest: Digest, text: Arc<[u8]>, is_loaded: bool) {
         self.uses += 1;
-        let size = text.len() + OVERHEAD;
+        self.bytes += text.len() + OVERHEAD;
+        if !is_loaded {
+            self.called.insert(self.uses, digest);
+        }
         let script = Script {
             text,
             used: self.uses,
             is_loaded,
         };
-        if self.scripts.insert(digest, script).is_none() {
-            self.bytes += size;
-        }
+        assert!(self.scripts.insert(digest, script).is_none());
     }
 
     /// Takes out the called script that was not used for the longest time.
     fn drop_oldest(&mut self) -> bool {
-        let called = self.scripts.iter().filter(|(_, script)| !script.is_loaded);
-        let oldest = called.min_by_key(|(_, script)| script.used);
-        let Some(oldest) = oldest.map(|(digest, _)| *digest) else {
+        let Some((_, oldest)) = self.called.pop_first() else {
             return false;
         };
         if let Some(script) = self.scripts.remove(&oldest) {
@@ -216,6 +218,8 @@ impl Keyspace {
             && !script.is_loaded
         {
             scripts.uses += 1;
+            scripts.called.remove(&script.used);
+            scripts.called.insert(scripts.uses, *digest);
             script.used = scripts.uses;
         }
     }
@@ -226,8 +230,7 @@ impl Keyspace {
         if scripts.scripts.contains_key(&digest) {
             return self.use_script(&digest);
         }
-        let called = scripts.scripts.values().filter(|script| !script.is_loaded);
-        if called.count() >= CALLED {
+        if scripts.called.len() >= CALLED {
             scripts.drop_oldest();
         }
         if scripts.make_room(text.len()) {
@@ -239,6 +242,7 @@ impl Keyspace {
     pub fn load_script(&mut self, digest: Digest, text: &[u8]) -> bool {
         let scripts = &mut self.scripts;
         if let Some(script) = scripts.scripts.get_mut(&digest) {
+            scripts.called.remove(&script.used);
             script.is_loaded = true;
             return true;
         }
@@ -251,6 +255,7 @@ impl Keyspace {
 
     /// Forgets all scripts, but not the libraries.
     pub fn forget_scripts(&mut self) {
+        self.scripts.called.clear();
         let scripts = std::mem::take(&mut self.scripts.scripts);
         let sizes = scripts.values().map(|script| script.text.len() + OVERHEAD);
         self.scripts.bytes -= sizes.sum::<usize>();
@@ -403,6 +408,22 @@ mod tests {
             assert!(keyspace.script(&digest(0)).is_none());
             assert_eq!(keyspace.scripts.bytes, 0);
         }
+    }
+
+    #[test]
+    fn a_called_script_that_is_loaded_later_stays_and_frees_its_place() {
+        let mut keyspace = Keyspace::new(1);
+        for number in 0..CALLED {
+            keyspace.keep_called_script(digest(number), b"called");
+        }
+        assert!(keyspace.load_script(digest(0), b"called"));
+        keyspace.keep_called_script(digest(CALLED), b"called");
+        assert_eq!(keyspace.script_count(), CALLED + 1);
+        keyspace.keep_called_script(digest(CALLED + 1), b"called");
+        assert!(keyspace.script(&digest(0)).is_some());
+        assert!(keyspace.script(&digest(1)).is_none());
+        keyspace.forget_scripts();
+        assert!(keyspace.scripts.called.is_empty());
     }
 
     #[test]

@@ -1,0 +1,28 @@
+"""The cost of scripts, libraries and error counts does not grow with their number."""
+
+from support.resp import command
+
+BATCH = 500
+
+
+def run(node, commands):
+    """Pipelines the commands. Returns their replies and the CPU seconds that the node has used for them."""
+    replies, before = [], node.cpu_seconds()
+    with node.connect(timeout=120) as connection:
+        for start in range(0, len(commands), BATCH):
+            batch = commands[start : start + BATCH]
+            connection.send(b"".join(command(*words) for words in batch))
+            replies += [connection.reply() for _ in batch]
+    return replies, node.cpu_seconds() - before
+
+
+def test_a_new_script_costs_the_same_beside_many_loaded_ones(node):
+    def evaluate(numbers):
+        replies, seconds = run(node, [("EVAL", f"return {number}", 0) for number in numbers])
+        assert replies == list(numbers)
+        return seconds
+
+    alone = evaluate(range(5000))
+    run(node, [("SCRIPT", "LOAD", f"return 'loaded {number}'") for number in range(50_000)])
+    assert evaluate(range(5000, 10_000)) < 3 * alone + 0.2
+    assert node.client().info("memory")["number_of_cached_scripts"] == 50_500
