@@ -26,3 +26,16 @@ def test_a_new_script_costs_the_same_beside_many_loaded_ones(node):
     run(node, [("SCRIPT", "LOAD", f"return 'loaded {number}'") for number in range(50_000)])
     assert evaluate(range(5000, 10_000)) < 3 * alone + 0.2
     assert node.client().info("memory")["number_of_cached_scripts"] == 50_500
+
+
+def test_error_codes_that_scripts_make_up_are_limited(node):
+    client = node.client()
+    # The client's handshake can cause errors.
+    client.config_resetstat()
+    fail = "return redis.error_reply(ARGV[1] .. ' failed')"
+    codes = ["X" * 1000, *(f"CODE{number}" for number in range(5000)), "CODE0"]
+    run(node, [*(("EVAL", fail, 0, code) for code in codes), ("EVALSHA", "0" * 40, 0)])
+    counts = {name.removeprefix("errorstat_"): field["count"] for name, field in client.info("errorstats").items()}
+    expected = {f"CODE{number}": 1 for number in range(128)}
+    assert counts == expected | {"CODE0": 2, "ERR": 1, "NOSCRIPT": 1, "ERRORSTATS_OVERFLOW": 5000 - 128}
+    assert client.info("stats")["total_error_replies"] == len(codes) + 1

@@ -1,6 +1,7 @@
 //! Counters of one core. Each has one writer, so that counting costs next to nothing.
 
 mod calls;
+mod errors;
 mod histogram;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use keyspace::{Lookups, ScriptCalls};
 
 use calls::Counters;
 pub(crate) use calls::{Calls, CommandTotals, Counted, End, Seen};
+pub(crate) use errors::ErrorCounts;
 pub use histogram::Latencies;
 
 /// What one core has counted since the start. Aligned so that no two cores write to one cache line.
@@ -28,8 +30,7 @@ pub(crate) struct Stats {
     rejected: AtomicU64,
     input_bytes: AtomicU64,
     output_bytes: AtomicU64,
-    /// By the first word of the error; there are only as many as the code knows.
-    errors: Mutex<BTreeMap<String, u64>>,
+    errors: Mutex<ErrorCounts>,
 }
 
 impl Stats {
@@ -80,12 +81,7 @@ impl Stats {
     pub(crate) fn note_error(&self, text: &str) {
         let prefix = text.split(' ').next().unwrap_or_default();
         let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
-        match errors.get_mut(prefix) {
-            Some(count) => *count += 1,
-            None => {
-                errors.insert(prefix.to_owned(), 1);
-            }
-        }
+        errors.add(prefix, 1);
     }
 
     /// A connection was accepted.
@@ -145,7 +141,7 @@ impl Totals {
             totals.input_bytes += read(&stats.input_bytes);
             totals.output_bytes += read(&stats.output_bytes);
             let errors = stats.errors.lock().unwrap_or_else(PoisonError::into_inner);
-            for (prefix, count) in errors.iter() {
+            for (prefix, count) in errors.by_code() {
                 *totals.errors.entry(prefix.clone()).or_default() += count;
             }
             stats.calls.add_to(&mut totals.calls);

@@ -89,8 +89,6 @@ const INSTANCE_LABELS: [&str; 7] = [
     "maxmemory_policy",
 ];
 const NODE_LABELS: [&str; 4] = ["piccolo_version", "node_id", "node_name", "cluster_id"];
-/// Scripts can make up error codes.
-const ERROR_CODES_MAX: usize = 128;
 
 type Info<'t> = BTreeMap<&'t str, &'t str>;
 
@@ -147,7 +145,7 @@ fn write_commands(out: &mut Exposition, info: &Info<'_>, statistics: &Statistics
         }
     }
     out.family("redis_errors_total", "Error replies by code.");
-    for (code, parts) in prefixed("errorstat_").take(ERROR_CODES_MAX) {
+    for (code, parts) in prefixed("errorstat_") {
         out.sample(&[("err", code)], part(parts, "count"));
     }
     out.family("redis_slowlog_length", "Entries in the slow log.");

@@ -329,7 +329,12 @@ pub(super) fn cpu(_: &Shared, fields: &mut Fields) {
 }
 
 pub(super) fn error_stats(shared: &Shared, fields: &mut Fields) {
+    // Each core has counted its own selection of the codes that scripts make up.
+    let mut errors = crate::stats::ErrorCounts::default();
     for (prefix, count) in shared.totals().errors {
+        errors.add(&prefix, count);
+    }
+    for (prefix, count) in errors.by_code() {
         fields.put(
             &format!("errorstat_{prefix}"),
             format_args!("count={count}"),
