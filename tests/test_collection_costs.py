@@ -39,3 +39,12 @@ def test_error_codes_that_scripts_make_up_are_limited(node):
     expected = {f"CODE{number}": 1 for number in range(128)}
     assert counts == expected | {"CODE0": 2, "ERR": 1, "NOSCRIPT": 1, "ERRORSTATS_OVERFLOW": 5000 - 128}
     assert client.info("stats")["total_error_replies"] == len(codes) + 1
+
+
+def test_restoring_libraries_costs_no_more_than_loading_them(node):
+    source = "#!lua name=library{0}\nredis.register_function('function{0}', function() return {0} end)"
+    _, loading = run(node, [("FUNCTION", "LOAD", source.format(number)) for number in range(1000)])
+    (payload, _), _ = run(node, [("FUNCTION", "DUMP"), ("FUNCTION", "FLUSH")])
+    replies, restoring = run(node, [("FUNCTION", "RESTORE", payload), ("FCALL", "function999", 0)])
+    assert replies == ["OK", 999]
+    assert restoring < 3 * loading + 0.2

@@ -354,17 +354,43 @@ fn check_names<'l>(
     Ok(())
 }
 
-/// Adds a library to others, or replaces one of them.
+/// Adds libraries to others in turn, or replaces some of them. Each library is visited once.
 fn add(
     libraries: &mut Libraries,
-    name: Vec<u8>,
-    text: Arc<[u8]>,
+    new: Vec<(Vec<u8>, Arc<[u8]>)>,
     keyspace: &Keyspace,
 ) -> Result<(), Reply<'static>> {
-    libraries.remove(&name);
-    let new = loaded_new(&name, &text, keyspace)?;
-    check_names(&new, libraries.iter(), keyspace)?;
-    libraries.insert(name, text);
+    // What is replaced does not stand in the way of the others.
+    for (name, _) in &new {
+        libraries.remove(name);
+    }
+    let note = |owners: &mut FunctionIndex, name: &[u8], library: &Loaded| {
+        for function in &library.functions {
+            let names = owners.entry(function.name.clone()).or_default();
+            names.insert(name.to_vec());
+        }
+    };
+    // A library that no longer loads in this format refuses every addition with its error.
+    let (mut owners, mut broken) = (FunctionIndex::new(), BTreeSet::new());
+    for (name, text) in &*libraries {
+        if let Ok(library) = loaded(name, text, keyspace) {
+            note(&mut owners, name, &library);
+        } else {
+            broken.insert(name.clone());
+        }
+    }
+    for (name, text) in new {
+        libraries.remove(&name);
+        let library = loaded_new(&name, &text, keyspace)?;
+        let functions = library.functions.iter();
+        let rivals = functions.filter_map(|function| owners.get(&function.name));
+        let rivals: BTreeSet<_> = rivals.flatten().chain(&broken).collect();
+        let rivals = rivals.into_iter();
+        let rivals = rivals.filter_map(|name| libraries.get_key_value(name));
+        check_names(&library, rivals, keyspace)?;
+        note(&mut owners, &name, &library);
+        libraries.insert(name, text);
+    }
     Ok(())
 }
 
@@ -443,7 +469,7 @@ fn load(keyspace: &mut Keyspace, args: &[&[u8]]) -> Outcome<'static> {
         )));
     } else {
         let mut libraries = keyspace.libraries().clone();
-        add(&mut libraries, name.clone(), text, keyspace)?;
+        add(&mut libraries, vec![(name.clone(), text)], keyspace)?;
         keyspace.set_libraries(libraries)
     };
     match has_room {
@@ -487,13 +513,7 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]]) -> Outcome<'static> {
         }
         new.push((name, Arc::from(&*text)));
     }
-    // What is replaced does not stand in the way of the others.
-    for (name, _) in &new {
-        libraries.remove(name);
-    }
-    for (name, text) in new {
-        add(&mut libraries, name, text, keyspace)?;
-    }
+    add(&mut libraries, new, keyspace)?;
     match keyspace.set_libraries(libraries) {
         true => Ok(Reply::Ok),
         false => Err(NO_ROOM),
