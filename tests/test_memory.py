@@ -120,3 +120,27 @@ def test_an_emptied_database_takes_no_memory(node):
     client.set("a", 1)
     client.delete("a")
     wait_until(lambda: client.info("memory")["used_memory"] == empty, "its tables are freed")
+
+
+def named(kind, count):
+    return [f"{kind}:{number}" for number in range(count)]
+
+
+@pytest.mark.parametrize(("policy", "shards"), [("noeviction", 1), ("noeviction", 4), ("allkeys-lru", 1)])
+def test_data_that_only_a_snapshot_holds_does_not_count_for_maxmemory(make_node, policy, shards):
+    client = make_node(cluster__shards=shards).start().client()
+    client.config_set("maxmemory", "100mb", "maxmemory-policy", policy)
+
+    def refill():
+        with client.pipeline(transaction=False) as pipeline:
+            for name in named("key", 900):
+                pipeline.setrange(name, 95_000, "x")
+            pipeline.execute()
+
+    refill()
+    for _ in range(3):
+        wait_until(lambda: not client.info("persistence")["rdb_bgsave_in_progress"], "no snapshot is running")
+        client.bgsave()
+        client.flushall()
+        refill()
+        assert client.dbsize() == 900

@@ -178,6 +178,21 @@ def test_the_guard_refuses_writes_and_never_evicts(make_node, maxmemory):
     assert client.dbsize() == 48
 
 
+def test_a_refill_at_the_guard_waits_for_the_snapshot_that_holds_the_flushed_data(make_node):
+    node = cap(make_node(**BURSTS)).start()
+    client = node.client()
+    calls = [("SETRANGE", f"key:{number}", 8000, "x") for number in range(guard(node) // 8192 * 8 // 10)]
+
+    def fill():
+        return sum(accepted(client, calls[start : start + 500]) for start in range(0, len(calls), 500))
+
+    assert fill() == len(calls)
+    client.bgsave()
+    client.flushall()
+    assert fill() == len(calls)
+    assert peak(node) < PROCESS_LIMIT
+
+
 def test_a_large_prediction_evicts_nothing(make_node):
     client = cap(make_node()).start("--threads", "2").client()
     client.config_set("maxmemory", "100mb", "maxmemory-policy", "allkeys-lru")

@@ -420,16 +420,24 @@ impl Keyspace {
     /// The memory in use, in bytes, by the allocator's size classes. Not part of the state: it depends on
     /// how tables and strings came to their size. It includes what prepared transactions have reserved.
     pub fn memory_used(&self) -> usize {
-        let databases = self.databases.iter().chain(&self.leftovers);
+        let databases = self.databases.iter();
         size_of::<Keyspace>()
             + databases.map(Database::memory_used).sum::<usize>()
             + self.scripts.memory_used()
             + self.locks.reserved_bytes()
             + self.staging.bytes()
-            + self
-                .snapshot
-                .as_ref()
-                .map_or(0, |snapshot| snapshot.memory_used())
+            + self.retained_bytes()
+    }
+
+    /// The part of [`Keyspace::memory_used`] that is deleted or overwritten, and only kept for a snapshot or not freed since.
+    pub fn retained_bytes(&self) -> usize {
+        let leftovers: usize = self.leftovers.iter().map(Database::memory_used).sum();
+        leftovers + self.snapshot.as_deref().map_or(0, Snapshot::memory_used)
+    }
+
+    /// The rest of [`Keyspace::memory_used`], to which `maxmemory` applies.
+    pub fn live_bytes(&self) -> usize {
+        self.memory_used() - self.retained_bytes()
     }
 
     /// The earliest `expires_at` among all keys and hash fields, leaving out those that no sweep will remove.

@@ -17,6 +17,7 @@ const BUFFER_BYTES: usize = 512 << 20;
 pub struct NodeMemory {
     shards: AtomicUsize,
     used_bytes: AtomicUsize,
+    retained_bytes: AtomicUsize,
     /// Whether a shard has a burst in flight: an entry that may use more than the shard's share of the free memory.
     has_burst: AtomicBool,
     processes: Mutex<BTreeMap<NodeId, Process>>,
@@ -59,6 +60,7 @@ impl NodeMemory {
         NodeMemory {
             shards: AtomicUsize::new(shards.max(1)),
             used_bytes: AtomicUsize::new(0),
+            retained_bytes: AtomicUsize::new(0),
             has_burst: AtomicBool::new(false),
             processes: Mutex::default(),
         }
@@ -95,6 +97,11 @@ impl NodeMemory {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
+    /// The memory that snapshots hold beside [`NodeMemory::used_bytes`].
+    pub(crate) fn retained_bytes(&self) -> usize {
+        self.retained_bytes.load(Ordering::Relaxed)
+    }
+
     fn processes(&self) -> MutexGuard<'_, BTreeMap<NodeId, Process>> {
         self.processes
             .lock()
@@ -111,6 +118,11 @@ impl NodeMemory {
 
     pub(crate) fn replace_used(&self, old_bytes: usize, new_bytes: usize) {
         self.used_bytes
+            .fetch_add(new_bytes.wrapping_sub(old_bytes), Ordering::Relaxed);
+    }
+
+    pub(crate) fn replace_retained(&self, old_bytes: usize, new_bytes: usize) {
+        self.retained_bytes
             .fetch_add(new_bytes.wrapping_sub(old_bytes), Ordering::Relaxed);
     }
 

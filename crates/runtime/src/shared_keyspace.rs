@@ -52,7 +52,7 @@ pub struct KeyspaceMetrics {
     pub expiring: [usize; Db::COUNT],
     /// See [`Keyspace::hashes_with_expiry`], by database.
     pub hashes_with_expiry: [usize; Db::COUNT],
-    /// See [`Keyspace::memory_used`].
+    /// See [`Keyspace::live_bytes`].
     pub memory_used: usize,
     /// See [`Keyspace::lookups`].
     pub lookups: Lookups,
@@ -90,7 +90,7 @@ impl KeyspaceMetrics {
             keys,
             expiring,
             hashes_with_expiry,
-            memory_used: keyspace.memory_used(),
+            memory_used: keyspace.live_bytes(),
             lookups: keyspace.lookups(),
             expired_keys: keyspace.expired_keys(),
             expired_fields: keyspace.expired_fields(),

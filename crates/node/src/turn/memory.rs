@@ -3,6 +3,8 @@
 //! Only the leader knows which keys were read, so it chooses the keys to evict, one entry at a time. The budget bounds
 //! what writes add meanwhile. It is the shard's data size plus the shard's share of the node's free memory. Writes that
 //! are predicted to exceed the share are a burst: one shard of a node at a time may have one in flight.
+//!
+//! Deleted data that a snapshot retains counts for the hard limit alone. Eviction cannot free it, and writes wait for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,6 +38,8 @@ pub(super) struct Memory {
     capacity: Option<Capacity>,
     /// This shard's part of [`NodeMemory::used_bytes`], and the applied index at which it was measured.
     published: (usize, u64),
+    /// Its part of [`NodeMemory::retained_bytes`].
+    retained_bytes: usize,
     /// [`Keyspace::data_bytes`] as of the last tick.
     pub(super) data_bytes: usize,
     /// The last eviction entry.
@@ -46,7 +50,7 @@ pub(super) struct Memory {
     writes: usize,
     /// The entry of this shard's burst.
     burst: Option<EntryId>,
-    /// Since when writes have waited to begin a burst.
+    /// Since when writes have waited to begin a burst, or for a snapshot to free memory.
     pub(super) waits_since: Option<Duration>,
 }
 
@@ -56,6 +60,7 @@ impl Memory {
             node,
             capacity: None,
             published: (0, 0),
+            retained_bytes: 0,
             data_bytes: 0,
             eviction: (0, 0),
             eviction_bytes: 0,
@@ -81,6 +86,30 @@ impl Memory {
         self.node.used_bytes().saturating_sub(self.published.0)
     }
 
+    /// What the snapshots of all shards here retain.
+    fn retained(&self, keyspace: &Keyspace) -> usize {
+        let all = self.node.retained_bytes();
+        keyspace.retained_bytes() + all.saturating_sub(self.retained_bytes)
+    }
+
+    /// Whether `writes` may reach the hard limit only because of the memory that snapshots retain.
+    fn awaits_snapshot(&self, shard: &Shard, keyspace: &Keyspace, writes: &[Request]) -> bool {
+        let retained = self.retained(keyspace);
+        let Some(limits) = self.limits(keyspace).filter(|_| retained > 0) else {
+            return false;
+        };
+        let mut writes = writes.iter().map(|request| &request.commands);
+        let growth = writes
+            .clone()
+            .map(|commands| commands.growth_bytes(keyspace) + commands.size_bytes());
+        let used = keyspace.live_bytes() + self.elsewhere() + shard.in_flight_bytes();
+        let used = growth.fold(used, usize::saturating_add);
+        // The margin is for growth that is not predicted, and for that of entries in flight.
+        let margin = limits.hard_bytes.saturating_sub(limits.soft_bytes) / 2;
+        used.min(limits.soft_bytes) + retained > limits.hard_bytes - margin
+            && writes.any(|commands| commands.priority(keyspace) == Priority::Data)
+    }
+
     /// The budget for an entry of `writes`, and whether they are a burst.
     fn budget(&self, shard: &Shard, keyspace: &Keyspace, writes: &[Request]) -> (Budget, bool) {
         let Some(limits) = self.limits(keyspace) else {
@@ -97,8 +126,9 @@ impl Memory {
         };
         let (size, used) = (
             keyspace.data_bytes(),
-            keyspace.memory_used() + self.elsewhere(),
+            keyspace.live_bytes() + self.elsewhere(),
         );
+        let hard = limits.hard_bytes.saturating_sub(self.retained(keyspace));
         // Leaders on other nodes hand out the same free memory at the same time.
         let leaders = shards.min(shard.membership().members().len()).max(1);
         let sharers = if self.burst.is_some() {
@@ -119,16 +149,16 @@ impl Memory {
         let late =
             soft.saturating_add(SMALL_BYTES + soft / 32 + 2 * logged + predicted.min(soft / 16));
         // Even above the hard limit, a script that removes more than it adds must be able to finish.
-        let headroom = (limits.hard_bytes.saturating_sub(used) / leaders).min(limits.spare_bytes);
+        let headroom = (hard.saturating_sub(used) / leaders).min(limits.spare_bytes);
         let budget = Budget {
             // A shard without keys to evict relies on the other shards.
             refuse_bytes: match evicts && shards > 1 {
                 true if policy.is_volatile() => ceiling(late),
                 true => usize::MAX,
-                false => ceiling(soft),
+                false => ceiling(soft.min(hard)),
             },
             evict_bytes: match evicts {
-                true => ceiling(late.min(soft.midpoint(limits.hard_bytes))).max(size),
+                true => ceiling(late.min(soft.midpoint(hard))).max(size),
                 false => usize::MAX,
             },
             hard_bytes: size.saturating_add(headroom.max(SMALL_BYTES)),
@@ -185,9 +215,15 @@ impl Turn {
         let applied = shard.map_or(0, Shard::applied);
         let has_changed = applied != memory.published.1 || memory.eviction_bytes > 0;
         if tick || (has_changed && memory.node.shards() > 1) {
-            let used = outside
-                .read_keyspace(Keyspace::memory_used)
-                .saturating_sub(memory.eviction_bytes);
+            let (used, retained) = outside
+                .read_keyspace(|keyspace| (keyspace.live_bytes(), keyspace.retained_bytes()));
+            if retained != memory.retained_bytes {
+                memory
+                    .node
+                    .replace_retained(memory.retained_bytes, retained);
+                memory.retained_bytes = retained;
+            }
+            let used = used.saturating_sub(memory.eviction_bytes);
             memory.node.replace_used(memory.published.0, used);
             memory.published = (used, applied);
         }
@@ -196,7 +232,7 @@ impl Turn {
                 let free = |limits: Limits| {
                     limits
                         .hard_bytes
-                        .saturating_sub(memory.node.used_bytes())
+                        .saturating_sub(memory.node.used_bytes() + memory.node.retained_bytes())
                         .min(limits.spare_bytes)
                 };
                 keyspace.set_free_memory(memory.limits(keyspace).map_or(usize::MAX, free));
@@ -209,7 +245,7 @@ impl Turn {
         }
     }
 
-    /// Evicts ahead of `writes` and returns their budget; `None` if they have to wait for another burst.
+    /// Evicts ahead of `writes` and returns their budget; `None` if they have to wait for another burst or a snapshot.
     pub(super) fn budget_for(
         &mut self,
         writes: &[Request],
@@ -226,10 +262,12 @@ impl Turn {
         let (memory, shard) = (&mut self.memory, self.shard.as_ref()?);
         let (mut budget, is_burst) =
             outside.read_keyspace(|keyspace| memory.budget(shard, keyspace, writes));
-        if is_burst && memory.node.try_begin_burst() {
+        let awaits_snapshot =
+            outside.read_keyspace(|keyspace| memory.awaits_snapshot(shard, keyspace, writes));
+        if is_burst && !awaits_snapshot && memory.node.try_begin_burst() {
             memory.burst = Some((shard.term(), shard.last_index() + 1));
             (budget, _) = outside.read_keyspace(|keyspace| memory.budget(shard, keyspace, writes));
-        } else if is_burst {
+        } else if is_burst || awaits_snapshot {
             let now = clock.now(outside).monotonic;
             // Before a forwarding node would give up, the writes go on with the shard's ordinary share.
             if now < *memory.waits_since.get_or_insert(now) + self.config.patience / 2 {
@@ -268,7 +306,7 @@ impl Turn {
                     true => growth.sum::<usize>().min(SMALL_BYTES),
                     false => 0,
                 };
-                (keyspace.memory_used() + memory.elsewhere() + ahead)
+                (keyspace.live_bytes() + memory.elsewhere() + ahead)
                     .saturating_sub(limits.soft_bytes)
             };
             (
