@@ -1,7 +1,11 @@
 """Memory limits: which keys go, and that all replicas agree on it."""
 
+import itertools
+from collections import Counter
+
 import pytest
 import redis
+from redis.crc import key_slot
 
 from support.resp import ReplyError
 from support.waiting import wait_until
@@ -144,3 +148,48 @@ def test_data_that_only_a_snapshot_holds_does_not_count_for_maxmemory(make_node,
         client.flushall()
         refill()
         assert client.dbsize() == 900
+
+
+def write(client, names, size_bytes=4096, batch=100):
+    """Sets the keys in pipelines. A refusal raises."""
+    for start in range(0, len(names), batch):
+        with client.pipeline(transaction=False) as pipeline:
+            for name in names[start : start + batch]:
+                pipeline.set(name, "x" * size_bytes)
+            pipeline.execute()
+
+
+def used(node):
+    return node.client().info("memory")["used_memory"]
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_eviction_keeps_the_newest_keys_and_the_shards_even(make_cluster, nodes):
+    cluster = make_cluster(nodes, cluster__shards=4).start()
+    cluster.wait_until_balanced()
+    client = cluster.nodes[0].client()
+    client.config_set("maxmemory", "20mb", "maxmemory-policy", "allkeys-lru")
+    names = named("key", 30_000)
+    write(client, names)
+    wait_until(lambda: all(used(node) <= 20 << 20 for node in cluster.nodes), "the data fits on every node")
+    kept = keys(client, "key")
+    shards = Counter(key_slot(name.encode()) // 4096 for name in kept)
+    assert len(set(names[-500:]) - kept) <= 50
+    assert len(kept) > 3500
+    assert max(shards.values()) <= 2 * min(shards[shard] for shard in range(4))
+
+
+def test_a_shard_with_unused_keys_yields_its_memory_to_a_busy_one(make_cluster):
+    cluster = make_cluster(3, cluster__shards=4).start()
+    cluster.wait_until_balanced()
+    client = cluster.nodes[0].client()
+    client.config_set("maxmemory", "20mb", "maxmemory-policy", "allkeys-lru")
+    write(client, named("unused", 3500))
+    wait_until(lambda: client.object("idletime", "unused:3499") >= 4, "the keys have aged")
+    rounds = itertools.count()
+
+    def has_yielded():
+        write(client, named(f"{{busy}}:{next(rounds)}", 500))
+        return len(keys(client, "unused")) < 350
+
+    wait_until(has_yielded, "the unused keys are evicted", seconds=30)

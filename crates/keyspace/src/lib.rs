@@ -50,7 +50,7 @@ pub use locks::{
 };
 pub use memory::access::NoTouch;
 pub use memory::budget::Budget;
-pub use memory::eviction::{Among, Eviction, Policy, Relief};
+pub use memory::eviction::{Among, Coldness, Eviction, Policy, Relief};
 pub use moves::{Departure, PageCursor, Pages};
 pub use notices::{
     ALL_CHANGED, CLIENT_EVENT, Class, Classes, FieldNames, Notice, REPLICA_GONE, called_args,

@@ -2,12 +2,16 @@
 //!
 //! Leaders read it to compute the budgets of their entries. Apply never reads it. See `docs/adr/0022-memory-budgets.md`.
 
+pub(crate) mod shares;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use base::NodeId;
 use meta::NodeStatus;
+
+use shares::Shares;
 
 /// The part of a process's memory that is left to buffers: a quarter, and at most this.
 const BUFFER_BYTES: usize = 512 << 20;
@@ -21,6 +25,7 @@ pub struct NodeMemory {
     /// Whether a shard has a burst in flight: an entry that may use more than the shard's share of the free memory.
     has_burst: AtomicBool,
     processes: Mutex<BTreeMap<NodeId, Process>>,
+    shares: Mutex<Shares>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +68,7 @@ impl NodeMemory {
             retained_bytes: AtomicUsize::new(0),
             has_burst: AtomicBool::new(false),
             processes: Mutex::default(),
+            shares: Mutex::default(),
         }
     }
 
@@ -79,6 +85,9 @@ impl NodeMemory {
 
     /// Takes the statuses of the live nodes. A node that is down keeps its limit, because it has to catch up later.
     pub fn note_statuses<'s>(&self, statuses: impl Iterator<Item = (NodeId, &'s NodeStatus)>) {
+        let statuses: Vec<_> = statuses.collect();
+        self.shares().set_statuses(&statuses);
+        let statuses = statuses.into_iter();
         let mut processes = self.processes();
         for process in processes.values_mut() {
             process.resident_bytes = 0;
@@ -106,6 +115,10 @@ impl NodeMemory {
         self.processes
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn shares(&self) -> MutexGuard<'_, Shares> {
+        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn shards(&self) -> usize {

@@ -184,7 +184,6 @@ impl Turn {
         Turn {
             routes: Routes::new(&config),
             limit_bytes: config.forward_limit_bytes,
-            config,
             shard: None,
             newest_replica: ReplicaId(0),
             effects: Effects::default(),
@@ -192,7 +191,7 @@ impl Turn {
             forgotten: Vec::new(),
             log_state: LogState::Takes,
             sweeping: false,
-            memory: memory::Memory::new(Arc::new(crate::NodeMemory::new(1))),
+            memory: memory::Memory::new(Arc::new(crate::NodeMemory::new(1)), config.shard),
             settings: None,
             worker: Worker::Idle,
             upkeep_is_due: false,
@@ -204,6 +203,7 @@ impl Turn {
             proposed_at: Duration::ZERO,
             held: None,
             seen: None,
+            config,
         }
     }
 

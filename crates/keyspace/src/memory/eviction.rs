@@ -132,6 +132,32 @@ const POOL: usize = 16;
 /// No pick looks at more keys, whatever is configured.
 const SAMPLES: usize = 64;
 
+/// [`Keyspace::coldness`] is that of the best of this many keys.
+const COLDNESS_SAMPLES: u64 = 16;
+
+/// How little the next keys that a shard would evict are worth. It compares only with others under the same policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coldness {
+    /// The seconds since their last use.
+    Idle(u64),
+    /// Their logarithmic counter of uses.
+    Frequency(u32),
+    /// The seconds until they expire.
+    Ttl(u64),
+}
+
+impl Coldness {
+    /// Whether it is colder by more than sampling and the resolution of access times explain.
+    pub fn clearly_exceeds(self, other: Coldness) -> bool {
+        match (self, other) {
+            (Coldness::Idle(more), Coldness::Idle(less))
+            | (Coldness::Ttl(less), Coldness::Ttl(more)) => more / 2 > less,
+            (Coldness::Frequency(less), Coldness::Frequency(more)) => more > less + 1,
+            _ => false,
+        }
+    }
+}
+
 /// A key that may go; the greater its `score`, the rather.
 struct Candidate<'k> {
     score: u64,
@@ -189,12 +215,8 @@ impl Keyspace {
         random: u64,
     ) -> Vec<(Db, Vec<u8>)> {
         let policy = self.eviction.policy;
-        let keys = |db| match policy.is_volatile() {
-            true => self.expiring_len(db),
-            false => self.len(db),
-        };
-        let total: usize = Db::all().map(keys).sum();
-        if total == 0 || policy == Policy::NoEviction {
+        let total = self.candidate_count();
+        if total == 0 {
             return Vec::new();
         }
         let samples = match policy {
@@ -208,18 +230,9 @@ impl Keyspace {
         while freed < bytes && picked.len() < most.min(total) && vain < VAIN {
             for _ in 0..samples {
                 draws = mixed(draws);
-                let mut index = (draws % total as u64) as usize;
-                let db = Db::all().find(|&db| {
-                    let here = index < keys(db);
-                    index -= if here { 0 } else { keys(db) };
-                    here
-                });
-                let Some(db) = db else { continue };
-                let entry = match policy.is_volatile() {
-                    true => self.database(db).random_expiring(self.hasher, draws),
-                    false => self.random(db, draws, now),
+                let Some((db, entry)) = self.draw_candidate(total, draws, now) else {
+                    continue;
                 };
-                let Some(entry) = entry else { continue };
                 let is_known =
                     |known: &Candidate<'_>| known.db == db && known.entry.key() == entry.key();
                 if !picked.contains(&(db, entry.key())) && !pool.iter().any(is_known) {
@@ -242,12 +255,63 @@ impl Keyspace {
         picked.map(|(db, key)| (db, key.to_vec())).collect()
     }
 
+    fn candidates_in(&self, db: Db) -> usize {
+        match self.eviction.policy {
+            Policy::NoEviction => 0,
+            policy if policy.is_volatile() => self.expiring_len(db),
+            _ => self.len(db),
+        }
+    }
+
+    fn candidate_count(&self) -> usize {
+        Db::all().map(|db| self.candidates_in(db)).sum()
+    }
+
+    /// One of the `total` keys that the policy allows to evict.
+    fn draw_candidate(&self, total: usize, random: u64, now: Timestamp) -> Option<(Db, Entry<'_>)> {
+        let (index, mut end) = (random.checked_rem(total as u64)? as usize, 0);
+        let db = Db::all().find(|&db| {
+            end += self.candidates_in(db);
+            index < end
+        })?;
+        let entry = match self.eviction.policy.is_volatile() {
+            true => self.database(db).random_expiring(self.hasher, random),
+            false => self.random(db, random, now),
+        };
+        Some((db, entry?))
+    }
+
+    /// An estimate of the memory that eviction can free. It takes keys with and without an expiry to be of one size.
+    pub fn evictable_bytes(&self) -> usize {
+        let of_db = |db| {
+            let key_bytes = self.database(db).data_bytes().checked_div(self.len(db));
+            key_bytes.unwrap_or(0) * self.candidates_in(db)
+        };
+        Db::all().map(of_db).sum()
+    }
+
+    /// Samples the keys that the policy allows to evict; `None` without any.
+    pub fn coldness(&self, now: Timestamp, random: u64) -> Option<Coldness> {
+        let total = self.candidate_count();
+        let entries = (0..COLDNESS_SAMPLES)
+            .filter_map(|sample| self.draw_candidate(total, mixed(random ^ sample), now))
+            .map(|(_, entry)| entry);
+        let entry = entries.max_by_key(|entry| self.score(*entry, now))?;
+        Some(match self.eviction.policy {
+            Policy::Lfu(_) => Coldness::Frequency(entry.frequency(now)),
+            Policy::Ttl => Coldness::Ttl(entry.expires_at()?.since(now).as_secs()),
+            _ => Coldness::Idle(entry.idle_seconds(now)),
+        })
+    }
+
     fn score(&self, entry: Entry<'_>, now: Timestamp) -> u64 {
         let policy = self.eviction.policy;
         entry.keep_access(policy.counts_uses(), now);
+        // A small cache can turn over within the second that access times resolve. So the order of writes breaks ties.
+        let later_writes = u64::from(self.versions.next().wrapping_sub(entry.version()));
         match policy {
-            Policy::Lru(_) => entry.idle_seconds(now),
-            Policy::Lfu(_) => u64::from(u32::MAX - entry.frequency(now)),
+            Policy::Lru(_) => entry.idle_seconds(now) << 32 | later_writes,
+            Policy::Lfu(_) => u64::from(u32::MAX - entry.frequency(now)) << 32 | later_writes,
             Policy::Ttl => u64::MAX - entry.expires_at().map_or(0, Timestamp::millis),
             Policy::Random(_) | Policy::NoEviction => 0,
         }
@@ -387,6 +451,24 @@ mod tests {
         let random = gone("allkeys-random", |_| false);
         let even = random.iter().filter(|&number| number % 2 == 0).count();
         assert!((random.len() / 4..random.len() * 3 / 4).contains(&even));
+    }
+
+    #[test]
+    fn keys_of_the_same_second_go_in_the_order_of_their_writes() {
+        for policy in ["allkeys-lru", "allkeys-lfu"] {
+            let mut keyspace = Keyspace::new(1);
+            let changes = [("maxmemory-policy", Some(policy.as_bytes()))];
+            assert_eq!(keyspace.change_settings(&changes), Ok(()));
+            keyspace.set_stamp(at(0));
+            for number in 0..KEYS {
+                keyspace.set(Db::default(), &key(number), b"value", Expiry::Clear);
+            }
+            let victims = keyspace.victims(usize::MAX, 200, at(0), 7);
+            assert_eq!(victims.len(), 200);
+            let newest = (KEYS * 3 / 4..KEYS).map(|number| (Db::default(), key(number)));
+            let gone = newest.filter(|key| victims.contains(key)).count();
+            assert!(gone <= 2, "{policy}: {gone}");
+        }
     }
 
     #[test]

@@ -4,19 +4,23 @@
 //! what writes add meanwhile. It is the shard's data size plus the shard's share of the node's free memory. Writes that
 //! are predicted to exceed the share are a burst: one shard of a node at a time may have one in flight.
 //!
+//! Of several shards, each evicts its [share](crate::memory::shares) of the excess of the fullest node that holds it. A shard
+//! whose keys are clearly colder than those that another one is losing also frees memory ahead of the limit.
+//!
 //! Deleted data that a snapshot retains counts for the hard limit alone. Eviction cannot free it, and writes wait for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Db, Format};
+use base::{Db, Format, ShardId};
 use commands::eviction::{EVICT, FULL, NO, YES};
-use keyspace::{Budget, Keyspace, Policy, Relief};
+use keyspace::{Budget, Coldness, Keyspace, Policy, Relief};
 use shard::{Commands, Priority, Request, Shard};
 
 use super::outside::TurnClock;
 use super::{Outside, Turn, Worker};
+use crate::memory::shares::{Overdue, Usage};
 use crate::memory::{Capacity, Limits, NodeMemory};
 
 /// So many keys go at a time at most, and twice as many as there were writes since the last time.
@@ -25,6 +29,10 @@ const EVICTED: usize = 1000;
 const WRITE_BYTES: usize = 64;
 /// Less growth than this is never a burst, and no reason for replicas to evict on their own.
 const SMALL_BYTES: usize = 1 << 20;
+/// A shard evicts this much beyond its share for its own writes, so that small writes need not wait for another shard's turn.
+const BEYOND_SHARE_BYTES: usize = 64 << 10;
+/// A cold shard keeps this fraction of `maxmemory` free for warmer ones.
+const YIELDED_DIVISOR: usize = 32;
 /// A burst that waits for another one tries again this often.
 pub(super) const BURST_RETRY: Duration = Duration::from_millis(1);
 
@@ -34,6 +42,7 @@ type EntryId = (u64, u64);
 /// The memory accounting of one shard.
 pub(super) struct Memory {
     node: Arc<NodeMemory>,
+    shard: ShardId,
     /// As of the last tick.
     capacity: Option<Capacity>,
     /// This shard's part of [`NodeMemory::used_bytes`], and the applied index at which it was measured.
@@ -46,7 +55,14 @@ pub(super) struct Memory {
     eviction: EntryId,
     /// The bytes that it frees. Other shards count them as free, so that they do not evict for the same excess.
     eviction_bytes: usize,
-    /// The writes that were proposed since.
+    /// [`Keyspace::evicted_keys`] as of the last tick.
+    evicted_keys: u64,
+    /// See [`Usage::evicts_at`].
+    evicts_at: Option<Coldness>,
+    overdue: Overdue,
+    /// Until the next tick, the shard evicts down to this memory for another node, for warmer shards, or for an overdue excess.
+    target_bytes: usize,
+    /// The writes that were proposed since the last eviction entry.
     writes: usize,
     /// The entry of this shard's burst.
     burst: Option<EntryId>,
@@ -55,15 +71,20 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    pub(super) fn new(node: Arc<NodeMemory>) -> Memory {
+    pub(super) fn new(node: Arc<NodeMemory>, shard: ShardId) -> Memory {
         Memory {
             node,
+            shard,
             capacity: None,
             published: (0, 0),
             retained_bytes: 0,
             data_bytes: 0,
             eviction: (0, 0),
             eviction_bytes: 0,
+            evicted_keys: 0,
+            evicts_at: None,
+            overdue: Overdue::default(),
+            target_bytes: usize::MAX,
             writes: 0,
             burst: None,
             waits_since: None,
@@ -84,6 +105,96 @@ impl Memory {
 
     fn elsewhere(&self) -> usize {
         self.node.used_bytes().saturating_sub(self.published.0)
+    }
+
+    /// Whether several shards evict.
+    fn shares_eviction(&self, keyspace: &Keyspace) -> bool {
+        let eviction = keyspace.eviction();
+        self.node.shards() > 1 && eviction.limit_bytes > 0 && eviction.policy != Policy::NoEviction
+    }
+
+    /// The part of the node's excess that other shards are to evict, if this one grows by `ahead`.
+    fn share_of_others(&self, keyspace: &Keyspace, ahead: usize, excess: usize) -> usize {
+        if excess == 0 || !self.shares_eviction(keyspace) {
+            return 0;
+        }
+        let own = keyspace.evictable_bytes() + ahead;
+        self.node.shares().of_others(self.shard, own, excess)
+    }
+
+    /// The bytes to evict ahead of `writes`.
+    ///
+    /// Their predicted growth counts too, so that clients see the evictions with the write that causes them and not a
+    /// tick later. A prediction can be too high, so at most [`SMALL_BYTES`] of it count.
+    fn excess(&self, keyspace: &Keyspace, writes: &[Request], has_budgets: bool) -> usize {
+        let eviction = keyspace.eviction();
+        if eviction.limit_bytes == 0 {
+            return 0;
+        }
+        let own = keyspace.live_bytes();
+        if !has_budgets || eviction.policy == Policy::NoEviction {
+            return (own + self.elsewhere()).saturating_sub(eviction.limit_bytes);
+        }
+        let growth = writes
+            .iter()
+            .map(|request| request.commands.growth_bytes(keyspace));
+        let ahead = growth.sum::<usize>().min(SMALL_BYTES);
+        let excess = (own + ahead + self.elsewhere()).saturating_sub(eviction.limit_bytes);
+        let beyond = BEYOND_SHARE_BYTES * usize::from(!writes.is_empty());
+        let share = excess.saturating_sub(self.share_of_others(keyspace, ahead + beyond, excess));
+        share.max(own.saturating_sub(self.target_bytes))
+    }
+
+    /// Reports the shard's usage to the node's other shards.
+    fn publish_usage(&self, shard: Option<&Shard>, keyspace: &Keyspace) {
+        let shard = shard.filter(|_| self.shares_eviction(keyspace));
+        let usage = shard.map(|shard| Usage {
+            used_bytes: self.published.0,
+            data_bytes: keyspace.data_bytes().saturating_sub(self.eviction_bytes),
+            evictable_bytes: shard.leader().map_or(0, |_| {
+                (keyspace.evictable_bytes()).saturating_sub(self.eviction_bytes)
+            }),
+            evicts_at: self.evicts_at,
+        });
+        self.node.shares().set_usage(self.shard, usage);
+    }
+
+    /// Compares the shard with the others, at a tick.
+    fn set_target(&mut self, shard: Option<&Shard>, outside: &mut impl Outside) {
+        (self.evicts_at, self.target_bytes) = (None, usize::MAX);
+        let (shares_eviction, limit, evicted) = outside.read_keyspace(|keyspace| {
+            (
+                self.shares_eviction(keyspace),
+                keyspace.eviction().limit_bytes,
+                keyspace.evicted_keys(),
+            )
+        });
+        let has_evicted = std::mem::replace(&mut self.evicted_keys, evicted) < evicted;
+        let Some(shard) = shard.filter(|_| shares_eviction) else {
+            self.overdue = Overdue::default();
+            return;
+        };
+        let used = self.node.used_bytes();
+        let overdue = self.overdue.tick(used.saturating_sub(limit));
+        let lacking = (used + limit / YIELDED_DIVISOR).saturating_sub(limit);
+        let mut coldness = None;
+        if lacking > 0 {
+            let (now, random) = (outside.now().wall, outside.draw());
+            coldness = outside.read_keyspace(|keyspace| keyspace.coldness(now, random));
+        }
+        self.evicts_at = coldness.filter(|_| has_evicted);
+        if !shard.is_leader() {
+            return;
+        }
+        // Followers see no reads, so their shards can seem colder than they are, but not warmer.
+        let shares = self.node.shares();
+        let yields = coldness.is_some_and(|coldness| shares.evicts_warmer_than(coldness));
+        let members = shard.membership().members().iter();
+        let due = members.map(|member| shares.at_node(member.node, self.shard, limit));
+        let yielded = yields.then_some(lacking.min(limit / YIELDED_DIVISOR));
+        if let Some(due @ 1..) = due.chain(yielded).chain([overdue]).max() {
+            self.target_bytes = self.published.0.saturating_sub(due);
+        }
     }
 
     /// What the snapshots of all shards here retain.
@@ -150,6 +261,9 @@ impl Memory {
             soft.saturating_add(SMALL_BYTES + soft / 32 + 2 * logged + predicted.min(soft / 16));
         // Even above the hard limit, a script that removes more than it adds must be able to finish.
         let headroom = (hard.saturating_sub(used) / leaders).min(limits.spare_bytes);
+        // Nor do they evict for a larger shard, as long as the process has the memory to wait for that one.
+        let of_others = self.share_of_others(keyspace, 0, used.saturating_sub(soft));
+        let evict_above = late.saturating_add(of_others).min(soft.midpoint(hard));
         let budget = Budget {
             // A shard without keys to evict relies on the other shards.
             refuse_bytes: match evicts && shards > 1 {
@@ -158,7 +272,7 @@ impl Memory {
                 false => ceiling(soft.min(hard)),
             },
             evict_bytes: match evicts {
-                true => ceiling(late.min(soft.midpoint(hard))).max(size),
+                true => ceiling(evict_above).max(size),
                 false => usize::MAX,
             },
             hard_bytes: size.saturating_add(headroom.max(SMALL_BYTES)),
@@ -177,7 +291,7 @@ fn is_done(shard: &Shard, (term, index): EntryId) -> bool {
 impl Turn {
     /// Joins the accounting of the node's other shards. To be called before the first turn.
     pub fn share_memory(&mut self, node: Arc<NodeMemory>) {
-        self.memory = Memory::new(node);
+        self.memory = Memory::new(node, self.config.shard);
     }
 
     /// The cluster has this many shards now.
@@ -226,8 +340,14 @@ impl Turn {
             let used = used.saturating_sub(memory.eviction_bytes);
             memory.node.replace_used(memory.published.0, used);
             memory.published = (used, applied);
+            outside.read_keyspace(|keyspace| {
+                if tick || memory.shares_eviction(keyspace) {
+                    memory.publish_usage(shard, keyspace);
+                }
+            });
         }
         if tick {
+            memory.set_target(shard, outside);
             outside.read_keyspace(|keyspace| {
                 let free = |limits: Limits| {
                     limits
@@ -279,9 +399,6 @@ impl Turn {
     }
 
     /// Proposes evictions if the node is over `maxmemory`. In format 1, also whether the shard is full.
-    ///
-    /// The predicted growth of `writes` counts too, so that clients see the evictions with the write that causes them and not a
-    /// tick later. A prediction can be too high, so at most [`SMALL_BYTES`] of it count.
     pub(super) fn make_room(
         &mut self,
         writes: &[Request],
@@ -298,19 +415,8 @@ impl Turn {
         let most = EVICTED + 2 * std::mem::take(&mut memory.writes);
         let has_budgets = self.config.format >= Format::V2;
         let (excess, is_full) = outside.read_keyspace(|keyspace| {
-            let excess = |limits: Limits| {
-                let growth = writes
-                    .iter()
-                    .map(|request| request.commands.growth_bytes(keyspace));
-                let ahead = match has_budgets && keyspace.eviction().policy != Policy::NoEviction {
-                    true => growth.sum::<usize>().min(SMALL_BYTES),
-                    false => 0,
-                };
-                (keyspace.live_bytes() + memory.elsewhere() + ahead)
-                    .saturating_sub(limits.soft_bytes)
-            };
             (
-                Limits::new(keyspace.eviction().limit_bytes, None).map_or(0, excess),
+                memory.excess(keyspace, writes, has_budgets),
                 keyspace.is_full(),
             )
         });
