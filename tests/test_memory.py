@@ -193,3 +193,22 @@ def test_a_shard_with_unused_keys_yields_its_memory_to_a_busy_one(make_cluster):
         return len(keys(client, "unused")) < 350
 
     wait_until(has_yielded, "the unused keys are evicted", seconds=30)
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lrm", "volatile-lrm"])
+def test_lrm_evicts_by_the_last_write_and_ignores_reads(node, policy):
+    client = node.client()
+    assert fill(client, "safe", 500) == 0
+    for kind in "rewritten", "read", "later":
+        assert fill(client, kind, 2000, ex=3600) == 0
+    assert fill(client, "rewritten", 2000, ex=3600) == 0
+    wait_until(lambda: client.object("idletime", "rewritten:1999") >= 1, "the reads have a later access time")
+    client.mget(named("read", 2000))
+    most = used(node) - 1000 * len(VALUE)
+    client.config_set("maxmemory", most, "maxmemory-policy", policy)
+    assert client.config_get("maxmemory-policy") == {"maxmemory-policy": policy}
+    wait_until(lambda: used(node) <= most, "the data fits")
+    assert len(keys(client, "rewritten")) > 1980
+    assert len(keys(client, "later")) > 1900
+    assert len(keys(client, "read")) < 1700
+    assert (len(keys(client, "safe")) == 500) == (policy == "volatile-lrm")

@@ -233,6 +233,24 @@ def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_clust
     assert verify(home) == (0, ["consistent"])
 
 
+def test_lrm_eviction_waits_for_format_3(make_cluster, released):
+    cluster = start(make_cluster, released(2))
+    first, *others = cluster.nodes
+    cluster.stop(first)
+    first.program = NEW
+    client = first.start(PICCOLO_SETTINGS_MAXMEMORY_POLICY="volatile-lrm").client()
+    cluster.wait_until_ok().wait_until_caught_up()
+    first.wait_for_text("cannot store all of [settings] yet")
+    with pytest.raises(redis.ResponseError, match="not available until the cluster uses format 3"):
+        client.config_set("maxmemory-policy", "allkeys-lrm")
+    assert client.config_get("maxmemory-policy") == {"maxmemory-policy": "noeviction"}
+    for node in others:
+        switch(cluster, node, NEW)
+    stored = {"maxmemory-policy": "volatile-lrm"}
+    wait_until(lambda: client.config_get("maxmemory-policy") == stored, "the initial value is stored")
+    assert client.config_set("maxmemory-policy", "allkeys-lrm")
+
+
 def test_client_commands_skip_nodes_of_format_1(make_cluster, released):
     cluster = start(make_cluster, released(1))
     first, second, last = cluster.nodes

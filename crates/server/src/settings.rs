@@ -12,7 +12,9 @@ pub(crate) mod table;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use base::Format;
 use coordinator::acl::Password;
+use keyspace::Policy;
 use table::Setting;
 
 /// Settings that stand ready as numbers.
@@ -47,6 +49,16 @@ const NUMBERS: [(Number, &str); 8] = [
     (Number::TrackingTableMaxKeys, "tracking-table-max-keys"),
     (Number::MaxMemory, "maxmemory"),
 ];
+
+/// Refuses a value, in its stored form, that nodes of the format in use would ignore.
+pub(crate) fn check_format(name: &str, value: &[u8], format: Format) -> Result<(), String> {
+    let is_lrm =
+        name == "maxmemory-policy" && matches!(Policy::of_name(value), Some(Policy::Lrm(_)));
+    match is_lrm && format < Format::V3 {
+        true => Err("the LRM policies are not available until the cluster uses format 3; upgrade all nodes first".into()),
+        false => Ok(()),
+    }
+}
 
 /// See the module.
 pub(crate) struct Settings {

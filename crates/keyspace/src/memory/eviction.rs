@@ -25,6 +25,8 @@ pub enum Policy {
     Lru(Among),
     /// The one that was used least often lately.
     Lfu(Among),
+    /// The one that was modified longest ago.
+    Lrm(Among),
     /// Any.
     Random(Among),
     /// The one that expires first.
@@ -47,9 +49,11 @@ impl Policy {
             b"noeviction" => Policy::NoEviction,
             b"allkeys-lru" => Policy::Lru(Among::All),
             b"allkeys-lfu" => Policy::Lfu(Among::All),
+            b"allkeys-lrm" => Policy::Lrm(Among::All),
             b"allkeys-random" => Policy::Random(Among::All),
             b"volatile-lru" => Policy::Lru(Among::Volatile),
             b"volatile-lfu" => Policy::Lfu(Among::Volatile),
+            b"volatile-lrm" => Policy::Lrm(Among::Volatile),
             b"volatile-random" => Policy::Random(Among::Volatile),
             b"volatile-ttl" => Policy::Ttl,
             _ => return None,
@@ -68,6 +72,7 @@ impl Policy {
             Policy::Ttl
                 | Policy::Lru(Among::Volatile)
                 | Policy::Lfu(Among::Volatile)
+                | Policy::Lrm(Among::Volatile)
                 | Policy::Random(Among::Volatile)
         )
     }
@@ -312,6 +317,7 @@ impl Keyspace {
         match policy {
             Policy::Lru(_) => entry.idle_seconds(now) << 32 | later_writes,
             Policy::Lfu(_) => u64::from(u32::MAX - entry.frequency(now)) << 32 | later_writes,
+            Policy::Lrm(_) => later_writes,
             Policy::Ttl => u64::MAX - entry.expires_at().map_or(0, Timestamp::millis),
             Policy::Random(_) | Policy::NoEviction => 0,
         }
@@ -430,6 +436,11 @@ mod tests {
                 gone.len()
             );
         }
+        for policy in ["allkeys-lrm", "volatile-lrm"] {
+            let gone = gone(policy, |number| number < KEYS / 2);
+            let read = gone.iter().filter(|&&number| !recent(number)).count();
+            assert!(read * 100 >= gone.len() * 90, "{policy}: {read}");
+        }
         let first = gone("volatile-ttl", |_| false);
         let early = first.iter().filter(|&&number| !recent(number)).count();
         assert!(
@@ -440,6 +451,7 @@ mod tests {
         for policy in [
             "volatile-lru",
             "volatile-lfu",
+            "volatile-lrm",
             "volatile-random",
             "volatile-ttl",
         ] {

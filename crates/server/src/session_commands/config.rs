@@ -15,6 +15,7 @@ use super::argument::{SYNTAX, bulk, shown};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
 use crate::server::{CoreServer, Shared};
 use crate::session::{Asked, Session};
+use crate::settings::check_format;
 use crate::settings::table::{self, SETTINGS, Setting};
 
 use parameters::{PARAMETERS, Parameter, Set};
@@ -315,6 +316,7 @@ impl Configure {
             Known::Cluster(setting) => {
                 if value != HIDDEN.as_bytes() || known.value(shared) != HIDDEN {
                     let text = setting.read(value)?;
+                    check_format(setting.name, text.as_bytes(), shared.store().format())?;
                     // A format 1 node would take the whole value for invalid, and publish nothing.
                     if setting.name == "notify-keyspace-events"
                         && text.contains(['o', 'c', 'S', 'T', 'I', 'V'])

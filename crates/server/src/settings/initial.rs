@@ -14,6 +14,7 @@ use runtime::Core;
 use tokio::sync::watch;
 use tracing::warn;
 
+use super::check_format;
 use super::form::Form;
 use super::table::{self, SETTINGS, Setting};
 use crate::Server;
@@ -106,15 +107,18 @@ impl InitialSettings {
                 .values
                 .iter()
                 .filter(|(name, _)| current.get(name).is_none());
-            let (deferred, changes): (Changes, Changes) = missing
-                .map(|(&name, value)| (name.to_owned(), Some(value.clone().into_bytes())))
-                .partition(|(name, _)| {
-                    store.format() == Format::V1 && format1::fixed_setting(name).is_some()
-                });
+            let (mut changes, mut deferred) = (Changes::new(), None);
+            for (&name, value) in missing {
+                if store.format() == Format::V1 && format1::fixed_setting(name).is_some() {
+                    deferred = Some(format!("{name} is fixed while the cluster uses format 1"));
+                } else if let Err(why) = check_format(name, value.as_bytes(), store.format()) {
+                    deferred = Some(why);
+                } else {
+                    changes.push((name.to_owned(), Some(value.clone().into_bytes())));
+                }
+            }
             if changes.is_empty() {
-                return deferred.first().map_or(Ok(()), |(name, _)| {
-                    Err(format!("{name} is fixed while the cluster uses format 1"))
-                });
+                return deferred.map_or(Ok(()), Err);
             }
             match change_at(
                 core,

@@ -67,9 +67,11 @@ const POLICIES: Form = Form::Word(&[
     "volatile-lfu",
     "volatile-random",
     "volatile-ttl",
+    "volatile-lrm",
     "allkeys-lru",
     "allkeys-lfu",
     "allkeys-random",
+    "allkeys-lrm",
     "noeviction",
 ]);
 const SIGNALS: Form = Form::Words(&["default", "save", "nosave", "now", "force"]);
