@@ -1,4 +1,4 @@
-"""The cost of scripts, libraries and error counts does not grow with their number."""
+"""The cost of scripts, libraries, users and error counts does not grow with their number."""
 
 from support.resp import command
 
@@ -48,3 +48,15 @@ def test_restoring_libraries_costs_no_more_than_loading_them(node):
     replies, restoring = run(node, [("FUNCTION", "RESTORE", payload), ("FCALL", "function999", 0)])
     assert replies == ["OK", 999]
     assert restoring < 3 * loading + 0.2
+
+
+def test_a_change_of_settings_does_not_parse_the_users_again(node):
+    def change():
+        replies, seconds = run(node, [("CONFIG", "SET", "timeout", 1000 + number) for number in range(200)])
+        assert set(replies) == {"OK"}
+        return seconds
+
+    alone = change()
+    replies, _ = run(node, [("ACL", "SETUSER", f"user{number}", "on", "+@all", "-@admin") for number in range(200)])
+    assert set(replies) == {"OK"}
+    assert change() < 3 * alone + 0.3

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use keyspace::Settings;
 
@@ -21,11 +21,16 @@ pub fn setting_of(user: &str) -> String {
     format!("{PREFIX}{user}")
 }
 
+/// A user, after the rules that it was parsed from.
+type Parsed = (Vec<u8>, Arc<User>);
+
 /// See the module.
 #[derive(Debug)]
 pub struct Users {
     pub(crate) catalog: &'static Catalog,
     all: RwLock<BTreeMap<String, Arc<User>>>,
+    /// The users in the settings.
+    parsed: Mutex<BTreeMap<String, Parsed>>,
     /// That of the settings that they are of; changed under the lock.
     settings_version: AtomicU64,
     /// Grows with each change.
@@ -38,6 +43,7 @@ impl Users {
         let users = Users {
             catalog,
             all: RwLock::default(),
+            parsed: Mutex::default(),
             settings_version: AtomicU64::new(0),
             version: AtomicU64::new(0),
         };
@@ -51,19 +57,20 @@ impl Users {
             DEFAULT.to_owned(),
             Arc::new(default_user(password, self.catalog)),
         )]);
+        let mut parsed = self.parsed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut before = std::mem::take(&mut *parsed);
         let users = settings.iter().filter_map(|(name, rules)| {
-            let mut user = User::new(name.strip_prefix(PREFIX)?, false, self.catalog);
-            let rules: Vec<&[u8]> = rules.split(|byte| *byte == b' ').collect();
-            match user.apply(&rules, false) {
-                Ok(()) => Some(user),
-                // Another version wrote it. Whoever is this user may do less than he should, never more.
-                Err(error) => {
-                    tracing::warn!(user = user.name(), error, "cannot decode a user");
-                    Some(User::new(user.name(), false, self.catalog))
-                }
-            }
+            let name = name.strip_prefix(PREFIX)?;
+            let same = before.remove_entry(name);
+            let same = same.filter(|(_, (known, _))| known == rules);
+            Some(same.unwrap_or_else(|| {
+                let user = Arc::new(parse(name, rules, self.catalog));
+                (name.to_owned(), (rules.to_vec(), user))
+            }))
         });
-        all.extend(users.map(|user| (user.name().to_owned(), Arc::new(user))));
+        *parsed = users.collect();
+        let users = parsed.iter();
+        all.extend(users.map(|(name, (_, user))| (name.clone(), Arc::clone(user))));
         let mut known = self.all.write().unwrap_or_else(PoisonError::into_inner);
         for (name, user) in &mut all {
             // Who has not changed stays the same for sessions too.
@@ -127,6 +134,19 @@ impl Users {
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<User>>> {
         self.all.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn parse(name: &str, rules: &[u8], catalog: &'static Catalog) -> User {
+    let mut user = User::new(name, false, catalog);
+    let rules: Vec<&[u8]> = rules.split(|byte| *byte == b' ').collect();
+    match user.apply(&rules, false) {
+        Ok(()) => user,
+        // Another version wrote it. The user may then do less than intended, never more.
+        Err(error) => {
+            tracing::warn!(user = name, error, "cannot decode a user");
+            User::new(name, false, catalog)
+        }
     }
 }
 
