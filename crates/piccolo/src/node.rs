@@ -435,8 +435,14 @@ fn new_server(
             8,
             store.cores(),
         ),
-        output_limit_bytes: config.redis.output_buffer_limit.bytes() as usize,
+        output_limit_bytes: at_most_of_memory(
+            config.redis.output_buffer_limit.bytes(),
+            5,
+            store.cores(),
+        ),
         pubsub_limit_bytes: config.redis.pubsub_buffer_limit.bytes() as usize,
+        process_bytes: runtime::MemoryLimit::detect(store.cores())
+            .map_or(0, |limit| limit.bytes as usize),
         initial_settings: server::InitialSettings::new(config.settings.clone()),
     };
     Server::new(settings, facts, Arc::clone(store), links)

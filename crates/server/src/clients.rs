@@ -16,6 +16,7 @@ use tokio::sync::futures::Notified;
 
 use crate::acl::{BlockedCall, Login};
 use crate::blocking_keys::BlockingKeys;
+use crate::client_memory::{Account, Buffer, ClientMemory};
 
 /// What is known of one client. Its own core writes; any core reads.
 #[derive(Debug)]
@@ -43,6 +44,7 @@ pub(crate) struct Client {
     monitors: AtomicBool,
     described: Mutex<Described>,
     pub(crate) counters: Counters,
+    pub(crate) account: Account,
     kill: Notify,
     /// Messages that wait for it, as bytes.
     pushes: Mutex<Pushes>,
@@ -291,24 +293,37 @@ impl Client {
     pub(crate) fn push<'f>(&self, frame: impl FnOnce(bool) -> &'f [u8], limit_bytes: usize) {
         let frame = frame(self.described().resp3);
         let mut pushes = self.pushes.lock().unwrap_or_else(PoisonError::into_inner);
-        if pushes.bytes.len() + frame.len() > limit_bytes {
-            if !std::mem::replace(&mut pushes.over, true) {
-                tracing::warn!(
-                    client = self.id,
-                    address = %self.address,
-                    limit_bytes,
-                    "disconnecting a subscriber: its pending messages exceed redis.pubsub_buffer_limit"
-                );
-                self.kill();
-            }
+        if pushes.over {
             return;
+        }
+        if pushes.bytes.len() + frame.len() > limit_bytes {
+            tracing::warn!(
+                client = self.id,
+                address = %self.address,
+                limit_bytes,
+                "disconnecting a subscriber: its pending messages exceed redis.pubsub_buffer_limit"
+            );
+            pushes.over = true;
+            return self.kill();
         }
         let is_first = pushes.bytes.is_empty();
         pushes.bytes.extend_from_slice(frame);
+        let has_grown = self.account.record(Buffer::Pushes, pushes.bytes.capacity());
         drop(pushes);
         if is_first {
             self.pushed.notify_one();
         }
+        if has_grown {
+            self.account.enforce();
+        }
+    }
+
+    /// Ends the connection, and frees its pending messages at once.
+    pub(crate) fn evict(&self) {
+        self.kill();
+        let mut pushes = self.pushes.lock().unwrap_or_else(PoisonError::into_inner);
+        (pushes.bytes, pushes.over) = (Vec::new(), true);
+        self.account.record(Buffer::Pushes, 0);
     }
 
     /// Moves the messages that wait to the end of `out`.
@@ -317,8 +332,9 @@ impl Client {
         if out.is_empty() {
             std::mem::swap(out, &mut pushes.bytes);
         } else {
-            out.append(&mut pushes.bytes);
+            out.append(&mut std::mem::take(&mut pushes.bytes));
         }
+        self.account.record(Buffer::Pushes, 0);
     }
 
     /// Resolves [`Client::pushed`] again, for messages that were not taken.
@@ -413,6 +429,7 @@ pub(crate) struct Clients {
     connected: Mutex<BTreeMap<u64, Arc<Client>>>,
     last_id: AtomicU64,
     emptied: Notify,
+    pub(crate) memory: Arc<ClientMemory>,
 }
 
 /// An id is some bits of the node's and a count. They fit into 53 bits, as numbers of many programs do.
@@ -461,8 +478,10 @@ impl Clients {
         if connected.len() >= most {
             return None;
         }
+        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let client = Arc::new(Client {
-            id: self.last_id.fetch_add(1, Ordering::Relaxed) + 1,
+            id,
+            account: Account::new(&self.memory, id),
             address,
             local_address,
             descriptor,
@@ -493,6 +512,7 @@ impl Clients {
             is_revoked: AtomicBool::new(false),
         });
         connected.insert(client.id, Arc::clone(&client));
+        self.memory.register(&client);
         Some(client)
     }
 

@@ -19,6 +19,7 @@ use tokio::sync::futures::Notified;
 use tracing::debug;
 
 use crate::buffers::KEPT_BYTES;
+use crate::client_memory::Buffer;
 use crate::clients::Client;
 use crate::server::CoreServer;
 use crate::session::{Asked, OVER_LIMIT, Session, Step};
@@ -227,6 +228,9 @@ impl Serving<'_, '_, '_> {
             more = match step {
                 Step::NeedsInput => false,
                 Step::Submit(mut batch) => {
+                    if batch.may_write() {
+                        self.client.account.set_awaits_write(true);
+                    }
                     self.submit(&mut batch, session).await;
                     while let Some(mut rest) =
                         session.answer(batch, &taken[from..], &mut output, server)
@@ -266,6 +270,7 @@ impl Serving<'_, '_, '_> {
                         session.state.fence.raise_to_close();
                     }
                     session.has_waited();
+                    self.client.account.set_awaits_write(true);
                     (taken, output) = (Vec::new(), buffers.take());
                     session.answer(batch, &commands, &mut output, server);
                     if let Some(why) = session.closing {
@@ -341,6 +346,7 @@ impl Serving<'_, '_, '_> {
                 if !output.is_empty() && !self.send_reading(&output, read_ahead).await? {
                     return Ok(End::Closed("closed by the server"));
                 }
+                self.client.account.set_awaits_write(false);
                 more |= self.input.len() - self.taken > unread;
                 buffers.give(std::mem::take(&mut output));
             }
@@ -421,6 +427,7 @@ impl Serving<'_, '_, '_> {
     /// Reads once, at least one byte, unless messages wait for the client before that.
     async fn fill(&mut self, session: &Session) -> io::Result<Filled> {
         self.compact();
+        self.client.account.hold(Buffer::Input, self.input.len());
         let needed = session.needed();
         session.note_answered();
         let client = session.gets_pushes().then(|| session.client());
@@ -471,6 +478,7 @@ impl Serving<'_, '_, '_> {
                 debug!(bytes, "read from a client");
                 server.stats.note_input(bytes);
                 self.client.note_read(bytes);
+                self.client.account.hold(Buffer::Input, input.len());
                 return Ok(if bytes > 0 {
                     Filled::Input
                 } else {
@@ -531,14 +539,19 @@ impl Serving<'_, '_, '_> {
     async fn send_reading(&mut self, mut bytes: &[u8], mut read_ahead: usize) -> io::Result<bool> {
         self.server.stats.note_output(bytes.len());
         self.client.counters.output_bytes.add(bytes.len());
+        let size = bytes.len();
         loop {
             match self.stream.try_write(bytes) {
                 Ok(written) if written == bytes.len() => {
                     debug!(bytes = written, "wrote to a client");
+                    self.client.account.record(Buffer::Output, 0);
                     return Ok(true);
                 }
                 Ok(written) => bytes = &bytes[written..],
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    // A client that is slow to read is not idle.
+                    self.client.note_activity(self.server.shared().now());
+                    self.client.account.hold(Buffer::Output, size);
                     if self.taken > self.input.len() / 2 {
                         self.compact();
                     }
@@ -564,6 +577,7 @@ impl Serving<'_, '_, '_> {
                                 Some(read) => {
                                     server.stats.note_input(read);
                                     client.note_read(read);
+                                    client.account.hold(Buffer::Input, input.len());
                                 }
                             }
                         }

@@ -13,6 +13,7 @@ mod admin;
 mod audit;
 mod blocking_keys;
 mod buffers;
+mod client_memory;
 mod clients;
 mod cluster_port;
 mod connection;

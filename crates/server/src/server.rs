@@ -21,6 +21,7 @@ use crate::acl::{self, AclLog, CATALOG, Confirmations, Departures};
 use crate::admin::Admin;
 use crate::audit::Audit;
 use crate::buffers::Buffers;
+use crate::client_memory;
 use crate::clients::Clients;
 use crate::cluster_port::ClusterPort;
 use crate::connection::{Connection, Moving};
@@ -60,6 +61,8 @@ pub struct Config {
     pub output_limit_bytes: usize,
     /// The most bytes of published messages that wait for a connection; it is hung up on beyond.
     pub pubsub_limit_bytes: usize,
+    /// The memory limit of the process, from which the budget of all clients follows; 0 if unknown.
+    pub process_bytes: usize,
     /// Values for the cluster settings that have none yet.
     pub initial_settings: InitialSettings,
 }
@@ -73,6 +76,7 @@ impl fmt::Debug for Config {
             .field("query_limit_bytes", &self.query_limit_bytes)
             .field("output_limit_bytes", &self.output_limit_bytes)
             .field("pubsub_limit_bytes", &self.pubsub_limit_bytes)
+            .field("process_bytes", &self.process_bytes)
             .finish()
     }
 }
@@ -389,6 +393,7 @@ impl Shared {
         let (users, pubsub) = (Arc::clone(&self.users), Arc::clone(&self.pubsub));
         let (loading, departures) = (Arc::clone(&self.loading), Arc::clone(&self.departures));
         let confirmations = Arc::clone(&self.confirmations);
+        let process_bytes = self.config.process_bytes;
         self.store.set_settings_follower(move |newer| {
             let (overruled, inherited) = (settings.overrules_file(), settings.inherits_password());
             settings.follow(newer);
@@ -420,6 +425,9 @@ impl Shared {
                      for the cluster"
                 );
             }
+            let (budget, maxmemory) = (settings.text_of("maxmemory-clients"), settings.number(Number::MaxMemory));
+            let maxmemory = usize::try_from(maxmemory).unwrap_or(0);
+            clients.memory.set_limit(client_memory::limit_bytes(&budget, maxmemory, process_bytes));
             let Some(store) = store.upgrade() else { return };
             let wanted = Wanted::parse(settings.text_of("notify-keyspace-events").as_bytes());
             key_events.set_wanted(wanted.unwrap_or_default(), &store);
@@ -486,6 +494,7 @@ impl Shared {
 
     fn all_totals(&self) -> Totals {
         let mut totals = Totals::of(self.stats.iter().map(|stats| &**stats));
+        totals.evicted_clients = self.clients.memory.evicted();
         for keyspace in self.store().keyspace_metrics() {
             let lookups = keyspace.lookups;
             totals.hits += lookups.hits;
@@ -541,6 +550,7 @@ impl Shared {
         self.memory_used();
         self.rates();
         self.end_idle(self.about_now());
+        self.clients.memory.enforce();
         self.limit_tracked_keys();
         self.follow_subscribers();
         messages::repeat(self);

@@ -25,6 +25,7 @@ use runtime::{Core, ReadGuard, SystemClock};
 
 use crate::admin::AdminRequest;
 use crate::audit;
+use crate::client_memory::Buffer;
 use crate::clients::Client;
 use crate::export::Export;
 use crate::loading;
@@ -345,7 +346,9 @@ impl Session {
     fn note_state(&mut self) {
         let counters = &self.client.counters;
         counters.watched_keys.set(self.state.watched());
-        counters.queued_bytes.set(self.state.queued_bytes());
+        let queued_bytes = self.state.queued_bytes();
+        counters.queued_bytes.set(queued_bytes);
+        self.client.account.hold(Buffer::Queued, queued_bytes);
         self.client.note_queued(self.state.queued());
         if self.noted_stale != self.state.stale {
             self.noted_stale = self.state.stale;
@@ -552,9 +555,12 @@ impl Session {
             return self.take_session_command(args, taking);
         };
         match self.check(&command.spec, args, taking) {
-            Ok(spec) if self.cannot_queue(spec) => {
+            Ok(spec)
+                if self.in_transaction()
+                    && let Some(refusal) = self.refusal_to_queue(spec, args) =>
+            {
                 self.count_rejected(&command.spec, args);
-                self.refuse(commands::eviction::OOM, taking)
+                self.refuse(refusal, taking)
             }
             Ok(spec) => self.take_data(command, Counted::of_data(command, spec), args, taking),
             Err(refusal) => self.refuse(refusal, taking),

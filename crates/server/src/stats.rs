@@ -118,6 +118,7 @@ pub(crate) struct Totals {
     pub(crate) expired: u64,
     pub(crate) expired_fields: u64,
     pub(crate) evicted: u64,
+    pub(crate) evicted_clients: u64,
     pub(crate) connections: u64,
     pub(crate) rejected: u64,
     pub(crate) input_bytes: u64,
@@ -174,6 +175,7 @@ impl Totals {
         self.expired = self.expired.saturating_sub(earlier.expired);
         self.expired_fields = self.expired_fields.saturating_sub(earlier.expired_fields);
         self.evicted = self.evicted.saturating_sub(earlier.evicted);
+        self.evicted_clients -= earlier.evicted_clients;
         self.connections -= earlier.connections;
         self.rejected -= earlier.rejected;
         self.input_bytes -= earlier.input_bytes;

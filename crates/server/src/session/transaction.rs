@@ -44,12 +44,20 @@ impl Session {
         self.state.queued().is_some()
     }
 
-    /// Whether a transaction is open, and EXEC would refuse this command for lack of memory.
-    #[inline]
-    pub(super) fn cannot_queue(&self, spec: &Spec) -> bool {
-        self.in_transaction()
-            && spec.flags.contains(Flags::DENYOOM)
-            && self.shared.is_over_maxmemory()
+    /// Why the open transaction cannot take this command for lack of memory.
+    pub(super) fn refusal_to_queue(&self, spec: &Spec, args: &[&[u8]]) -> Option<Reply<'static>> {
+        if spec.flags.contains(Flags::DENYOOM) && self.shared.is_over_maxmemory() {
+            return Some(commands::eviction::OOM);
+        }
+        // It is copied several times on its way into the log, as a single command is.
+        let limit = self.shared.config.process_bytes / 8;
+        let bytes = self.state.queued_bytes() + args.iter().map(|arg| arg.len()).sum::<usize>();
+        (limit > 0 && bytes > limit).then(|| {
+            Reply::error(format_args!(
+                "OOM the transaction is larger than {} MiB, an eighth of this node's memory; split it up",
+                limit >> 20
+            ))
+        })
     }
 
     /// Ends the transaction without running it.
@@ -71,6 +79,9 @@ impl Session {
                 Reply::error("ERR Command not allowed inside a transaction"),
                 taking,
             );
+        }
+        if let Some(refusal) = self.refusal_to_queue(spec, args) {
+            return self.refuse(refusal, taking);
         }
         let selects = (name == "select").then(|| selected(args[1]).ok()).flatten();
         let taken = taking

@@ -184,7 +184,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: 3,
             flags: ADMINISTRATION,
             since: "7.0.0",
-            summary: "Sets the no-evict flag. Connections are never evicted, with or without it.",
+            summary: "Exempts the connection from `maxmemory-clients`.",
             syntax: "ON | OFF",
             ..SUBCOMMAND
         },

@@ -72,6 +72,7 @@ impl Node {
             query_limit_bytes: 1 << 30,
             output_limit_bytes: 1 << 20,
             pubsub_limit_bytes: 1 << 16,
+            process_bytes: 0,
         };
         let facts = NodeFacts {
             version: "1.2.3",

@@ -181,7 +181,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("maxmemory", "0", SIZE)
         .says("Limit in bytes on each node's data, as reported by `used_memory` in `INFO`. With 0, the [memory guard](memory.md) applies."),
     setting("maxmemory-clients", "0", Form::MemoryOrPercent)
-        .idle("limits apply per connection, such as `redis.output_buffer_limit`"),
+        .says("Limit on the [buffers of all clients](memory.md#client-memory) of each node, in bytes or as a percentage of `maxmemory`. With 0, it follows from the node's memory."),
     setting("maxmemory-eviction-tenacity", "10", PERCENT)
         .idle("each log entry evicts a bounded number of keys"),
     setting("maxmemory-policy", "noeviction", POLICIES)

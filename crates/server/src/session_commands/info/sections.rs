@@ -145,6 +145,8 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     let clients = shared.clients.list().into_iter();
     let bytes = clients.map(|client| client.waiting_bytes() + client.input_bytes());
     fields.put("mem_clients_normal", bytes.sum::<usize>());
+    fields.put("client_memory_used", shared.clients.memory.used_bytes());
+    fields.put("client_memory_limit", shared.clients.memory.limit_bytes());
     fields.put("mem_cluster_links", 0);
     fields.put("mem_allocator", "mimalloc");
     fields.put("active_defrag_running", 0);
@@ -209,7 +211,7 @@ pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
     // Reads never remove an expired key; the log does.
     fields.put("expired_keys_active", totals.expired);
     fields.put("evicted_keys", totals.evicted);
-    fields.put("evicted_clients", 0);
+    fields.put("evicted_clients", totals.evicted_clients);
     fields.put("keyspace_hits", totals.hits);
     fields.put("keyspace_misses", totals.misses);
     fields.put("pubsub_channels", shared.pubsub.len(Kind::Channel));

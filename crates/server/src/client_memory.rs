@@ -1,0 +1,256 @@
+//! One budget for the buffers of all clients of a node: `maxmemory-clients`.
+//!
+//! Each client has an [`Account`] of its large buffers. When their sum exceeds the budget, the clients with the most are disconnected.
+//! A client whose write is in flight, or who is receiving the reply to one, is spared: the reply may be all that is left of what the
+//! write removed.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use base::Clock;
+use runtime::SystemClock;
+
+use crate::clients::Client;
+
+/// Buffers count in multiples of this, rounded down, so that ordinary requests never touch the shared sum.
+const UNIT_BYTES: usize = 16 << 10;
+/// The smallest budget, as in Redis.
+const LEAST_BYTES: usize = 128 << 10;
+/// A client that has not read from the reply to its write for this long is no longer spared.
+const STALL: Duration = Duration::from_secs(10);
+
+/// The kinds of buffers that a client has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Buffer {
+    /// Commands that were received and are not answered.
+    Input,
+    /// Commands since `MULTI`.
+    Queued,
+    /// Replies that the socket has not taken.
+    Output,
+    /// Messages, invalidations and `MONITOR` lines that wait for it.
+    Pushes,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct ClientMemory {
+    used_bytes: AtomicUsize,
+    /// 0 for none.
+    limit_bytes: AtomicUsize,
+    evicted: AtomicU64,
+    clients: Mutex<BTreeMap<u64, Weak<Client>>>,
+    /// Held while clients are chosen, so that two threads do not evict for the same excess.
+    evicting: Mutex<()>,
+}
+
+/// The part of one client in [`ClientMemory`].
+#[derive(Debug)]
+pub(crate) struct Account {
+    memory: Arc<ClientMemory>,
+    client: u64,
+    bytes: [AtomicUsize; 4],
+    awaits_write: AtomicBool,
+    is_evicted: AtomicBool,
+}
+
+/// The budget for a value of `maxmemory-clients`. With 0, it follows from the limit of the process.
+pub(crate) fn limit_bytes(setting: &str, maxmemory: usize, process_bytes: usize) -> usize {
+    let bytes = match setting.strip_suffix('%') {
+        Some(percent) => maxmemory / 100 * percent.parse().unwrap_or(0),
+        None => setting.parse().unwrap_or(0),
+    };
+    match bytes {
+        0 => (process_bytes / 8).max((process_bytes / 4).min(512 << 20)),
+        bytes => bytes.max(LEAST_BYTES),
+    }
+}
+
+impl ClientMemory {
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.used_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn limit_bytes(&self) -> usize {
+        self.limit_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn set_limit(&self, bytes: usize) {
+        self.limit_bytes.store(bytes, Relaxed);
+        self.enforce();
+    }
+
+    /// How many clients were disconnected since the node started.
+    pub(crate) fn evicted(&self) -> u64 {
+        self.evicted.load(Relaxed)
+    }
+
+    /// Makes a client with an [`Account`] a candidate for eviction.
+    pub(crate) fn register(&self, client: &Arc<Client>) {
+        self.clients().insert(client.id(), Arc::downgrade(client));
+    }
+
+    fn clients(&self) -> MutexGuard<'_, BTreeMap<u64, Weak<Client>>> {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Disconnects clients until the budget holds. Those who cannot be spared keep a quarter of it, whatever the others take.
+    pub(crate) fn enforce(&self) {
+        let limit = self.limit_bytes();
+        if limit == 0 || self.used_bytes() <= limit {
+            return;
+        }
+        let _evicting = self.evicting.lock().unwrap_or_else(PoisonError::into_inner);
+        let clients: Vec<_> = self.clients().values().filter_map(Weak::upgrade).collect();
+        let (mut used, mut evictable, mut candidates) = (0, 0, Vec::new());
+        for client in &clients {
+            let bytes = client.account.total_bytes();
+            if bytes == 0 || client.account.is_evicted.load(Relaxed) {
+                continue;
+            }
+            used += bytes;
+            if !is_spared(client) {
+                evictable += bytes;
+                candidates.push((bytes, client));
+            }
+        }
+        candidates.sort_by_key(|(bytes, _)| *bytes);
+        while used > limit
+            && evictable > limit / 4
+            && let Some((bytes, client)) = candidates.pop()
+        {
+            tracing::warn!(
+                client = client.id(),
+                address = %client.address(),
+                bytes,
+                limit_bytes = limit,
+                "disconnecting a client: the buffers of all clients exceed maxmemory-clients, and it has the largest"
+            );
+            client.account.is_evicted.store(true, Relaxed);
+            client.evict();
+            self.evicted.fetch_add(1, Relaxed);
+            (used, evictable) = (used - bytes, evictable - bytes);
+        }
+    }
+}
+
+fn is_spared(client: &Client) -> bool {
+    let account = &client.account;
+    let is_stalled = || {
+        account.bytes[Buffer::Output as usize].load(Relaxed) > 0
+            && SystemClock.now().since(client.active()) > STALL
+    };
+    account.awaits_write.load(Relaxed) && !is_stalled() || client.described().no_evict
+}
+
+impl Account {
+    pub(crate) fn new(memory: &Arc<ClientMemory>, client: u64) -> Account {
+        Account {
+            memory: Arc::clone(memory),
+            client,
+            bytes: Default::default(),
+            awaits_write: AtomicBool::new(false),
+            is_evicted: AtomicBool::new(false),
+        }
+    }
+
+    /// Records the size of a buffer, and enforces the budget.
+    #[inline]
+    pub(crate) fn hold(&self, buffer: Buffer, bytes: usize) {
+        if self.record(buffer, bytes) {
+            self.enforce();
+        }
+    }
+
+    /// Only records it, for a caller that holds a lock of the client. Returns whether [`Account::enforce`] is due.
+    /// Calls for the same buffer must not overlap.
+    #[inline]
+    pub(crate) fn record(&self, buffer: Buffer, bytes: usize) -> bool {
+        let (known, bytes) = (&self.bytes[buffer as usize], bytes & !(UNIT_BYTES - 1));
+        let before = known.load(Relaxed);
+        if bytes != before {
+            known.store(bytes, Relaxed);
+            let change = bytes.wrapping_sub(before);
+            self.memory.used_bytes.fetch_add(change, Relaxed);
+        }
+        bytes > before
+    }
+
+    #[cold]
+    pub(crate) fn enforce(&self) {
+        self.memory.enforce();
+    }
+
+    /// Whether a write of the client is in flight, or its reply is not sent yet.
+    #[inline]
+    pub(crate) fn set_awaits_write(&self, awaits: bool) {
+        self.awaits_write.store(awaits, Relaxed);
+    }
+
+    fn total_bytes(&self) -> usize {
+        self.bytes.iter().map(|bytes| bytes.load(Relaxed)).sum()
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        self.memory.clients().remove(&self.client);
+        self.memory
+            .used_bytes
+            .fetch_sub(self.total_bytes(), Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Timestamp;
+
+    use super::*;
+    use crate::clients::Clients;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn the_budget_follows_the_setting_or_the_process() {
+        for (setting, maxmemory, process, expected) in [
+            ("0", 100, 1024, 256),
+            ("0", 0, 3072, 512),
+            ("0", 0, 16_384, 2048),
+            ("10%", 100, 1024, 10),
+            ("10%", 0, 1024, 256),
+            ("5242880", 0, 1024, 5),
+        ] {
+            let limit = limit_bytes(setting, maxmemory * MIB, process * MIB);
+            assert_eq!(limit / MIB, expected, "{setting}");
+        }
+        assert_eq!(limit_bytes("1", 0, 0), LEAST_BYTES);
+    }
+
+    #[test]
+    fn the_reply_to_a_write_is_spared_until_its_client_stalls() {
+        let (clients, address) = (Clients::default(), ([127, 0, 0, 1], 1).into());
+        clients.memory.set_limit(8 * MIB);
+        let add = || {
+            clients
+                .add(address, address, 0, SystemClock.now(), 9)
+                .unwrap()
+        };
+        let (writer, small, large) = (add(), add(), add());
+        let evicted = || [&writer, &small, &large].map(|it| it.account.is_evicted.load(Relaxed));
+        writer.account.set_awaits_write(true);
+        writer.account.hold(Buffer::Output, 20 * MIB);
+        small.account.hold(Buffer::Input, MIB);
+        large.account.hold(Buffer::Queued, 2 * MIB);
+        assert_eq!(evicted(), [false, false, true]);
+        writer.note_activity(Timestamp::ZERO);
+        clients.memory.enforce();
+        assert_eq!(evicted(), [true, false, true]);
+        for client in [writer, large] {
+            clients.remove(client.id());
+        }
+        assert_eq!(clients.memory.used_bytes(), MIB);
+    }
+}
