@@ -321,6 +321,22 @@ def test_such_a_sort_is_refused_across_shards(make_node, tag):
     assert peak(node) < PROCESS_LIMIT / 2
 
 
+@pytest.mark.parametrize("call", [("MGET", *["{a}big"] * 500), ("HGETEX", "{a}hash", "FIELDS", 500, *["big"] * 500)])
+def test_repeated_values_are_refused_across_shards(make_node, call):
+    node = cap(make_node(cluster__shards=2)).start("--threads", "2")
+    client = node.client()
+    guard(node)
+    client.set("{a}big", "x" * MIB)
+    client.hset("{a}hash", "big", "x" * MIB)
+    with client.pipeline() as transaction:
+        transaction.execute_command(*call).incr("{b}n")
+        refusal, count = transaction.execute(raise_on_error=False)
+    assert (type(refusal), count) == (redis.OutOfMemoryError, 1)
+    with pytest.raises(redis.OutOfMemoryError):
+        client.eval("redis.call('incr', '{a}n') redis.call('incr', '{b}n') redis.call(unpack(ARGV))", 0, *call)
+    assert peak(node) < PROCESS_LIMIT / 2
+
+
 def test_reads_cannot_exhaust_the_memory(make_node):
     node = cap(make_node()).start("--threads", "2")
     client = node.client()

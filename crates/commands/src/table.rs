@@ -183,8 +183,9 @@ pub(crate) fn run_handler(
     run_within(keyspace, command, args, context, |_| usize::MAX)
 }
 
+/// The same, with a limit on the reply of a read.
 #[inline]
-fn run_within(
+pub(crate) fn run_within(
     keyspace: &mut Keyspace,
     command: &'static Command,
     args: &[&[u8]],

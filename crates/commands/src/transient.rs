@@ -53,11 +53,24 @@ pub(crate) fn check_copy<'k>(
     check(keyspace, count, bytes)
 }
 
-/// Whether the limit also holds when a transaction across shards commits. Other commands have their memory reserved by then.
+/// The budget of a command when its transaction across shards commits, given that of the entry; `None` if its memory is reserved.
 ///
-/// A script may have seen such a command succeed in advance, so that run gets no more than [`LEAST_BYTES`].
-pub(crate) fn binds_at_commit(command: &Command) -> bool {
-    command.spec.name == "sort"
+/// A script may have seen the command's reply in advance. That run gets [`LEAST_BYTES`], so a command that succeeded then succeeds
+/// now, and one that stops at its limit stops at the same point.
+pub(crate) fn at_commit(command: &Command, entry: Budget) -> Option<Budget> {
+    match command.spec.name {
+        "sort" | "restore" | "restore-asking" | "hgetex" | "hgetdel" => Some(entry),
+        "xclaim" | "xreadgroup" => Some(Budget {
+            hard_bytes: 0,
+            ..entry
+        }),
+        _ => None,
+    }
+}
+
+/// As [`read_limit`], but the same on every replica.
+pub(crate) fn logged_read_limit(keyspace: &Keyspace) -> usize {
+    limit(keyspace).max(keyspace.data_bytes().saturating_add(LEAST_BYTES))
 }
 
 /// Sets the budget of a scratch keyspace so that it has that much free memory.

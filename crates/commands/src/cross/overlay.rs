@@ -11,7 +11,7 @@ use super::{keys_of, spans_keyspace};
 use crate::argument::parse_integer;
 use crate::eviction::NO_MEMORY;
 use crate::scan::parse_cursor;
-use crate::table::run_handler;
+use crate::table::run_within;
 use crate::{Command, Handler, ReadContext, Reply, WriteContext, growth, transient};
 
 /// Runs commands without changing the shard.
@@ -124,14 +124,21 @@ impl<'k> Overlay<'k> {
     ) -> Result<Reply<'static>, Stop> {
         let predicted = growth::predict(self.scratch(), command, context.db, args);
         self.check_memory(predicted)?;
-        let free = match transient::binds_at_commit(command) {
-            true => 0,
-            false => self.limit_bytes - self.bytes,
+        let free = match transient::at_commit(command, Budget::UNLIMITED) {
+            Some(_) => 0,
+            None => self.limit_bytes - self.bytes,
         };
         let scratch = self.scratch();
         let before = scratch.data_bytes();
         transient::grant(scratch, free);
-        let reply = run_handler(scratch, command, args, context).reply;
+        let reply = run_within(
+            scratch,
+            command,
+            args,
+            context,
+            transient::logged_read_limit,
+        )
+        .reply;
         scratch.set_budget(Budget::UNLIMITED);
         if reply == NO_MEMORY {
             return Err(Stop::NoMemory);
@@ -338,7 +345,7 @@ fn read(
             random: context.seed,
         },
     )
-    .into_owned()
+    .into_owned_within(|| transient::read_limit(keyspace))
 }
 
 pub(super) fn elements(reply: Reply<'static>) -> Vec<Reply<'static>> {

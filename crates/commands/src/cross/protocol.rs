@@ -22,7 +22,7 @@ use super::work::{self, Work};
 use super::{Halt, keys_of, owner};
 use crate::argument::owned;
 use crate::spec::{Flags, Spec};
-use crate::table::run_handler;
+use crate::table::run_within;
 use crate::{
     Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction, growth,
     transient,
@@ -558,17 +558,19 @@ fn run(
     let budget = *keyspace.budget();
     keyspace.at_time(time, |keyspace| {
         work::for_each(ops, |command, db, args| {
-            if keyspace.format() >= Format::V3 {
-                keyspace.set_budget(match transient::binds_at_commit(command) {
-                    true => budget,
-                    false => Budget::UNLIMITED,
-                });
+            if keyspace.format() >= Format::V3 && command.handler.is_write() {
+                keyspace
+                    .set_budget(transient::at_commit(command, budget).unwrap_or(Budget::UNLIMITED));
+            } else if keyspace.format() >= Format::V3 {
+                keyspace.set_budget(budget);
             }
-            all.push(run_handler(
+            let context = work::context(db, time, id.nonce, all.len());
+            all.push(run_within(
                 keyspace,
                 command,
                 args,
-                work::context(db, time, id.nonce, all.len()),
+                context,
+                transient::logged_read_limit,
             ));
         });
     });
