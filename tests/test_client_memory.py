@@ -50,6 +50,14 @@ def test_readers_that_stop_reading_are_disconnected(capped):
         assert peak(capped) < PROCESS_LIMIT
 
 
+def test_input_behind_a_blocked_command_counts(node):
+    with node.connect() as connection:
+        connection.send(command("BLPOP", "jobs", 0))
+        wait_until(lambda: node.client().info("clients")["blocked_clients"] == 1, "it is blocked")
+        connection.send(command("SET", "key", "x" * (MIB // 2)))
+        wait_until(lambda: used(node) == MIB // 2, "its input is counted")
+
+
 def test_a_transaction_that_the_node_cannot_hold_is_refused(capped):
     with capped.connect() as connection:
         connection.call("MULTI")

@@ -64,7 +64,7 @@ pub(crate) fn limit_bytes(setting: &str, maxmemory: usize, process_bytes: usize)
         None => setting.parse().unwrap_or(0),
     };
     match bytes {
-        0 => (process_bytes / 8).max((process_bytes / 4).min(512 << 20)),
+        0 => (process_bytes / 8).max((process_bytes / 4).min(1 << 30)),
         bytes => bytes.max(LEAST_BYTES),
     }
 }
@@ -217,7 +217,7 @@ mod tests {
     fn the_budget_follows_the_setting_or_the_process() {
         for (setting, maxmemory, process, expected) in [
             ("0", 100, 1024, 256),
-            ("0", 0, 3072, 512),
+            ("0", 0, 6144, 1024),
             ("0", 0, 16_384, 2048),
             ("10%", 100, 1024, 10),
             ("10%", 0, 1024, 256),

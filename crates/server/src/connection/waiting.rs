@@ -11,6 +11,7 @@ use commands::Reply;
 use coordinator::{Batch, refusals};
 
 use super::Serving;
+use crate::client_memory::Buffer;
 use crate::clients::Client;
 use crate::session::Session;
 
@@ -100,6 +101,7 @@ impl Serving<'_, '_, '_> {
     ) -> io::Result<Option<T>> {
         let client = session.client();
         let _blocked = client.block();
+        client.account.hold(Buffer::Input, self.input.len());
         let listens = session.gets_pushes();
         let mut outcome = None;
         loop {
@@ -215,6 +217,7 @@ impl Serving<'_, '_, '_> {
         let read = read.await?;
         server.stats.note_input(read.unwrap_or(0));
         self.client.note_read(read.unwrap_or(0));
+        self.client.account.hold(Buffer::Input, input.len());
         self.client.note_activity(server.shared().about_now());
         Ok(read != Some(0))
     }
