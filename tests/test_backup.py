@@ -161,7 +161,12 @@ def test_slow_readers_hold_no_memory_and_block_no_writes(make_node, load, tmp_pa
     assert start_sync(node)[1].startswith(b"-TRYAGAIN 4 exports")
 
     assert client.flushall() and client.set("later", 1) and client.save()
-    wait_until(lambda: client.info("memory")["used_memory"] < 24 * MIB, "the list is freed")
+
+    def is_freed():
+        memory = client.info("memory")
+        return memory["used_memory"] + memory["used_memory_retained"] < 24 * MIB
+
+    wait_until(is_freed, "the list is freed")
     stream, header = readers[0]
     content = starts[0] + stream.read()
     assert header == b"$EOF:" + content[-40:]

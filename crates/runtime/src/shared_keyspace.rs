@@ -54,6 +54,8 @@ pub struct KeyspaceMetrics {
     pub hashes_with_expiry: [usize; Db::COUNT],
     /// See [`Keyspace::live_bytes`].
     pub memory_used: usize,
+    /// See [`Keyspace::retained_bytes`].
+    pub retained_bytes: usize,
     /// See [`Keyspace::lookups`].
     pub lookups: Lookups,
     /// See [`Keyspace::expired_keys`].
@@ -91,6 +93,7 @@ impl KeyspaceMetrics {
             expiring,
             hashes_with_expiry,
             memory_used: keyspace.live_bytes(),
+            retained_bytes: keyspace.retained_bytes(),
             lookups: keyspace.lookups(),
             expired_keys: keyspace.expired_keys(),
             expired_fields: keyspace.expired_fields(),

@@ -89,6 +89,9 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     fields.put("used_memory_startup", startup);
     fields.put("used_memory_dataset", data);
     fields.put("used_memory_dataset_perc", percent(data, data));
+    let keyspaces = shared.store().keyspace_metrics();
+    let retained: usize = keyspaces.map(|keyspace| keyspace.retained_bytes).sum();
+    fields.put("used_memory_retained", retained);
     if let Some(resident) = resident {
         let ratio = resident as f64 / (used + PROCESS_BYTES) as f64;
         fields.put("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
