@@ -68,7 +68,7 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report) {
     report.check("tidy: test modules", || {
         Ok(told(&test_modules::check(&files::texts(
             &workspace.root,
-            &["rs"],
+            &["rs", "toml"],
         )?)))
     });
     report.check("tidy: links", || {
