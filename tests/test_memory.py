@@ -205,10 +205,10 @@ def test_lrm_evicts_by_the_last_write_and_ignores_reads(node, policy):
     wait_until(lambda: client.object("idletime", "rewritten:1999") >= 1, "the reads have a later access time")
     client.mget(named("read", 2000))
     most = used(node) - 1000 * len(VALUE)
-    client.config_set("maxmemory", most, "maxmemory-policy", policy)
+    # With this many samples, each pick finds a key that is due.
+    client.config_set("maxmemory", most, "maxmemory-policy", policy, "maxmemory-samples", 64)
     assert client.config_get("maxmemory-policy") == {"maxmemory-policy": policy}
     wait_until(lambda: used(node) <= most, "the data fits")
-    assert len(keys(client, "rewritten")) > 1980
-    assert len(keys(client, "later")) > 1900
+    assert len(keys(client, "rewritten")) == len(keys(client, "later")) == 2000
     assert len(keys(client, "read")) < 1700
     assert (len(keys(client, "safe")) == 500) == (policy == "volatile-lrm")
