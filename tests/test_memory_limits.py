@@ -343,7 +343,10 @@ def test_reads_cannot_exhaust_the_memory(make_node):
     guard(node)
     client.set("big", "x" * MIB)
     repeated = ("MGET", *["big"] * 900)
-    assert accepted(client, [("INCR", "n"), repeated, ("INCR", "n")]) == 2
+    with node.connect() as connection:
+        # In one packet: a read that arrives alone meets `redis.output_buffer_limit` instead.
+        connection.send(encode("INCR", "n") + encode(*repeated) + encode("INCR", "n"))
+        assert [str(connection.reply())[:3] for _ in range(3)] == ["1", "OOM", "2"]
     assert accepted(client, [("EVAL_RO", "return #redis.call(unpack(ARGV))", 0, *repeated)]) == 0
     for value in "i", "{}", "string.rep('x', 1000) .. i":
         with pytest.raises(redis.OutOfMemoryError):
