@@ -30,12 +30,12 @@ FILL = "for i = ARGV[1] + 1, tonumber(ARGV[2]) do redis.call('sadd', KEYS[1], 'm
 
 
 def start(make_cluster, **settings):
-    """Three nodes with one core thread each."""
+    """Three nodes with one core thread each, whose clients wait for a script however long it runs."""
     cluster = make_cluster(3, **settings)
     for node in cluster.nodes:
         node.spawn("--threads", "1")
     cluster.wait_until_ok().wait_until_balanced()
-    call(cluster.nodes[0], "CONFIG", "SET", "script-max-steps", 10**15)
+    call(cluster.nodes[0], "CONFIG", "SET", "script-max-steps", 10**15, "busy-reply-threshold", 0)
     return cluster
 
 

@@ -19,6 +19,7 @@ from support.errors import is_outage
 from support.history import Load
 from support.node import environment
 from support.releases import CURRENT_FORMAT, each_release
+from support.resp import ReplyError, command
 from support.sizes import FULL
 from support.transactions import TransactionLoad
 from support.waiting import wait_until
@@ -231,6 +232,33 @@ def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_clust
     print(f"{len(acknowledged)} of {next(numbers)} Celery and RQ jobs were acknowledged and ran")
     assert len(acknowledged) > 8
     assert verify(home) == (0, ["consistent"])
+
+
+def test_an_upgraded_cluster_answers_busy_only_once_the_threshold_is_set(make_cluster, released):
+    cluster = start(make_cluster, released(2))
+    first = cluster.nodes[0]
+    switch(cluster, first, NEW)
+    with first.connect() as connection, pytest.raises(ReplyError, match="FORCE needs format 3"):
+        connection.call("SCRIPT", "KILL", "FORCE")
+    for node in cluster.others(first):
+        switch(cluster, node, NEW)
+    wait_for_current_format(cluster)
+    with first.connect(60) as admin, first.connect(60) as caller, first.connect(60) as other:
+        admin.call("CONFIG", "SET", "script-max-steps", 10**15)
+        caller.send(command("EVAL", "while true do end", 0))
+        wait_until(lambda: any(node.busy_workers() for node in cluster.nodes), "the script runs")
+        cluster.wait_for(lambda status: status["shards"][0]["busy"], "the default threshold is over", node=first)
+        other.send(command("INCR", "counter"))
+        assert admin.call("PING") == "PONG"
+        assert admin.call("SCRIPT", "KILL") == "OK"
+        assert "killed by user" in str(caller.reply())
+        assert other.reply() == 1
+
+        admin.call("CONFIG", "SET", "busy-reply-threshold", 100)
+        caller.send(command("EVAL", "while true do end", 0))
+        cluster.wait_for(lambda status: status["shards"][0]["busy"], "the threshold is over", node=first)
+        with pytest.raises(ReplyError, match=r"^BUSY "):
+            other.call("INCR", "counter")
 
 
 def test_lrm_eviction_waits_for_format_3(make_cluster, released):

@@ -223,7 +223,11 @@ impl Control {
     /// Fails for a node that accepts connections but hangs or is loading.
     fn probe(mut self) -> Result<Control> {
         match self.exchange(&[b"PING"])? {
-            Value::Error(text) if !text.starts_with("NOPERM") && !text.starts_with("NOAUTH") => {
+            Value::Error(text)
+                if !["NOPERM", "NOAUTH", "BUSY"]
+                    .iter()
+                    .any(|code| text.starts_with(code)) =>
+            {
                 bail!("{}: {text}", self.address)
             }
             _ => Ok(self),

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use base::Format;
+
 use crate::{COMMANDS, Reply, Spec, object};
 
 /// The lines for a container.
@@ -39,8 +41,42 @@ pub(crate) fn of(container: &[u8]) -> Reply<'static> {
     Reply::Array(lines.iter().map(|line| Reply::Simple(line)).collect())
 }
 
+/// Lines that a script can store: the current text, then the text of format 2.
+const FORMAT2: [(&str, &str); 4] = [
+    ("KILL [FORCE]", "KILL"),
+    (
+        "    Ends a script that has run too long; with FORCE, also after writes.",
+        "    Has no effect: scripts are limited by `script-max-steps`.",
+    ),
+    (
+        "    Ends a function that has run too long; with FORCE, also after writes.",
+        "    Has no effect: functions are limited by `script-max-steps`.",
+    ),
+    (
+        "    Returns the running function, and the number of libraries and functions.",
+        "    Returns the number of libraries and functions.",
+    ),
+];
+
+/// As [`of`], in the wording of a format.
+pub(crate) fn in_format(container: &[u8], format: Format) -> Reply<'static> {
+    let mut help = of(container);
+    if let (true, Reply::Array(lines)) = (format < Format::V3, &mut help) {
+        for line in lines {
+            if let Some((_, old)) = FORMAT2.iter().find(|(new, _)| *line == Reply::Simple(new)) {
+                *line = Reply::Simple(old);
+            }
+        }
+    }
+    help
+}
+
 /// The line that has this text.
 pub(crate) fn known_line(text: &str) -> Option<&'static str> {
     let lines = LINES.values().flatten().map(String::as_str);
-    lines.chain(object::HELP).find(|line| *line == text)
+    let old = FORMAT2.map(|(_, old)| old);
+    lines
+        .chain(object::HELP)
+        .chain(old)
+        .find(|line| *line == text)
 }

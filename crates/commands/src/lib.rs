@@ -89,6 +89,7 @@ pub use scripts::guarded::guard_of;
 pub use scripts::no_writes::declares_no_writes;
 pub use scripts::observer::{Observing, ScriptEvent, ScriptObserver};
 pub use scripts::trace::Traced;
+pub use scripts::watch;
 pub use spec::{
     Argument, ArgumentKind, Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec,
     unknown_command,

@@ -64,7 +64,7 @@ impl From<VarintError> for LogError {
 
 /// What the commands of an entry have in common: the format as one byte, then stamp and seed as
 /// little-endian 64-bit numbers. From format 2 on, the four fields of the budget follow as varints, each plus one, so that
-/// 0 means unlimited.
+/// 0 means unlimited. From format 3 on, so does the slice, as it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// The format whose semantics apply to the commands.
@@ -75,21 +75,24 @@ pub struct BatchHeader {
     pub seed: u64,
     /// The memory limits for the commands; unlimited in format 1.
     pub budget: Budget,
+    /// For [`with_slice`](crate::watch::with_slice); 0 before format 3.
+    pub slice_steps: u64,
 }
 
 impl BatchHeader {
     /// The size of format, stamp and seed.
     const FIXED_BYTES: usize = 17;
     /// The greatest encoded size.
-    pub const MAX_BYTES: usize = BatchHeader::FIXED_BYTES + 4 * 10;
+    pub const MAX_BYTES: usize = BatchHeader::FIXED_BYTES + 5 * 10;
 
-    /// A header of the latest format, without memory limits.
+    /// A header of the latest format, without memory limits or a slice.
     pub const fn new(stamp: Timestamp, seed: u64) -> BatchHeader {
         BatchHeader {
             format: Format::LATEST,
             stamp,
             seed,
             budget: Budget::UNLIMITED,
+            slice_steps: 0,
         }
     }
 
@@ -115,6 +118,9 @@ impl BatchHeader {
             ] {
                 varint::put(out, bytes.wrapping_add(1) as u64);
             }
+        }
+        if self.format >= Format::V3 {
+            varint::put(out, self.slice_steps);
         }
     }
 
@@ -151,6 +157,10 @@ impl BatchHeader {
             stamp: Timestamp::from_millis(number(1)),
             seed: number(9),
             budget,
+            slice_steps: match format >= Format::V3 {
+                true => varint::take(bytes)?,
+                false => 0,
+            },
         })
     }
 }
@@ -214,6 +224,7 @@ fn rare_by_id(id: CommandId) -> Option<&'static Command> {
         .or_else(|| blocking::by_id(id))
         .or_else(|| eviction::by_id(id))
         .or_else(|| crate::cross::by_id(id))
+        .or_else(|| Some(&crate::watch::ASK).filter(|ask| ask.id == id))
 }
 
 /// As [`decode`], but of commands alone that clients may call: those that a transaction holds.
@@ -299,6 +310,7 @@ mod tests {
     fn a_header_reads_back_and_another_version_is_refused() {
         let mut header = BatchHeader::new(Timestamp::from_millis(0x0102_0304), u64::MAX);
         (header.budget.refuse_bytes, header.budget.hard_bytes) = (0, 127);
+        header.slice_steps = 9;
         let mut old = Vec::new();
         BatchHeader {
             format: Format::V1,
@@ -312,7 +324,7 @@ mod tests {
         );
         let mut bytes = Vec::new();
         header.encode(&mut bytes);
-        assert_eq!(bytes[17..], [1, 0, 0x80, 1, 0]);
+        assert_eq!(bytes[17..], [1, 0, 0x80, 1, 0, 9]);
         bytes.push(7);
         let mut rest = bytes.as_slice();
         assert_eq!(BatchHeader::decode(&mut rest), Ok(header));

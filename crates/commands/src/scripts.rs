@@ -17,6 +17,7 @@ mod server_commands;
 mod speculation;
 mod steps;
 pub(crate) mod trace;
+pub mod watch;
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
 
 use self::flags::ScriptFlags;
 use self::running::{Access, Caller, Limit, Running, TOO_MANY_MESSAGES};
+use self::watch::Watched;
 use crate::argument::{Outcome, integer, is, owned};
 use crate::cross::Halt;
 use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
@@ -189,9 +191,9 @@ pub(crate) const COMMANDS: &[Command] = &[
                 },
                 Spec {
                     name: "script|kill",
-                    arity: 2,
                     flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
-                    summary: "Has no effect: scripts are limited by `script-max-steps`.",
+                    summary: "Ends a script that has run too long; with FORCE, also after writes.",
+                    syntax: "[FORCE]",
                     tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                     ..SUBCOMMAND
                 },
@@ -357,13 +359,15 @@ fn check(digest: Digest, text: &[u8], is_new: bool) -> Result<ScriptFlags, Reply
 }
 
 /// The budgets of a script that starts now.
-fn limits(keyspace: &Keyspace, headroom: usize) -> Limits {
+fn limits(running: &Running<'_>) -> Limits {
     /// Scripts that delete must run on a full node.
     const LEAST_HEAP_BYTES: usize = 64 << 20;
+    let (keyspace, headroom) = (running.keyspace(), running.headroom());
+    let slice = watch::slice().filter(|_| running.changes_state());
     match keyspace.format() {
         Format::V1 => format1::SCRIPT_LIMITS,
         format => Limits {
-            steps: keyspace.limits().script_max_steps,
+            steps: (keyspace.limits().script_max_steps).min(slice.unwrap_or(u64::MAX)),
             memory_bytes: keyspace
                 .limits()
                 .script_max_memory
@@ -375,31 +379,39 @@ fn limits(keyspace: &Keyspace, headroom: usize) -> Limits {
 
 fn run_script(run: Run<'_>, running: &mut Running<'_>) -> Reply<'static> {
     let name = || hex(&run.digest);
-    interpret(running, name, |interpreter, limits, running| {
+    interpret(running, name, None, |interpreter, limits, running| {
         interpreter.run(run, limits, running)
     })
 }
 
-/// Runs a script or a function within its budgets, and frees its memory. Errors call it `name`.
+/// Runs a script or a function within its budgets, and frees its memory. Errors call it `name`. `fcall` is the call of a function.
 fn interpret(
     running: &mut Running<'_>,
     name: impl FnOnce() -> String,
+    fcall: Option<&[&[u8]]>,
     start: impl FnOnce(&mut Interpreter, Limits, &mut dyn Host) -> Result<Value, Failure>,
 ) -> Reply<'static> {
     running.begin();
+    let function = || Some(functions::RunningFunction::new(running.keyspace(), fcall?));
+    running.watched = Watched::begin(running.changes_state(), function);
     INTERPRETER.with_borrow_mut(|interpreter| {
         let Some((result, limits)) = attempt::run(interpreter, running, start) else {
             interpreter.rest();
             // The second attempt gives the reply.
             return Reply::Null;
         };
+        let is_exhausted = attempt::is_exhausted(interpreter, &result, running);
+        let interrupted = running.watched.take().filter(|_| is_exhausted).and_then(|it| it.ended());
+        if is_exhausted && limits.format >= Format::V3 && limits.steps < running.keyspace().limits().script_max_steps {
+            running.halt = Some(Halt::Slow);
+        }
         let result = result.map(|value| reply::of_value(interpreter.heap(), value, running.resp3));
         // The reply may be all that is left of what the script removed.
         let loses_reply = matches!(result, Ok(None)) && limits.format >= Format::V3;
-        running.finish(loses_reply || running.limit.is_some() || matches!(result, Err(Failure::Time | Failure::Memory)));
-        if let Some(halt) = running.halt {
+        running.finish(loses_reply || interrupted.is_some() || running.limit.is_some() || matches!(result, Err(Failure::Time | Failure::Memory)));
+        if let Some(reply) = running.halt.map(Halt::reply).or(interrupted) {
             interpreter.rest();
-            return halt.reply();
+            return reply;
         }
         let is_clamped = limits.format >= Format::V2
             && limits.memory_bytes < running.keyspace().limits().script_max_memory;
@@ -546,7 +558,7 @@ fn script(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'
         keyspace.forget_scripts();
         Ok(Reply::Ok)
     } else if is(subcommand, "KILL") {
-        Err(Reply::refusal("NOTBUSY No scripts in execution right now."))
+        Err(watch::NOTBUSY)
     } else if is(subcommand, "DEBUG") {
         match args[2] {
             mode if is(mode, "NO") => Ok(Reply::Ok),
@@ -561,7 +573,7 @@ fn script(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'
         let text = text.ok_or(Reply::refusal("NOSCRIPT No matching script."))?;
         Ok(owned(text.to_vec()))
     } else {
-        let mut help = help::of(args[0]);
+        let mut help = help::in_format(args[0], keyspace.format());
         if let (Format::V1, Reply::Array(lines)) = (keyspace.format(), &mut help) {
             // Without the two lines of SHOW.
             lines.truncate(lines.len() - 2);

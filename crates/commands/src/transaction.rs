@@ -17,11 +17,13 @@ use base::{Db, Format, field, varint};
 use keyspace::{Discarded, Keyspace, Version};
 
 use crate::argument::Outcome;
+use crate::cross::Halt;
 use crate::log::{self, LogError};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{apply_if_full, reads};
 use crate::{
-    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction, transient,
+    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, cost, eviction,
+    scripts, transient,
 };
 
 /// Reads how its keys stand: an array of what [`Watched::push`] takes.
@@ -310,6 +312,43 @@ pub fn run_all(
         }
     }
     (all.finish(Reply::Array), written)
+}
+
+/// As [`run_all`], in an entry with a [slice](crate::watch::with_slice). If a script needs more than that, or a rollback of its own, the
+/// whole transaction is rolled back and halts.
+pub fn run_sliced(
+    keyspace: &mut Keyspace,
+    args: &[&[u8]],
+    context: WriteContext,
+    reads: Option<&mut ReadBudget>,
+    slice_steps: u64,
+) -> (Applied, usize) {
+    let (mut commands, mut call) = (args[2], Vec::new());
+    let (mut has_script, mut is_undoable) = (false, true);
+    while let Ok((command, _)) = log::decode_listed(&mut commands, &mut call) {
+        has_script |= cost::is_script(command);
+        // The undo log leaves out the script cache and the libraries.
+        is_undoable &= command.spec.subcommands.is_empty() || command.spec.group != "scripting";
+    }
+    if slice_steps == 0 || !has_script {
+        return run_all(keyspace, args, context, reads);
+    }
+    if !is_undoable {
+        return (Halt::Slow.reply().into(), 0);
+    }
+    keyspace.pin_undo();
+    let run = || run_all(keyspace, args, context, reads);
+    let (mut applied, mut written) = scripts::watch::with_slice(slice_steps, run);
+    let closed = if keyspace.wants_rollback() {
+        (applied.reply, written) = (Halt::Slow.reply(), 0);
+        keyspace.roll_back_pinned()
+    } else {
+        keyspace.keep_pinned()
+    };
+    if let Some(closed) = closed {
+        applied.discarded.get_or_insert_default().join(closed);
+    }
+    (applied, written)
 }
 
 /// The results of a transaction's commands.

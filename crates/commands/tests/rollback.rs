@@ -1,7 +1,7 @@
 //! A script that a budget ends leaves the keyspace as it was, and one that finishes is not affected by its undo log.
 
 use base::{Db, Format, Timestamp};
-use keyspace::{Budget, Classes, Keyspace};
+use keyspace::{Budget, Classes, Keyspace, StateDigest};
 
 use crate::determinism::load;
 use crate::in_process::InProcess;
@@ -129,6 +129,57 @@ fn random_scripts_are_rolled_back_or_kept_during_snapshots() {
                 }
                 let loaded = load(&bytes, &mut random);
                 assert!(state(&loaded) == before, "seed {seed}, round {round}");
+            }
+        }
+    }
+}
+
+/// What a consistency check compares.
+fn digest(keyspace: &mut Keyspace) -> u64 {
+    let mut digest = StateDigest::begin(keyspace);
+    digest.step(keyspace, usize::MAX);
+    digest.value()
+}
+
+#[test]
+fn a_leader_that_takes_trials_back_stays_equal_to_a_follower_that_never_ran_them() {
+    for seed in 0..6 {
+        let (mut random, mut any) = (Random::new(seed), RandomCalls::new(seed));
+        let (mut leader, mut follower) = (process(), process());
+        for round in 0..100 {
+            let mut draw = |random: &mut Random| -> Vec<Call> {
+                let rarity = random.pick(&[3, 20, 1000]);
+                (0..random.pick(&[1, 4, 30, 100]))
+                    .map(|_| match random.below(rarity) {
+                        0 => call(random, KEY_WRITES),
+                        1 => any.generated(|spec| {
+                            !["pfselftest", "setbit", "setrange", "bitfield"].contains(&spec.name)
+                        }),
+                        _ => call(random, WRITES),
+                    })
+                    .collect()
+            };
+            leader.now = Timestamp::from_millis(leader.now.millis() + random.below(10) as u64);
+            let checkpoint = leader.keyspace.begin_trial();
+            eval(
+                &mut leader,
+                &format!("{RUN} return {round}"),
+                &draw(&mut random),
+            );
+            leader.keyspace.undo_trial(checkpoint);
+            // It draws the same seeds as the leader.
+            follower.call(&["DBSIZE"]);
+            let digests = [&mut leader, &mut follower].map(|it| digest(&mut it.keyspace));
+            assert_eq!(digests[0], digests[1], "seed {seed}, round {round}");
+
+            let calls = draw(&mut random);
+            follower.now = leader.now;
+            drop(leader.keyspace.begin_trial());
+            let replies = [&mut leader, &mut follower].map(|it| eval(it, RUN, &calls));
+            assert_eq!(replies[0], replies[1]);
+            leader.keyspace.keep_pinned();
+            for replica in [&mut leader, &mut follower] {
+                replica.keyspace.sweep(2);
             }
         }
     }

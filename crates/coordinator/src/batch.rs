@@ -14,6 +14,7 @@ use base::{Db, Format, ShardId, SlotMap};
 use commands::blocking::Wait;
 use commands::cross::{Halt, belief};
 use commands::split::{self, Gather, Route};
+use commands::watch::Question;
 use commands::{Command, Reply};
 use shard::{Commands, Refusal};
 
@@ -22,7 +23,7 @@ use crate::host::{META, join_all};
 use crate::idle_time::IdleTime;
 use crate::local_reads::{LocalReads, Reads};
 use crate::read_index::{ReadHost, ReadIndexes};
-use crate::{Host, Replicas, libraries, refusals};
+use crate::{Host, Replicas, libraries, refusals, scripts};
 
 /// Memory for batches that the connections of one thread share, so that an idle connection holds none.
 #[derive(Default)]
@@ -77,6 +78,8 @@ pub(crate) enum Kind {
     Blocking(Option<Duration>),
     /// One change of function libraries, for shard 0.
     Libraries,
+    /// One question about running scripts, for all shards.
+    Question(Question),
 }
 
 /// Commands that wait to be sent, or for their replies.
@@ -402,6 +405,12 @@ impl Batch {
                 part.is_incomplete = outcome == Ok(refusals::LIBRARIES_PENDING);
                 part.outcome = outcome.map(|reply| vec![reply]);
             }
+            (Kind::Question(question), [part]) => {
+                match Box::pin(scripts::ask(host, question)).await {
+                    Some(reply) => part.outcome = Ok(vec![reply]),
+                    None => Box::pin(self.reroute(host, &Halt::again())).await,
+                }
+            }
             (_, [part]) if self.shards == 1 => {
                 if self.needs_all_slots {
                     part.commands.expect(&belief(&self.slots, META));
@@ -431,6 +440,9 @@ impl Batch {
     /// Runs the commands that the only shard has not answered. None of their writes has taken effect.
     async fn reroute(&mut self, host: &impl Host, halt: &Reply<'_>) {
         let Some(part) = self.parts.pop() else { return };
+        self.part_of.fill(0);
+        self.plan.clear();
+        self.pipeline.slow_at = (Halt::of(halt) == Some(Halt::Slow)).then_some(META);
         let mut context = self.shared.context(host, &self.slots);
         context.learn(halt);
         let mut position = 0;

@@ -55,6 +55,10 @@ pub trait Replicas {
     fn has_leader(&self, shard: ShardId) -> bool {
         self.leader(shard).is_some()
     }
+    /// Whether the shard's leader answers requests with `BUSY`, as far as this node knows.
+    fn is_busy(&self, _shard: ShardId) -> bool {
+        false
+    }
     /// The shard's keyspace, if the local replica can give that guarantee now.
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>>;
     /// A seed for a read that picks at random.

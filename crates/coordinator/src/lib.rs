@@ -28,6 +28,7 @@ pub mod read_index;
 pub mod refusals;
 pub mod resize;
 mod round;
+pub mod scripts;
 pub mod sentinel;
 mod session;
 pub mod settings;

@@ -5,6 +5,7 @@
 //! | `CLUSTERDOWN` | nobody can take it now; nothing was done | go-redis, redis-rs and others try again after a pause |
 //! | `TRYAGAIN` | it was not taken; nothing was done | the same |
 //! | `MISCONF` | the disk is full; nothing was done | none tries again: somebody must make room |
+//! | `BUSY` | a script runs for too long; nothing was done | most report it: somebody may have to kill the script |
 //! | `UNCERTAIN` | it may have been done | none tries again: the program must look |
 //!
 //! So the words that make a client try again by itself are only said when trying again is safe.
@@ -84,6 +85,10 @@ pub const fn reply(refusal: Refusal) -> Reply<'static> {
         Refusal::Busy => text(
             "TRYAGAIN shard queue is full, or keys stayed locked for too long; nothing was done; retry with backoff",
         ),
+        Refusal::ScriptBusy => text(
+            "BUSY Redis is busy running a script. Wait, or end it with SCRIPT KILL or FUNCTION KILL; PICCOLO STATUS \
+             names the shard",
+        ),
         Refusal::Uncertain => text(
             "UNCERTAIN the leader was lost while the command was in flight: the command may or may not have taken \
              effect; check before retrying",
@@ -110,9 +115,11 @@ pub(crate) const fn without_effect(refusal: Refusal) -> Refusal {
 /// Whether it is certain that a refused request had no effect.
 pub(crate) const fn is_certain(refusal: Refusal) -> bool {
     match refusal {
-        Refusal::NotLeader { .. } | Refusal::DiskFull | Refusal::Busy | Refusal::Unreachable => {
-            true
-        }
+        Refusal::NotLeader { .. }
+        | Refusal::DiskFull
+        | Refusal::Busy
+        | Refusal::ScriptBusy
+        | Refusal::Unreachable => true,
         Refusal::Uncertain => false,
     }
 }
@@ -127,6 +134,9 @@ pub(crate) fn reply_to_parts(refusals: &[Refusal], taken: bool) -> Result<Reply<
     }
 }
 
+/// The reply while a script has run for longer than `busy-reply-threshold`.
+pub const BUSY: Reply<'static> = reply(Refusal::ScriptBusy);
+
 /// The command cannot be written in one entry of the log.
 pub const TOO_LARGE: Reply<'static> =
     text("ERR the command is larger than 513 MiB; nothing was written; send it in parts");
@@ -140,10 +150,11 @@ pub fn no_shards(why: &str) -> Reply<'static> {
 mod tests {
     use super::*;
 
-    const ALL: [Refusal; 5] = [
+    const ALL: [Refusal; 6] = [
         Refusal::NotLeader { leader: None },
         Refusal::DiskFull,
         Refusal::Busy,
+        Refusal::ScriptBusy,
         Refusal::Unreachable,
         Refusal::Uncertain,
     ];

@@ -13,6 +13,7 @@ use commands::cross;
 use commands::import::{IMPORT, IMPORTED};
 use commands::split::{self, Gather, Part, Route};
 use commands::transaction::{EXEC, WATCH};
+use commands::watch::Question;
 use commands::{
     Command, Flags, Handler, ReadContext, Reply, SHORT_BYTES, Spec, effort, hangs_on_clock,
 };
@@ -198,11 +199,10 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             };
             command = available;
         }
-        if let Some(called) = command.newer_subcommand(args)
-            && self.replicas.format() == Format::V1
+        if !command.spec.subcommands.is_empty()
+            && let Some(taken) = self.take_subcommand(session, command, args)
         {
-            session.abort();
-            return self.reply(refusals::needs_upgrade(called));
+            return taken;
         }
         // The commands in a batch are not checked one by one.
         if (command.id == IMPORT.id || command.id == IMPORTED.id)
@@ -214,7 +214,10 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             ));
         }
         if let Some(transaction) = &mut session.transaction {
-            let queued = transaction.queue(command, args, self.confining());
+            let queued = match self.shards == 1 && self.replicas.is_busy(META) {
+                true => Err(refusals::BUSY),
+                false => transaction.queue(command, args, self.confining()),
+            };
             return self.queued(session, queued);
         }
         let (permissions, guarded);
@@ -280,6 +283,34 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             args,
             alone.then_some(Kind::Plain),
         )
+    }
+
+    /// Takes a subcommand that the cluster's format lacks, or one that is about running scripts.
+    #[cold]
+    fn take_subcommand(
+        &mut self,
+        session: &mut Session,
+        command: &'static Command,
+        args: &[&[u8]],
+    ) -> Option<Taken<'static>> {
+        let format = self.replicas.format();
+        let refusal = match (
+            command.newer_subcommand(args),
+            Question::of(&command.spec, args),
+        ) {
+            (Some(called), _) if format == Format::V1 => refusals::needs_upgrade(called),
+            (_, Some(Err(refusal))) => refusal,
+            (_, Some(Ok(Question::Kill { force: true, .. }))) if format < Format::V3 => {
+                text("ERR FORCE needs format 3; upgrade all nodes first")
+            }
+            (_, Some(Ok(question))) if format >= Format::V3 && session.transaction.is_none() => {
+                let kind = Some(Kind::Question(question));
+                return Some(self.push(META, command, session.db, args, kind));
+            }
+            _ => return None,
+        };
+        session.abort();
+        Some(self.reply(refusal))
     }
 
     #[cold]
@@ -348,6 +379,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             Ok(_) if transaction.aborted => {
                 let aborted = text("EXECABORT Transaction discarded because of previous errors.");
                 return (self.reply(aborted), None);
+            }
+            Ok(_) if self.shards == 1 && self.replicas.is_busy(META) => {
+                return (self.reply(refusals::exec_aborted(&refusals::BUSY)), None);
             }
             Ok(commands) => commands,
         };
@@ -589,6 +623,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     fn is_long_read(&self, shard: ShardId, command: &Command, db: Db, args: &[&[u8]]) -> bool {
         if command.handler.is_write() || command.spec.flags.contains(Flags::FAST) {
             return false;
+        }
+        if cross::runs_script(&command.spec) {
+            return true;
         }
         let view = self.replicas.read(shard, Freshness::Estimate);
         view.is_some_and(|view| effort(&command.spec, args, &view, db) > SHORT_BYTES)

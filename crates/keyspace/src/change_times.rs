@@ -14,7 +14,7 @@ use crate::versions::{BUCKETS, Version, bucket};
 const MARKS_MAX: usize = 256;
 
 /// See the module.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ChangeTimes {
     /// The latest stamp.
     now: Timestamp,

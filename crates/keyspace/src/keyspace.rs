@@ -27,7 +27,7 @@ pub struct Keyspace {
     pub(crate) hasher: Hasher,
     pub(crate) stamp: Timestamp,
     /// Not part of the state: each entry sets it.
-    format: Format,
+    pub(crate) format: Format,
     /// That of the last entry, also between entries. Not part of the state.
     pub(crate) logged_format: Format,
     pub(crate) databases: [Database; Db::COUNT],

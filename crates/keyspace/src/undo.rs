@@ -4,7 +4,7 @@
 //! value is copied before its first change, and a large one gets [`Edits`]. Records are undone in reverse order. Once a key's
 //! whole former state is saved, its further changes are not recorded. So time and memory follow what the script changes.
 //!
-//! Invariants: the log never outlives a command, so it is not part of the state. Its size is a function of the state and the
+//! Invariants: the log never outlives a command or its trial, so it is not part of the state. Its size is a function of the state and the
 //! command, because budgets count it. A running snapshot pauses while it is open, and gets the removed values at the end.
 
 pub(crate) mod edits;
@@ -53,6 +53,15 @@ pub(crate) struct Undo {
     allocated_bytes: usize,
     /// The size of the removed values and of the edits.
     removed_bytes: usize,
+    /// Set by [`Keyspace::pin_undo`].
+    pub(crate) pin: Option<Pin>,
+}
+
+/// What has happened while the log was pinned.
+#[derive(Default)]
+pub(crate) struct Pin {
+    wants_rollback: bool,
+    pub(crate) has_skipped_eviction: bool,
 }
 
 struct Databases {
@@ -304,6 +313,34 @@ impl Keyspace {
         }
     }
 
+    /// Opens the undo log for more than one script: only [`Keyspace::keep_pinned`] and [`Keyspace::roll_back_pinned`] close it.
+    pub fn pin_undo(&mut self) {
+        self.begin_undo();
+        self.undo.pin = Some(Pin::default());
+    }
+
+    /// Whether the log is pinned and a script has called [`Keyspace::roll_back`], which did nothing.
+    pub fn wants_rollback(&self) -> bool {
+        self.undo.pin.as_ref().is_some_and(|pin| pin.wants_rollback)
+    }
+
+    /// Whether the log is pinned and the budget has asked for an eviction, which the log cannot record.
+    pub fn has_skipped_eviction(&self) -> bool {
+        (self.undo.pin.as_ref()).is_some_and(|pin| pin.has_skipped_eviction)
+    }
+
+    /// [`Keyspace::keep_changes`], if the log is pinned.
+    pub fn keep_pinned(&mut self) -> Option<Discarded> {
+        self.undo.pin.take()?;
+        self.keep_changes()
+    }
+
+    /// [`Keyspace::roll_back`], if the log is pinned.
+    pub fn roll_back_pinned(&mut self) -> Option<Discarded> {
+        self.undo.pin.take()?;
+        self.roll_back()
+    }
+
     /// Whether the undo log has taken all memory below the hard ceiling, and more than any script may use.
     #[inline]
     pub fn is_undo_full(&self) -> bool {
@@ -341,6 +378,9 @@ impl Keyspace {
 
     /// Closes the undo log and keeps the changes. Returns the databases that were flushed, if any.
     pub fn keep_changes(&mut self) -> Option<Discarded> {
+        if self.undo.pin.is_some() {
+            return None;
+        }
         while let Some(Record {
             db, item, before, ..
         }) = self.undo.records.pop()
@@ -371,6 +411,10 @@ impl Keyspace {
     /// Closes the undo log, restores all keys with their versions, and drops the notifications since [`Keyspace::begin_undo`].
     /// Returns what the script has put into flushed databases, if any.
     pub fn roll_back(&mut self) -> Option<Discarded> {
+        if let Some(pin) = &mut self.undo.pin {
+            pin.wants_rollback = true;
+            return None;
+        }
         self.notices.rewind(self.undo.notices?);
         let discarded = self.undo.databases.take();
         let discarded = discarded.map(|all| self.restore_databases(*all));

@@ -77,7 +77,7 @@ pub enum Version {
 }
 
 /// See the module.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Versions {
     /// The last number that was drawn.
     changes: u64,

@@ -53,6 +53,8 @@ pub struct ClusterMap {
     pub settings: Settings,
     /// The time of the bootstrap; `None` if that was in format 1, whose nodes would drop it.
     pub founded_at: Option<Timestamp>,
+    /// The format at the bootstrap, if that was 3 or later; otherwise 0. Some defaults differ in an upgraded cluster.
+    pub first_format: u32,
     /// The owner of each slot. A hint for routing: the shards' own state is the truth.
     pub slots: SlotMap,
     /// The state of resizes.
@@ -200,6 +202,7 @@ impl ClusterMap {
             placements: BTreeMap::new(),
             settings: Settings::default(),
             founded_at: None,
+            first_format: 0,
             slots: SlotMap::even(shards),
             resizing: Box::default(),
         };

@@ -25,6 +25,7 @@ const WHAT: &str = "cluster map";
 /// settings:           record of version u64 and their bytes
 /// since 1.1:          time of the bootstrap in ms u64, 0 if unknown
 ///                     record, empty before the first resize: record of the slot map, state of resizes (`resize/encoding.rs`)
+///                     the format at the bootstrap u32; absent if that was before 3
 /// ```
 impl ClusterMap {
     /// Appends the encoded form.
@@ -64,6 +65,9 @@ impl ClusterMap {
                     self.resizing.put(out);
                 }
             });
+            if self.first_format > 0 {
+                put_u32(out, self.first_format);
+            }
         });
     }
 
@@ -94,6 +98,7 @@ impl ClusterMap {
             placements: BTreeMap::new(),
             settings: Settings::default(),
             founded_at: None,
+            first_format: 0,
             slots: SlotMap::even(1),
             resizing: Box::default(),
         };
@@ -146,6 +151,9 @@ impl ClusterMap {
         map.slots = SlotMap::even(map.shards);
         if !fields.rest().is_empty() {
             map.read_resizes(&mut fields.record("resizes")?)?;
+        }
+        if !fields.rest().is_empty() {
+            map.first_format = fields.u32("format at the bootstrap")?;
         }
         Ok((map, length))
     }

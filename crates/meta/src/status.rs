@@ -34,7 +34,7 @@ pub struct NodeStatus {
 ///
 /// # Layout
 /// A record: shard u32, replica u64, flags u8 (1 leads, 2 a leader is known, 4 with membership, 8 a change
-/// is pending, 16 quarantined, 32 with a digest, 64 forked), leader u64, term u64, last u64, commit u64, applied u64, the membership as a record (empty
+/// is pending, 16 quarantined, 32 with a digest, 64 forked, 128 busy), leader u64, term u64, last u64, commit u64, applied u64, the membership as a record (empty
 /// without one), then the list of progress: replica u64, matched u64, active u8; then the digest, if
 /// there is one: begin u64, end u64, value u64; then, except from format 1 nodes, the size of the data u64.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +67,8 @@ pub struct ReplicaStatus {
     pub quarantined: bool,
     /// Whether it is a learner that stopped following because its leader has lost committed entries.
     pub forked: bool,
+    /// Whether it leads, and a script has run for longer than `busy-reply-threshold`.
+    pub busy: bool,
     /// The size of its keys and values; 0 from a format 1 node.
     pub data_bytes: u64,
 }
@@ -103,6 +105,7 @@ const CHANGE_PENDING: u8 = 8;
 const QUARANTINED: u8 = 16;
 const HAS_DIGEST: u8 = 32;
 const FORKED: u8 = 64;
+const BUSY: u8 = 128;
 
 impl NodeStatus {
     /// Whether its disk has so little room that it should get no further replicas: less than a twentieth of it, and
@@ -201,6 +204,7 @@ impl ReplicaStatus {
             (self.change_pending, CHANGE_PENDING),
             (self.quarantined, QUARANTINED),
             (self.forked, FORKED),
+            (self.busy, BUSY),
             (self.digest.is_some(), HAS_DIGEST),
         ];
         out.push(
@@ -252,6 +256,7 @@ impl ReplicaStatus {
             digest: None,
             quarantined: flags & QUARANTINED != 0,
             forked: flags & FORKED != 0,
+            busy: flags & BUSY != 0,
             data_bytes: 0,
         };
         let membership = fields.record("membership of a shard")?;

@@ -142,6 +142,7 @@ fn replica_status() -> impl Strategy<Value = ReplicaStatus> {
         }),
         quarantined: leader.is_none(),
         forked: !flags.1,
+        busy: flags.1,
         data_bytes: !indices.0,
         shard: ShardId(0),
         replica: ReplicaId(1),

@@ -35,4 +35,6 @@ pub use slots::KnownSlots;
 pub use snapshot_policy::{ReplayCost, SnapshotPolicy};
 pub use snapshotter::{SnapshotFailure, SnapshotStep, Snapshotter};
 pub use supervisor::{ClusterView, Io, Supervisor, SupervisorError};
-pub use turn::{FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, Turn, TurnConfig};
+pub use turn::{
+    BusyThreshold, FromPeer, Inputs, Leave, LogNumber, Order, Outputs, Outside, Turn, TurnConfig,
+};

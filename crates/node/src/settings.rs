@@ -5,6 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use base::Format;
 use keyspace::Settings;
@@ -12,6 +13,7 @@ use meta::ClusterMap;
 use tracing::{debug, warn};
 
 use crate::dispatch::Driver;
+use crate::turn::BusyThreshold;
 use crate::{KnownSlots, Order};
 
 /// Shared by all threads of a node.
@@ -24,6 +26,8 @@ pub struct KnownSettings {
     /// The number of the format in use; 0 without a map.
     format: AtomicU8,
     has_map: AtomicBool,
+    /// The cluster was bootstrapped in a format without `BUSY`, whose clients wait for a script.
+    is_upgraded: AtomicBool,
     /// The number of shards in the low [`SHARD_BITS`], and above them the version of the resize that set it.
     shards: AtomicU64,
 }
@@ -88,6 +92,8 @@ impl KnownSettings {
         self.format
             .fetch_max(map.format().number(), Ordering::Relaxed);
         self.adopt_layout(map);
+        self.is_upgraded
+            .store(map.first_format == 0, Ordering::Relaxed);
         let mut is_newer = false;
         if map.settings.version > self.get().version() {
             match Settings::decode(&map.settings.bytes) {
@@ -99,8 +105,29 @@ impl KnownSettings {
         is_newer
     }
 
-    /// Gives each shard the settings that affect data, so that a leader can log a change that its shard has missed.
+    fn busy_threshold(&self) -> BusyThreshold {
+        let millis = |text| std::str::from_utf8(text).ok()?.parse().ok();
+        let settings = self.get();
+        match settings.get("busy-reply-threshold").and_then(millis) {
+            Some(0) => BusyThreshold::default(),
+            Some(millis) => BusyThreshold {
+                time: Duration::from_millis(millis),
+                refuses: true,
+            },
+            None => BusyThreshold {
+                refuses: !self.is_upgraded.load(Ordering::Relaxed),
+                ..BusyThreshold::default()
+            },
+        }
+    }
+
+    /// Gives each shard `busy-reply-threshold`, and the settings that affect data, so that a leader can log a change that its
+    /// shard has missed.
     pub fn order_shards(&self, driver: &mut impl Driver) {
+        let threshold = self.busy_threshold();
+        for shard in driver.shards() {
+            driver.order(shard, Order::BusyThreshold(threshold));
+        }
         let of_data = Arc::new(self.lock().of_data());
         if of_data.version() > 0 {
             for shard in driver.shards() {

@@ -84,8 +84,8 @@ pub enum Io {
     Stop(String),
 }
 
-/// A shard's leader, and its numbers of voters and of caught-up learners.
-type ShardSummary = (Option<NodeId>, usize, usize);
+/// A shard's leader, its numbers of voters and of caught-up learners, and whether a script keeps it busy here.
+type ShardSummary = (Option<NodeId>, usize, usize, bool);
 
 /// See the module.
 pub struct Supervisor<D> {
@@ -220,8 +220,8 @@ Holds::default()
         Some(map.clone())
     }
 
-    /// Whether a [`ControlInput::Status`] is due before this tick: each second, and when a shard's leader or its numbers of
-    /// voters or of caught-up learners have changed. A status says nothing of shards without a replica here, so those do not count.
+    /// Whether a [`ControlInput::Status`] is due before this tick: each second, and when a shard's summary has
+    /// changed. A status says nothing of shards without a replica here, so those do not count.
     pub fn is_status_due(&mut self, now: Duration, mut summaries: Vec<ShardSummary>) -> bool {
         for (shard, (leader, ..)) in (0..).map(ShardId).zip(&mut summaries) {
             *leader = leader.filter(|_| self.control.has_replica(shard));

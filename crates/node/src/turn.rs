@@ -15,7 +15,8 @@
 //! A command that waits for a key is one that is tried until it finds something: see `waits`.
 //!
 //! Slow reads and writes leave the turn as a job ([`Outputs::job`]). Ticks, messages and appends go on meanwhile. Requests
-//! that need the keyspace wait without a timeout, and the nodes that forwarded some are notified at each tick.
+//! that need the keyspace wait without a timeout, and the nodes that forwarded some are notified at each tick. For a script, that
+//! wait has a limit: see `long_scripts`.
 //!
 //! Invariants:
 //! - Each request of a session gets one response.
@@ -26,6 +27,7 @@ mod events;
 mod guests;
 mod hand_over;
 mod inputs;
+mod long_scripts;
 mod memory;
 mod orders;
 mod outside;
@@ -52,6 +54,8 @@ use events::{Subscribers, Subscription};
 use guests::{Guests, is_guest};
 use hand_over::HandOver;
 pub use inputs::{FromPeer, Inputs, Leave, Order};
+pub use long_scripts::BusyThreshold;
+use long_scripts::LongScripts;
 use outside::TurnClock;
 pub use outside::{LogNumber, Outputs, Outside};
 use routes::Routes;
@@ -80,6 +84,8 @@ pub struct TurnConfig {
     pub short_read_bytes: usize,
     /// Committed commands are applied in the turn up to this [cost](commands::cost), and elsewhere beyond it.
     pub apply_allowance: usize,
+    /// A script that needs more steps leaves the log for a trial.
+    pub slice_steps: u64,
     /// Requests of sessions that wait for the leader, or for its answer, may take so many bytes, all shards of the node
     /// together, and those that other nodes forwarded here as many again; above that requests are refused.
     pub forward_limit_bytes: usize,
@@ -105,6 +111,7 @@ pub struct Turn {
     /// What matters to data of the newest settings that this node knows.
     settings: Option<Arc<Settings>>,
     worker: Worker,
+    scripts: LongScripts,
     /// A tick came while the keyspace was away, so expiry, eviction and checks are still to be done.
     upkeep_is_due: bool,
     /// What other shards leave of the bytes that requests may take.
@@ -194,6 +201,7 @@ impl Turn {
             memory: memory::Memory::new(Arc::new(crate::NodeMemory::new(1)), config.shard),
             settings: None,
             worker: Worker::Idle,
+            scripts: LongScripts::default(),
             upkeep_is_due: false,
             guests: Guests::default(),
             waits: Waits::default(),
@@ -220,6 +228,7 @@ impl Turn {
         assert!(self.shard.is_none(), "a node has one replica of a shard");
         shard.set_catch_up_bytes(self.config.catch_up_bytes);
         shard.raise_format(self.config.format);
+        shard.set_slice_steps(self.config.slice_steps);
         self.newest_replica = self.newest_replica.max(shard.replica());
         self.shard = Some(shard);
         self.seen = None;
@@ -290,6 +299,7 @@ impl Turn {
             digest: shard.digest(),
             quarantined: shard.is_quarantined(),
             forked: shard.has_forked(),
+            busy: self.is_busy(),
             data_bytes: self.memory.data_bytes as u64,
         })
     }
@@ -382,6 +392,7 @@ impl Turn {
                 .drop_abandoned(clock.now(outside).monotonic, &mut out.responses);
             self.routes.give_to_replica(&mut inputs.requests);
         }
+        self.watch_script(&mut inputs.requests, &mut clock, outside, out);
         if !inputs.requests.is_empty() {
             let Inputs {
                 leaves, requests, ..
@@ -434,8 +445,11 @@ impl Turn {
     }
 
     fn finish_job(&mut self, done: JobDone, outside: &mut impl Outside) {
-        self.worker = Worker::Done;
         let shard = self.shard.as_mut().expect("a replica outlives its job");
+        if done.is_open() {
+            return shard.hold_trial(done, &mut self.effects);
+        }
+        self.worker = Worker::Done;
         outside.write_keyspace(|keyspace| shard.finish_job(done, keyspace, &mut self.effects));
         self.routes.learn(shard.applied_term(), &mut self.effects);
         // The next job may begin before the end of the turn.
@@ -454,6 +468,9 @@ impl Turn {
             return true;
         }
         if requests.is_empty() || self.must_wait(clock, outside) || self.holds(requests) {
+            return false;
+        }
+        if self.waits_for_script(requests) {
             return false;
         }
         if self.memory.waits_since.is_some() {
@@ -604,7 +621,10 @@ impl Turn {
             if let Some(shard) = &mut self.shard {
                 // A look at each tick finds expired keys; from then on it goes on until none is left, a
                 // limited number at a time.
-                let may_sweep = (tick || self.sweeping) && shard.is_idle() && sweeps < SWEEPS;
+                let may_sweep = (tick || self.sweeping)
+                    && shard.is_idle()
+                    && sweeps < SWEEPS
+                    && !self.scripts.awaits_trial;
                 if may_sweep && self.log_state.admits(0, Priority::Freeing, shard, outside) {
                     let now = clock.now(outside);
                     self.sweeping =
@@ -616,6 +636,9 @@ impl Turn {
                 }
                 shard.defer_apply(self.worker != Worker::Idle && !shard.is_applying());
                 shard.advance(effects);
+                if let Some(job) = shard.settle_trial(effects) {
+                    out.job = Some(job);
+                }
                 has_committed = shard.has_committed() && self.worker == Worker::Idle;
             }
             if !effects.records.is_empty() && (self.log_state == LogState::Takes || retries) {
@@ -674,6 +697,7 @@ impl Turn {
                 });
                 if out.job.is_some() {
                     self.worker = Worker::Busy;
+                    self.scripts.since = clock.now(outside).monotonic;
                 }
                 routes.learn(shard.applied_term(), effects);
             }
@@ -695,6 +719,7 @@ impl Turn {
             shard.answer_reads(now, keyspace, random, short_bytes, effects);
             if may_begin && let Some(reads) = shard.take_long_reads(keyspace, random, short_bytes) {
                 out.job = Some(Job::Read(reads));
+                self.scripts.since = now.monotonic;
                 self.worker = Worker::Busy;
             }
         });

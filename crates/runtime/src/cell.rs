@@ -53,6 +53,9 @@ pub(crate) struct Cell {
     snapshot_index: AtomicU64,
     voters: AtomicUsize,
     quarantined: AtomicBool,
+    /// [`Turn::is_busy`] and [`Turn::refuses_as_busy`].
+    busy: AtomicBool,
+    refuses_as_busy: AtomicBool,
     caught_up_learners: AtomicUsize,
     keys: AtomicUsize,
     replica: Mutex<Option<ReplicaStatus>>,
@@ -155,6 +158,8 @@ pub struct ShardStatus {
     pub voters: usize,
     /// Whether the replica here differs from the majority, so that its state must not be served.
     pub quarantined: bool,
+    /// Whether it is led here, and a script has run for longer than `busy-reply-threshold`.
+    pub busy: bool,
     /// How many learners had caught up at the last tick, if the shard is led here.
     pub caught_up_learners: usize,
     /// How many keys the replica here had at the last tick.
@@ -179,6 +184,8 @@ impl Cell {
             snapshot_index: AtomicU64::new(0),
             voters: AtomicUsize::new(0),
             quarantined: AtomicBool::new(false),
+            busy: AtomicBool::new(false),
+            refuses_as_busy: AtomicBool::new(false),
             caught_up_learners: AtomicUsize::new(0),
             keys: AtomicUsize::new(0),
             replica: Mutex::default(),
@@ -341,9 +348,15 @@ impl Cell {
             applied: self.applied.load(Ordering::Relaxed),
             voters: self.voters.load(Ordering::Relaxed),
             quarantined: self.quarantined.load(Ordering::Relaxed),
+            busy: self.busy.load(Ordering::Relaxed),
             caught_up_learners: self.caught_up_learners.load(Ordering::Relaxed),
             keys: self.keys.load(Ordering::Relaxed),
         }
+    }
+
+    /// Whether the leader answers requests with `BUSY`, as far as is known here.
+    pub(crate) fn refuses_as_busy(&self) -> bool {
+        self.refuses_as_busy.load(Ordering::Relaxed)
     }
 
     /// How the replica here stood at the last tick, for other nodes.
@@ -505,7 +518,10 @@ impl Cell {
         // A reader of the keyspace may want the inbox.
         drop(inbox);
         if let Some((done, keyspace)) = job {
-            self.keyspace.restore(keyspace);
+            match done.is_open() {
+                true => self.keyspace.park(keyspace),
+                false => self.keyspace.restore(keyspace),
+            }
             inputs.job = Some(done);
         }
         probes
@@ -543,7 +559,10 @@ impl Cell {
         if self.serves.swap(serves, Ordering::AcqRel) != serves {
             self.began_to_serve.notify_waiters();
         }
-        if tick || lead_changed || voters_changed {
+        self.refuses_as_busy
+            .store(turn.refuses_as_busy(), Ordering::Relaxed);
+        let busy_changed = self.busy.load(Ordering::Relaxed) != turn.is_busy();
+        if tick || lead_changed || voters_changed || busy_changed {
             let guard = turn.memory_guard_bytes().unwrap_or(0);
             self.memory_guard.store(guard, Ordering::Relaxed);
             let status = turn.status();
@@ -554,6 +573,7 @@ impl Cell {
                 self.keys.store(keys, Ordering::Relaxed);
             }
             *lock(&self.replica) = status;
+            self.busy.store(turn.is_busy(), Ordering::Relaxed);
         }
     }
 

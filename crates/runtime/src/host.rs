@@ -48,6 +48,10 @@ impl Replicas for Core {
         self.store().cell(shard.0 as usize).status().leader
     }
 
+    fn is_busy(&self, shard: ShardId) -> bool {
+        self.store().cell(shard.0 as usize).refuses_as_busy()
+    }
+
     #[inline]
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<ReadGuard<'_>> {
         let (store, shard) = (self.store(), shard.0 as usize);

@@ -176,6 +176,14 @@ impl SharedKeyspace {
         *self.write_slot() = Slot::Present(keyspace);
     }
 
+    /// Takes the keyspace back from a job, for the next job alone.
+    pub(crate) fn park(&self, returned: Arc<Keyspace>) {
+        let Slot::Withdrawn { keyspace, .. } = &mut *self.write_slot() else {
+            unreachable!("it was withdrawn for the job");
+        };
+        *keyspace = Some(returned);
+    }
+
     /// During a long apply, the values at its start.
     pub(crate) fn metrics(&self) -> KeyspaceMetrics {
         match &*self.read_slot() {

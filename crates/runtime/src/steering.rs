@@ -202,7 +202,14 @@ impl Steering {
     fn tick(&mut self, peers: &Peers) {
         let now = now();
         let shards = self.store.statuses().into_iter();
-        let summaries = shards.map(|shard| (shard.leader, shard.voters, shard.caught_up_learners));
+        let summaries = shards.map(|shard| {
+            (
+                shard.leader,
+                shard.voters,
+                shard.caught_up_learners,
+                shard.busy,
+            )
+        });
         if self.supervisor.is_status_due(now, summaries.collect()) {
             let status = self.status();
             self.hear(ControlInput::Status(status));

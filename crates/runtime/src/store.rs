@@ -225,6 +225,17 @@ impl Store {
         Some(cell.lease.read_stale(cell.keyspace.read()?, self.clock))
     }
 
+    /// Whether any shard's leader answers requests with `BUSY`, as far as this node knows.
+    pub fn has_busy_shard(&self) -> bool {
+        self.cells().any(Cell::refuses_as_busy)
+    }
+
+    /// Whether one that is led here does.
+    pub fn leads_busy_shard(&self) -> bool {
+        self.cells()
+            .any(|cell| cell.refuses_as_busy() && cell.status().led)
+    }
+
     /// The metrics of each shard's keyspace. During a long apply they are those at its start.
     pub fn keyspace_metrics(&self) -> impl Iterator<Item = KeyspaceMetrics> {
         self.cells().map(|cell| cell.keyspace.metrics())
@@ -420,6 +431,7 @@ impl Store {
             format: self.format(),
             short_read_bytes: commands::SHORT_BYTES,
             apply_allowance: commands::SHORT_BYTES,
+            slice_steps: commands::watch::SLICE_STEPS,
             forward_limit_bytes: config.forward_limit_bytes,
             catch_up_bytes: self.catch_up_bytes(shards),
         }

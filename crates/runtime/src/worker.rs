@@ -75,9 +75,9 @@ pub(crate) fn start(running: &Arc<Running>, shard: usize, job: Job) {
         let cell = &running.cells[shard];
         let done = match job {
             Job::Read(reads) => reads.run(&keyspace),
-            Job::Apply(entry) => {
+            job => {
                 let keyspace = Arc::get_mut(&mut keyspace).expect("it was withdrawn for this job");
-                cell.count_replay_cost(|| entry.run(keyspace))
+                cell.count_replay_cost(|| job.run(keyspace))
             }
         };
         cell.end_job(done, keyspace);

@@ -2,6 +2,7 @@
 
 use crate::error::Error;
 use crate::heap::Heap;
+use crate::reserve::Interrupt;
 use crate::value::Value;
 
 /// The outside of a script.
@@ -30,4 +31,9 @@ pub trait Host {
     /// # Errors
     /// Why this is not a valid call, without a prefix.
     fn may_call(&self, args: &[&[u8]]) -> Result<bool, &'static str>;
+
+    /// What may end the script from outside.
+    fn interrupt(&self) -> Option<Interrupt> {
+        None
+    }
 }

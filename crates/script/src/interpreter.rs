@@ -12,6 +12,7 @@ use crate::host::Host;
 use crate::library::{self, ERROR_FIELD, JsonSettings};
 use crate::machine::Machine;
 use crate::program::Program;
+use crate::reserve::Reserve;
 use crate::strings::Interned;
 use crate::thread::{MIN_STACK, Thread};
 use crate::value::{Closure, StringRef, Value};
@@ -147,7 +148,7 @@ impl Interpreter {
 
     /// The steps that the last script left unused.
     pub fn steps_left(&self) -> u64 {
-        self.machine.fuel
+        self.machine.steps_left()
     }
 
     /// Whether a text is a script.
@@ -234,6 +235,7 @@ impl Interpreter {
         machine.json = JsonSettings::default();
         machine.fuel = limits.steps;
         machine.budget = limits.steps;
+        machine.reserve = Reserve::default();
         machine.heap.reset(limits.memory_bytes);
         machine.heap.is_format1 = limits.format == Format::V1;
     }
@@ -250,6 +252,7 @@ impl Interpreter {
     ) -> Result<Value, Failure> {
         let program = self.program(run.digest, run.text, SCRIPT, limits)?;
         self.machine.random = run.seed >> 16;
+        self.machine.arm(host);
         let result = self.start(program, run, host);
         result.map_err(|error| self.failure(error))
     }
@@ -285,6 +288,7 @@ impl Interpreter {
     ) -> Result<Value, Failure> {
         let program = self.program(run.digest, run.text, LIBRARY, limits)?;
         self.machine.random = run.seed >> 16;
+        self.machine.arm(host);
         let result = self.register(program, host);
         let result = result.and_then(|()| {
             let machine = &mut self.machine;

@@ -16,6 +16,7 @@ use crate::interpreter::Function;
 use crate::library;
 use crate::number;
 use crate::program::{OPEN, Program, shown_source};
+use crate::reserve::{PORTION, Reserve};
 use crate::thread::{Frame, MAX_FRAMES, Thread};
 use crate::value::{Closure, ClosureRef, TableRef, ThreadRef, Value};
 
@@ -55,6 +56,8 @@ pub(crate) struct Machine {
     /// How many steps may still be taken, and how many were to be had.
     pub(crate) fuel: u64,
     pub(crate) budget: u64,
+    /// Further steps, beside `fuel`.
+    pub(crate) reserve: Reserve,
     /// How deep libraries and Lua have called each other.
     pub(crate) depth: usize,
     pub(crate) globals: TableRef,
@@ -92,10 +95,28 @@ impl Machine {
                 self.fuel = fuel;
                 Ok(())
             }
-            None => {
-                self.fuel = 0;
-                Err(Error::time())
-            }
+            None => self.pay_from_reserve(steps),
+        }
+    }
+
+    #[cold]
+    fn pay_from_reserve(&mut self, steps: u64) -> Result<(), Error> {
+        let left = (self.fuel + self.reserve.draw(steps)).checked_sub(steps);
+        self.fuel = left.unwrap_or(0);
+        left.map(drop).ok_or_else(Error::time)
+    }
+
+    /// The steps that the script may still take.
+    pub(crate) fn steps_left(&self) -> u64 {
+        self.fuel + self.reserve.steps
+    }
+
+    /// Lets the host interrupt the script that is about to start.
+    pub(crate) fn arm(&mut self, host: &dyn Host) {
+        self.reserve.interrupt = host.interrupt();
+        if self.reserve.interrupt.is_some() {
+            self.reserve.steps = self.fuel.saturating_sub(PORTION);
+            self.fuel -= self.reserve.steps;
         }
     }
 

@@ -5,6 +5,7 @@
 mod feed;
 mod holes;
 mod inputs;
+mod interrupts;
 mod language;
 mod replay;
 mod replicas;

@@ -315,7 +315,7 @@ async fn run(
                     } else {
                         let mut submitted = pin!(core.core.run_batch(&mut batch));
                         if link.unless_closed(&mut submitted).await.is_err() {
-                            session.state.hang_up.set();
+                            session.note_hang_up();
                             submitted.await;
                         }
                     }

@@ -372,6 +372,10 @@ impl Shared {
             return Err("the node is loading its data");
         }
         self.cluster().readiness?;
+        // The other nodes stay ready, so that a load balancer still lets SCRIPT KILL through.
+        if self.store.leads_busy_shard() {
+            return Err("the node is busy running a script");
+        }
         match self.config.initial_settings.is_pending() {
             true => Err("the node is storing its initial settings"),
             false => Ok(()),

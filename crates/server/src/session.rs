@@ -328,6 +328,17 @@ impl Session {
             .hold(SystemClock.monotonic(), self.began.elapsed(), mid_command)
     }
 
+    /// The client has closed its connection while a batch is in flight.
+    pub(crate) fn note_hang_up(&self) {
+        /// A client that sends and closes does so sooner.
+        const WAITED: Duration = Duration::from_millis(100);
+        let hang_up = &self.state.hang_up;
+        match self.began.elapsed() >= WAITED && !hang_up.is_set() {
+            true => hang_up.give_up(),
+            false => hang_up.set(),
+        }
+    }
+
     /// Whether this node is connected to others.
     pub(crate) fn has_peers(&self) -> bool {
         self.shared.store().has_peers()

@@ -13,7 +13,7 @@ use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
 use commands::{
     Applied, Command, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, WriteContext,
-    apply, attempt_script, cost, eviction, transient,
+    apply, attempt_script, cost, eviction, transient, watch,
 };
 use keyspace::{
     ALL_CHANGED, Budget, Class, Classes, Keyspace, Located, Lookups, NoTouch, Notice, Sought,
@@ -157,6 +157,8 @@ pub(crate) struct Batch {
     guard: Guard,
     /// See [`WRITTEN_REPLY_BYTES`].
     written_reply_bytes: usize,
+    /// A script has halted for its trial. The later writes of clients halt too: one may be of its pipeline.
+    has_slow_script: bool,
 }
 
 /// The replies to a request so far.
@@ -219,6 +221,7 @@ impl Batch {
             flushed_to: None,
             guard: Guard::default(),
             written_reply_bytes: 0,
+            has_slow_script: false,
         }
     }
 
@@ -227,6 +230,21 @@ impl Batch {
     /// `forwarded` lists the requests that this node forwarded into the entry, in order: the number of commands before
     /// each, its id and its commands. Their replies go to [`Effects::learnt`].
     pub(crate) fn run<'c>(
+        &mut self,
+        payload: &[u8],
+        forwarded: impl Iterator<Item = (u32, u64, &'c Commands)>,
+        allowance: &mut usize,
+        keyspace: &mut Keyspace,
+        effects: &mut Effects,
+    ) -> Option<()> {
+        self.run_commands(payload, forwarded, allowance, keyspace, effects)?;
+        self.finish(keyspace, effects);
+        Some(())
+    }
+
+    /// The same without the end of the entry, which no undo log covers.
+    #[inline]
+    pub(crate) fn run_commands<'c>(
         &mut self,
         payload: &[u8],
         forwarded: impl Iterator<Item = (u32, u64, &'c Commands)>,
@@ -266,7 +284,6 @@ impl Batch {
         while self.left_bytes > 0 {
             self.apply_next(decoder, allowance, keyspace, None, effects)?;
         }
-        self.finish(keyspace, effects);
         Some(())
     }
 
@@ -334,6 +351,7 @@ impl Batch {
     }
 
     fn finish(&self, keyspace: &mut Keyspace, effects: &mut Effects) {
+        effects.discarded.extend(keyspace.keep_pinned());
         let scheduled = self.position as usize + keyspace.take_scheduled_fields();
         keyspace.sweep(SWEEP_LIMIT.max(2 * scheduled));
         keyspace.enforce_budget(0, !self.header.seed);
@@ -347,7 +365,8 @@ impl Batch {
     }
 
     fn halts_writes(&self) -> bool {
-        self.written_reply_bytes > WRITTEN_REPLY_BYTES && self.header.format >= Format::V3
+        self.has_slow_script
+            || self.written_reply_bytes > WRITTEN_REPLY_BYTES && self.header.format >= Format::V3
     }
 
     /// Runs the next command. `reads` is for [`transaction::run_all`].
@@ -388,7 +407,10 @@ impl Batch {
             eviction::admit(keyspace, command, args, context);
         }
         let (Applied { reply, discarded }, reply_bytes) = if command.id == EXEC.id {
-            transaction::run_all(keyspace, args, context, reads)
+            let slice = self.header.slice_steps;
+            let ran = transaction::run_sliced(keyspace, args, context, reads, slice);
+            self.note_halt(&ran.0);
+            ran
         } else {
             let mut run = || apply(keyspace, command, args, context);
             let applied = match cost::is_script(command) {
@@ -425,13 +447,21 @@ impl Batch {
         allowance: &mut usize,
         run: impl FnOnce() -> Applied,
     ) -> Option<Applied> {
-        match self.script.take() {
-            Some(script) => Some(script.resume(run)),
-            None if *allowance == UNLIMITED => Some(run()),
+        let slice = self.header.slice_steps;
+        let run = || watch::with_slice(slice, run);
+        let applied = match self.script.take() {
+            Some(script) => script.resume(run),
+            None if *allowance == UNLIMITED => run(),
             None => attempt_script(allowance, run)
                 .map_err(|script| self.script = Some(script))
-                .ok(),
-        }
+                .ok()?,
+        };
+        self.note_halt(&applied);
+        Some(applied)
+    }
+
+    fn note_halt(&mut self, applied: &Applied) {
+        self.has_slow_script |= Halt::of(&applied.reply) == Some(Halt::Slow);
     }
 }
 

@@ -2,12 +2,14 @@
 
 use base::Timestamp;
 use commands::Reply;
-use keyspace::Keyspace;
+use commands::watch::Watch;
+use keyspace::{Discarded, Keyspace};
 use raft::eraftpb::Entry;
 
 use crate::apply::{Batch, UNLIMITED, read_all};
 use crate::effects::Effects;
 use crate::request::{Commands, Request};
+use crate::trial::Trial;
 
 /// A shard has at most one job at a time, and applies nothing else until it is done.
 pub enum Job {
@@ -15,6 +17,8 @@ pub enum Job {
     Read(LongReads),
     /// Nothing else may use the keyspace meanwhile.
     Apply(Box<LongApply>),
+    /// Likewise.
+    Trial(Box<Trial>),
 }
 
 /// The result of a [`Job`], for [`Shard::finish_job`](crate::Shard::finish_job).
@@ -23,6 +27,16 @@ pub struct JobDone(pub(crate) Done);
 pub(crate) enum Done {
     Read(LongReadsDone),
     Apply(Box<LongApply>),
+    Tried(Box<Trial>),
+    /// A trial was taken back.
+    Undone(Vec<Discarded>),
+}
+
+impl JobDone {
+    /// Whether the keyspace holds the changes of a trial. Then nothing but the next job may use it.
+    pub fn is_open(&self) -> bool {
+        matches!(&self.0, Done::Tried(trial) if trial.open.is_some())
+    }
 }
 
 impl Job {
@@ -31,6 +45,7 @@ impl Job {
         match self {
             Job::Read(reads) => reads.run(keyspace),
             Job::Apply(entry) => entry.run(keyspace),
+            Job::Trial(trial) => trial.run(keyspace),
         }
     }
 }
@@ -45,6 +60,7 @@ pub struct LongApply {
     pub(crate) effects: Effects,
     /// The data size when the job began.
     pub(crate) data_bytes: usize,
+    pub(crate) watch: Watch,
 }
 
 impl LongApply {
@@ -53,26 +69,20 @@ impl LongApply {
         let forwarded = self.forwarded.iter();
         let forwarded = forwarded.map(|(before, id, commands)| (*before, *id, commands));
         let (payload, mut allowance) = (&self.entry.data, UNLIMITED);
-        self.batch
-            .run(
-                payload,
-                forwarded,
-                &mut allowance,
-                keyspace,
-                &mut self.effects,
-            )
-            .expect("the allowance is unlimited");
+        let (batch, effects) = (&mut self.batch, &mut self.effects);
+        let run = || batch.run(payload, forwarded, &mut allowance, keyspace, effects);
+        self.watch.over(run).expect("the allowance is unlimited");
         JobDone(Done::Apply(self))
     }
 }
 
 /// Requests that only read, and whose reading takes long.
-#[derive(Debug)]
 pub struct LongReads {
     /// Each with the time by which it judges expiry, or by the last entry if that is later.
     requests: Vec<(Request, Timestamp)>,
     term: Option<u64>,
     random: u64,
+    watch: Watch,
 }
 
 /// What [`LongReads`] gave.
@@ -88,11 +98,13 @@ impl LongReads {
         requests: Vec<(Request, Timestamp)>,
         term: Option<u64>,
         random: u64,
+        watch: &Watch,
     ) -> LongReads {
         LongReads {
             requests,
             term,
             random,
+            watch: watch.clone(),
         }
     }
 
@@ -111,7 +123,7 @@ impl LongReads {
             (request, replies.expect("nothing is as long as that"))
         };
         JobDone(Done::Read(LongReadsDone {
-            answers: self.requests.into_iter().map(run).collect(),
+            answers: (self.watch).over(|| self.requests.into_iter().map(run).collect()),
             term: self.term,
         }))
     }

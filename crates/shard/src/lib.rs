@@ -38,6 +38,7 @@ mod recovery;
 mod request;
 mod shard;
 mod snapshot;
+mod trial;
 
 pub use ballot::{Outage, Suspicion};
 pub use check::CheckRequest;
@@ -51,3 +52,4 @@ pub use recovery::{Recovery, RecoveryError, Replayed};
 pub use request::{Caller, Commands, CommandsError, HangUp, Refusal, Request, Response, Ticket};
 pub use shard::{ChangeRefused, Incoming, Priority, Progress, Shard, WantedEntries};
 pub use snapshot::{SnapshotMeta, SnapshotMetaError};
+pub use trial::Trial;

@@ -97,6 +97,11 @@ impl Reads {
     pub(crate) fn reset(&mut self) -> Vec<Request> {
         self.asked.clear();
         self.lease_until = Duration::ZERO;
+        self.take_all()
+    }
+
+    /// Gives back all reads that have not run.
+    pub(crate) fn take_all(&mut self) -> Vec<Request> {
         let unconfirmed = self.unconfirmed.drain(..).map(|(request, _)| request);
         let mut all: Vec<Request> = unconfirmed.collect();
         all.append(&mut self.unsettled);

@@ -2,13 +2,14 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use base::{Db, NodeId};
 use bytes::Bytes;
 use commands::blocking::{Wait, may_serve};
 use commands::cross::{EXPECT, GUARD, protocol};
 use commands::log::{LogError, decode};
+use commands::watch::{ASK, Question};
 use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth};
 use keyspace::Keyspace;
 use thiserror::Error;
@@ -58,6 +59,8 @@ pub enum Refusal {
     DiskFull,
     /// Too much waits already. It had no effect.
     Busy,
+    /// A script has run for longer than `busy-reply-threshold`. The request had no effect.
+    ScriptBusy,
     /// No leader could be reached in time. It had no effect.
     Unreachable,
     /// The leader went away after it had taken the request: it may have taken effect, may do so later, or
@@ -67,17 +70,27 @@ pub enum Refusal {
 
 /// Whether a client has closed its connection; shared between the connection and its requests on the same node.
 #[derive(Clone, Debug, Default)]
-pub struct HangUp(Arc<AtomicBool>);
+pub struct HangUp(Arc<AtomicU8>);
 
 impl HangUp {
     /// The client has closed its connection.
     pub fn set(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.0.fetch_or(1, Ordering::Relaxed);
     }
 
-    /// Whether it has.
+    /// The client has closed its connection after waiting for a reply, so it may have sent its request again.
+    pub fn give_up(&self) {
+        self.0.fetch_or(2, Ordering::Relaxed);
+    }
+
+    /// Whether it has closed its connection.
     pub fn is_set(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.0.load(Ordering::Relaxed) != 0
+    }
+
+    /// Whether it has [given up](HangUp::give_up).
+    pub fn has_given_up(&self) -> bool {
+        self.0.load(Ordering::Relaxed) & 2 != 0
     }
 }
 
@@ -100,6 +113,8 @@ pub struct Caller {
 const CALLER: u8 = 3;
 /// In encoded commands, this byte ends the order if a blocking command must not block.
 const AT_ONCE: u8 = 4;
+/// In encoded commands, this byte follows if they are for a trial.
+const TRIAL: u8 = 5;
 
 /// A run of commands.
 ///
@@ -117,6 +132,8 @@ pub struct Commands {
     waits: bool,
     /// A blocking command was added with [`Commands::push_at_once`].
     is_at_once: bool,
+    /// See [`Commands::set_trial`].
+    is_trial: bool,
     /// Whether a write may make the data grow.
     grows: bool,
     /// Whether [`Commands::growth_bytes`] has anything to predict.
@@ -254,6 +271,28 @@ impl Commands {
         self.writes.to_mut().splice(..0, guard);
         self.order.insert(0, Access::Write);
         true
+    }
+
+    /// They are one script or transaction that has halted as [slow](commands::cross::Halt::Slow), and is to run as a [`Trial`](crate::Trial).
+    pub fn set_trial(&mut self) {
+        self.is_trial = true;
+    }
+
+    /// See [`Commands::set_trial`].
+    pub fn is_trial(&self) -> bool {
+        self.is_trial
+    }
+
+    /// What they ask about a running script, if they are a call of [`ASK`].
+    pub fn question(&self) -> Option<Question> {
+        let mut args = Vec::new();
+        let (command, _) = decode(&mut self.as_reads()?, &mut args).ok()?;
+        (command.id == ASK.id).then(|| Question::decode(args[1]))?
+    }
+
+    /// Whether they commit a transaction that is decided.
+    pub fn commits(&self) -> bool {
+        base::varint::take(&mut &self.writes[..]) == Ok(protocol::COMMIT.id.0.into())
     }
 
     /// Whether this is one call that waits until a key has something for it.
@@ -402,7 +441,7 @@ impl Commands {
         self.encode_calls(out);
     }
 
-    /// The same for format 2. A 4 follows if a blocking command must not block. If the caller wants to learn anything, there follow a 3, [`Caller::tracks`] as a byte, and
+    /// The same for format 2. A 4 follows if a blocking command must not block, and a 5 for a trial. If the caller wants to learn anything, there follow a 3, [`Caller::tracks`] as a byte, and
     /// [`Caller::marks_writes`] or 0 as 8 bytes.
     pub fn encode_with_caller(&self, out: &mut Vec<u8>) {
         let caller = &self.caller;
@@ -413,6 +452,9 @@ impl Commands {
         self.encode_calls(out);
         if self.is_at_once {
             out.push(AT_ONCE);
+        }
+        if self.is_trial {
+            out.push(TRIAL);
         }
         if observer.is_some() || caller.marks_writes.is_some() {
             out.extend([CALLER, observer.is_some().into()]);
@@ -450,6 +492,8 @@ impl Commands {
             caller.marks_writes = Some(u64::from_le_bytes(id)).filter(|id| *id != 0);
             bytes = &bytes[..at];
         }
+        let is_trial = bytes.ends_with(&[TRIAL]);
+        bytes = &bytes[..bytes.len() - usize::from(is_trial)];
         let is_at_once = bytes.ends_with(&[AT_ONCE]);
         bytes = &bytes[..bytes.len() - usize::from(is_at_once)];
         let order: Vec<Access> = bytes
@@ -489,6 +533,7 @@ impl Commands {
             order,
             waits: waits && !is_at_once,
             is_at_once,
+            is_trial: is_trial && !writes.is_empty(),
             grows,
             amplifies,
             may_serve: serves,
@@ -567,7 +612,7 @@ impl Commands {
         self.amplifies = false;
         self.order.clear();
         self.order.shrink_to(KEPT_BYTES);
-        (self.waits, self.is_at_once) = (false, false);
+        (self.waits, self.is_at_once, self.is_trial) = (false, false, false);
         self.may_serve = false;
         self.no_touch = false;
         self.stale = false;

@@ -13,6 +13,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 mod thrift;
+mod trials;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use base::{Format, Moment, NodeId, ReplicaId, ShardId, Timestamp};
 use bytes::Bytes;
 use commands::log::BatchHeader;
+use commands::watch::Watch;
 use keyspace::{Budget, Classes, Keyspace, REPLICA_GONE};
 use meta::{Change, ClusterMap, Member, Membership, Outcome, Rejected, ReplicaDigest, Role};
 use raft::eraftpb::{HardState, Message};
@@ -72,6 +74,10 @@ pub struct Shard {
     time: LogTime,
     /// The format of the entries that this replica proposes.
     format: Format,
+    /// Their [slice](commands::watch::with_slice).
+    slice_steps: u64,
+    trial: trials::Stage,
+    watch: Watch,
     check: Check,
     /// See [`Shard::quarantine`].
     is_quarantined: bool,
@@ -180,6 +186,9 @@ impl Shard {
             offered_in: 0,
             time: LogTime::new(stamp, now),
             format: Format::V1,
+            slice_steps: 0,
+            trial: trials::Stage::None,
+            watch: Watch::default(),
             check: Check::default(),
             is_quarantined: false,
             tail: lost_tail::LostTail::default(),
@@ -379,6 +388,7 @@ impl Shard {
             stamp,
             seed,
             budget,
+            slice_steps: self.slice_steps,
         }
     }
 
@@ -606,10 +616,12 @@ impl Shard {
 
     /// Whether [`Shard::apply`] has something to do.
     pub fn has_committed(&self) -> bool {
-        !self.committed.is_empty() || self.snapshots.is_durable(self.persisted)
+        !self.committed.is_empty()
+            || self.snapshots.is_durable(self.persisted)
+            || matches!(self.trial, trials::Stage::Ready(..))
     }
 
-    /// Whether a [`Job::Apply`] is outstanding. The keyspace is in the middle of an entry then and must not be used.
+    /// Whether a [`Job::Apply`] is outstanding, or a trial. The keyspace is in the middle of an entry then and must not be used.
     pub fn is_applying(&self) -> bool {
         self.committed.is_suspended
     }
@@ -681,6 +693,7 @@ impl Shard {
                                 ..Effects::default()
                             },
                             data_bytes: keyspace.data_bytes(),
+                            watch: self.watch.clone(),
                         })));
                         break;
                     }
@@ -701,17 +714,33 @@ impl Shard {
             self.applied = entry.index;
             self.applied_term = entry.term;
         }
+        let job = job.or_else(|| self.begin_trial(effects));
         self.committed.is_suspended = job.is_some();
         self.note_applied(data_bytes, keyspace, effects);
         job
     }
 
-    /// Takes the result of the outstanding job.
+    /// Takes the result of the outstanding job. One that [is open](JobDone::is_open) goes to [`Shard::hold_trial`] instead.
     pub fn finish_job(&mut self, done: JobDone, keyspace: &mut Keyspace, effects: &mut Effects) {
-        let mut job = match done.0 {
-            Done::Read(reads) => return self.long_reads_done(reads, effects),
-            Done::Apply(job) => job,
-        };
+        let mut data_bytes = keyspace.data_bytes();
+        match done.0 {
+            Done::Read(reads) => {
+                self.long_reads_done(reads, effects);
+                return self.watch.reset(false);
+            }
+            Done::Apply(job) => {
+                data_bytes = job.data_bytes;
+                self.finish_apply(*job, keyspace, effects);
+            }
+            Done::Tried(trial) => self.finish_trial(trial, effects),
+            Done::Undone(mut discarded) => effects.discarded.append(&mut discarded),
+        }
+        self.watch.reset(false);
+        self.committed.is_suspended = false;
+        self.note_applied(data_bytes, keyspace, effects);
+    }
+
+    fn finish_apply(&mut self, mut job: LongApply, keyspace: &Keyspace, effects: &mut Effects) {
         if self.is_quarantined {
             for response in &mut job.effects.responses {
                 response.outcome = Err(Refusal::Uncertain);
@@ -723,8 +752,6 @@ impl Shard {
         effects.notices.append(&mut job.effects.notices);
         self.map_changed |= follow_settings(self.map.as_mut(), keyspace);
         (self.applied, self.applied_term) = (job.entry.index, job.entry.term);
-        self.committed.is_suspended = false;
-        self.note_applied(job.data_bytes, keyspace, effects);
     }
 
     /// Follows up on applied entries, before which the data took `data_bytes`.
@@ -786,7 +813,7 @@ impl Shard {
 
     /// Whether no request waits for its entry.
     pub fn is_idle(&self) -> bool {
-        self.in_flight.is_empty() && !self.is_applying()
+        self.in_flight.is_empty() && !self.is_applying() && !self.has_trial()
     }
 
     /// Whether an entry should be proposed only to sweep expired keys.
@@ -827,6 +854,7 @@ impl Shard {
     pub fn close(mut self, effects: &mut Effects) {
         self.in_flight.skip(u64::MAX, effects);
         effects.passed_over = true;
+        self.cancel_trial(effects);
         let refusal = Refusal::NotLeader { leader: None };
         Self::refuse(self.reads.reset(), refusal, effects);
         tell_all(self.applied, REPLICA_GONE, effects);

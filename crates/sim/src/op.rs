@@ -24,7 +24,8 @@ impl Failure {
             return None;
         };
         match text.split(' ').next()? {
-            "CLUSTERDOWN" | "TRYAGAIN" | "MISCONF" | "EXECABORT" => Some(Failure::Refused),
+            "CLUSTERDOWN" | "TRYAGAIN" | "MISCONF" | "EXECABORT" | "BUSY" => Some(Failure::Refused),
+            _ if *reply == commands::watch::KILLED => Some(Failure::Refused),
             "UNCERTAIN" => Some(Failure::Uncertain),
             _ => None,
         }

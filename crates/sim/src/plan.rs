@@ -51,6 +51,9 @@ pub struct Plan {
     /// If set, commands beyond this small cost are applied by a worker, and some of them slowly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apply_allowance: Option<usize>,
+    /// If set, scripts that need more steps than these few run as trials, and some of those are killed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slice_steps: Option<u64>,
     /// Where nodes run the [next version](crate::newer).
     pub newer: Machines,
     /// If there are any, the newest format that the other nodes support.
@@ -191,6 +194,7 @@ impl Plan {
             lone_follower_reads: Rng::of(seed, 97).per_mille(500),
             long_reads,
             apply_allowance: apply_allowance(seed).filter(|_| !long_reads),
+            slice_steps: slice_steps(seed).filter(|_| apply_allowance(seed).is_none()),
             newer,
             older_format,
             patient: patient(seed),
@@ -333,6 +337,13 @@ fn apply_allowance(seed: u64) -> Option<usize> {
     let mut rng = Rng::of(seed, 44);
     let allowance = *rng.pick(&[0, 0, 80, 200, 2_000]) + rng.below(60) as usize;
     rng.per_mille(166).then_some(allowance)
+}
+
+/// In one run of three. The slices end scripts before their first command, or after one or several.
+fn slice_steps(seed: u64) -> Option<u64> {
+    let mut rng = Rng::of(seed, 45);
+    let steps = *rng.pick(&[1, 100, 250, 600]) + rng.below(100);
+    rng.per_mille(333).then_some(steps)
 }
 
 /// In one run of ten.

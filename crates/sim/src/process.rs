@@ -63,6 +63,8 @@ pub struct Settings {
     pub short_read_bytes: usize,
     /// See [`node::TurnConfig::apply_allowance`].
     pub apply_allowance: usize,
+    /// See [`node::TurnConfig::slice_steps`].
+    pub slice_steps: u64,
     /// A long apply that begins in this period lasts until its end.
     pub apply_stall: std::ops::Range<Duration>,
     /// Whether clients run the multi-key workload, or pipelines that span shards.
@@ -420,6 +422,7 @@ impl Process {
             patience: self.settings.patience,
             short_read_bytes: self.settings.short_read_bytes,
             apply_allowance: self.settings.apply_allowance,
+            slice_steps: self.settings.slice_steps,
             heartbeat: self.settings.heartbeat,
             election: self.settings.election,
             lease: self.settings.lease,

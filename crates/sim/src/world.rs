@@ -182,6 +182,7 @@ impl World {
                 false => commands::SHORT_BYTES,
             },
             apply_allowance: plan.apply_allowance.unwrap_or(commands::SHORT_BYTES),
+            slice_steps: plan.slice_steps.unwrap_or(commands::watch::SLICE_STEPS),
             apply_stall: health::apply_stall(&plan),
             has_transactions: !plan.work.is_empty()
                 || plan.shards > 1 && !plan.pipelines.is_empty(),

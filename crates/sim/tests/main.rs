@@ -8,6 +8,7 @@ mod resize;
 mod seeds;
 mod settings;
 mod transactions;
+mod trials;
 mod versions;
 
 /// Whether this is `cargo xtask test --full`.

@@ -25,6 +25,7 @@ fn holds(seed: u64, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
         lone_follower_reads: false,
         long_reads: faults.is_empty() && seed.is_multiple_of(2),
         apply_allowance: None,
+        slice_steps: None,
         newer: Machines(0),
         older_format: 1,
         patient: Machines(0),

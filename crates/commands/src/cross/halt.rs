@@ -18,6 +18,8 @@ pub enum Halt {
     Locked(TransactionId),
     /// A script needs other shards, and was rolled back.
     Foreign,
+    /// A script needs more than its [slice](crate::watch::with_slice), and was rolled back, with its transaction if it is in one.
+    Slow,
     /// The request was routed by an old slot map. [`Halt::slots`] reads the shard's from the reply.
     Moved,
 }
@@ -31,6 +33,7 @@ impl Halt {
         };
         Some(match parts.first() {
             Some(Reply::Bulk(id)) => Halt::Locked(TransactionId::decode(&mut &id[..])?),
+            Some(Reply::Integer(_)) => Halt::Slow,
             Some(_) => Halt::Moved,
             None => Halt::Foreign,
         })
@@ -60,8 +63,10 @@ impl Halt {
     }
 
     pub(crate) fn reply(self) -> Reply<'static> {
-        let Halt::Locked(holder) = self else {
-            return Reply::Push(Vec::new());
+        let holder = match self {
+            Halt::Locked(holder) => holder,
+            Halt::Slow => return Reply::Push(vec![Reply::ZERO]),
+            Halt::Foreign | Halt::Moved => return Reply::Push(Vec::new()),
         };
         let mut id = Vec::new();
         holder.encode(&mut id);

@@ -198,6 +198,10 @@ impl<'a> Step<'a> {
         if run.is_misrouted {
             return Some(Halt::moved(keyspace));
         }
+        // The transaction ends here, so that no conflict has the script run again.
+        if run.is_rolled_back && outcome.as_ref().is_ok_and(scripts::watch::is_interrupted) {
+            return outcome.ok();
+        }
         if matches!(outcome, Err(Stop::TooLarge | Stop::NoMemory)) {
             run.work.clear();
             run.record.clear();

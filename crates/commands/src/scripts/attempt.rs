@@ -9,7 +9,7 @@
 
 use std::cell::RefCell;
 
-use script::{Error, Failure, Heap, Host, Interpreter, Limits, Value};
+use script::{Error, Failure, Heap, Host, Interpreter, Interrupt, Limits, Value};
 
 use super::reply;
 use super::running::{Progress, Running};
@@ -97,7 +97,7 @@ pub(super) fn run(
                 running.restore(suspended.0);
                 suspended.1
             }
-            None => super::limits(running.keyspace(), running.headroom()),
+            None => super::limits(running),
         };
         running.allowance = attempt.allowance;
         let mut host = Recorder {
@@ -110,8 +110,7 @@ pub(super) fn run(
         };
         let steps = limits.steps.min((allowance / STEP_COST) as u64);
         let result = start(interpreter, Limits { steps, ..limits }, &mut host);
-        let is_exhausted = interpreter.steps_left() == 0 || matches!(result, Err(Failure::Time));
-        if is_exhausted && running.halt.is_none() && running.limit.is_none() {
+        if is_exhausted(interpreter, &result, running) {
             attempt.suspended = Some(Box::new((running.suspend(), limits)));
             return None;
         }
@@ -119,6 +118,17 @@ pub(super) fn run(
         attempt.allowance = running.allowance.map(|left| left.saturating_sub(cost));
         Some((result, limits))
     })
+}
+
+/// Whether the script that has just ended would have gone on with more steps.
+pub(super) fn is_exhausted(
+    interpreter: &Interpreter,
+    result: &Result<Value, Failure>,
+    running: &Running<'_>,
+) -> bool {
+    (interpreter.steps_left() == 0 || matches!(result, Err(Failure::Time)))
+        && running.halt.is_none()
+        && running.limit.is_none()
 }
 
 /// Answers recorded calls from the record, and records new ones during a first attempt.
@@ -173,5 +183,9 @@ impl Host for Recorder<'_, '_> {
 
     fn may_call(&self, args: &[&[u8]]) -> Result<bool, &'static str> {
         self.running.may_call(args)
+    }
+
+    fn interrupt(&self) -> Option<Interrupt> {
+        self.running.watched.as_ref()?.interrupt.clone()
     }
 }

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::Format;
 use keyspace::{Discarded, FunctionIndex, Keyspace};
@@ -14,6 +15,7 @@ use script::{FLAGS, Failure, Function, Limits, Run, sha1};
 
 use super::flags::ScriptFlags;
 use super::running::{Access, Caller, Running};
+use super::watch;
 use super::{
     EVAL, EVAL_RO, INTERPRETER, NOT_FOR_READS, SUBCOMMAND, TEXT_BYTES, TOO_LONG, interpret, refused,
 };
@@ -89,9 +91,9 @@ pub(crate) const COMMANDS: &[Command] = &[
                 },
                 Spec {
                     name: "function|kill",
-                    arity: 2,
                     flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
-                    summary: "Has no effect: functions are limited by `script-max-steps`.",
+                    summary: "Ends a function that has run too long; with FORCE, also after writes.",
+                    syntax: "[FORCE]",
                     tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                     ..LIBRARIES
                 },
@@ -124,7 +126,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     name: "function|stats",
                     arity: 2,
                     flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
-                    summary: "Returns the number of libraries and functions.",
+                    summary: "Returns the running function, and the number of libraries and functions.",
                     tips: &[
                         "nondeterministic_output",
                         "request_policy:all_shards",
@@ -291,12 +293,8 @@ fn name_of(text: &[u8]) -> Result<Vec<u8>, Reply<'static>> {
     Ok(name.into_bytes())
 }
 
-/// The libraries that register a function of that name, in any case.
-fn libraries_with<'k>(
-    keyspace: &'k Keyspace,
-    function: &[u8],
-) -> impl Iterator<Item = &'k Vec<u8>> + use<'k> {
-    let index = keyspace.function_index(|| {
+fn index(keyspace: &Keyspace) -> &FunctionIndex {
+    keyspace.function_index(|| {
         let mut index = FunctionIndex::new();
         for (name, text) in keyspace.libraries() {
             // A library that no longer loads in this format has no functions; FUNCTION LIST reports its error.
@@ -311,8 +309,15 @@ fn libraries_with<'k>(
             }
         }
         index
-    });
-    index
+    })
+}
+
+/// The libraries that register a function of that name, in any case.
+fn libraries_with<'k>(
+    keyspace: &'k Keyspace,
+    function: &[u8],
+) -> impl Iterator<Item = &'k Vec<u8>> + use<'k> {
+    index(keyspace)
         .get(&function.to_ascii_lowercase())
         .into_iter()
         .flatten()
@@ -427,8 +432,8 @@ fn function(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome
             let texts = keyspace.libraries().values();
             Ok(owned(rdb::write_libraries(texts.map(|text| &**text))))
         }
-        b"kill" => Err(Reply::refusal("NOTBUSY No scripts in execution right now.")),
-        _ => Ok(help::of(args[0])),
+        b"kill" => Err(watch::NOTBUSY),
+        _ => Ok(help::in_format(args[0], keyspace.format())),
     }
 }
 
@@ -583,14 +588,56 @@ fn stats(keyspace: &Keyspace) -> Outcome<'static> {
     for (name, text) in keyspace.libraries() {
         functions += loaded(name, text, keyspace)?.functions.len();
     }
+    Ok(stats_of(
+        Reply::Null,
+        (keyspace.libraries().len(), functions),
+    ))
+}
+
+fn stats_of(running: Reply<'static>, (libraries, functions): (usize, usize)) -> Reply<'static> {
     let counts = Reply::Map(vec![
-        field("libraries_count", keyspace.libraries().len().into()),
+        field("libraries_count", libraries.into()),
         field("functions_count", functions.into()),
     ]);
-    Ok(Reply::Map(vec![
-        field("running_script", Reply::Null),
+    Reply::Map(vec![
+        field("running_script", running),
         field("engines", Reply::Map(vec![field("LUA", counts)])),
-    ]))
+    ])
+}
+
+/// What FUNCTION STATS needs while a call has the keyspace.
+pub(super) struct RunningFunction {
+    call: Vec<Reply<'static>>,
+    /// Those of libraries and of functions.
+    counts: (usize, usize),
+}
+
+impl RunningFunction {
+    /// FUNCTION STATS shows this much of a call.
+    const SHOWN_BYTES: usize = 64 << 10;
+
+    /// The function of `call` must have been looked up.
+    pub(super) fn new(keyspace: &Keyspace, call: &[&[u8]]) -> RunningFunction {
+        let mut left = Self::SHOWN_BYTES;
+        let shown = call.iter().map_while(|arg| {
+            let part = &arg[..arg.len().min(left.checked_sub(1)?)];
+            left -= part.len() + 1;
+            Some(owned(part.to_vec()))
+        });
+        RunningFunction {
+            call: shown.collect(),
+            counts: (keyspace.libraries().len(), index(keyspace).len()),
+        }
+    }
+
+    pub(super) fn stats(&self, elapsed: Duration) -> Reply<'static> {
+        let running = Reply::Map(vec![
+            field("name", self.call[1].clone()),
+            field("command", Reply::Array(self.call.clone())),
+            field("duration_ms", Reply::Integer(elapsed.as_millis() as i64)),
+        ]);
+        stats_of(running, self.counts)
+    }
 }
 
 /// A call that was looked at: the library, what the function says of itself, keys and other arguments.
@@ -632,7 +679,8 @@ fn prepare<'a>(keyspace: &Keyspace, args: &'a [&'a [u8]]) -> Result<Call<'a>, Re
     Err(Reply::refusal("ERR Function not found"))
 }
 
-fn run(call: &Call<'_>, name: &[u8], seed: u64, running: &mut Running<'_>) -> Reply<'static> {
+fn run(call: &Call<'_>, args: &[&[u8]], seed: u64, running: &mut Running<'_>) -> Reply<'static> {
+    let name = args[1];
     let run = Run {
         digest: call.library.digest,
         text: &call.library.text,
@@ -641,9 +689,12 @@ fn run(call: &Call<'_>, name: &[u8], seed: u64, running: &mut Running<'_>) -> Re
         seed,
     };
     let shown = || String::from_utf8_lossy(name).into_owned();
-    interpret(running, shown, |interpreter, limits, running| {
-        interpreter.call(run, name, limits, running)
-    })
+    interpret(
+        running,
+        shown,
+        Some(args),
+        |interpreter, limits, running| interpreter.call(run, name, limits, running),
+    )
 }
 
 pub(super) fn fcall(
@@ -661,7 +712,7 @@ pub(super) fn fcall(
         Err(refusal) => return refused(refusal),
     };
     let mut running = Running::new(Access::Write(keyspace), context, call.flags, caller);
-    let reply = run(&call, args[1], context.seed, &mut running);
+    let reply = run(&call, args, context.seed, &mut running);
     Applied {
         reply,
         discarded: running.discarded.map(Box::<Discarded>::from),
@@ -684,7 +735,7 @@ pub(super) fn fcall_ro(
         seed: context.random,
     };
     let mut running = Running::new(Access::Read(keyspace), write_context, call.flags, caller);
-    Ok(run(&call, args[1], context.random, &mut running))
+    Ok(run(&call, args, context.random, &mut running))
 }
 
 /// Calls a function in a speculation, whose host `running` makes.
@@ -699,5 +750,5 @@ pub(super) fn speculate<'r>(
     if is_read && !call.flags.no_writes {
         return Err(NOT_FOR_READS);
     }
-    Ok(run(&call, args[1], seed, &mut running(call.flags)))
+    Ok(run(&call, args, seed, &mut running(call.flags)))
 }

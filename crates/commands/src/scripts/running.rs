@@ -10,6 +10,7 @@ use super::counts::Counts;
 use super::flags::ScriptFlags;
 use super::steps::Charge;
 use super::trace::Trace;
+use super::watch::{self, Watched};
 use super::{reply, server_commands};
 use crate::argument::{STRING_BYTES_MAX, is};
 use crate::cross::{self, Halt};
@@ -70,6 +71,8 @@ pub(super) struct Running<'k> {
     pub(super) rolled_back: Option<&'k Cell<bool>>,
     /// In a speculation, it gets the calls and their counts.
     pub(super) trace: Option<&'k Trace>,
+    /// Set while it runs in a job.
+    pub(super) watched: Option<Watched>,
     counts: Counts,
 }
 
@@ -240,6 +243,7 @@ impl<'k> Running<'k> {
             limit: None,
             rolled_back: None,
             trace: None,
+            watched: None,
             counts: Counts::default(),
         }
     }
@@ -305,6 +309,11 @@ impl<'k> Running<'k> {
         std::mem::replace(&mut self.reply, Reply::Null)
     }
 
+    /// Whether its writes go to the shard's own keyspace.
+    pub(super) fn changes_state(&self) -> bool {
+        matches!(self.access, Access::Write(_))
+    }
+
     /// The memory that is free for the script.
     pub(super) fn headroom(&self) -> usize {
         match &self.access {
@@ -349,6 +358,9 @@ impl<'k> Running<'k> {
         let Ok(spec) = spec.check(args) else {
             return Err(WRONG_NUMBER.into());
         };
+        if watch::has_newer_option(spec, args, format) {
+            return Err(WRONG_NUMBER.into());
+        }
         self.counts.begin(spec.name);
         if spec.flags.contains(Flags::NOSCRIPT)
             || format == Format::V1 && format1::is_refused_in_scripts(spec)
@@ -374,6 +386,9 @@ impl<'k> Running<'k> {
             return Err(format!(
                 "ERR {name} command is not allowed with BLOCK option from scripts"
             ));
+        }
+        if let Some(watched) = self.watched.as_mut().filter(|_| command.handler.is_write()) {
+            watched.note_write();
         }
         if let Access::Remote(..) = self.access {
             self.note_call(args);
@@ -659,7 +674,9 @@ impl Host for Running<'_> {
             None => of_connection(args[0]),
         };
         let spec = spec.ok_or("Invalid command passed to redis.acl_check_cmd()")?;
-        if format >= Format::V2 && !spec.arity_matches(args.len()) {
+        let is_wrong =
+            !spec.arity_matches(args.len()) || watch::has_newer_option(spec, args, format);
+        if format >= Format::V2 && is_wrong {
             return Err("Wrong number of args for redis.acl_check_cmd()");
         }
         Ok(self.caller.check(spec, args).is_ok())

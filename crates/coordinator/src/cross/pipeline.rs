@@ -123,6 +123,8 @@ pub(crate) struct Pipeline {
     is_disk_full: bool,
     /// The commands before this one are not tried as one transaction again.
     apart_until: usize,
+    /// The next command has halted at that shard as a slow script, and goes back there for its trial.
+    pub(crate) slow_at: Option<ShardId>,
 }
 
 /// Why a pipeline ends early.
@@ -202,6 +204,7 @@ impl Pipeline {
             None => {}
         }
         self.scopes.clear();
+        self.slow_at = None;
         (self.has_writes, self.is_disk_full, self.apart_until) = (false, false, 0);
         self.bytes.clear();
         self.bytes.shrink_to(Pipeline::KEPT_BYTES);
@@ -225,6 +228,7 @@ impl Pipeline {
             halts: 0,
             apart_until: &mut self.apart_until,
             is_disk_full: &mut self.is_disk_full,
+            slow_at: &mut self.slow_at,
         };
         while run.replies.len() < calls.len() {
             let new = &run.replies[std::mem::replace(&mut counted, run.replies.len())..];
@@ -262,6 +266,7 @@ struct Run<'r> {
     halts: u32,
     apart_until: &'r mut usize,
     is_disk_full: &'r mut bool,
+    slow_at: &'r mut Option<ShardId>,
 }
 
 impl Run<'_> {
@@ -275,6 +280,9 @@ impl Run<'_> {
                 self.replies.push(refusals::reply(Refusal::DiskFull));
                 return Ok(());
             }
+        }
+        if let Some(shard) = *self.slow_at {
+            return self.request(context, shard, &calls[..1]).await;
         }
         if next >= *self.apart_until {
             let joint = scopes
@@ -370,14 +378,27 @@ impl Run<'_> {
         shard: ShardId,
         calls: &[Call<'_>],
     ) -> Result<(), End> {
-        let mut commands = Commands::default();
+        let (mut commands, is_trial) = (Commands::default(), self.slow_at.take().is_some());
+        // Each retry of a client that has timed out would block the shard again.
+        if is_trial && context.client().hang_up.has_given_up() {
+            return Err(End::Refused(Refusal::Unreachable, 1));
+        }
         calls
             .iter()
             .for_each(|call| commands.push_at_once(call.command, call.db, &call.args));
         if commands.has_writes() {
             context.written.push(shard);
         }
-        let guards = usize::from(context.attach(&mut commands, shard));
+        let guards = if is_trial && calls[0].command.id == EXEC.id {
+            // Without a guard it halts as a whole, unless its shard is the only one and has no locks. None of its scripts may halt alone.
+            context.client().attach(&mut commands, true);
+            0
+        } else {
+            usize::from(context.attach(&mut commands, shard))
+        };
+        if is_trial {
+            commands.set_trial();
+        }
         let outcome = context.host.submit(shard, commands).await.outcome;
         let mut replies = outcome.map_err(|refusal| End::Refused(refusal, calls.len()))?;
         let halted = replies.iter().position(|reply| Halt::of(reply).is_some());
@@ -388,8 +409,14 @@ impl Run<'_> {
             self.replies.extend(replies.into_iter().skip(guards));
         }
         match halt {
+            // It has met no lock, so a transaction would not help.
+            Some(halt) if halt == Halt::again() => Ok(()),
             Some(halt) if Halt::of(&halt) == Some(Halt::Foreign) => {
                 self.halts = HALTS_MAX;
+                Ok(())
+            }
+            Some(halt) if Halt::of(&halt) == Some(Halt::Slow) => {
+                *self.slow_at = Some(shard);
                 Ok(())
             }
             Some(halt) => {

@@ -147,6 +147,10 @@ impl Keyspace {
         if total == 0 {
             return false;
         }
+        if let Some(pin) = &mut self.undo.pin {
+            pin.has_skipped_eviction = true;
+            return false;
+        }
         if self.sweep(1) > 0 {
             return true;
         }

@@ -487,6 +487,7 @@ fn what_a_leader_says_of_itself_is_what_the_balancer_looks_at() {
         digest: None,
         quarantined: false,
         forked: false,
+        busy: false,
         data_bytes: 0,
         shard: ShardId(2),
         replica: ReplicaId(7),

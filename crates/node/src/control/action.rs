@@ -150,6 +150,8 @@ pub enum ShardOrder {
         /// The node.
         leader: Option<NodeId>,
     },
+    /// Whether the leader reports a script that has run for longer than `busy-reply-threshold`.
+    Busy(bool),
     /// The nodes that have replicas, as far as the map knows: one of them can tell who leads.
     Placed(Vec<NodeId>),
     /// All nodes support this format: new entries use it.

@@ -264,6 +264,9 @@ impl Control {
             ),
         };
         proposal.map.founded_at = (proposal.map.format() >= Format::V2).then_some(self.wall);
+        if proposal.map.format() >= Format::V3 {
+            proposal.map.first_format = proposal.map.formats;
+        }
         self.agree(proposal, actions);
         self.pursue(now, actions);
     }

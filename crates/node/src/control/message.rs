@@ -311,6 +311,7 @@ fn put_order(out: &mut Vec<u8>, order: &ShardOrder) {
         | ShardOrder::Destroy { .. }
         | ShardOrder::Change { .. }
         | ShardOrder::Hint { .. }
+        | ShardOrder::Busy(_)
         | ShardOrder::Quarantine(_)
         | ShardOrder::Format(_)
         | ShardOrder::Placed(_) => panic!("{order:?} is for this node alone"),

@@ -7,7 +7,7 @@
 //!  "nodes": [{"id", "name", "address", "redis", "version", "format", "incarnation", "state", "alive",
 //!             "zone", "round_trip_us", "replicas", "data_bytes", "shards_led",
 //!             "disk_free_bytes", "disk_total_bytes", "memory_bytes", "refuses_writes"}],
-//!  "shards": [{"shard", "leader", "leader_name", "term", "last", "commit", "applied", "change_pending",
+//!  "shards": [{"shard", "leader", "leader_name", "term", "last", "commit", "applied", "change_pending", "busy",
 //!              "data_bytes", "critical_zone", "members_from", "voters": [replica], "learners": [replica], "last_check", "last_mismatch",
 //!              "slots": [[first, last]]}],
 //!  "resize": {"shards", "slots", "slots_moved", "bytes", "bytes_moved", "step", "waiting"}, "suggested_shards"}
@@ -35,6 +35,9 @@ impl Control {
                 .map(|shard| self.report_shard(map, shard, sizes.get(&shard).copied()))
                 .collect()
         });
+        let mut warnings = self.placement_warnings();
+        let busy = self.leaders.iter().filter(|(_, leader)| leader.is_busy);
+        warnings.extend(busy.map(|(shard, _)| busy_warning(*shard)));
         json!({
             "cluster": {
                 "id": self.cluster.map(|cluster| cluster.to_string()),
@@ -47,7 +50,7 @@ impl Control {
             },
             "node": self.node().to_string(),
             "ready": self.readiness.is_ready,
-            "warnings": self.placement_warnings(),
+            "warnings": warnings,
             "conflicts": self.conflicts.report(),
             "nodes": self.report_nodes(),
             "shards": shards,
@@ -170,6 +173,7 @@ impl Control {
             "commit": leading.map(|leading| leading.commit),
             "applied": leading.map(|leading| leading.applied),
             "change_pending": leading.map(|leading| leading.change_pending),
+            "busy": leading.map(|leading| leading.busy),
             "data_bytes": data_bytes,
             "critical_zone": self.critical_zone(map, shard),
             "members_from": match leading.is_some() {
@@ -213,6 +217,13 @@ impl Control {
             "stuck": self.is_stuck(shard, member.replica),
         })
     }
+}
+
+pub(super) fn busy_warning(shard: ShardId) -> String {
+    format!(
+        "shard {} is busy: a script has run for longer than busy-reply-threshold; SCRIPT KILL or FUNCTION KILL ends it",
+        shard.0
+    )
 }
 
 fn name_of(map: &ClusterMap, node: NodeId) -> Option<&str> {

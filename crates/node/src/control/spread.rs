@@ -27,6 +27,8 @@ pub(super) struct Leader {
     pub(super) is_certain: bool,
     pub(super) node: NodeId,
     pub(super) replica: ReplicaId,
+    /// See [`ReplicaStatus::busy`].
+    pub(super) is_busy: bool,
 }
 
 /// A member, as it was last handed on.
@@ -256,6 +258,12 @@ impl Control {
                 self.log(true, text, actions);
             }
         }
+        for replica in status.replicas.iter().filter(|it| it.busy) {
+            let before = self.replica_on(self.node(), replica.shard, replica.replica);
+            if before.is_none_or(|before| !before.busy) {
+                self.log(true, super::report::busy_warning(replica.shard), actions);
+            }
+        }
         self.own = Some(status);
         self.reconcile(actions);
         self.refresh_leaders(actions);
@@ -384,6 +392,11 @@ impl Control {
     }
 
     fn hint(&self, shard: ShardId, leader: Option<&Leader>, actions: &mut Vec<Action>) {
+        let is_busy = |leader: Option<&Leader>| leader.is_some_and(|leader| leader.is_busy);
+        if is_busy(self.leaders.get(&shard)) != is_busy(leader) {
+            let order = ShardOrder::Busy(is_busy(leader));
+            actions.push(Action::Shard { shard, order });
+        }
         let leader = leader.map(|leader| leader.node);
         if self.leaders.get(&shard).map(|before| before.node) != leader {
             let order = ShardOrder::Hint { leader };
@@ -518,6 +531,7 @@ fn reported_leader(map: &ClusterMap, node: NodeId, status: &ReplicaStatus) -> Op
     Some(Leader {
         term: status.term,
         is_certain: status.leads,
+        is_busy: status.busy,
         node,
         replica,
     })
@@ -531,7 +545,7 @@ fn replicas_of(status: &NodeStatus, shard: ShardId) -> impl Iterator<Item = &Rep
 
 /// The shards for which two statuses of a node may give different results of [`reported_leader`].
 fn shards_with_other_leaders(before: &NodeStatus, now: &NodeStatus) -> BTreeSet<ShardId> {
-    let facts = |it: &ReplicaStatus| (it.shard, it.replica, it.term, it.leads, it.leader);
+    let facts = |it: &ReplicaStatus| (it.shard, it.replica, it.term, it.leads, it.leader, it.busy);
     let mut shards = BTreeSet::new();
     for (one, other) in [(before, now), (now, before)] {
         let is_in_other = |it| other.replicas.binary_search_by_key(&it, facts).is_ok();
@@ -544,7 +558,13 @@ fn shards_with_other_leaders(before: &NodeStatus, now: &NodeStatus) -> BTreeSet<
 /// Whether two statuses of a node differ in nothing but log positions and sizes.
 fn has_only_advanced(before: &NodeStatus, now: &NodeStatus) -> bool {
     fn facts(it: &ReplicaStatus) -> impl PartialEq {
-        let flags = (it.leads, it.change_pending, it.quarantined, it.forked);
+        let flags = (
+            it.leads,
+            it.change_pending,
+            it.quarantined,
+            it.forked,
+            it.busy,
+        );
         let members = (it.membership.as_ref(), it.caught_up_learners());
         (
             it.shard, it.replica, it.leader, it.term, it.digest, flags, members,

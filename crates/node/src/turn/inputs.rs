@@ -184,6 +184,10 @@ pub enum Order {
         /// The node.
         leader: Option<NodeId>,
     },
+    /// Whether the leader reports a script that has run for longer than the threshold.
+    Busy(bool),
+    /// `busy-reply-threshold` is this now.
+    BusyThreshold(super::BusyThreshold),
     /// The nodes that have replicas, as far as the map knows: one of them can tell who leads.
     Placed(Vec<NodeId>),
     /// All nodes support this format: new entries use it.
@@ -305,6 +309,7 @@ impl From<ShardOrder> for Order {
             ShardOrder::Lead { to } => Order::Lead(to),
             ShardOrder::Change { ticket, change } => Order::Change { ticket, change },
             ShardOrder::Hint { leader } => Order::Hint { leader },
+            ShardOrder::Busy(is_busy) => Order::Busy(is_busy),
             ShardOrder::Placed(nodes) => Order::Placed(nodes),
             ShardOrder::Format(format) => Order::Format(format),
             ShardOrder::Check(request) => Order::Check(request),

@@ -29,6 +29,8 @@ impl Turn {
                     self.routes.believe(leader);
                 }
             }
+            Order::Busy(is_busy) => self.scripts.is_leader_busy = is_busy,
+            Order::BusyThreshold(threshold) => self.scripts.threshold = threshold,
             Order::Placed(nodes) => self.routes.set_placed(nodes),
             Order::Format(format) => {
                 self.config.format = self.config.format.max(format);

@@ -49,6 +49,7 @@ impl Turn {
         }
         shard.is_leader()
             && (shard.is_applying()
+                || shard.has_trial()
                 || shard.is_announcing()
                 || (outside.is_congested() && !outside.is_full())
                 || shard.in_flight_bytes() > self.memory.buffer_bytes(IN_FLIGHT_BYTES))
@@ -87,6 +88,14 @@ impl Turn {
             self.refuse_excess(requests, out);
             return;
         }
+        if let (true, Some(shard)) = (self.scripts.holds_writes, &mut self.shard) {
+            let may_read = |it: &mut Request| !Turn::is_held_by_script(it);
+            shard.read(
+                requests.extract_if(.., may_read).collect(),
+                &mut self.effects,
+            );
+            return self.refuse_excess(requests, out);
+        }
         if !self.shard.as_ref().is_some_and(Shard::holds_writes) {
             self.held = None;
         }
@@ -104,11 +113,17 @@ impl Turn {
                 shard.read(reads, &mut self.effects);
                 self.hold(requests, clock, outside, out);
             }
+            Some(shard)
+                if shard.is_leader()
+                    && requests.first().is_some_and(|it| it.commands.is_trial()) =>
+            {
+                self.try_first(requests, clock, outside);
+            }
             Some(shard) if shard.is_leader() => {
                 let entry_bytes = self.memory.buffer_bytes(ENTRY_BYTES);
                 let (mut size, mut all_write) = (0, true);
                 let fitting = requests.iter().take_while(|request| {
-                    let fits = size < entry_bytes;
+                    let fits = size < entry_bytes && !request.commands.is_trial();
                     if fits {
                         size += request.commands.size_bytes();
                         all_write &= request.commands.has_writes();
@@ -181,7 +196,7 @@ impl Turn {
     }
 
     /// Refuses the writes that a full disk has no space for, those of the lowest priority first. All take `size` bytes at most.
-    fn refuse_without_space(
+    pub(super) fn refuse_without_space(
         &mut self,
         writes: &mut Vec<Request>,
         size: usize,

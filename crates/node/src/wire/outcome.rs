@@ -10,6 +10,7 @@
 //! | 3 | busy | |
 //! | 4 | unreachable | |
 //! | 5 | uncertain | |
+//! | 6 | busy with a script; format 3 | |
 
 use base::NodeId;
 use commands::Reply;
@@ -81,6 +82,7 @@ pub(crate) fn encode(outcome: &Outcome, out: &mut Vec<u8>) {
         Err(Refusal::Busy) => out.push(3),
         Err(Refusal::Unreachable) => out.push(4),
         Err(Refusal::Uncertain) => out.push(5),
+        Err(Refusal::ScriptBusy) => out.push(6),
     }
 }
 
@@ -109,6 +111,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Outcome, OutcomeError> {
         3 => Err(Refusal::Busy),
         4 => Err(Refusal::Unreachable),
         5 => Err(Refusal::Uncertain),
+        6 => Err(Refusal::ScriptBusy),
         unknown => return Err(OutcomeError::Kind(unknown)),
     };
     if rest.is_empty() {

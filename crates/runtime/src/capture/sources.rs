@@ -240,6 +240,7 @@ fn refused(refusal: Refusal) -> CaptureError {
             "the shards could not be paused at one moment: keys stayed locked, or slots moved"
                 .into(),
         ),
+        Refusal::ScriptBusy => CaptureError::Unavailable("a shard is busy with a script".into()),
         _ => CaptureError::Unavailable("a shard has no reachable leader".into()),
     }
 }

@@ -84,7 +84,7 @@ pub(super) fn open(machine: &mut Machine) -> Result<(), Error> {
 fn clock(machine: &mut Machine, _: &mut dyn Host, _: Args) -> Result<(), Error> {
     // What is owed was taken as well.
     machine.pay(0)?;
-    let taken = machine.budget - machine.fuel;
+    let taken = machine.budget - machine.steps_left();
     machine.give_number(taken as f64 / STEPS_PER_SECOND)
 }
 

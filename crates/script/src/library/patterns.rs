@@ -3,6 +3,8 @@
 //! A pattern can be made that tries almost forever, so every try is a step that counts.
 
 use crate::error::Error;
+use crate::machine::Machine;
+use crate::reserve::Reserve;
 
 /// A pattern has no more captures.
 const MAX_CAPTURES: usize = 32;
@@ -28,19 +30,30 @@ pub(super) struct Matcher<'a> {
     /// How many steps were taken, and may be.
     pub(super) steps: u64,
     limit: u64,
+    /// A copy of the script's, from which `limit` rises.
+    reserve: Reserve,
     depth: usize,
 }
 
 type Found = Result<Option<usize>, Error>;
 
 impl<'a> Matcher<'a> {
-    pub(super) fn new(text: &'a [u8], pattern: &'a [u8], limit: u64) -> Matcher<'a> {
+    /// One that may take all the steps that the script has left.
+    pub(super) fn of_script(text: &'a [u8], pattern: &'a [u8], machine: &Machine) -> Matcher<'a> {
+        Matcher {
+            reserve: machine.reserve.clone(),
+            ..Matcher::new(text, pattern, machine.fuel)
+        }
+    }
+
+    fn new(text: &'a [u8], pattern: &'a [u8], limit: u64) -> Matcher<'a> {
         Matcher {
             text,
             pattern,
             captures: Vec::new(),
             steps: 0,
             limit,
+            reserve: Reserve::default(),
             depth: 0,
         }
     }
@@ -54,6 +67,9 @@ impl<'a> Matcher<'a> {
 
     fn step(&mut self) -> Result<(), Error> {
         self.steps += 1;
+        if self.steps > self.limit {
+            self.limit += self.reserve.draw(self.steps - self.limit);
+        }
         match self.steps > self.limit {
             true => Err(Error::time()),
             false => Ok(()),

@@ -175,7 +175,7 @@ fn search(
         [b'^', rest @ ..] => (true, rest),
         _ => (false, pattern),
     };
-    let mut matcher = Matcher::new(text, pattern, machine.fuel);
+    let mut matcher = Matcher::of_script(text, pattern, machine);
     for at in start..=text.len() {
         if let Some(end) = tried(machine, &mut matcher, at)? {
             if tells_place {
@@ -249,7 +249,7 @@ pub(super) fn next_match(machine: &mut Machine, _: &mut dyn Host, _: Args) -> Re
     let text = machine.heap.strings.shared(text);
     let pattern = machine.heap.strings.shared(pattern);
     machine.pay(pattern.len() as u64 / 16)?;
-    let mut matcher = Matcher::new(&text, &pattern, machine.fuel);
+    let mut matcher = Matcher::of_script(&text, &pattern, machine);
     for at in start as usize..=text.len() {
         if let Some(end) = tried(machine, &mut matcher, at)? {
             let next = if end == at { end + 1 } else { end };
@@ -282,7 +282,7 @@ fn gsub(machine: &mut Machine, host: &mut dyn Host, args: Args) -> Result<(), Er
     machine.pay(pattern.len() as u64 / 16)?;
     let (mut result, mut at, mut count) = (Vec::new(), 0, 0);
     while count < most {
-        let mut matcher = Matcher::new(&text, pattern, machine.fuel);
+        let mut matcher = Matcher::of_script(&text, pattern, machine);
         let found = tried(machine, &mut matcher, at)?;
         if let Some(end) = found {
             count += 1;

@@ -20,7 +20,12 @@ impl Machine {
     /// paid, and the frame points behind it.
     #[inline(always)]
     pub(super) fn run_in_frame(&mut self) -> Result<Op, Error> {
-        let Machine { heap, thread, .. } = self;
+        let Machine {
+            heap,
+            thread,
+            reserve,
+            ..
+        } = self;
         let frame = thread.frames.last_mut().expect("something is running");
         let program = &*frame.program;
         let ops = &program.ops[..];
@@ -35,8 +40,11 @@ impl Machine {
             at += 1;
             if fuel <= heap.strings.owed() {
                 cold_path();
-                fuel = 0;
-                break Err(Error::time());
+                fuel += reserve.draw(heap.strings.owed());
+                if fuel <= heap.strings.owed() {
+                    fuel = 0;
+                    break Err(Error::time());
+                }
             }
             fuel -= 1;
 

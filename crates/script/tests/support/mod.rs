@@ -1,12 +1,13 @@
 //! A host for tests, and how they run scripts.
 
-use script::{Error, Failure, Heap, Host, Interpreter, Limits, Run, Value};
+use script::{Error, Failure, Heap, Host, Interpreter, Interrupt, Limits, Run, Value};
 
 /// A host that knows `echo`, and a few that fail.
 #[derive(Default)]
 pub(crate) struct Echo {
     reply: Vec<u8>,
     pub(crate) logged: Vec<String>,
+    pub(crate) interrupt: Option<Interrupt>,
 }
 
 impl Host for Echo {
@@ -34,6 +35,10 @@ impl Host for Echo {
 
     fn may_call(&self, _: &[&[u8]]) -> Result<bool, &'static str> {
         Err("Invalid command passed to redis.acl_check_cmd()")
+    }
+
+    fn interrupt(&self) -> Option<Interrupt> {
+        self.interrupt.clone()
     }
 }
 

@@ -57,7 +57,7 @@ impl Serving<'_, '_, '_> {
         tokio::select! {
             biased;
             () = &mut submitted => return,
-            () = Box::pin(self.hung_up()) => session.state.hang_up.set(),
+            () = Box::pin(self.hung_up()) => session.note_hang_up(),
         }
         submitted.await;
     }

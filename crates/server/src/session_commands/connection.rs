@@ -89,6 +89,11 @@ fn ping(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
             let message = rest.first().copied().unwrap_or_default();
             Reply::Array(vec![bulk(*b"pong"), bulk(message)])
         }
+        [_] | [_, _]
+            if !session.is_on_sentinel_port() && session.shared.store().has_busy_shard() =>
+        {
+            coordinator::refusals::BUSY
+        }
         [_] => Reply::Simple("PONG"),
         [_, message] => bulk(*message),
         _ => refusal("ERR wrong number of arguments for 'ping' command"),

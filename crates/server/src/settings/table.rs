@@ -127,7 +127,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting("auto-aof-rewrite-min-size", "67108864", SIZE).idle(LOG),
     setting("auto-aof-rewrite-percentage", "100", SMALL).idle(LOG),
     setting("busy-reply-threshold", "5000", COUNT).formerly("lua-time-limit")
-        .idle("scripts are limited by `script-max-steps`, not by time"),
+        .says("Milliseconds after which a [long script](scripts.md#long-scripts) can be killed, and other clients of its shard get `BUSY`. With 0, and in an upgraded cluster until it is set, they wait."),
     setting("cluster-allow-pubsubshard-when-down", "yes", Form::YesNo).idle(SLOTS),
     setting("cluster-allow-reads-when-down", "no", Form::YesNo).idle(SLOTS),
     setting("cluster-allow-replica-migration", "yes", Form::YesNo).idle(SLOTS),

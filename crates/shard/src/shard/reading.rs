@@ -12,7 +12,7 @@ use crate::apply::{effort, hang_on_clock, read_all};
 use crate::effects::Effects;
 use crate::job::{LongReads, LongReadsDone};
 use crate::reads::Reads;
-use crate::request::{Request, Response};
+use crate::request::{Refusal, Request, Response};
 
 /// How long a leader holds a wait for locks before it reports that the wait is not over.
 const PARKED: Duration = Duration::from_millis(500);
@@ -54,6 +54,11 @@ impl Shard {
     /// Queues such a request for [`Shard::take_long_reads`]. Short stale reads never come here.
     pub fn read_stale(&mut self, request: Request, now: Timestamp) {
         self.reads.stale.push((request, now));
+    }
+
+    /// Refuses the reads that wait here.
+    pub fn refuse_reads(&mut self, refusal: Refusal, effects: &mut Effects) {
+        Self::refuse(self.reads.take_all(), refusal, effects);
     }
 
     /// Whether reads wait here.
@@ -151,7 +156,7 @@ impl Shard {
     ) -> Option<LongReads> {
         if !self.reads.stale.is_empty() {
             let requests = std::mem::take(&mut self.reads.stale);
-            return Some(LongReads::new(requests, None, random));
+            return Some(LongReads::new(requests, None, random, &self.watch));
         }
         if self.reads.long.is_empty() {
             return None;
@@ -174,7 +179,8 @@ impl Shard {
             true
         };
         let requests: Vec<_> = self.reads.long.extract_if(.., may_run).collect();
-        (!requests.is_empty()).then(|| LongReads::new(requests, Some(self.term()), random))
+        (!requests.is_empty())
+            .then(|| LongReads::new(requests, Some(self.term()), random, &self.watch))
     }
 
     /// Whether long reads wait for an entry with a later stamp than the last that was proposed.
@@ -188,7 +194,7 @@ impl Shard {
     /// state only goes on from there, so what they saw is right at whatever time they ran.
     pub(super) fn long_reads_done(&mut self, done: LongReadsDone, effects: &mut Effects) {
         let still_leads = |term| self.is_leader() && self.term() == term;
-        if done.term.map_or(!self.is_quarantined, still_leads) {
+        if done.term.map_or(!self.is_quarantined, still_leads) && !self.watch.is_abandoned() {
             for (request, replies) in done.answers {
                 // A wait for locks gets here when other reads have used up the turn's allowance.
                 match replies == [PENDING] {

@@ -8,6 +8,8 @@ use commands::blocking::READY_IN_GROUP;
 use commands::cross::protocol::{self, COMMIT, DECIDE, Vote};
 use commands::cross::{self, Guard, Halt};
 use commands::log::{BatchHeader, decode};
+use commands::transaction::{EXEC, ReadBudget, run_sliced};
+use commands::watch::with_slice;
 use commands::{Reply, WriteContext, apply};
 use keyspace::{Keyspace, TransactionId};
 use node::startup::empty_keyspace;
@@ -104,7 +106,7 @@ fn apply_batch(
     keyspace.set_stamp(header.stamp);
     keyspace.set_format(header.format);
     let (mut guard, mut args) = (Guard::default(), Vec::new());
-    let shard = keyspace.shard();
+    let (shard, mut has_slow_script) = (keyspace.shard(), false);
     let mut note = |db, args: &[&[u8]], reply, transaction, time| {
         if args[0].starts_with(b"slots-") {
             return;
@@ -125,7 +127,8 @@ fn apply_batch(
             break;
         }
         let (command, db) = decode(&mut batch, &mut args).ok()?;
-        if let Some(halt) = guard.check(keyspace, command, &args) {
+        let again = (has_slow_script && cross::is_batched(command, &args)).then(Halt::again);
+        if let Some(halt) = guard.check(keyspace, command, &args).or(again) {
             guard.note(command, &args, &halt);
             continue;
         }
@@ -133,7 +136,14 @@ fn apply_batch(
         let id = is_step.then(|| protocol::ids(args[1]).next()).flatten();
         let staged = id.and_then(|id| Some(keyspace.locks().holder(id)?.staged.clone()));
         let (stamp, seed) = (keyspace.stamp(), header.seed_at(position));
-        let reply = apply(keyspace, command, &args, WriteContext { db, stamp, seed }).reply;
+        let (context, slice) = (WriteContext { db, stamp, seed }, header.slice_steps);
+        let reply = if command.id == EXEC.id {
+            let mut reads = ReadBudget::default();
+            (run_sliced(keyspace, &args, context, Some(&mut reads), slice).0).reply
+        } else {
+            with_slice(slice, || apply(keyspace, command, &args, context)).reply
+        };
+        has_slow_script |= Halt::of(&reply) == Some(Halt::Slow);
         guard.note(command, &args, &reply);
         let (mut ops, replies) = match reply {
             reply if command.id == DECIDE.id => match Vote::of(reply) {

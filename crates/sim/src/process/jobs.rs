@@ -21,7 +21,13 @@ impl Process {
                 let is_quick = self.settings.has_transactions && scene.now() >= scene.faults_end;
                 scene.chance.millis(1, if is_quick { 2 } else { most })
             }
-            Job::Apply(_) => self.apply_time(scene),
+            Job::Trial(_) if scene.now() < scene.faults_end && scene.chance.per_mille(300) => {
+                if scene.chance.per_mille(500) {
+                    self.kill_script();
+                }
+                (scene.chance.millis(1, 1_000)).min(scene.faults_end - scene.now())
+            }
+            Job::Apply(_) | Job::Trial(_) => self.apply_time(scene),
         };
         if matches!(job, Job::Apply(_)) && scene.has(Planted::ApplyBlocksConsensus) {
             self.paused = self.paused.max(takes);
@@ -56,7 +62,14 @@ impl Process {
     pub fn end_job(&mut self, shard: ShardId, clock: &MachineClock, scene: &mut Scene) {
         let host = self.host(shard);
         if let Some(job) = host.job.take() {
-            host.inputs.job = Some(job.run(&mut host.keyspace));
+            let is_trial = matches!(job, Job::Trial(_));
+            let is_killed = (host.turn.shard()).is_some_and(|it| it.watch().is_killed());
+            let done = job.run(&mut host.keyspace);
+            if is_trial {
+                let (open, shard) = (done.is_open(), shard.0);
+                scene.note(|| format!("trial of shard {shard}: open {open}, killed {is_killed}"));
+            }
+            host.inputs.job = Some(done);
             self.due.insert(shard);
         }
         self.work(clock, scene);

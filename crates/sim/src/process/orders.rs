@@ -92,7 +92,7 @@ impl Process {
             let turn = &host.turn;
             let voters = turn.shard().map_or(0, shard::Shard::settled_voters);
             let learners = turn.status().map_or(0, |own| own.caught_up_learners());
-            (turn.leader(), voters, learners)
+            (turn.leader(), voters, learners, turn.is_busy())
         });
         if self.supervisor.is_status_due(now, summaries.collect()) {
             let known = self.peers.hub().directory().statuses().into_iter();

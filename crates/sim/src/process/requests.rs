@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use base::{Db, ShardId, Timestamp};
 use commands::Reply;
+use commands::watch::Question;
 use coordinator::Recovery;
 use coordinator::libraries::Repair;
 use coordinator::read_index::ReadIndexes;
@@ -206,6 +207,21 @@ impl Process {
             self.front.is_due = true;
             self.wake(clock, scene);
         }
+    }
+
+    /// An operator lowers `busy-reply-threshold`, and kills the scripts that exceed it.
+    pub(super) fn kill_script(&mut self) {
+        let (port, other) = (self.front.port.clone(), self.front.port.clone());
+        let changes = vec![("busy-reply-threshold".into(), Some(b"50".to_vec()))];
+        let change = async move { coordinator::settings::change(&port, 1, &changes).await };
+        let (of_function, force) = (false, true);
+        let kill = async move {
+            let reply = coordinator::scripts::ask(&other, Question::Kill { of_function, force });
+            reply.await.expect("a kill has a reply")
+        };
+        self.front.changes.push(Box::pin(change));
+        self.front.changes.push(Box::pin(kill));
+        self.front.is_due = true;
     }
 
     pub(super) fn respond(&mut self, mut response: Response, scene: &mut Scene) {

@@ -45,7 +45,8 @@ impl Process {
             pause_in_read,
             log,
             keyspace: &mut host.keyspace,
-            is_lent: matches!(host.job, Some(shard::Job::Apply(_))),
+            is_lent: host.turn.is_applying()
+                && host.inputs.job.as_ref().is_none_or(shard::JobDone::is_open),
             chance: &mut self.chance,
             records: Vec::new(),
         };

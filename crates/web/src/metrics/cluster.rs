@@ -30,6 +30,7 @@ const PEER: &[Gauge] = &[
 #[rustfmt::skip]
 const SHARD: &[Gauge] = &[
     ("piccolo_shard_has_leader", "1 if this node is connected to the shard's leader.", |shard| Some((shard["members_from"] == "leader").into())),
+    ("piccolo_shard_busy", "1 while a script has run for longer than busy-reply-threshold.", |shard| flag(&shard["busy"])),
     ("piccolo_shard_term", "The leader's Raft term.", |shard| shard["term"].as_f64()),
     ("piccolo_shard_commit_index", "The leader's commit index.", |shard| shard["commit"].as_f64()),
     ("piccolo_shard_voters", "Voting replicas.", |shard| Some(list(&shard["voters"]).count() as f64)),

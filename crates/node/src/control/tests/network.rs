@@ -433,6 +433,7 @@ impl Network {
                 self.machines[at].hints.insert(shard, leader);
             }
             ShardOrder::Check(_)
+            | ShardOrder::Busy(_)
             | ShardOrder::Quarantine(_)
             | ShardOrder::Format(_)
             | ShardOrder::Placed(_) => {}

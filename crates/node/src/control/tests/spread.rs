@@ -42,6 +42,7 @@ fn status(replicas: &[(u32, u64)]) -> NodeStatus {
                 digest: None,
                 quarantined: false,
                 forked: false,
+                busy: false,
                 data_bytes: 0,
                 shard: ShardId(shard),
                 replica: ReplicaId(replica),

@@ -130,6 +130,7 @@ impl Toy {
             | ShardOrder::Destroy { .. }
             | ShardOrder::Change { .. }
             | ShardOrder::Hint { .. }
+            | ShardOrder::Busy(_)
             | ShardOrder::Check(_)
             | ShardOrder::Quarantine(_)
             | ShardOrder::Format(_)
@@ -163,6 +164,7 @@ impl Toy {
             digest: None,
             quarantined: false,
             forked: false,
+            busy: false,
             data_bytes: 0,
             shard,
             replica,

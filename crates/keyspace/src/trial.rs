@@ -1,0 +1,87 @@
+//! Changes that only this replica makes, and that it can take back without a trace. See ADR 38.
+//!
+//! A rollback of the undo log restores the keys, but leaves the versions that were drawn and the script cache. That is right when
+//! all replicas roll back at the same point. A trial restores those too.
+
+use base::{Format, Timestamp};
+
+use crate::keyspace::{Discarded, Keyspace};
+use crate::memory::budget::Budget;
+use crate::scripts::Scripts;
+use crate::versions::Versions;
+
+/// The state beside the keys that a client's command can change, as it was before a trial.
+pub struct Checkpoint {
+    stamp: Timestamp,
+    logged_format: Format,
+    versions: Versions,
+    scripts: Scripts,
+}
+
+impl Keyspace {
+    /// Begins a trial between two entries, and [pins](Keyspace::pin_undo) the undo log.
+    ///
+    /// [`Keyspace::undo_trial`] or [`Keyspace::keep_pinned`] ends it.
+    pub fn begin_trial(&mut self) -> Checkpoint {
+        self.pin_undo();
+        // No `..`: a new field needs a decision here.
+        let Keyspace {
+            stamp,
+            logged_format,
+            versions,
+            scripts,
+            // The undo log covers these.
+            databases: _,
+            undo: _,
+            notices: _,
+            snapshot: _,
+            // Only internal commands change these.
+            hasher: _,
+            settings: _,
+            limits: _,
+            eviction: _,
+            full: _,
+            share: _,
+            staging: _,
+            imports: _,
+            locks: _,
+            // These last for one entry.
+            format: _,
+            budget: _,
+            is_over_budget: _,
+            scheduled_fields: _,
+            // These are not part of the state.
+            epoch: _,
+            stale_epochs: _,
+            leftovers: _,
+            discarded: _,
+            discarded_bytes: _,
+            free_memory: _,
+            evicted: _,
+            position: _,
+            loaded_at: _,
+            figures: _,
+        } = self;
+        Checkpoint {
+            stamp: *stamp,
+            logged_format: *logged_format,
+            versions: versions.clone(),
+            scripts: scripts.clone(),
+        }
+    }
+
+    /// Returns to the state before the trial. The result is that of [`Keyspace::roll_back`].
+    pub fn undo_trial(&mut self, checkpoint: Checkpoint) -> Option<Discarded> {
+        let discarded = self.roll_back_pinned();
+        self.set_budget(Budget::UNLIMITED);
+        self.reset_format();
+        self.take_scheduled_fields();
+        Checkpoint {
+            stamp: self.stamp,
+            logged_format: self.logged_format,
+            versions: self.versions,
+            scripts: self.scripts,
+        } = checkpoint;
+        discarded
+    }
+}
