@@ -305,6 +305,31 @@ def test_a_sort_that_outgrows_the_memory_is_refused_and_replayed_so(make_cluster
     assert cluster.nodes[0].client().llen("page") == 1000
 
 
+def test_a_node_that_dies_twice_in_one_entry_names_it_and_the_way_out(make_node, released):
+    """Only an entry of an older format can still do that."""
+    node = make_node()
+    node.program = released(2)
+    client = cap(node).start("--threads", "2").client()
+    sort = store_feed(client)
+    with pytest.raises(redis.ConnectionError):
+        client.execute_command(*sort)
+    assert node.wait(60) != 0
+    node.program = None
+    for is_named in False, False, True:
+        cap(node).spawn("--threads", "2")
+        assert node.wait(60) != 0
+        assert ("ended 2 times while applying log entry" in node.log_text()) == is_named
+    assert re.search(r"commands.{1,3}SORT", node.log_text())
+    assert "start it with a higher limit and run SAVE" in node.log_text()
+
+    node.enter = []
+    assert node.start().client().llen("page") == 100_000
+    assert node.client().delete("page") == 1
+    assert node.client().save()
+    node.kill()
+    assert cap(node).start("--threads", "2").client().llen("feed") == 100_000
+
+
 @pytest.mark.parametrize("tag", ["", "{b}"])
 def test_such_a_sort_is_refused_across_shards(make_node, tag):
     node = cap(make_node(cluster__shards=2)).start("--threads", "2")

@@ -22,6 +22,7 @@ mod cell;
 mod cells;
 mod clock;
 mod core;
+mod crashes;
 mod driver;
 mod follower_reads;
 mod host;

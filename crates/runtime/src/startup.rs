@@ -14,6 +14,7 @@ use wal::RealDisk;
 
 use crate::cells::Cells;
 use crate::clock::SystemClock;
+use crate::crashes::Crashes;
 use crate::log::LogWriter;
 use crate::saves::Saves;
 use crate::snapshots::SnapshotThreads;
@@ -37,6 +38,7 @@ pub enum OpenError {
 pub struct Opened {
     pub(crate) recovered: Recovered<RealDisk>,
     marker: UnsyncedMarker<RealDisk>,
+    crashes: Arc<Crashes>,
     random: Rng,
     /// How long the replay of the log took, all shards together.
     replay: Duration,
@@ -97,6 +99,8 @@ impl Store {
         let mut told = started;
         // Snapshots load in the middle of the replay, and their time is not part of its cost.
         let (mut loading, mut last_step) = (Duration::ZERO, None);
+        let crashes = Arc::new(Crashes::open(dirs.log.parent().unwrap_or(&dirs.log)));
+        crashes.follow_panics();
         let mut recovered = startup::recover(
             &Arc::new(RealDisk),
             dirs,
@@ -126,6 +130,7 @@ impl Store {
                     tell_progress(progress);
                 }
             },
+            &mut |entry, rest| crashes.around(entry, rest),
         )?;
         let marker = UnsyncedMarker::place(
             &Arc::new(RealDisk),
@@ -138,6 +143,7 @@ impl Store {
         Ok(Opened {
             recovered,
             marker,
+            crashes,
             random,
             replay: started.elapsed().saturating_sub(loading),
         })
@@ -161,6 +167,7 @@ impl Store {
         let Opened {
             mut recovered,
             marker,
+            crashes,
             random,
             replay,
         } = opened;
@@ -200,6 +207,7 @@ impl Store {
         let running = Arc::new(Running {
             memory,
             cells,
+            crashes,
             hash_seed: map.hash_seed,
             log,
             saves: Saves::default(),

@@ -15,6 +15,7 @@ use crate::capture::Captures;
 use crate::cell::{Cell, ShardStatus, Taken};
 use crate::cells::Cells;
 use crate::clock::SystemClock;
+use crate::crashes::Crashes;
 use crate::log::{LogWriter, Woken};
 use crate::mailbox::{Mailbox, Message};
 use crate::notices::Notices;
@@ -85,6 +86,7 @@ pub struct Store {
 pub(crate) struct Running {
     /// One for each shard of the cluster, whether there is a replica of it here or not.
     pub(crate) cells: Cells,
+    pub(crate) crashes: Arc<Crashes>,
     pub(crate) hash_seed: u64,
     pub(crate) log: Arc<LogWriter>,
     pub(crate) memory: Arc<node::NodeMemory>,

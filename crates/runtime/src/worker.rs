@@ -77,7 +77,13 @@ pub(crate) fn start(running: &Arc<Running>, shard: usize, job: Job) {
             Job::Read(reads) => reads.run(&keyspace),
             job => {
                 let keyspace = Arc::get_mut(&mut keyspace).expect("it was withdrawn for this job");
-                cell.count_replay_cost(|| job.run(keyspace))
+                cell.count_replay_cost(|| match job {
+                    Job::Apply(entry) => {
+                        let applying = entry.applying(cell.shard());
+                        running.crashes.around(&applying, || entry.run(keyspace))
+                    }
+                    trial => trial.run(keyspace),
+                })
             }
         };
         cell.end_job(done, keyspace);

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use base::{Db, Format, Timestamp};
+use base::{Db, Format, ShardId, Timestamp};
 use commands::cross::{self, Guard, Halt};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
@@ -20,7 +20,9 @@ use keyspace::{
 };
 use raft::eraftpb::Entry;
 
+use crate::applying::{self, Applying};
 use crate::effects::Effects;
+use crate::recovery::SlowEntries;
 use crate::request::{Access, Commands, Request, Response};
 
 /// At most this many expired keys, and as many hash fields, go with one entry, so that applying it stays short; or twice as
@@ -129,11 +131,25 @@ pub(crate) fn tell_all(index: u64, event: &'static str, effects: &mut Effects) {
 }
 
 /// Applies a whole entry of commands, for whose replies no client waits.
-pub(crate) fn replay(index: u64, bytes: &[u8], keyspace: &mut Keyspace, effects: &mut Effects) {
-    let (mut batch, mut allowance) = (Batch::begin(index, bytes, Vec::new(), keyspace), UNLIMITED);
-    batch
-        .run(bytes, std::iter::empty(), &mut allowance, keyspace, effects)
-        .expect("the allowance is unlimited");
+pub(crate) fn replay(
+    index: u64,
+    bytes: &[u8],
+    keyspace: &mut Keyspace,
+    effects: &mut Effects,
+    slow: SlowEntries<'_>,
+) {
+    let (mut batch, shard) = (
+        Batch::begin(index, bytes, Vec::new(), keyspace),
+        keyspace.shard(),
+    );
+    let mut run = |batch: &mut Batch, mut allowance| {
+        batch.run(bytes, std::iter::empty(), &mut allowance, keyspace, effects)
+    };
+    if run(&mut batch, commands::SHORT_BYTES).is_none() {
+        slow(&batch.applying(shard, bytes), &mut || {
+            run(&mut batch, UNLIMITED).expect("the allowance is unlimited");
+        });
+    }
 }
 
 /// The progress of one entry of commands.
@@ -237,12 +253,23 @@ impl Batch {
         keyspace: &mut Keyspace,
         effects: &mut Effects,
     ) -> Option<()> {
-        self.run_commands(payload, forwarded, allowance, keyspace, effects)?;
-        self.finish(keyspace, effects);
-        Some(())
+        applying::within(keyspace.shard(), self.index, || {
+            self.run_commands(payload, forwarded, allowance, keyspace, effects)?;
+            self.finish(keyspace, effects);
+            Some(())
+        })
     }
 
-    /// The same without the end of the entry, which no undo log covers.
+    /// Names the entry, whose commands end `payload`.
+    pub(crate) fn applying(&self, shard: ShardId, payload: &[u8]) -> Applying {
+        Applying::new(
+            shard,
+            self.index,
+            &payload[payload.len() - self.left_bytes..],
+        )
+    }
+
+    /// As [`Batch::run`], without the end of the entry, which no undo log covers.
     #[inline]
     pub(crate) fn run_commands<'c>(
         &mut self,

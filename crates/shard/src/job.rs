@@ -1,12 +1,13 @@
 //! Work on the keyspace that takes too long for a turn. The driver runs it elsewhere while consensus goes on.
 
-use base::Timestamp;
+use base::{ShardId, Timestamp};
 use commands::Reply;
 use commands::watch::Watch;
 use keyspace::{Discarded, Keyspace};
 use raft::eraftpb::Entry;
 
 use crate::apply::{Batch, UNLIMITED, read_all};
+use crate::applying::Applying;
 use crate::effects::Effects;
 use crate::request::{Commands, Request};
 use crate::trial::Trial;
@@ -64,6 +65,11 @@ pub struct LongApply {
 }
 
 impl LongApply {
+    /// Names the entry, which is one of that shard.
+    pub fn applying(&self, shard: ShardId) -> Applying {
+        self.batch.applying(shard, &self.entry.data)
+    }
+
     /// Applies it.
     pub fn run(mut self: Box<Self>, keyspace: &mut Keyspace) -> JobDone {
         let forwarded = self.forwarded.iter();

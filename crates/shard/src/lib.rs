@@ -19,6 +19,7 @@
 //! - A request gets one response: its replies, or the reason why it was not taken.
 
 mod apply;
+mod applying;
 mod ballot;
 mod check;
 mod config;
@@ -40,6 +41,7 @@ mod shard;
 mod snapshot;
 mod trial;
 
+pub use applying::Applying;
 pub use ballot::{Outage, Suspicion};
 pub use check::CheckRequest;
 pub use config::Config;
@@ -48,7 +50,7 @@ pub use entry::{MemberChange, batch_of};
 pub use job::{Job, JobDone, LongApply, LongReads};
 pub use message::{MessageError, is_urgent};
 pub use origins::Origin;
-pub use recovery::{Recovery, RecoveryError, Replayed};
+pub use recovery::{Recovery, RecoveryError, Replayed, SlowEntries};
 pub use request::{Caller, Commands, CommandsError, HangUp, Refusal, Request, Response, Ticket};
 pub use shard::{ChangeRefused, Incoming, Priority, Progress, Shard, WantedEntries};
 pub use snapshot::{SnapshotMeta, SnapshotMetaError};

@@ -10,6 +10,7 @@ use thiserror::Error;
 use wal::Body;
 
 use crate::apply;
+use crate::applying::Applying;
 use crate::config::Config;
 use crate::effects::Effects;
 use crate::entry::{self, Content};
@@ -37,6 +38,9 @@ pub struct Recovery {
     effects: Effects,
     is_settled: bool,
 }
+
+/// Gets each slow entry of a replay, with the work that is left of it, and must call that once.
+pub type SlowEntries<'s> = &'s mut dyn FnMut(&Applying, &mut dyn FnMut());
 
 /// How much a recovery had to do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -121,6 +125,18 @@ impl Recovery {
     /// # Errors
     /// [`RecoveryError`] when it does not fit those before it.
     pub fn record(&mut self, body: &Body<'_>) -> Result<(), RecoveryError> {
+        self.record_with(body, &mut |_, rest| rest())
+    }
+
+    /// As [`Recovery::record`], for a driver that keeps track of slow entries.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn record_with(
+        &mut self,
+        body: &Body<'_>,
+        slow: SlowEntries<'_>,
+    ) -> Result<(), RecoveryError> {
         match *body {
             // The snapshot has it already, but not what came after it and contradicted it.
             Body::Entry { index, term, .. } if index <= self.applied => {
@@ -153,7 +169,7 @@ impl Recovery {
                     commit,
                     ..HardState::default()
                 });
-                self.apply_committed();
+                self.apply_committed(slow);
             }
             Body::Snapshot { index, .. } if index > self.log.last() => {
                 let found = self.applied;
@@ -195,7 +211,7 @@ impl Recovery {
             return Err(gap);
         }
         self.is_settled = true;
-        self.apply_committed();
+        self.apply_committed(&mut |_, rest| rest());
         let mut hard_state = self.log.hard_state().clone();
         if hard_state.commit > self.log.last() {
             return Err(RecoveryError::Short {
@@ -251,7 +267,7 @@ impl Recovery {
         cut.into_iter().chain(snapshot).collect()
     }
 
-    fn apply_committed(&mut self) {
+    fn apply_committed(&mut self, slow: SlowEntries<'_>) {
         let commit = self.log.hard_state().commit;
         while self.applied < commit {
             let Some(entry) = self.log.get(self.applied + 1).cloned() else {
@@ -261,7 +277,7 @@ impl Recovery {
                 Content::Nothing | Content::Check(_) => {}
                 Content::Batch(_, bytes) => {
                     let effects = &mut self.effects;
-                    apply::replay(entry.index, bytes, &mut self.keyspace, effects);
+                    apply::replay(entry.index, bytes, &mut self.keyspace, effects, slow);
                     effects.discarded.clear();
                     shard::follow_settings(self.map.as_mut(), &self.keyspace);
                 }

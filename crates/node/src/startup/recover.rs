@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use base::{ReplicaId, ShardId};
 use keyspace::Keyspace;
-use shard::{Recovery, RecoveryError, Replayed, Shard, SnapshotMeta};
+use shard::{Recovery, RecoveryError, Replayed, Shard, SlowEntries, SnapshotMeta};
 use wal::{Body, Disk, Record, SnapshotId, Snapshots, Wal, WalError};
 
 use super::{Dirs, LoadError, Loading, OpenError};
@@ -73,6 +73,7 @@ pub fn recover<D: Disk>(
     now: Duration,
     config: &mut dyn FnMut(ShardId, ReplicaId) -> shard::Config,
     progress: &mut dyn FnMut(Progress),
+    slow: SlowEntries<'_>,
 ) -> Result<Recovered<D>, OpenError> {
     let snapshots =
         Snapshots::open(Arc::clone(disk), &dirs.snapshots).map_err(OpenError::Snapshots)?;
@@ -114,7 +115,7 @@ pub fn recover<D: Disk>(
                 unloaded.remove(&key);
                 state.load(&snapshots, &report);
             }
-            state.record(key, &record.body, &dirs.snapshots);
+            state.record(key, &record.body, &dirs.snapshots, slow);
             Ok(())
         },
         &mut |told| report(Progress::Log(told)),
@@ -212,13 +213,13 @@ impl Found {
         }
     }
 
-    fn record(&mut self, key: Key, body: &Body<'_>, folder: &Path) {
+    fn record(&mut self, key: Key, body: &Body<'_>, folder: &Path, slow: SlowEntries<'_>) {
         match (&mut *self, *body) {
             (Found::Forgotten, _) => {}
             (_, Body::Forget) => *self = Found::Forgotten,
             (Found::Unusable(_), _) => {}
             (Found::Filled(filled, ..), _) => {
-                if let Err(source) = filled.0.record(body) {
+                if let Err(source) = filled.0.record_with(body, slow) {
                     *self = Found::Unusable(unfit(key, source));
                 }
             }

@@ -102,6 +102,7 @@ impl World {
                 lease: true,
             },
             &mut |_| {},
+            &mut |_, rest| rest(),
         )
     }
 

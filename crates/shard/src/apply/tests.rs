@@ -62,7 +62,13 @@ impl Replicas {
         };
         header.encode(&mut bytes);
         bytes.extend_from_slice(&commands.writes);
-        replay(1, &bytes, &mut self.follower, &mut effects);
+        replay(
+            1,
+            &bytes,
+            &mut self.follower,
+            &mut effects,
+            &mut |_, rest| rest(),
+        );
         let (ticket, keyspace) = (Ticket(0), &mut self.leader);
         let mut batch = Batch::begin(1, &bytes, vec![Request { ticket, commands }], keyspace);
         batch

@@ -267,6 +267,7 @@ impl Process {
                 lease: settings.lease,
             },
             &mut |_| {},
+            &mut |_, rest| rest(),
         )?;
         if let Some(torn) = &recovered.log.torn {
             let (machine, bytes) = (self.home.machine, torn.lost_bytes);

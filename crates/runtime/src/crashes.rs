@@ -1,0 +1,185 @@
+//! Finds the log entry that ends the process at every start.
+//!
+//! The file `applying` names, for each shard, the slow entry that is being applied, or the one that caused a panic. It is never
+//! synced: it only has to outlive the process. A failure to write it costs nothing but the hint.
+
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::io::Read;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+
+use base::ShardId;
+use shard::Applying;
+use tracing::{debug, error};
+
+/// Each shard has a line of this length: `applying` or `stopped`, the index, the earlier crashes in it, and its commands.
+const LINE_BYTES: usize = 256;
+
+/// See the module.
+pub(crate) struct Crashes {
+    file: Option<File>,
+    /// For each shard, the entry in which earlier processes ended, and how many did.
+    earlier: BTreeMap<ShardId, (u64, u32)>,
+}
+
+impl Crashes {
+    /// Reads what the last process has left in the data directory, and logs each entry in which it was not the first to end.
+    pub(crate) fn open(data_dir: &Path) -> Crashes {
+        let (mut options, mut bytes) = (OpenOptions::new(), Vec::new());
+        options.read(true).write(true).create(true).mode(0o600);
+        let file = (options.open(data_dir.join("applying")))
+            .and_then(|mut file| file.read_to_end(&mut bytes).map(|_| file))
+            .inspect_err(|error| debug!(%error, "cannot open the file `applying`"));
+        let mut crashes = Crashes {
+            file: file.ok(),
+            earlier: BTreeMap::new(),
+        };
+        for (shard, line) in (0..).map(ShardId).zip(bytes.chunks(LINE_BYTES)) {
+            let Some((is_new, index, count, commands)) = parse(line) else {
+                continue;
+            };
+            let count = count + u32::from(is_new);
+            crashes.earlier.insert(shard, (index, count));
+            crashes.write(shard, &format!("stopped {index} {count} {commands}"));
+            if is_new && count > 1 {
+                error!(
+                    shard = shard.0,
+                    index,
+                    commands,
+                    "this node has ended {count} times while applying log entry {index} of shard {}, and applies it again now. \
+                     If it ran out of memory, start it with a higher limit and run SAVE; the limit can then be lowered again. If \
+                     the other nodes have applied the entry, move this node's data directory aside and start it as its own \
+                     replacement. See docs/operations.md",
+                    shard.0
+                );
+            }
+        }
+        crashes
+    }
+
+    /// Has a panic note the entry that causes it.
+    pub(crate) fn follow_panics(self: &Arc<Crashes>) {
+        let (crashes, next) = (Arc::downgrade(self), std::panic::take_hook());
+        std::panic::set_hook(Box::new(move |panic| {
+            if let Some((crashes, entry)) = crashes.upgrade().zip(Applying::on_this_thread()) {
+                crashes.begin(&entry);
+            }
+            next(panic);
+        }));
+    }
+
+    /// Applies the rest of a slow entry.
+    pub(crate) fn around<R>(&self, entry: &Applying, apply: impl FnOnce() -> R) -> R {
+        self.begin(entry);
+        let result = apply();
+        self.write(entry.shard, "");
+        result
+    }
+
+    fn begin(&self, entry: &Applying) {
+        let Applying {
+            shard,
+            index,
+            commands,
+        } = entry;
+        let earlier = self.earlier.get(shard).filter(|(at, _)| at == index);
+        let count = earlier.map_or(0, |(_, count)| *count);
+        self.write(*shard, &format!("applying {index} {count} {commands}"));
+    }
+
+    fn write(&self, shard: ShardId, text: &str) {
+        let width = LINE_BYTES - 1;
+        let (line, offset) = (
+            format!("{text:width$.width$}\n"),
+            shard.0 as usize * LINE_BYTES,
+        );
+        if let Some(file) = &self.file
+            && let Err(error) = file.write_all_at(line.as_bytes(), offset as u64)
+        {
+            debug!(%error, "cannot write the file `applying`");
+        }
+    }
+}
+
+/// Whether the last process ended in the entry, its index, the crashes before that, and its commands.
+fn parse(line: &[u8]) -> Option<(bool, u64, u32, &str)> {
+    let mut fields = std::str::from_utf8(line).ok()?.splitn(4, ' ');
+    let (state, index, count) = (fields.next()?, fields.next()?, fields.next()?);
+    let count = count.parse::<u16>().ok()?.into();
+    Some((
+        state == "applying",
+        index.parse().ok()?,
+        count,
+        fields.next()?.trim_end(),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::catch_unwind;
+    use std::time::Duration;
+
+    use base::{NodeId, ReplicaId, Timestamp};
+    use commands::log::BatchHeader;
+    use keyspace::Keyspace;
+    use shard::{Config, Recovery};
+    use wal::Body;
+
+    use super::*;
+
+    /// Replays entry 1 of shard 0, which holds a command that does not exist.
+    fn panic_in_an_entry() {
+        let config = Config {
+            shard: ShardId(0),
+            replica: ReplicaId(1),
+            node: NodeId(1),
+            heartbeat: Duration::from_secs(1),
+            election: Duration::from_secs(5),
+            patience: Duration::from_secs(5),
+            seed: 1,
+            lease: true,
+        };
+        let (term, index, mut payload) = (1, 1, Vec::new());
+        BatchHeader::new(Timestamp::ZERO, 0).encode(&mut payload);
+        payload.extend([0xff, 0x7f, 0, 0]);
+        let replayed = catch_unwind(|| {
+            let (mut recovery, payload) = (Recovery::unfilled(config, Keyspace::new(1)), &payload);
+            recovery.record(&Body::Entry {
+                term,
+                index,
+                payload,
+            })?;
+            recovery.record(&Body::HardState {
+                term,
+                vote: 0,
+                commit: index,
+            })
+        });
+        assert!(replayed.is_err());
+    }
+
+    #[test]
+    fn only_crashes_in_the_same_entry_add_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = || Arc::new(Crashes::open(dir.path()));
+        let counted = |crashes: &Crashes| crashes.earlier.get(&ShardId(0)).copied();
+        for count in 1..=2 {
+            let crashes = start();
+            crashes.follow_panics();
+            panic_in_an_entry();
+            drop(crashes);
+            assert_eq!(counted(&start()), Some((1, count)));
+        }
+        let other = Applying {
+            shard: ShardId(0),
+            index: 2,
+            commands: "SORT, SET".into(),
+        };
+        start().begin(&other);
+        assert_eq!(counted(&start()), Some((2, 1)));
+        start().around(&other, || ());
+        assert_eq!(counted(&start()), None);
+    }
+}
