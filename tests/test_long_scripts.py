@@ -123,9 +123,12 @@ def test_a_transaction_is_refused_while_busy_and_killed_as_a_whole(node):
         wait_for_ping(node, "BUSY")
         with pytest.raises(ReplyError, match=r"^EXECABORT .* BUSY"):
             early.call("EXEC")
-        late.call("MULTI")
-        with pytest.raises(ReplyError, match=r"^BUSY "):
-            late.call("INCR", "n")
+        for connection in early, late:
+            connection.call("MULTI")
+            with pytest.raises(ReplyError, match=r"^BUSY "):
+                connection.call("INCR", "n")
+        with pytest.raises(ReplyError, match=r"^EXECABORT .* BUSY"):
+            early.call("EXEC")
         assert call(node, "SCRIPT", "KILL") == "OK"
         assert code(caller.reply()) == "EXECABORT"
         with pytest.raises(ReplyError, match="previous errors"):

@@ -23,6 +23,7 @@ from support.resp import ReplyError, command
 from support.sizes import FULL
 from support.transactions import TransactionLoad
 from support.waiting import wait_until
+from support.web import wait_for_probe
 from test_programs import PROGRAMS, PYTHON, Workers, patient
 from test_verify import ask, verify
 
@@ -256,7 +257,7 @@ def test_an_upgraded_cluster_answers_busy_only_once_the_threshold_is_set(make_cl
 
         admin.call("CONFIG", "SET", "busy-reply-threshold", 100)
         caller.send(command("EVAL", "while true do end", 0))
-        cluster.wait_for(lambda status: status["shards"][0]["busy"], "the threshold is over", node=first)
+        wait_for_probe(cluster.leader(), "busy running a script")
         with pytest.raises(ReplyError, match=r"^BUSY "):
             other.call("INCR", "counter")
 

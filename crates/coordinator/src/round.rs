@@ -376,12 +376,12 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         let watched = std::mem::take(&mut session.watch).keys;
         let commands = match transaction.authorized(&mut session.access) {
             Err(refusal) => return (self.reply(refusals::exec_aborted(&refusal)), None),
+            Ok(_) if self.shards == 1 && self.replicas.is_busy(META) => {
+                return (self.reply(refusals::exec_aborted(&refusals::BUSY)), None);
+            }
             Ok(_) if transaction.aborted => {
                 let aborted = text("EXECABORT Transaction discarded because of previous errors.");
                 return (self.reply(aborted), None);
-            }
-            Ok(_) if self.shards == 1 && self.replicas.is_busy(META) => {
-                return (self.reply(refusals::exec_aborted(&refusals::BUSY)), None);
             }
             Ok(commands) => commands,
         };
