@@ -63,7 +63,9 @@ impl Crashes {
     pub(crate) fn follow_panics(self: &Arc<Crashes>) {
         let (crashes, next) = (Arc::downgrade(self), std::panic::take_hook());
         std::panic::set_hook(Box::new(move |panic| {
-            if let Some((crashes, entry)) = crashes.upgrade().zip(Applying::on_this_thread()) {
+            if let Some((crashes, entry)) = crashes.upgrade().zip(Applying::on_this_thread())
+                && !crashes.has_begun(&entry)
+            {
                 crashes.begin(&entry);
             }
             next(panic);
@@ -76,6 +78,21 @@ impl Crashes {
         let result = apply();
         self.write(entry.shard, "");
         result
+    }
+
+    /// The process is about to end without a crash, whatever it is applying.
+    pub(crate) fn clear(&self) {
+        if let Some(Err(error)) = self.file.as_ref().map(|file| file.set_len(0)) {
+            debug!(%error, "cannot clear the file `applying`");
+        }
+    }
+
+    /// Whether the entry is noted already, with its commands.
+    fn has_begun(&self, entry: &Applying) -> bool {
+        let (mut line, offset) = ([0; LINE_BYTES], entry.shard.0 as usize * LINE_BYTES);
+        (self.file.as_ref())
+            .is_some_and(|file| file.read_exact_at(&mut line, offset as u64).is_ok())
+            && parse(&line).is_some_and(|(is_new, index, ..)| is_new && index == entry.index)
     }
 
     fn begin(&self, entry: &Applying) {
@@ -181,5 +198,16 @@ mod tests {
         assert_eq!(counted(&start()), Some((2, 1)));
         start().around(&other, || ());
         assert_eq!(counted(&start()), None);
+        let stopped = start();
+        stopped.begin(&other);
+        stopped.clear();
+        assert_eq!(counted(&start()), None);
+
+        let (crashes, slow) = (start(), Applying { index: 1, ..other });
+        crashes.follow_panics();
+        crashes.begin(&slow);
+        panic_in_an_entry();
+        let noted = std::fs::read_to_string(dir.path().join("applying")).unwrap();
+        assert_eq!(noted.trim_end(), "applying 1 0 SORT, SET");
     }
 }

@@ -295,6 +295,7 @@ impl Store {
         }
         if let Some(running) = self.running.get() {
             running.log.stop();
+            running.crashes.clear();
         }
     }
 
