@@ -147,6 +147,46 @@ def test_a_read_only_script_in_a_transaction_is_killed_alone(node):
         assert [code(reply) for reply in caller.reply()] == [1, "ERR", 2]
 
 
+def test_each_endless_script_of_a_transaction_makes_the_shard_busy(node):
+    with configure(node).connect(SECONDS) as caller:
+        for words in ("MULTI",), ("INCR", "n"), ("EVAL_RO", ENDLESS, 0), ("EVAL_RO", ENDLESS, 0):
+            caller.call(*words)
+        caller.send(command("EXEC"))
+        for _ in range(2):
+            wait_for_ping(node, "BUSY")
+            assert call(node, "SCRIPT", "KILL") == "OK"
+        assert [code(reply) for reply in caller.reply()] == [1, "ERR", "ERR"]
+
+
+def test_a_long_transaction_passes_its_own_watch_and_is_counted_once(node):
+    with node.connect(SECONDS) as caller:
+        caller.call("WATCH", "absent")
+        for words in ("MULTI",), ("RPUSH", "absent", 1), ("LPOP", "absent"), ("EVAL", LONG, 1, "n"):
+            caller.call(*words)
+        assert caller.call("EXEC") == [1, b"1", 2]
+    assert b"cmdstat_incr:calls=2," in call(node, "INFO", "commandstats")
+
+
+def test_a_transaction_that_is_refused_as_busy_stops_its_pipeline(node):
+    with configure(node).connect(SECONDS) as caller, node.connect(SECONDS) as other:
+        caller.send(command("EVAL", ENDLESS, 0))
+        wait_for_ping(node, "BUSY")
+        pipeline = ("MULTI",), ("INCR", "a"), ("EXEC",), ("SCRIPT", "KILL"), ("INCR", "b")
+        other.send(b"".join(command(*words) for words in pipeline))
+        assert [code(other.reply()) for _ in pipeline] == ["OK", "BUSY", "EXECABORT", "BUSY", "BUSY"]
+        assert other.call("SCRIPT", "KILL") == "OK"
+
+
+def test_commands_for_the_scripts_of_all_shards_get_busy_from_one(cluster):
+    node = cluster.nodes[0]
+    with node.connect(SECONDS) as caller:
+        caller.send(command("EVAL", ENDLESS, 1, SECOND))
+        wait_for_ping(node, "BUSY")
+        for words in "FUNCTION STATS", "FUNCTION LIST", "SCRIPT EXISTS none", "SCRIPT LOAD return", "SCRIPT FLUSH":
+            assert code(call(node, *words.split())) == "BUSY", words
+        assert call(node, "SCRIPT", "KILL") == "OK"
+
+
 def test_a_script_that_has_written_needs_force_and_leaves_no_trace(cluster):
     leader = cluster.leader(1)
     follower, third = cluster.others(leader)

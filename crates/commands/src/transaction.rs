@@ -336,12 +336,18 @@ pub fn run_sliced(
     if !is_undoable {
         return (Halt::Slow.reply().into(), 0);
     }
+    // The next attempt checks the same watches, which must not see this one.
+    let removals = (!args[1].is_empty()).then(|| keyspace.removals());
     keyspace.pin_undo();
     let run = || run_all(keyspace, args, context, reads);
     let (mut applied, mut written) = scripts::watch::with_slice(slice_steps, run);
     let closed = if keyspace.wants_rollback() {
         (applied.reply, written) = (Halt::Slow.reply(), 0);
-        keyspace.roll_back_pinned()
+        let closed = keyspace.roll_back_pinned();
+        if let Some(removals) = removals {
+            keyspace.restore_removals(removals);
+        }
+        closed
     } else {
         keyspace.keep_pinned()
     };

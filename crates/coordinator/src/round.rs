@@ -18,6 +18,7 @@ use commands::{
     Command, Flags, Handler, ReadContext, Reply, SHORT_BYTES, Spec, effort, hangs_on_clock,
 };
 use keyspace::{Keyspace, NoTouch};
+use shard::Refusal;
 
 use crate::batch::Kind;
 use crate::cross::Client;
@@ -215,7 +216,10 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         }
         if let Some(transaction) = &mut session.transaction {
             let queued = match self.shards == 1 && self.replicas.is_busy(META) {
-                true => Err(refusals::BUSY),
+                true => {
+                    session.fence.raise_for(Refusal::ScriptBusy, 1);
+                    Err(refusals::BUSY)
+                }
                 false => transaction.queue(command, args, self.confining()),
             };
             return self.queued(session, queued);
@@ -377,6 +381,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         let commands = match transaction.authorized(&mut session.access) {
             Err(refusal) => return (self.reply(refusals::exec_aborted(&refusal)), None),
             Ok(_) if self.shards == 1 && self.replicas.is_busy(META) => {
+                session.fence.raise_for(Refusal::ScriptBusy, 1);
                 return (self.reply(refusals::exec_aborted(&refusals::BUSY)), None);
             }
             Ok(_) if transaction.aborted => {

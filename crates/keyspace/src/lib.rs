@@ -81,4 +81,4 @@ pub use types::stream_log::{
 pub use types::streams::{Stream, StreamMut};
 pub use types::value::{Encoding, Expiry, Kind, WrongKind};
 pub use types::view::View;
-pub use versions::Version;
+pub use versions::{Removals, Version};

@@ -292,7 +292,20 @@ fn take_u64(bytes: &mut &[u8]) -> Result<u64, &'static str> {
     Ok(u64::from_le_bytes(number))
 }
 
+/// The traces that removed keys have left.
+pub struct Removals(Vec<u64>);
+
 impl Keyspace {
+    /// For [`Keyspace::restore_removals`].
+    pub fn removals(&self) -> Removals {
+        Removals(self.versions.removed.clone())
+    }
+
+    /// All changes since then were rolled back, so no absent key is to look changed.
+    pub fn restore_removals(&mut self, removals: Removals) {
+        self.versions.removed = removals.0;
+    }
+
     /// The number of changes so far. Every write counts, except one that only removes keys.
     pub fn changes(&self) -> u64 {
         self.versions.changes

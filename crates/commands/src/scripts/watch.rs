@@ -138,7 +138,7 @@ struct State {
     script: Option<Script>,
     /// The job is a trial: it counts as one script, and can be ended whatever it writes.
     is_trial: bool,
-    /// A client has ended a script of the job.
+    /// A client has ended the last script, or the trial.
     is_killed: bool,
     /// The replica has ended one, because it does not lead.
     is_abandoned: bool,
@@ -176,7 +176,7 @@ impl Watch {
         self.state().script.is_some()
     }
 
-    /// Whether a client has ended a script of the job.
+    /// Whether a client has ended the last script, or the trial.
     pub fn is_killed(&self) -> bool {
         self.state().is_killed
     }
@@ -253,6 +253,7 @@ impl Watched {
         let function = function();
         let mut state = watch.state();
         let is_logged = changes_state && !state.is_trial;
+        state.is_killed &= state.is_trial;
         state.script = Some(Script {
             function,
             has_written: false,

@@ -81,7 +81,10 @@ pub(super) async fn run<H: Host>(
             }
         }
         if let Some(refusal) = refusal {
-            return Err(if has_written {
+            // SCRIPT and FUNCTION only read here, or change a cache.
+            let is_cache =
+                refusal == Refusal::ScriptBusy && !call.command.spec.subcommands.is_empty();
+            return Err(if has_written && !is_cache {
                 Refusal::Uncertain
             } else {
                 refusal

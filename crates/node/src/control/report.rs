@@ -221,7 +221,7 @@ impl Control {
 
 pub(super) fn busy_warning(shard: ShardId) -> String {
     format!(
-        "shard {} is busy: a script has run for longer than busy-reply-threshold; SCRIPT KILL or FUNCTION KILL ends it",
+        "shard {} is busy: a script has run for longer than busy-reply-threshold; try SCRIPT KILL or FUNCTION KILL",
         shard.0
     )
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use base::Moment;
+use commands::ScriptObserver;
 use commands::transaction::EXEC;
 use commands::watch::{KILLED, KILLED_TRANSACTION, Watch};
 use keyspace::Budget;
@@ -65,6 +66,11 @@ impl Shard {
         let (origins, commands) = (origin.map(|origin| (0, origin)), &request.commands);
         let mut is_script = true;
         commands.for_each_write(|command, _, _| is_script &= command.id != EXEC.id);
+        let mut copy = commands.without_writes();
+        // A transaction runs again, and its calls count then.
+        if !is_script {
+            copy.caller.scripts = Some(ScriptObserver::new(|_| {}).remote());
+        }
         let trial = Trial {
             payload: batch(
                 origins.as_slice(),
@@ -75,7 +81,7 @@ impl Shard {
             term: self.term(),
             request: Some(Request {
                 ticket: request.ticket,
-                commands: commands.without_writes(),
+                commands: copy,
             }),
             is_script,
             watch: self.watch.clone(),
@@ -142,10 +148,11 @@ impl Shard {
                 ..tried
             });
         } else {
+            self.announce(trial.payload.len());
             // An entry of the cluster map or of the members may have come first.
             let (is_next, waiting) = (self.is_next(&trial), Waiting::Requests(vec![request]));
             if self.propose_data(std::mem::take(&mut trial.payload), waiting, effects) && is_next {
-                keep_until = self.now + self.config.election;
+                keep_until = self.now + self.config.election + self.pacing.grace(self.now);
             }
         }
         match trial.open {
