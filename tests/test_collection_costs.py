@@ -1,8 +1,11 @@
 """The cost of scripts, libraries, users and error counts does not grow with their number."""
 
+import pytest
+
 from support.resp import command
 
 BATCH = 500
+MANY = 10_000
 
 
 def run(node, commands):
@@ -59,4 +62,29 @@ def test_a_change_of_settings_does_not_parse_the_users_again(node):
     alone = change()
     replies, _ = run(node, [("ACL", "SETUSER", f"user{number}", "on", "+@all", "-@admin") for number in range(200)])
     assert set(replies) == {"OK"}
+    assert change() < 3 * alone + 0.3
+
+
+def library(name):
+    return f"#!lua name=library{name}\nredis.register_function('function{name}', function() return '{name}' end)"
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_a_change_of_one_library_costs_the_same_beside_many(make_node, shards):
+    node = make_node(**{"cluster.shards": shards, "storage.fsync": "never"}).start()
+
+    def change():
+        calls = []
+        for name in (f"_{number}" for number in range(300)):
+            call = ("FCALL", f"function{name}", 1, name)
+            calls += [("FUNCTION", "LOAD", library(name)), call, ("FUNCTION", "LOAD", "REPLACE", library(name)), call]
+            calls += [("FUNCTION", "DELETE", f"library{name}"), call]
+        replies, seconds = run(node, calls)
+        assert replies[3::6] == [f"_{number}".encode() for number in range(300)]
+        assert all("Function not found" in str(reply) for reply in replies[5::6])
+        return seconds
+
+    alone = change()
+    run(node, [("FUNCTION", "LOAD", library(number)) for number in range(MANY)])
+    assert node.client().info("memory")["number_of_libraries"] == MANY
     assert change() < 3 * alone + 0.3

@@ -4,10 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use base::Format;
 use base::field::{DecodeError, Fields, put_record, put_u64};
 use keyspace::Keyspace;
 
 use crate::argument::{Outcome, SYNTAX, is, owned};
+use crate::scripts::functions::function_names;
 use crate::spec::{Flags, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Handler, Reply, WriteContext};
@@ -35,7 +37,8 @@ pub static ADVANCE: Command = internal(400, "libraries-advance", Flags::WRITE, w
 /// Replaces all libraries with the state in its argument, if that has a later generation.
 ///
 /// Its arguments may instead be two generations as u64, a name and a source. If the shard has the first generation, that library
-/// brings it to the second. The reply is null if the shard is still behind.
+/// brings it to the second. The reply is null if the shard is still behind. From format 3 on, [`DELETE`], two generations and a
+/// name remove a library in the same way; earlier formats refuse that.
 pub static ADOPT: Command = internal(401, "libraries-adopt", Flags::WRITE, writes!(adopt));
 /// Returns the state.
 pub static STATE: Command = internal(
@@ -51,6 +54,9 @@ pub static GENERATION: Command = internal(
     READ,
     Handler::Read(|keyspace, _, _| Reply::Integer(keyspace.libraries_generation() as i64)),
 );
+
+/// See [`ADOPT`]. It is shorter than a generation.
+pub const DELETE: &[u8] = b"delete";
 
 const READ: Flags = Flags::READONLY.with(Flags::FAST);
 
@@ -116,11 +122,18 @@ fn advance(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<
 }
 
 fn adopt(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
-    if let [_, before, after, name, source] = args {
+    let one = match *args {
+        [_, DELETE, before, after, name] if keyspace.format() >= Format::V3 => {
+            Some((before, after, name, None))
+        }
+        [_, before, after, name, source] => Some((before, after, name, Some(source))),
+        _ => None,
+    };
+    if let Some((before, after, name, source)) = one {
         let number = |bytes: &[u8]| Fields(bytes).u64("generation").map_err(|_| SYNTAX);
         let (before, after) = (number(before)?, number(after)?);
         if keyspace.libraries_generation() == before && before < after {
-            keyspace.adopt_library(after, name, (*source).into());
+            keyspace.adopt_library(after, name, source.map(Into::into), function_names);
         }
         return Ok(match keyspace.libraries_generation() >= after {
             true => Reply::Ok,

@@ -2,7 +2,7 @@
 //!
 //! A change runs on shard 0 alone, and the same log entry starts a new generation. Every other shard then adopts the complete
 //! set of that generation, unless it has a later one. So concurrent changes end in shard 0's order everywhere. After FUNCTION
-//! LOAD, a shard that has the previous generation gets only that library. [`Repair`]
+//! LOAD or DELETE, a shard that has the previous generation gets only that change. [`Repair`]
 //! finishes the work of a node that died halfway, or that could not reach a shard.
 //!
 //! A transaction that changes the libraries locks all of shard 0, and from format 3 on `FUNCTION` commands wait for that lock.
@@ -14,7 +14,7 @@ use base::field::Fields;
 use base::{Db, Format, ShardId, SlotRange};
 use commands::cross::Halt;
 use commands::cross::protocol::{self, AWAIT};
-use commands::libraries::{ADOPT, ADVANCE, GENERATION, STATE};
+use commands::libraries::{ADOPT, ADVANCE, DELETE, GENERATION, STATE};
 use commands::{Command, Reply};
 use shard::{Commands, Refusal};
 
@@ -31,9 +31,6 @@ pub(crate) async fn change<H: Host>(
     (command, db, args): (&Command, Db, &[&[u8]]),
 ) -> Result<Reply<'static>, Refusal> {
     let (host, mut halts) = (context.host, 0);
-    let source = args[1]
-        .eq_ignore_ascii_case(b"load")
-        .then(|| args[args.len() - 1]);
     let replies = loop {
         let mut commands = Commands::at_once(command, db, args);
         context.client().attach(&mut commands, true);
@@ -54,11 +51,21 @@ pub(crate) async fn change<H: Host>(
     };
     let send = async |shards: Range<u32>| {
         let others = || shards.clone().map(ShardId).filter(|shard| *shard != META);
-        if let (Reply::Bulk(name), Some(source), Reply::Integer(before), Reply::Integer(after)) =
-            (&reply, &source, &before, &after)
-            && distribute_one(host, [*before, *after], name, source, others()).await
-        {
-            return true;
+        if let (Reply::Integer(before), Reply::Integer(after)) = (&before, &after) {
+            let [before, after] = [before, after].map(|generation| generation.to_le_bytes());
+            let is = |verb: &[u8]| args[1].eq_ignore_ascii_case(verb);
+            let last = args[args.len() - 1];
+            let one: Option<[&[u8]; 4]> = match &reply {
+                Reply::Bulk(name) if is(b"load") => Some([&before, &after, name, last]),
+                Reply::Ok if is(b"delete") => Some([DELETE, &before, &after, last]),
+                _ => None,
+            };
+            if let Some(one) = one {
+                let replies = join_all(others().map(|shard| call(host, shard, &ADOPT, &one))).await;
+                if replies.iter().all(|reply| *reply == Reply::Ok) {
+                    return true;
+                }
+            }
         }
         distribute(host, others()).await
     };
@@ -128,20 +135,6 @@ async fn reach_owners(host: &impl Host, send: impl AsyncFn(Range<u32>) -> bool) 
             return false;
         }
     }
-}
-
-/// Sends the library that leads from one generation to another. Returns whether all these shards have the latter.
-async fn distribute_one(
-    host: &impl Host,
-    generations: [i64; 2],
-    name: &[u8],
-    source: &[u8],
-    shards: impl Iterator<Item = ShardId>,
-) -> bool {
-    let [before, after] = generations.map(i64::to_le_bytes);
-    let args: [&[u8]; 4] = [&before, &after, name, source];
-    let replies = join_all(shards.map(|shard| call(host, shard, &ADOPT, &args))).await;
-    replies.iter().all(|reply| *reply == Reply::Ok)
 }
 
 /// Sends shard 0's libraries to those of these shards that lack them. Returns whether all have them.

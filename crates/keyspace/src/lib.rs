@@ -57,7 +57,7 @@ pub use notices::{
     ALL_CHANGED, CLIENT_EVENT, Class, Classes, FieldNames, Notice, REPLICA_GONE, called_args,
 };
 pub use position::LogPosition;
-pub use scripts::{Digest, FunctionIndex};
+pub use scripts::{Digest, FunctionIndex, ListFunctions};
 pub use settings::{Settings, SettingsFull};
 pub use snapshot::digest::StateDigest;
 pub use snapshot::loader::{SnapshotError, SnapshotLoader};

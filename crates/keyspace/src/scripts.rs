@@ -12,8 +12,61 @@ use crate::snapshot::encoding::{decode_length, encode_length, take};
 /// The name of a script.
 pub type Digest = [u8; 20];
 
-/// For each function name in lower case, the libraries that register it.
-pub type FunctionIndex = BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>;
+/// The names of the functions that a library registers, given its name and text; `None` if it does not load in the current format.
+pub type ListFunctions = fn(&[u8], &Arc<[u8]>, &Keyspace) -> Option<Vec<Vec<u8>>>;
+
+/// Finds libraries by the names of their functions, in any case.
+#[derive(Clone, Default)]
+pub struct FunctionIndex {
+    by_function: BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>,
+    by_library: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
+    broken: BTreeSet<Vec<u8>>,
+}
+
+impl FunctionIndex {
+    /// Adds or replaces a library, with the result of a [`ListFunctions`].
+    pub fn insert(&mut self, library: &[u8], functions: Option<Vec<Vec<u8>>>) {
+        self.remove(library);
+        let Some(mut functions) = functions else {
+            self.broken.insert(library.to_vec());
+            return;
+        };
+        for function in &mut functions {
+            function.make_ascii_lowercase();
+            let libraries = self.by_function.entry(function.clone()).or_default();
+            libraries.insert(library.to_vec());
+        }
+        self.by_library.insert(library.to_vec(), functions);
+    }
+
+    fn remove(&mut self, library: &[u8]) {
+        self.broken.remove(library);
+        for function in self.by_library.remove(library).unwrap_or_default() {
+            if let Some(libraries) = self.by_function.get_mut(&function)
+                && libraries.remove(library)
+                && libraries.is_empty()
+            {
+                self.by_function.remove(&function);
+            }
+        }
+    }
+
+    /// The libraries that register the function.
+    pub fn libraries_with(&self, function: &[u8]) -> impl Iterator<Item = &Vec<u8>> + use<'_> {
+        let libraries = self.by_function.get(&function.to_ascii_lowercase());
+        libraries.into_iter().flatten()
+    }
+
+    /// The number of function names.
+    pub fn count_functions(&self) -> usize {
+        self.by_function.len()
+    }
+
+    /// The libraries that do not load.
+    pub fn broken(&self) -> &BTreeSet<Vec<u8>> {
+        &self.broken
+    }
+}
 
 /// So many scripts are kept that came with a call.
 const CALLED: usize = 500;
@@ -72,7 +125,7 @@ impl Scripts {
     }
 
     fn replace_libraries(&mut self, libraries: BTreeMap<Vec<u8>, Arc<[u8]>>) {
-        (self.library_bytes, self.libraries) = (size(&libraries), libraries);
+        (self.library_bytes, self.libraries) = (size(libraries.values()), libraries);
         self.forget_functions();
     }
 
@@ -190,8 +243,8 @@ impl Text {
     }
 }
 
-fn size(libraries: &BTreeMap<Vec<u8>, Arc<[u8]>>) -> usize {
-    libraries.values().map(|text| text.len() + OVERHEAD).sum()
+fn size<'t>(texts: impl IntoIterator<Item = &'t Arc<[u8]>>) -> usize {
+    texts.into_iter().map(|text| text.len() + OVERHEAD).sum()
 }
 
 impl Keyspace {
@@ -283,7 +336,7 @@ impl Keyspace {
     pub fn adopt_libraries(&mut self, generation: u64, libraries: BTreeMap<Vec<u8>, Arc<[u8]>>) {
         let scripts = &mut self.scripts;
         if generation > scripts.generation {
-            scripts.bytes = scripts.bytes - scripts.library_bytes + size(&libraries);
+            scripts.bytes = scripts.bytes - scripts.library_bytes + size(libraries.values());
             scripts.generation = generation;
             scripts.replace_libraries(libraries);
             scripts.make_room(0);
@@ -291,16 +344,33 @@ impl Keyspace {
     }
 
     /// As [`Keyspace::adopt_libraries`], for the one library in which `generation` differs from the current one.
-    pub fn adopt_library(&mut self, generation: u64, name: &[u8], text: Arc<[u8]>) {
-        let scripts = &mut self.scripts;
-        let added = text.len() + OVERHEAD;
-        let replaced = scripts.libraries.insert(name.to_vec(), text);
-        let removed = replaced.map_or(0, |text| text.len() + OVERHEAD);
+    pub fn adopt_library(
+        &mut self,
+        generation: u64,
+        name: &[u8],
+        text: Option<Arc<[u8]>>,
+        list: ListFunctions,
+    ) {
+        self.store_library(name, text, list);
+        self.scripts.generation = generation;
+        self.scripts.make_room(0);
+    }
+
+    fn store_library(&mut self, name: &[u8], text: Option<Arc<[u8]>>, list: ListFunctions) {
+        if let Some(mut index) = self.scripts.functions.take() {
+            match &text {
+                Some(text) => index.insert(name, list(name, text, self)),
+                None => index.remove(name),
+            }
+            self.scripts.functions = index.into();
+        }
+        let (scripts, added) = (&mut self.scripts, size(&text));
+        let removed = size(&match text {
+            Some(text) => scripts.libraries.insert(name.to_vec(), text),
+            None => scripts.libraries.remove(name),
+        });
         scripts.bytes = scripts.bytes + added - removed;
         scripts.library_bytes = scripts.library_bytes + added - removed;
-        scripts.generation = generation;
-        scripts.forget_functions();
-        scripts.make_room(0);
     }
 
     /// The memory that the cached scripts take, and that the libraries take.
@@ -313,40 +383,36 @@ impl Keyspace {
         (bytes - library_bytes, library_bytes)
     }
 
-    /// The index of the libraries' functions. `build` is called if the libraries have changed since the last call.
-    pub fn function_index(&self, build: impl FnOnce() -> FunctionIndex) -> &FunctionIndex {
-        self.scripts.functions.get_or_init(build)
+    /// The index of the libraries' functions. It is built on the first call after all libraries were replaced.
+    pub fn function_index(&self, list: ListFunctions) -> &FunctionIndex {
+        self.scripts.functions.get_or_init(|| {
+            let mut index = FunctionIndex::default();
+            for (name, text) in self.libraries() {
+                index.insert(name, list(name, text, self));
+            }
+            index
+        })
     }
 
-    /// Adds a library that registers `functions`, without visiting the others; false if there is no room for it.
-    ///
-    /// # Panics
-    /// If there is a library of that name.
-    pub fn add_library<'f>(
+    /// Adds, replaces or removes one library without visiting the others; false if there is no room.
+    pub fn set_library(
         &mut self,
         name: &[u8],
-        text: Arc<[u8]>,
-        functions: impl Iterator<Item = &'f [u8]>,
+        text: Option<Arc<[u8]>>,
+        list: ListFunctions,
     ) -> bool {
-        let (scripts, size) = (&mut self.scripts, text.len() + OVERHEAD);
-        if !scripts.make_room(size) {
-            return false;
-        }
-        assert!(scripts.libraries.insert(name.to_vec(), text).is_none());
-        scripts.bytes += size;
-        scripts.library_bytes += size;
-        if let Some(index) = scripts.functions.get_mut() {
-            for function in functions {
-                index
-                    .entry(function.to_ascii_lowercase())
-                    .or_default()
-                    .insert(name.to_vec());
+        let scripts = &mut self.scripts;
+        let replaced = size(scripts.libraries.get(name));
+        scripts.bytes -= replaced;
+        let has_room = scripts.make_room(size(&text));
+        scripts.bytes += replaced;
+        if has_room {
+            self.store_library(name, text, list);
+            if let generation @ 1.. = self.scripts.generation {
+                self.raise_libraries_generation(generation);
             }
         }
-        if let generation @ 1.. = scripts.generation {
-            self.raise_libraries_generation(generation);
-        }
-        true
+        has_room
     }
 
     /// Puts others in the place of all libraries; false if there is no room for them.
@@ -354,7 +420,7 @@ impl Keyspace {
         let scripts = &mut self.scripts;
         let before = scripts.library_bytes;
         scripts.bytes -= before;
-        let new = size(&libraries);
+        let new = size(libraries.values());
         let has_room = scripts.make_room(new);
         if has_room {
             scripts.replace_libraries(libraries);
@@ -456,5 +522,35 @@ mod tests {
         for body in [&b""[..], b"\0short", b"\x02\x05name", b"\x09"] {
             assert!(scripts.load(body).is_err());
         }
+    }
+
+    #[test]
+    fn a_change_of_one_library_lists_only_its_functions() {
+        thread_local!(static LISTED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
+        // A text is the name of its one function, and the empty one does not load.
+        let list: ListFunctions = |_, text, _| {
+            LISTED.set(LISTED.get() + 1);
+            (!text.is_empty()).then(|| vec![text.to_vec()])
+        };
+        let text = |text: &str| Some(Arc::from(text.as_bytes()));
+        let mut keyspace = Keyspace::new(1);
+        for (name, function) in [("a", "f"), ("b", "F"), ("c", ""), ("d", "")] {
+            assert!(keyspace.set_library(name.as_bytes(), text(function), list));
+        }
+        assert_eq!(keyspace.function_index(list).broken().len(), 2);
+        assert_eq!(LISTED.take(), 4);
+        assert!(keyspace.set_library(b"a", text("g"), list));
+        assert!(keyspace.set_library(b"c", None, list));
+        keyspace.adopt_library(1, b"d", text("G"), list);
+        let index = keyspace.function_index(list);
+        assert_eq!(LISTED.take(), 2);
+        assert!(index.libraries_with(b"f").eq([b"b"]));
+        assert!(index.libraries_with(b"g").eq([b"a", b"d"]));
+        assert!(index.broken().is_empty());
+        for name in [b"a", b"b", b"d"] {
+            keyspace.adopt_library(2, name, None, list);
+        }
+        assert!(keyspace.function_index(list).by_function.is_empty());
+        assert_eq!(keyspace.script_bytes(), (0, 0));
     }
 }

@@ -293,34 +293,14 @@ fn name_of(text: &[u8]) -> Result<Vec<u8>, Reply<'static>> {
     Ok(name.into_bytes())
 }
 
-fn index(keyspace: &Keyspace) -> &FunctionIndex {
-    keyspace.function_index(|| {
-        let mut index = FunctionIndex::new();
-        for (name, text) in keyspace.libraries() {
-            // A library that no longer loads in this format has no functions; FUNCTION LIST reports its error.
-            let Ok(library) = loaded(name, text, keyspace) else {
-                continue;
-            };
-            for function in &library.functions {
-                index
-                    .entry(function.name.to_ascii_lowercase())
-                    .or_default()
-                    .insert(name.clone());
-            }
-        }
-        index
-    })
-}
-
-/// The libraries that register a function of that name, in any case.
-fn libraries_with<'k>(
-    keyspace: &'k Keyspace,
-    function: &[u8],
-) -> impl Iterator<Item = &'k Vec<u8>> + use<'k> {
-    index(keyspace)
-        .get(&function.to_ascii_lowercase())
-        .into_iter()
-        .flatten()
+/// A [`keyspace::ListFunctions`]. FUNCTION LIST reports the error of a library that no longer loads.
+pub(crate) fn function_names(
+    name: &[u8],
+    text: &Arc<[u8]>,
+    keyspace: &Keyspace,
+) -> Option<Vec<Vec<u8>>> {
+    let library = loaded(name, text, keyspace).ok()?;
+    Some(library.functions.iter().map(|it| it.name.clone()).collect())
 }
 
 /// The functions of a library that is to be stored.
@@ -339,13 +319,20 @@ fn loaded_new(
     }
 }
 
-/// Checks that none of the other libraries has a function of the same name as the new one.
-fn check_names<'l>(
-    new: &Loaded,
-    others: impl Iterator<Item = (&'l Vec<u8>, &'l Arc<[u8]>)>,
+/// Checks that none of the other `libraries` has a function of the same name as the new one. With `minds_broken`, a library
+/// that no longer loads in this format refuses it with its error.
+fn check_names(
+    (name, new): (&[u8], &Loaded),
+    (libraries, index): (&Libraries, &FunctionIndex),
+    minds_broken: bool,
     keyspace: &Keyspace,
 ) -> Result<(), Reply<'static>> {
-    for (other, text) in others {
+    let functions = new.functions.iter();
+    let rivals = functions.flat_map(|function| index.libraries_with(&function.name));
+    let broken = index.broken().iter().take_while(|_| minds_broken);
+    let rivals = rivals.chain(broken).filter(|rival| *rival != name);
+    for other in BTreeSet::from_iter(rivals) {
+        let text = &libraries[other];
         let other = loaded(other, text, keyspace)?;
         let is_new =
             |function: &&Function| new.functions.iter().any(|new| new.name == function.name);
@@ -369,31 +356,14 @@ fn add(
     for (name, _) in &new {
         libraries.remove(name);
     }
-    let note = |owners: &mut FunctionIndex, name: &[u8], library: &Loaded| {
-        for function in &library.functions {
-            let names = owners.entry(function.name.clone()).or_default();
-            names.insert(name.to_vec());
-        }
-    };
-    // A library that no longer loads in this format refuses every addition with its error.
-    let (mut owners, mut broken) = (FunctionIndex::new(), BTreeSet::new());
+    let mut index = FunctionIndex::default();
     for (name, text) in &*libraries {
-        if let Ok(library) = loaded(name, text, keyspace) {
-            note(&mut owners, name, &library);
-        } else {
-            broken.insert(name.clone());
-        }
+        index.insert(name, function_names(name, text, keyspace));
     }
     for (name, text) in new {
-        libraries.remove(&name);
         let library = loaded_new(&name, &text, keyspace)?;
-        let functions = library.functions.iter();
-        let rivals = functions.filter_map(|function| owners.get(&function.name));
-        let rivals: BTreeSet<_> = rivals.flatten().chain(&broken).collect();
-        let rivals = rivals.into_iter();
-        let rivals = rivals.filter_map(|name| libraries.get_key_value(name));
-        check_names(&library, rivals, keyspace)?;
-        note(&mut owners, &name, &library);
+        check_names((&name, &library), (libraries, &index), true, keyspace)?;
+        index.insert(&name, function_names(&name, &text, keyspace));
         libraries.insert(name, text);
     }
     Ok(())
@@ -410,11 +380,10 @@ fn function(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome
         b"list" => list(keyspace, rest),
         b"stats" => stats(keyspace),
         b"delete" => {
-            let mut libraries = keyspace.libraries().clone();
-            if libraries.remove(rest[0]).is_none() {
+            if !keyspace.libraries().contains_key(rest[0]) {
                 return Err(Reply::refusal("ERR Library not found"));
             }
-            keyspace.set_libraries(libraries);
+            keyspace.set_library(rest[0], None, function_names);
             Ok(Reply::Ok)
         }
         b"flush" => match rest {
@@ -454,30 +423,20 @@ fn load(keyspace: &mut Keyspace, args: &[&[u8]]) -> Outcome<'static> {
     }
     let name = name_of(text)?;
     let text: Arc<[u8]> = (*text).into();
-    let has_room = if !keyspace.libraries().contains_key(&name) {
-        let new = loaded_new(&name, &text, keyspace)?;
-        let functions = new.functions.iter().map(|function| &*function.name);
-        let rivals = functions
-            .clone()
-            .flat_map(|function| libraries_with(keyspace, function));
-        let rivals = BTreeSet::from_iter(rivals).into_iter();
-        check_names(
-            &new,
-            rivals.map(|name| (name, &keyspace.libraries()[name])),
-            keyspace,
-        )?;
-        keyspace.add_library(&name, text, functions)
-    } else if options.is_empty() {
+    let replaces = keyspace.libraries().contains_key(&name);
+    if replaces && options.is_empty() {
         let name = String::from_utf8_lossy(&name);
         return Err(Reply::error(format_args!(
             "ERR Library '{name}' already exists"
         )));
-    } else {
-        let mut libraries = keyspace.libraries().clone();
-        add(&mut libraries, vec![(name.clone(), text)], keyspace)?;
-        keyspace.set_libraries(libraries)
-    };
-    match has_room {
+    }
+    let new = loaded_new(&name, &text, keyspace)?;
+    let stored = (
+        keyspace.libraries(),
+        keyspace.function_index(function_names),
+    );
+    check_names((&name, &new), stored, replaces, keyspace)?;
+    match keyspace.set_library(&name, Some(text), function_names) {
         true => Ok(owned(name)),
         false => Err(NO_ROOM),
     }
@@ -626,7 +585,10 @@ impl RunningFunction {
         });
         RunningFunction {
             call: shown.collect(),
-            counts: (keyspace.libraries().len(), index(keyspace).len()),
+            counts: (
+                keyspace.libraries().len(),
+                keyspace.function_index(function_names).count_functions(),
+            ),
         }
     }
 
@@ -654,7 +616,10 @@ pub(super) fn flags_of(keyspace: &Keyspace, args: &[&[u8]]) -> Option<ScriptFlag
 }
 
 fn prepare<'a>(keyspace: &Keyspace, args: &'a [&'a [u8]]) -> Result<Call<'a>, Reply<'static>> {
-    for name in libraries_with(keyspace, args[1]) {
+    for name in keyspace
+        .function_index(function_names)
+        .libraries_with(args[1])
+    {
         let library = loaded(name, &keyspace.libraries()[name], keyspace)?;
         let called = |function: &&Function| function.name.eq_ignore_ascii_case(args[1]);
         let Some(function) = library.functions.iter().find(called) else {
