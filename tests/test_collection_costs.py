@@ -42,6 +42,9 @@ def test_error_codes_that_scripts_make_up_are_limited(node):
     expected = {f"CODE{number}": 1 for number in range(128)}
     assert counts == expected | {"CODE0": 2, "ERR": 1, "NOSCRIPT": 1, "ERRORSTATS_OVERFLOW": 5000 - 128}
     assert client.info("stats")["total_error_replies"] == len(codes) + 1
+    client.config_resetstat()
+    run(node, [("EVAL", fail, 0, f"OTHER{number}") for number in range(128)])
+    assert client.info("errorstats") == {f"errorstat_OTHER{number}": {"count": 1} for number in range(128)}
 
 
 def test_restoring_libraries_costs_no_more_than_loading_them(node):

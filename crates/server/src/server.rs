@@ -483,6 +483,7 @@ impl Shared {
 
     /// Starts to count anew.
     pub(crate) fn reset_stats(&self) {
+        self.stats.iter().for_each(|stats| stats.reset_errors());
         *self.stats_reset() = self.all_totals();
         self.store.reset_lazy_frees();
         self.store.reset_cross_shard_stats();

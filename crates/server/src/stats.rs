@@ -84,6 +84,11 @@ impl Stats {
         errors.add(prefix, 1);
     }
 
+    /// Forgets the errors, so that other codes can be counted.
+    pub(crate) fn reset_errors(&self) {
+        *self.errors.lock().unwrap_or_else(PoisonError::into_inner) = ErrorCounts::default();
+    }
+
     /// A connection was accepted.
     pub(crate) fn note_connection(&self) {
         add(&self.connections, 1);
