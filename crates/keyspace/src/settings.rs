@@ -7,9 +7,14 @@
 //!
 //! What is not set is not there: then a default holds, which may be another one in another version or on another node.
 //! What the others mean is for those who read them.
+//!
+//! ACL users are settings too, and there may be thousands. So settings are kept in their encoding, which clones and the cluster map
+//! share, and two versions are compared and copied in runs of bytes rather than one setting at a time.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
 
 use base::varint;
 
@@ -18,12 +23,76 @@ use crate::memory::eviction::Eviction;
 use crate::snapshot::encoding::{decode_length, decode_number, encode_length, take};
 use crate::types::limits::Limits;
 
-/// What was set, by name; see the module.
-#[derive(Clone, Default, PartialEq, Eq)]
+/// The number of settings that are compared at once.
+const RUN: usize = 32;
+/// Space for what a change usually adds, so that the rest is copied only once.
+const SPARE_BYTES: usize = 1024;
+
+/// What was set, by name; see the module. A clone is cheap.
+#[derive(Clone, PartialEq, Eq)]
 pub struct Settings {
     version: u64,
     data_version: u64,
-    values: BTreeMap<String, Vec<u8>>,
+    encoded: Arc<Vec<u8>>,
+    /// The offset of each setting in `encoded`.
+    starts: Arc<Vec<u32>>,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Builder::new(0, 0).finish()
+    }
+}
+
+/// Takes settings in the order of their names.
+struct Builder {
+    versions: (u64, u64),
+    encoded: Vec<u8>,
+    starts: Vec<u32>,
+}
+
+impl Builder {
+    fn new(version: u64, data_version: u64) -> Builder {
+        let mut encoded = Vec::new();
+        varint::put(&mut encoded, version);
+        varint::put(&mut encoded, data_version);
+        Builder {
+            versions: (version, data_version),
+            encoded,
+            starts: Vec::new(),
+        }
+    }
+
+    fn push(&mut self, name: &str, text: &[u8]) {
+        self.starts.push(self.encoded.len() as u32);
+        encode_length(name.len(), &mut self.encoded);
+        encode_length(text.len(), &mut self.encoded);
+        self.encoded.extend_from_slice(name.as_bytes());
+        self.encoded.extend_from_slice(text);
+    }
+
+    fn copy(&mut self, from: &Settings, run: Range<usize>) {
+        let shift = (self.encoded.len() as u32).wrapping_sub(from.start(run.start) as u32);
+        self.encoded.extend_from_slice(from.bytes_of(run.clone()));
+        let starts = from.starts[run].iter();
+        self.starts.extend(starts.map(|at| at.wrapping_add(shift)));
+    }
+
+    fn finish(self) -> Settings {
+        Settings {
+            version: self.versions.0,
+            data_version: self.versions.1,
+            encoded: Arc::new(self.encoded),
+            starts: Arc::new(self.starts),
+        }
+    }
+}
+
+/// Takes one setting from the front.
+fn take_setting<'b>(bytes: &mut &'b [u8]) -> Result<(&'b str, &'b [u8]), &'static str> {
+    let (name, text) = (decode_length(bytes)?, decode_length(bytes)?);
+    let name = std::str::from_utf8(take(bytes, name)?).map_err(|_| "a setting has no name")?;
+    Ok((name, take(bytes, text)?))
 }
 
 /// They would take more than [`Settings::BYTES_MAX`].
@@ -33,6 +102,9 @@ pub struct SettingsFull;
 impl Settings {
     /// All names and texts take so much at most: every node has them, and is sent them when they change.
     pub const BYTES_MAX: usize = 1 << 20;
+
+    /// The beginning of the names of ACL users.
+    pub const USER_PREFIX: &str = "user ";
 
     /// One more for each change that made a difference.
     pub fn version(&self) -> u64 {
@@ -46,13 +118,65 @@ impl Settings {
 
     /// What was set under that name.
     pub fn get(&self, name: &str) -> Option<&[u8]> {
-        self.values.get(name).map(Vec::as_slice)
+        let found = self.search(name).ok()?;
+        Some(self.at(self.starts[found]).1)
     }
 
     /// All that was set, in the order of the names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        let pairs = self.values.iter();
-        pairs.map(|(name, text)| (name.as_str(), text.as_slice()))
+        self.starts.iter().map(|start| self.at(*start))
+    }
+
+    /// The same without the users, which are not visited.
+    pub(crate) fn without_users(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        let (Ok(first) | Err(first)) = self.search(Settings::USER_PREFIX);
+        let (before, rest) = self.starts.split_at(first);
+        let users = rest.partition_point(|at| self.at(*at).0.starts_with(Settings::USER_PREFIX));
+        let starts = before.iter().chain(&rest[users..]);
+        starts.map(|start| self.at(*start))
+    }
+
+    /// The names under which `other` has another text or none, or only `other` has one, in order.
+    pub fn differences<'s>(&'s self, other: &'s Settings) -> Vec<&'s str> {
+        let (mut here, mut there, mut names) = (0, 0, Vec::new());
+        loop {
+            while self
+                .run(here)
+                .is_some_and(|run| Some(run) == other.run(there))
+            {
+                (here, there) = (here + RUN, there + RUN);
+            }
+            let own = self.starts.get(here).map(|start| self.at(*start));
+            let theirs = other.starts.get(there).map(|start| other.at(*start));
+            let Some((name, _)) = own.into_iter().chain(theirs).min() else {
+                return names;
+            };
+            names.extend((own != theirs).then_some(name));
+            here += usize::from(own.is_some_and(|(it, _)| it == name));
+            there += usize::from(theirs.is_some_and(|(it, _)| it == name));
+        }
+    }
+
+    fn at(&self, start: u32) -> (&str, &[u8]) {
+        take_setting(&mut &self.encoded[start as usize..]).expect("a builder has written it")
+    }
+
+    fn search(&self, name: &str) -> Result<usize, usize> {
+        self.starts.binary_search_by(|at| self.at(*at).0.cmp(name))
+    }
+
+    fn start(&self, index: usize) -> usize {
+        let start = self.starts.get(index);
+        start.map_or(self.encoded.len(), |start| *start as usize)
+    }
+
+    fn bytes_of(&self, run: Range<usize>) -> &[u8] {
+        &self.encoded[self.start(run.start)..self.start(run.end)]
+    }
+
+    /// The bytes of [`RUN`] settings, if there are so many from `first` on.
+    fn run(&self, first: usize) -> Option<&[u8]> {
+        (first + RUN <= self.starts.len()).then(|| self.bytes_of(first..first + RUN))
     }
 
     /// Whether shards go by the setting of that name.
@@ -63,75 +187,97 @@ impl Settings {
     /// What the other shards are told: nothing but what matters to data.
     #[must_use]
     pub fn of_data(&self) -> Settings {
-        let values = self.values.iter();
-        let of_data = values.filter(|(name, _)| Settings::is_of_data(name));
-        Settings {
-            version: self.data_version,
-            data_version: self.data_version,
-            values: of_data
-                .map(|(name, text)| (name.clone(), text.clone()))
-                .collect(),
+        let mut of_data = Builder::new(self.data_version, self.data_version);
+        for (name, text) in self.without_users() {
+            if Settings::is_of_data(name) {
+                of_data.push(name, text);
+            }
         }
+        of_data.finish()
     }
 
-    /// Sets some and takes others away, all or none.
-    fn change(&mut self, changes: &[(&str, Option<&[u8]>)]) -> Result<(), SettingsFull> {
-        let mut changed = self.clone();
+    /// The settings after some are set and others taken away.
+    ///
+    /// # Errors
+    /// [`SettingsFull`].
+    pub fn changed(&self, changes: &[(&str, Option<&[u8]>)]) -> Result<Settings, SettingsFull> {
+        let (mut version, mut data_version) = (self.version, self.data_version);
+        let mut last = BTreeMap::new();
         for &(name, text) in changes {
-            if changed.get(name) == text {
-                continue;
-            }
-            match text {
-                Some(text) => changed.values.insert(name.to_owned(), text.to_vec()),
-                None => changed.values.remove(name),
-            };
-            changed.version = self.version + 1;
-            if Settings::is_of_data(name) {
-                changed.data_version = changed.version;
+            if last.insert(name, text).unwrap_or_else(|| self.get(name)) != text {
+                version = self.version + 1;
+                if Settings::is_of_data(name) {
+                    data_version = version;
+                }
             }
         }
-        let bytes = changed.iter().map(|(name, text)| name.len() + text.len());
-        if bytes.sum::<usize>() > Settings::BYTES_MAX {
+        let (mut changed, mut next) = (Builder::new(version, data_version), 0);
+        changed.encoded.reserve(self.encoded.len() + SPARE_BYTES);
+        changed.starts.reserve(self.starts.len() + last.len());
+        for (name, text) in last {
+            let found = self.search(name);
+            let (Ok(index) | Err(index)) = found;
+            changed.copy(self, next..index);
+            next = index + usize::from(found.is_ok());
+            if let Some(text) = text {
+                changed.push(name, text);
+            }
+        }
+        changed.copy(self, next..self.starts.len());
+        let changed = changed.finish();
+        // The lengths of each take at least two bytes, so the exact size matters only near the limit.
+        let at_most = changed.encoded.len() - 2 * changed.starts.len();
+        let sizes = || changed.iter().map(|(name, text)| name.len() + text.len());
+        if at_most > Settings::BYTES_MAX && sizes().sum::<usize>() > Settings::BYTES_MAX {
             return Err(SettingsFull);
         }
-        *self = changed;
-        Ok(())
+        Ok(changed)
     }
 
-    /// Appends both versions, and for each setting the lengths of name and text, and both. Numbers are LEB128.
+    /// Both versions, and for each setting the lengths of name and text, and both. Numbers are LEB128.
+    pub fn encoded(&self) -> &Arc<Vec<u8>> {
+        &self.encoded
+    }
+
+    /// Appends [`Settings::encoded`].
     pub fn encode(&self, out: &mut Vec<u8>) {
-        varint::put(out, self.version);
-        varint::put(out, self.data_version);
-        for (name, text) in self.iter() {
-            encode_length(name.len(), out);
-            encode_length(text.len(), out);
-            out.extend_from_slice(name.as_bytes());
-            out.extend_from_slice(text);
-        }
+        out.extend_from_slice(&self.encoded);
     }
 
     /// Reads what [`Settings::encode`] wrote.
     ///
     /// # Errors
     /// What is wrong with it if it is not that.
-    pub fn decode(mut bytes: &[u8]) -> Result<Settings, &'static str> {
-        let mut settings = Settings {
-            version: decode_number(&mut bytes)?,
-            data_version: decode_number(&mut bytes)?,
-            values: BTreeMap::new(),
-        };
+    pub fn decode(bytes: &[u8]) -> Result<Settings, &'static str> {
+        Settings::default().decode_similar(bytes)
+    }
+
+    /// As [`Settings::decode`], but does not parse again what is the same as here.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn decode_similar(&self, mut bytes: &[u8]) -> Result<Settings, &'static str> {
+        u32::try_from(bytes.len()).map_err(|_| "the settings take 4 GiB or more")?;
+        let mut settings = Builder::new(decode_number(&mut bytes)?, decode_number(&mut bytes)?);
+        settings.encoded.reserve(bytes.len());
+        let mut last = None;
         while !bytes.is_empty() {
-            let (name, text) = (decode_length(&mut bytes)?, decode_length(&mut bytes)?);
-            let name = take(&mut bytes, name)?;
-            let name = std::str::from_utf8(name).map_err(|_| "a setting has no name")?;
-            let last = settings.values.last_key_value();
-            if last.is_some_and(|(last, _)| name <= last.as_str()) {
+            let (name, text) = take_setting(&mut bytes)?;
+            if last.replace(name) >= Some(name) {
                 return Err("settings are out of order");
             }
-            let text = take(&mut bytes, text)?.to_vec();
-            settings.values.insert(name.to_owned(), text);
+            settings.push(name, text);
+            let first = self.search(name).map_or_else(|next| next, |same| same + 1);
+            let mut end = first;
+            while let Some(rest) = self.run(end).and_then(|run| bytes.strip_prefix(run)) {
+                (bytes, end) = (rest, end + RUN);
+            }
+            if end > first {
+                settings.copy(self, first..end);
+                last = Some(self.at(self.starts[end - 1]).0);
+            }
         }
-        Ok(settings)
+        Ok(settings.finish())
     }
 }
 
@@ -140,7 +286,7 @@ impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Settings")
             .field("version", &self.version)
-            .field("names", &self.values.keys())
+            .field("names", &Vec::from_iter(self.iter().map(|it| it.0)))
             .finish_non_exhaustive()
     }
 }
@@ -159,7 +305,7 @@ impl Keyspace {
         &mut self,
         changes: &[(&str, Option<&[u8]>)],
     ) -> Result<(), SettingsFull> {
-        self.settings.change(changes)?;
+        self.settings = self.settings.changed(changes)?;
         self.follow_settings();
         Ok(())
     }
@@ -270,5 +416,51 @@ mod tests {
         }
         bytes.extend_from_slice(b"\x01\x00a");
         assert!(Settings::decode(&bytes).is_err(), "a comes before timeout");
+    }
+
+    #[test]
+    fn random_changes_agree_with_a_map() {
+        let mut rng = base::Rng::new(1);
+        let mut draw = |below: u64| rng.draw() % below;
+        let (mut settings, mut model) = (Settings::default(), BTreeMap::new());
+        for _ in 0..1000 {
+            let before = model.clone();
+            let mut changes = Vec::new();
+            for _ in 0..draw(4) {
+                let prefix = ["a", "user ", "user!", "z"][draw(4) as usize];
+                let name = format!("{prefix}{}", draw(100));
+                let text = (draw(4) > 0).then(|| vec![b'x'; 70 * draw(3) as usize]);
+                match &text {
+                    Some(text) => model.insert(name.clone(), text.clone()),
+                    None => model.remove(&name),
+                };
+                changes.push((name, text));
+            }
+            let changes = changes
+                .iter()
+                .map(|(name, text)| (&**name, text.as_deref()));
+            let changed = settings.changed(&Vec::from_iter(changes)).unwrap();
+            let all = || model.iter().map(|(name, text)| (&**name, &**text));
+            assert!(changed.iter().eq(all()));
+            let others = all().filter(|(name, _)| !name.starts_with("user "));
+            assert!(changed.without_users().eq(others));
+            let names = std::collections::BTreeSet::from_iter(before.keys().chain(model.keys()));
+            let differs = |name: &&String| before.get(*name) != model.get(*name);
+            let different = Vec::from_iter(names.into_iter().filter(differs));
+            assert_eq!(changed.differences(&settings), different);
+            for known in [&Settings::default(), &settings] {
+                let decoded = known.decode_similar(changed.encoded());
+                assert_eq!(decoded.as_ref(), Ok(&changed));
+            }
+            settings = changed;
+        }
+        assert!(model.len() > 4 * RUN);
+    }
+
+    #[test]
+    fn the_limit_counts_names_and_texts_exactly() {
+        let text = vec![b'x'; Settings::BYTES_MAX - 1];
+        let full = Settings::default().changed(&[("x", Some(&text))]).unwrap();
+        assert_eq!(full.changed(&[("y", Some(b""))]), Err(SettingsFull));
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use base::{
     ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId, SlotMap, Timestamp,
@@ -68,7 +69,7 @@ pub struct Settings {
     /// Greater for later ones; 0 before any was set.
     pub version: u64,
     /// As shard 0 writes them.
-    pub bytes: Vec<u8>,
+    pub bytes: Arc<Vec<u8>>,
 }
 
 /// Some of them are secret.
@@ -265,7 +266,8 @@ impl ClusterMap {
     }
 
     /// The settings of the cluster are others now.
-    pub fn set_settings(&mut self, version: u64, bytes: Vec<u8>) {
+    pub fn set_settings(&mut self, version: u64, bytes: impl Into<Arc<Vec<u8>>>) {
+        let bytes = bytes.into();
         self.settings = Settings { version, bytes };
         self.epoch += 1;
     }

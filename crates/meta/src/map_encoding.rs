@@ -142,7 +142,7 @@ impl ClusterMap {
         let mut settings = fields.record("settings")?;
         map.settings = Settings {
             version: settings.u64("version of the settings")?,
-            bytes: settings.rest().to_vec(),
+            bytes: settings.rest().to_vec().into(),
         };
         if !fields.rest().is_empty() {
             let millis = fields.u64("time of the bootstrap")?;

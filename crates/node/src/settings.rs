@@ -96,7 +96,7 @@ impl KnownSettings {
             .store(map.first_format == 0, Ordering::Relaxed);
         let mut is_newer = false;
         if map.settings.version > self.get().version() {
-            match Settings::decode(&map.settings.bytes) {
+            match self.get().decode_similar(&map.settings.bytes) {
                 Ok(settings) => is_newer = self.adopt(settings),
                 Err(error) => warn!(error, "cannot read the cluster settings"),
             }

@@ -408,8 +408,7 @@ impl Shared {
                 );
             }
             let password = settings.password().map(|password| password.text());
-            let before = users.all();
-            if users.follow(newer, password.as_deref()) {
+            if let Some(before) = users.follow(newer, password.as_deref()) {
                 acl::revoke(&before, &users, &clients, &pubsub, &departures);
                 if confirmations.note_change() {
                     for client in clients.list() {

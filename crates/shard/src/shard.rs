@@ -892,9 +892,7 @@ pub(crate) fn follow_settings(map: Option<&mut ClusterMap>, keyspace: &Keyspace)
     let Some(map) = map.filter(|map| map.settings.version != settings.version()) else {
         return false;
     };
-    let mut encoded = Vec::new();
-    settings.encode(&mut encoded);
-    map.set_settings(settings.version(), encoded);
+    map.set_settings(settings.version(), settings.encoded().clone());
     true
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use keyspace::Settings;
 
@@ -14,25 +14,25 @@ use super::{Catalog, User};
 /// The user that each connection is at first.
 pub const DEFAULT: &str = "default";
 
-const PREFIX: &str = "user ";
+const PREFIX: &str = Settings::USER_PREFIX;
 
 /// The name of the setting that keeps a user. It has a space, so it is none that CONFIG knows.
 pub fn setting_of(user: &str) -> String {
     format!("{PREFIX}{user}")
 }
 
-/// A user, after the rules that it was parsed from.
-type Parsed = (Vec<u8>, Arc<User>);
+#[derive(Debug, Default)]
+struct Known {
+    all: BTreeMap<String, Arc<User>>,
+    /// The settings that they are of.
+    settings: Settings,
+}
 
 /// See the module.
 #[derive(Debug)]
 pub struct Users {
     pub(crate) catalog: &'static Catalog,
-    all: RwLock<BTreeMap<String, Arc<User>>>,
-    /// The users in the settings.
-    parsed: Mutex<BTreeMap<String, Parsed>>,
-    /// That of the settings that they are of; changed under the lock.
-    settings_version: AtomicU64,
+    known: RwLock<Known>,
     /// Grows with each change.
     version: AtomicU64,
 }
@@ -42,55 +42,44 @@ impl Users {
     pub fn new(catalog: &'static Catalog) -> Users {
         let users = Users {
             catalog,
-            all: RwLock::default(),
-            parsed: Mutex::default(),
-            settings_version: AtomicU64::new(0),
+            known: RwLock::default(),
             version: AtomicU64::new(0),
         };
         users.follow(&Settings::default(), None);
         users
     }
 
-    /// From now on the users are those of these settings. Whether any of them is another than before.
-    pub fn follow(&self, settings: &Settings, password: Option<&str>) -> bool {
-        let mut all = BTreeMap::from([(
-            DEFAULT.to_owned(),
-            Arc::new(default_user(password, self.catalog)),
-        )]);
-        let mut parsed = self.parsed.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut before = std::mem::take(&mut *parsed);
-        let users = settings.iter().filter_map(|(name, rules)| {
-            let name = name.strip_prefix(PREFIX)?;
-            let same = before.remove_entry(name);
-            let same = same.filter(|(_, (known, _))| known == rules);
-            Some(same.unwrap_or_else(|| {
-                let user = Arc::new(parse(name, rules, self.catalog));
-                (name.to_owned(), (rules.to_vec(), user))
-            }))
+    /// From now on the users are those of these settings. Calls must not overlap.
+    ///
+    /// Returns `None` if no user has changed, and otherwise the former versions of those that have, by name.
+    pub fn follow(&self, settings: &Settings, password: Option<&str>) -> Option<Vec<Arc<User>>> {
+        let before = self.read().settings.clone();
+        let names = settings.differences(&before).into_iter();
+        let names = names.filter_map(|name| name.strip_prefix(PREFIX));
+        // The default user also depends on the password.
+        let users = names.chain([DEFAULT]).map(|name| {
+            let user = match settings.get(&setting_of(name)) {
+                Some(rules) => Some(parse(name, rules, self.catalog)),
+                None => (name == DEFAULT).then(|| default_user(password, self.catalog)),
+            };
+            (name, user)
         });
-        *parsed = users.collect();
-        let users = parsed.iter();
-        all.extend(users.map(|(name, (_, user))| (name.clone(), Arc::clone(user))));
-        let mut known = self.all.write().unwrap_or_else(PoisonError::into_inner);
-        for (name, user) in &mut all {
-            // Who has not changed stays the same for sessions too.
-            if let Some(same) = known.get(name).filter(|there| *there == user) {
-                *user = Arc::clone(same);
+        let users: BTreeMap<_, _> = users.collect();
+        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        known.settings = settings.clone();
+        let mut former = None;
+        for (name, user) in users {
+            if known.all.get(name).map(Arc::as_ref) != user.as_ref() {
+                former.get_or_insert_with(Vec::new).extend(match user {
+                    Some(user) => known.all.insert(name.to_owned(), Arc::new(user)),
+                    None => known.all.remove(name),
+                });
             }
         }
-        self.settings_version
-            .store(settings.version(), Ordering::Relaxed);
-        let same = known.len() == all.len()
-            && all.iter().all(|(name, user)| {
-                known
-                    .get(name)
-                    .is_some_and(|there| Arc::ptr_eq(there, user))
-            });
-        if !same {
-            *known = all;
+        if former.is_some() {
             self.version.fetch_add(1, Ordering::Release);
         }
-        !same
+        former
     }
 
     /// The change that goes with another `requirepass`, which is the password of the default user.
@@ -112,28 +101,27 @@ impl Users {
 
     /// The user of that name.
     pub fn get(&self, name: &str) -> Option<Arc<User>> {
-        self.read().get(name).cloned()
+        self.read().all.get(name).cloned()
     }
 
     /// The same, with the version of the settings in which that user is so.
     pub fn get_at_version(&self, name: &str) -> (Option<Arc<User>>, u64) {
-        let all = self.read();
-        let version = self.settings_version.load(Ordering::Relaxed);
-        (all.get(name).cloned(), version)
+        let known = self.read();
+        (known.all.get(name).cloned(), known.settings.version())
     }
 
     /// The default user, which is always there.
     pub fn default_user(&self) -> Arc<User> {
-        Arc::clone(&self.read()[DEFAULT])
+        Arc::clone(&self.read().all[DEFAULT])
     }
 
     /// All of them, by name.
     pub fn all(&self) -> Vec<Arc<User>> {
-        self.read().values().cloned().collect()
+        self.read().all.values().cloned().collect()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<User>>> {
-        self.all.read().unwrap_or_else(PoisonError::into_inner)
+    fn read(&self) -> RwLockReadGuard<'_, Known> {
+        self.known.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -102,7 +102,7 @@ impl Default for Eviction {
 impl Eviction {
     pub(crate) fn of(settings: &Settings) -> Eviction {
         let mut eviction = Eviction::default();
-        for (name, text) in settings.iter() {
+        for (name, text) in settings.without_users() {
             eviction.set(name, text);
         }
         eviction

@@ -49,7 +49,7 @@ impl Limits {
     /// What the settings say, and the defaults where they say nothing.
     pub(crate) fn of(settings: &Settings) -> Limits {
         let mut limits = Limits::default();
-        for (name, text) in settings.iter() {
+        for (name, text) in settings.without_users() {
             let number = std::str::from_utf8(text).ok();
             if let Some(number) = number.and_then(|text| text.parse().ok()) {
                 limits.set(name, number);

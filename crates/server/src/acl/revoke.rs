@@ -50,7 +50,7 @@ impl Departures {
     }
 }
 
-/// Applies a change of users to their clients. `before` is [`Users::all`] before the change.
+/// Applies a change of users to their clients. `before` is what [`Users::follow`] has returned.
 pub(crate) fn revoke(
     before: &[Arc<User>],
     users: &Users,
