@@ -3,6 +3,7 @@
 import pytest
 
 from support.resp import command
+from support.sizes import FULL
 
 BATCH = 500
 MANY = 10_000
@@ -91,3 +92,36 @@ def test_a_change_of_one_library_costs_the_same_beside_many(make_node, shards):
     run(node, [("FUNCTION", "LOAD", library(number)) for number in range(MANY)])
     assert node.client().info("memory")["number_of_libraries"] == MANY
     assert change() < 3 * alone + 0.3
+
+
+@pytest.mark.parametrize(("size", "users", "pattern_bytes"), [(1, MANY if FULL else 3000, 5), (3, 1000, 900)])
+def test_a_change_of_a_user_or_setting_costs_the_same_beside_many_users(make_cluster, size, users, pattern_bytes):
+    cluster = make_cluster(size, **{"cluster.shards": size}).start()
+    node = cluster.nodes[-1]
+
+    def change():
+        calls = []
+        for number in range(100):
+            calls += [
+                ("ACL", "SETUSER", f"user{number}x", "on"),
+                ("CONFIG", "SET", "maxmemory-samples", 1 + number % 2),
+            ]
+            calls += [("ACL", "DELUSER", f"user{number}x")]
+        before = sum(each.cpu_seconds() for each in cluster.nodes)
+        assert run(node, calls)[0] == ["OK", "OK", 1] * 100
+        return sum(each.cpu_seconds() for each in cluster.nodes) - before
+
+    alone = change()
+    replies, _ = run(
+        node, [("ACL", "SETUSER", f"user{number}", "on", "~" + "x" * pattern_bytes) for number in range(users)]
+    )
+    assert set(replies) == {"OK"}
+    assert all(len(each.client().acl_users()) == users + 1 for each in cluster.nodes)
+    assert change() < 3 * alone + 0.3
+
+
+def test_users_beyond_the_limit_are_refused(node):
+    replies, _ = run(node, [("ACL", "SETUSER", f"user{number}", "~" + "x" * 100_000) for number in range(11)])
+    assert replies[:10] == ["OK"] * 10
+    assert "would exceed 1 MiB, including ACL users" in str(replies[10])
+    assert run(node, [("ACL", "DELUSER", "user0"), ("ACL", "SETUSER", "user10", "~" + "x" * 100_000)])[0] == [1, "OK"]

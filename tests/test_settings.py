@@ -1,6 +1,7 @@
 """Settings that clients change with CONFIG SET: for all nodes, at once, and for good."""
 
 import contextlib
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
@@ -121,3 +122,22 @@ def test_a_cluster_that_cannot_decide_changes_nothing(make_cluster):
     with pytest.raises(redis.RedisError, match="nothing was done|UNCERTAIN"):
         client.config_set("timeout", 5)
     assert config(client, "timeout") == "0"
+
+
+def test_concurrent_changes_of_users_hold_on_all_nodes_at_once(make_cluster):
+    cluster = make_cluster(3).start()
+
+    def add_users(node):
+        own, others = node.client(), [other.client() for other in cluster.others(node)]
+        for number in range(100):
+            name = f"{cluster.name(node)}-{number}"
+            own.execute_command("ACL", "SETUSER", name, "on")
+            assert all(other.acl_getuser(name) for other in others)
+            if number % 2:
+                assert own.acl_deluser(name) == 1
+                assert not any(other.acl_getuser(name) for other in others)
+
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(add_users, cluster.nodes))
+    lists = [node.client().acl_list() for node in cluster.nodes]
+    assert len(lists[0]) == 151 and lists[0] == lists[1] == lists[2]

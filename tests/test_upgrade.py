@@ -280,6 +280,25 @@ def test_lrm_eviction_waits_for_format_3(make_cluster, released):
     assert client.config_set("maxmemory-policy", "allkeys-lrm")
 
 
+def test_users_and_libraries_change_through_old_and_new_nodes(make_cluster, released):
+    cluster = start(make_cluster, released(2), cluster__shards=3)
+    switch(cluster, cluster.nodes[0], NEW)
+    clients = [node.client() for node in cluster.nodes]
+    source = "#!lua name={0}\nredis.register_function('{0}', function() return 1 end)"
+    clients[0].function_load(source.format("kept"))
+    for client in clients:
+        client.execute_command("ACL", "SETUSER", "passing", "on")
+        assert all(other.acl_users() == ["default", "passing"] for other in clients)
+        client.acl_deluser("passing")
+        assert all(other.acl_users() == ["default"] for other in clients)
+        client.function_load(source.format("passing"))
+        client.function_delete("passing")
+        for key in "abcdefgh":
+            assert client.fcall("kept", 1, key) == 1
+            with pytest.raises(redis.ResponseError, match="Function not found"):
+                client.fcall("passing", 1, key)
+
+
 def test_client_commands_skip_nodes_of_format_1(make_cluster, released):
     cluster = start(make_cluster, released(1))
     first, second, last = cluster.nodes

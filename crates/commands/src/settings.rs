@@ -4,6 +4,7 @@
 //! which has all of them, and [`ADOPT`] tells another shard what matters to its data. That a text fits its name is for the
 //! session to check; the shards keep what they are given.
 
+use base::Format;
 use keyspace::{Keyspace, Settings, SettingsFull};
 
 use crate::argument::{Outcome, SYNTAX};
@@ -13,7 +14,8 @@ use crate::{Command, CommandId, Reply, WriteContext};
 
 /// Changes settings, all or none. The arguments are pairs of a name and what [`text`] or [`NOTHING`] gives; the reply is all
 /// settings as [`Settings::encode`] writes them. With [`IF_VERSION`] as the first name, the text is the version that the settings
-/// must have; if it is another one nothing changes, and the reply is an array with all settings.
+/// must have; if it is another one nothing changes, and the reply is an array with all settings. From format 3 on, the reply at
+/// the right version is `OK`, because the caller can work out the result.
 pub static CONFIGURE: Command = Command {
     id: CommandId(280),
     spec: Spec {
@@ -45,7 +47,9 @@ pub const IF_VERSION: &str = "";
 
 const SET: u8 = b'=';
 
-const FULL: Reply<'static> = Reply::refusal("ERR the cluster settings would exceed 1 MiB");
+const FULL: Reply<'static> = Reply::refusal(
+    "ERR the cluster settings would exceed 1 MiB, including ACL users; free space with ACL DELUSER",
+);
 
 /// A text as [`CONFIGURE`] takes it.
 pub fn text(text: &[u8]) -> Vec<u8> {
@@ -63,14 +67,14 @@ fn configure(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcom
     let (mut pairs, []) = args[1..].as_chunks::<2>() else {
         return Err(SYNTAX);
     };
-    let version = keyspace.settings().version();
+    let (version, mut is_known) = (keyspace.settings().version(), false);
     if let Some((&[name, expected], rest)) = pairs.split_first()
         && name == IF_VERSION.as_bytes()
     {
         if expected != text(version.to_string().as_bytes()) {
             return Ok(Reply::Array(vec![all_settings(keyspace)]));
         }
-        pairs = rest;
+        (pairs, is_known) = (rest, keyspace.format() >= Format::V3);
     }
     let mut changes = Vec::with_capacity(pairs.len());
     for &[name, text] in pairs {
@@ -84,7 +88,10 @@ fn configure(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcom
     }
     let changed = keyspace.change_settings(&changes);
     changed.map_err(|SettingsFull| FULL)?;
-    Ok(all_settings(keyspace))
+    Ok(match is_known {
+        true => Reply::Ok,
+        false => all_settings(keyspace),
+    })
 }
 
 fn all_settings(keyspace: &Keyspace) -> Reply<'static> {
@@ -147,7 +154,10 @@ mod tests {
         );
         assert_eq!(&settings, first.settings());
         let in_time: [&[u8]; 4] = [b"", &version, b"timeout", &text(b"")];
+        first.set_format(Format::V2);
         assert_eq!(run(&mut first, &CONFIGURE, &in_time), Reply::Bulk(all));
+        first.set_format(Format::V3);
+        assert_eq!(run(&mut first, &CONFIGURE, &in_time), Reply::Ok);
 
         let mut of_data = Vec::new();
         settings.of_data().encode(&mut of_data);

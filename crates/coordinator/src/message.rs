@@ -21,6 +21,7 @@
 //! | 71 scan | the fingerprint of an assignment of slots, u64; format 3 | 1 if a recent scan had another, or 0 |
 //! | 80 settings version | | from the leader of shard 0 the version, u64; from others 0 |
 //! | 81 password | format 3 | [`NodePassword`]; empty from a node that has not joined |
+//! | 82 settings change | a version, u64; per change: 1, name and text, or 0 and name; format 3 | 1 if the node has the result, or 0 |
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -47,6 +48,7 @@ const IDLE_TIME: u8 = 70;
 const SCAN: u8 = 71;
 const SETTINGS_VERSION: u8 = 80;
 const PASSWORD: u8 = 81;
+const SETTINGS_CHANGE: u8 = 82;
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +61,8 @@ pub enum Message<'m> {
     Counts(TopicKind, Vec<&'m [u8]>),
     /// Adopt these encoded settings.
     Settings(&'m [u8]),
+    /// Make these changes if your settings have this version.
+    SettingsChange(u64, Vec<(&'m str, Option<&'m [u8]>)>),
     /// Act on the client with this id.
     Client(ClientAction, u64),
     /// Record the sender's addresses and health.
@@ -149,7 +153,7 @@ impl<'a> ClientsAnswer<'a> {
 
 /// Whether answering this encoded message takes time in proportion to the node's clients, or waits for them.
 pub fn is_slow(message: &[u8]) -> bool {
-    matches!(message, [CLIENTS | SETTINGS, ..])
+    matches!(message, [CLIENTS | SETTINGS | SETTINGS_CHANGE, ..])
 }
 
 /// A Pub/Sub message.
@@ -222,6 +226,14 @@ impl<'m> Message<'m> {
                 });
             }
             Message::Settings(settings) => out = [&[SETTINGS], *settings].concat(),
+            Message::SettingsChange(version, changes) => {
+                out.push(SETTINGS_CHANGE);
+                put_u64(&mut out, *version);
+                for (name, text) in changes {
+                    out.push(text.is_some().into());
+                    put_strings([name.as_bytes()].into_iter().chain(*text), &mut out);
+                }
+            }
             Message::Client(action, id) => {
                 out.extend([CLIENT, *action as u8]);
                 put_u64(&mut out, *id);
@@ -278,6 +290,18 @@ impl<'m> Message<'m> {
                 Message::Referral(IpAddr::from(*host.first_chunk::<16>()?).to_canonical())
             }
             [SETTINGS, settings @ ..] => Message::Settings(settings),
+            [SETTINGS_CHANGE, rest @ ..] => {
+                let (mut fields, mut changes) = (Fields(rest), Vec::new());
+                let version = fields.u64("version").ok()?;
+                while let Ok(has_text) = fields.u8("flag") {
+                    let name = std::str::from_utf8(string(&mut fields)?).ok()?;
+                    changes.push(match has_text {
+                        0 => (name, None),
+                        _ => (name, Some(string(&mut fields)?)),
+                    });
+                }
+                Message::SettingsChange(version, changes)
+            }
             [CLIENT, action, id @ ..] => {
                 let actions = [
                     ClientAction::EndWait,

@@ -1,7 +1,8 @@
 //! Changes of cluster-wide settings and users, from any node.
 //!
 //! 1. One entry in shard 0's log makes all of the changes or none.
-//! 2. The new settings go to every connected node, and every other shard logs those that affect data.
+//! 2. The new settings go to every connected node, and every other shard logs those that affect data. From format 3 on,
+//!    nodes that have the previous version get only the changes.
 //! 3. Then the client gets its reply, so its next command finds the change in force on any node.
 //!
 //! A node or shard that was not reached gets them later, through the cluster map.
@@ -13,7 +14,7 @@ use keyspace::Settings;
 
 use crate::acl::{DEFAULT, User, Users, setting_of};
 use crate::host::{META, call, join_all};
-use crate::message::Message;
+use crate::message::{Message, encode_done};
 use crate::{Host, refusals};
 
 /// The limit of attempts to change a user while other clients change settings.
@@ -22,27 +23,37 @@ const ATTEMPTS: u32 = 100;
 /// Names with their new values; `None` removes one.
 pub type Changes = Vec<(String, Option<Vec<u8>>)>;
 
-/// Changes settings in a cluster of `shards`, at least 1.
-pub async fn change(host: &impl Host, shards: u32, changes: &Changes) -> Reply<'static> {
+/// Changes settings in a cluster of `shards`, at least 1. `known` are those of this node.
+pub async fn change(
+    host: &impl Host,
+    shards: u32,
+    known: &Settings,
+    changes: &Changes,
+) -> Reply<'static> {
+    // Only a change of a known version spares sending all settings.
+    if let Some(reply) = change_at(host, shards, Some(known), changes).await {
+        return reply;
+    }
     let changed = change_at(host, shards, None, changes).await;
     changed.expect("no version was required")
 }
 
-/// As [`change`], but returns `None` if the settings no longer have `version`; this node knows the newer ones by then.
+/// As [`change`], but returns `None` if the settings are no longer `base`; this node knows the newer ones by then.
 pub async fn change_at(
     host: &impl Host,
     shards: u32,
-    version: Option<u64>,
+    base: Option<&Settings>,
     changes: &Changes,
 ) -> Option<Reply<'static>> {
-    let condition = version.map(|version| (IF_VERSION, text(version.to_string().as_bytes())));
-    let changes = changes.iter().map(|(name, value)| {
-        (
-            name.as_str(),
-            value.as_deref().map_or(NOTHING.to_vec(), text),
-        )
-    });
-    let pairs: Vec<_> = condition.into_iter().chain(changes).collect();
+    let condition = base.map(|base| (IF_VERSION, text(base.version().to_string().as_bytes())));
+    let changes = changes
+        .iter()
+        .map(|(name, value)| (&**name, value.as_deref()));
+    let changes: Vec<_> = changes.collect();
+    let texts = changes
+        .iter()
+        .map(|(name, value)| (*name, value.map_or(NOTHING.to_vec(), text)));
+    let pairs: Vec<_> = condition.into_iter().chain(texts).collect();
     let args: Vec<&[u8]> = pairs
         .iter()
         .flat_map(|(name, value)| [name.as_bytes(), value])
@@ -51,27 +62,34 @@ pub async fn change_at(
         Reply::Array(mut current) => (current.pop()?, true),
         reply => (reply, false),
     };
-    let Reply::Bulk(encoded) = reply else {
-        return Some(reply);
+    let (settings, brief) = match (reply, base) {
+        (Reply::Bulk(encoded), _) => (Settings::decode(&encoded), None),
+        (Reply::Ok, Some(base)) => (
+            base.changed(&changes)
+                .map_err(|_| "this node's settings differ from the cluster's"),
+            Some(Message::SettingsChange(base.version(), changes)),
+        ),
+        (reply, _) => return Some(reply),
     };
-    let settings = match Settings::decode(&encoded) {
+    let settings = match settings {
         Ok(settings) => settings,
         Err(error) => return Some(Reply::error(format_args!("ERR {error}"))),
     };
-    let of_data = (settings.data_version() == settings.version()).then(|| settings.of_data());
-    host.adopt_settings(settings);
+    host.adopt_settings(settings.clone());
     if is_outdated {
         return None;
     }
-    let message = Message::Settings(&encoded).encode();
+    let (whole, is_brief) = (Message::Settings(settings.encoded()), brief.is_some());
+    let message = brief.as_ref().unwrap_or(&whole).encode();
     let others = host.broadcast(&message);
-    if let Some(of_data) = of_data {
-        let mut encoded = Vec::new();
-        of_data.encode(&mut encoded);
-        let args = [&encoded[..]];
+    if settings.data_version() == settings.version() {
+        let of_data = settings.of_data();
+        let args = [of_data.encoded().as_slice()];
         join_all((1..shards).map(|shard| call(host, ShardId(shard), &ADOPT, &args))).await;
     }
-    others.await;
+    if others.await.iter().any(|it| *it != encode_done(true)) && is_brief {
+        host.broadcast(&whole.encode()).await;
+    }
     Some(Reply::Ok)
 }
 
@@ -86,12 +104,12 @@ pub struct UserChange {
 }
 
 impl UserChange {
-    /// The resulting changes, and the version of the settings that they are based on.
+    /// The resulting changes, and the settings that they are based on.
     ///
     /// # Errors
     /// The reply to an invalid rule.
-    pub fn resolve(&self, users: &Users) -> Result<(Changes, u64), Reply<'static>> {
-        let (user, version) = users.get_at_version(&self.name);
+    pub fn resolve(&self, users: &Users) -> Result<(Changes, Settings), Reply<'static>> {
+        let (user, base) = users.get_with_settings(&self.name);
         let mut user = match user {
             Some(user) => User::clone(&user),
             None => User::new(&self.name, self.all_channels, users.catalog),
@@ -106,17 +124,17 @@ impl UserChange {
             let password = password.unwrap_or_default().into_bytes();
             changes.push(("requirepass".to_owned(), Some(password)));
         }
-        Ok((changes, version))
+        Ok((changes, base))
     }
 
     /// Applies the rules to the latest version of the user.
     pub async fn apply(&self, host: &impl Host, shards: u32, users: &Users) -> Reply<'static> {
         for _ in 0..ATTEMPTS {
-            let (changes, version) = match self.resolve(users) {
+            let (changes, base) = match self.resolve(users) {
                 Ok(resolved) => resolved,
                 Err(refusal) => return refusal,
             };
-            if let Some(reply) = change_at(host, shards, Some(version), &changes).await {
+            if let Some(reply) = change_at(host, shards, Some(&base), &changes).await {
                 return reply;
             }
         }

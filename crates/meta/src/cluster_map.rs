@@ -272,6 +272,16 @@ impl ClusterMap {
         self.epoch += 1;
     }
 
+    /// Whether nothing but the settings and the epoch differ.
+    pub fn differs_only_in_settings(&self, other: &ClusterMap) -> bool {
+        *other
+            == ClusterMap {
+                epoch: other.epoch,
+                settings: other.settings.clone(),
+                ..self.clone()
+            }
+    }
+
     /// The format that leaders write: the newest that all nodes, and this version, support.
     pub fn format(&self) -> Format {
         Format::from_number(self.formats).unwrap_or(Format::LATEST)

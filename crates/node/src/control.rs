@@ -191,6 +191,8 @@ pub struct Control {
     evaluation: Throttle,
     planning: Throttle,
     broadcast: Throttle,
+    /// Of storing and sending a map in which only the settings are new.
+    new_settings: Throttle,
     /// What was told last of [`Action::Voters`].
     voters: usize,
 }
@@ -254,6 +256,7 @@ impl Control {
             evaluation: Throttle::default(),
             planning: Throttle::default(),
             broadcast: Throttle::default(),
+            new_settings: Throttle::default(),
             voters: 0,
             config,
         })
@@ -308,6 +311,7 @@ impl Control {
             }
         }
         self.evaluate_statuses(actions);
+        self.keep_settings(actions);
         self.push_map(actions);
         if now >= self.next_second {
             self.next_second = now + SECOND;

@@ -94,15 +94,20 @@ impl KnownSettings {
         self.adopt_layout(map);
         self.is_upgraded
             .store(map.first_format == 0, Ordering::Relaxed);
-        let mut is_newer = false;
-        if map.settings.version > self.get().version() {
-            match self.get().decode_similar(&map.settings.bytes) {
-                Ok(settings) => is_newer = self.adopt(settings),
-                Err(error) => warn!(error, "cannot read the cluster settings"),
-            }
-        }
+        let is_newer = self.adopt_encoded(&map.settings);
         self.has_map.store(true, Ordering::Release);
         is_newer
+    }
+
+    /// As [`Self::adopt`], for those of a map.
+    pub(crate) fn adopt_encoded(&self, settings: &meta::Settings) -> bool {
+        let known = self.get();
+        if settings.version <= known.version() {
+            return false;
+        }
+        let decoded = known.decode_similar(&settings.bytes);
+        let decoded = decoded.inspect_err(|error| warn!(error, "cannot read the cluster settings"));
+        decoded.is_ok_and(|settings| self.adopt(settings))
     }
 
     fn busy_threshold(&self) -> BusyThreshold {

@@ -302,6 +302,13 @@ Holds::default()
                     io.push_back(Io::StartShards);
                 }
             }
+            Action::Settings(settings) => {
+                io.extend(
+                    self.settings
+                        .adopt_encoded(&settings)
+                        .then_some(Io::OrderSettings),
+                );
+            }
             Action::KeepLineage(lineage) => {
                 self.identity.lineage = lineage;
                 let (disk, dir, identity) = (Arc::clone(disk), dir.clone(), self.identity.clone());

@@ -52,6 +52,16 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
                 shared.departures.wait_blocking();
             }
         }
+        Message::SettingsChange(version, changes) => {
+            let known = shared.store().settings();
+            if known.version() == version
+                && let Ok(settings) = known.changed(&changes)
+            {
+                shared.store().hear_settings(settings);
+            }
+            shared.departures.wait_blocking();
+            return message::encode_done(known.version() >= version);
+        }
         Message::Pause(announcement) => {
             let now = shared.now();
             shared

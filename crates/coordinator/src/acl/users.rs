@@ -104,10 +104,10 @@ impl Users {
         self.read().all.get(name).cloned()
     }
 
-    /// The same, with the version of the settings in which that user is so.
-    pub fn get_at_version(&self, name: &str) -> (Option<Arc<User>>, u64) {
+    /// The same, with the settings in which that user is so.
+    pub fn get_with_settings(&self, name: &str) -> (Option<Arc<User>>, Settings) {
         let known = self.read();
-        (known.all.get(name).cloned(), known.settings.version())
+        (known.all.get(name).cloned(), known.settings.clone())
     }
 
     /// The default user, which is always there.

@@ -14,6 +14,9 @@ use super::{Control, META};
 /// How many names of nodes that left are remembered.
 const FORMER_NAMES_MAX: usize = 1024;
 
+/// The rate at which a series of changes stores and broadcasts the settings, so that its cost does not grow with their size.
+const SETTINGS_BYTES_PER_MILLISECOND: usize = 1024;
+
 /// For so many election timeouts a shard may be without a leader before it counts as one without a quorum, if most of
 /// its voters are up: more than an election takes and the news of it, which goes around each second.
 const LEADERLESS: u32 = 4;
@@ -77,7 +80,14 @@ impl Control {
                 }
             }
         }
-        actions.push(Action::KeepMap(map.clone()));
+        let before = self.map.as_ref();
+        let can_wait = before.is_some_and(|before| before.differs_only_in_settings(&map));
+        if can_wait {
+            actions.push(Action::Settings(map.settings.clone()));
+            self.new_settings.request();
+        } else {
+            actions.push(Action::KeepMap(map.clone()));
+        }
         self.announce_format(&map, actions);
         self.follow_shard_set(&map, actions);
         self.map = Some(map);
@@ -87,9 +97,23 @@ impl Control {
         self.refresh_leaders(actions);
         self.reconcile(actions);
         self.welcome(actions);
-        if self.leads_meta() {
+        if self.leads_meta() && !can_wait {
             self.broadcast.request();
             self.push_map(actions);
+        }
+    }
+
+    /// Stores and broadcasts a map in which only the settings are new, if that is due.
+    pub(super) fn keep_settings(&mut self, actions: &mut Vec<Action>) {
+        let Some(map) = &self.map else { return };
+        let pause = Duration::from_millis(
+            (map.settings.bytes.len() / SETTINGS_BYTES_PER_MILLISECOND) as u64,
+        );
+        if self.new_settings.take(self.now, pause) {
+            actions.push(Action::KeepMap(map.clone()));
+            if self.leads_meta() {
+                self.broadcast.request();
+            }
         }
     }
 

@@ -258,7 +258,7 @@ async fn change_cluster(
         (None, _) if changes.is_empty() => Reply::Ok,
         (_, 0) => refusals::no_shards(&core.unavailable()),
         (Some(user), shards) => user.apply(core, shards, &shared.users).await,
-        (None, shards) => change(core, shards, &changes).await,
+        (None, shards) => change(core, shards, &core.store().settings(), &changes).await,
     }
 }
 

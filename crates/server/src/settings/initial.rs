@@ -120,14 +120,7 @@ impl InitialSettings {
             if changes.is_empty() {
                 return deferred.map_or(Ok(()), Err);
             }
-            match change_at(
-                core,
-                store.shards() as u32,
-                Some(current.version()),
-                &changes,
-            )
-            .await
-            {
+            match change_at(core, store.shards() as u32, Some(&current), &changes).await {
                 None | Some(Reply::Ok) => {}
                 Some(Reply::Error(error)) => return Err(error.to_string()),
                 Some(other) => return Err(format!("unexpected reply {other:?}")),

@@ -100,8 +100,8 @@ async fn survey(core: &Core, shared: &Shared) -> bool {
     let changes = changes(&settings, &nodes, members);
     if !changes.is_empty() {
         // If it fails, the next survey finds the same difference.
-        let (shards, version) = (store.shards() as u32, settings.version());
-        if let Some(reply) = change_at(core, shards, Some(version), &changes).await {
+        let shards = store.shards() as u32;
+        if let Some(reply) = change_at(core, shards, Some(&settings), &changes).await {
             tracing::debug!(?reply, "recorded which nodes have a redis.password");
         }
     }

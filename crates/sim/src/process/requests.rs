@@ -201,8 +201,9 @@ impl Process {
                 "set-max-intset-entries".into(),
                 Some(number.to_string().into()),
             )];
+            let known = self.known.get();
             let change =
-                async move { coordinator::settings::change(&port, shards, &changes).await };
+                async move { coordinator::settings::change(&port, shards, &known, &changes).await };
             self.front.changes.push(Box::pin(change));
             self.front.is_due = true;
             self.wake(clock, scene);
@@ -213,7 +214,8 @@ impl Process {
     pub(super) fn kill_script(&mut self) {
         let (port, other) = (self.front.port.clone(), self.front.port.clone());
         let changes = vec![("busy-reply-threshold".into(), Some(b"50".to_vec()))];
-        let change = async move { coordinator::settings::change(&port, 1, &changes).await };
+        let known = self.known.get();
+        let change = async move { coordinator::settings::change(&port, 1, &known, &changes).await };
         let (of_function, force) = (false, true);
         let kill = async move {
             let reply = coordinator::scripts::ask(&other, Question::Kill { of_function, force });

@@ -380,6 +380,7 @@ impl Network {
                 assert!(map.nodes.contains_key(&node));
                 self.machines[at].disk.cluster = Some(cluster);
             }
+            Action::Settings(_) => {}
             Action::KeepMap(map) => self.machines[at].disk.map = Some(map),
             Action::SetCluster(cluster) => {
                 for other in 0..self.machines.len() {

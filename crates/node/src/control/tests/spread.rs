@@ -786,3 +786,31 @@ fn a_voter_leaves_the_map_only_on_a_report_that_is_newer_than_its_placement() {
     assert!(!unplaces(placed, &without_majority), "it may be deposed");
     assert!(unplaces(placed, &founded));
 }
+
+#[test]
+fn large_settings_are_in_force_at_once_but_stored_once_per_pause() {
+    let mut member = Member::new(1, true);
+    let outcome = |member: &mut Member| {
+        let (mut in_force, mut stored) = (Vec::new(), Vec::new());
+        for action in member.actions.drain(..) {
+            match action {
+                Action::Settings(settings) => in_force.push(settings.version),
+                Action::KeepMap(map) => stored.push(map.settings.version),
+                _ => {}
+            }
+        }
+        (in_force, stored)
+    };
+    member.actions.clear();
+    for version in 1..=3 {
+        member.map.set_settings(version, vec![0; 100 << 10]);
+        member.hear_map();
+    }
+    assert_eq!(outcome(&mut member), (vec![1, 2, 3], vec![1]));
+    member.now.monotonic += Duration::from_millis(100);
+    member.hear(ControlInput::Tick);
+    assert_eq!(outcome(&mut member), (vec![], vec![3]));
+    member.allocate();
+    member.hear_map();
+    assert_eq!(outcome(&mut member), (vec![], vec![3]), "other changes");
+}
