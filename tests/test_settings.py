@@ -1,7 +1,9 @@
 """Settings that clients change with CONFIG SET: for all nodes, at once, and for good."""
 
 import contextlib
+import os
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 import redis
@@ -141,3 +143,22 @@ def test_concurrent_changes_of_users_hold_on_all_nodes_at_once(make_cluster):
         list(pool.map(add_users, cluster.nodes))
     lists = [node.client().acl_list() for node in cluster.nodes]
     assert len(lists[0]) == 151 and lists[0] == lists[1] == lists[2]
+
+
+@pytest.mark.skipif(not Path("/proc/net/tcp").exists(), reason="needs Linux's table of sockets")
+@pytest.mark.parametrize(("seconds", "expected"), [(1000, 1000), (2**31 - 1, 32_767), (0, 0)])
+def test_tcp_keepalive_applies_to_new_connections(node, seconds, expected):
+    node.client().config_set("tcp-keepalive", seconds)
+    client = node.client()
+    info = client.client_info()
+    ports = [int(info[end].rpartition(":")[2]) for end in ("laddr", "addr")]
+
+    def has_timer():
+        for row in map(str.split, Path("/proc/net/tcp").read_text().splitlines()[1:]):
+            if [int(end[-4:], 16) for end in row[1:3]] == ports:
+                kind, ticks = (int(part, 16) for part in row[5].split(":"))
+                # Kind 1 is the timer of a reply that is not acknowledged yet.
+                return kind == (2 if expected else 0) and expected - 100 < ticks / os.sysconf("SC_CLK_TCK") <= expected
+        return False
+
+    wait_until(has_timer, f"the first probe is due in {expected} s")

@@ -14,6 +14,7 @@ use tracing::{debug, info, warn};
 use crate::connection::Moving;
 use crate::port::{Accepted, Port};
 use crate::server::{CoreServer, Server};
+use crate::settings::Number;
 
 /// The listener of clients.
 #[derive(Debug)]
@@ -85,7 +86,14 @@ impl Listener {
             // So that a busy port does not starve the others.
             ports.rotate_left(1);
             let accepted = poll_fn(|context| {
-                let mut polls = ports.iter().map(|port| port.poll_accept(context));
+                let keepalive = server
+                    .shared()
+                    .settings
+                    .number(Number::TcpKeepalive)
+                    .unsigned_abs();
+                let mut polls = ports
+                    .iter()
+                    .map(|port| port.poll_accept(context, keepalive));
                 polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
             });
             let accepted = match accepted.await {

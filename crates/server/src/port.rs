@@ -14,11 +14,8 @@ use tracing::debug;
 
 use crate::stream::Detached;
 
-/// A silent client is probed as in Redis, because a subscriber or a blocked client may send nothing for ever.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(300))
-    .with_interval(Duration::from_secs(100))
-    .with_retries(3);
+/// The longest keepalive time that Linux accepts.
+const KEEPALIVE_SECONDS_MAX: u64 = 32_767;
 
 /// Stands for both ends of a Unix socket, whose clients are local.
 const UNIX_ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
@@ -73,15 +70,16 @@ impl Port {
 }
 
 impl OpenPort {
-    /// Yields `None` for a client that was gone before it was set up.
+    /// Yields `None` for a client that was gone before it was set up. `keepalive_seconds` is `tcp-keepalive`.
     pub(crate) fn poll_accept(
         &self,
         context: &mut Context<'_>,
+        keepalive_seconds: u64,
     ) -> Poll<io::Result<Option<Accepted>>> {
         let accepted = match self {
             OpenPort::Tcp(listener, certificates) => {
                 let (socket, address) = ready!(listener.poll_accept(context))?;
-                Accepted::tcp(socket, address, certificates.as_ref())
+                Accepted::tcp(socket, address, certificates.as_ref(), keepalive_seconds)
             }
             OpenPort::Unix(listener) => Accepted::unix(ready!(listener.poll_accept(context))?.0),
         };
@@ -98,9 +96,17 @@ impl Accepted {
         socket: TcpStream,
         address: SocketAddr,
         certificates: Option<&Certificates>,
+        keepalive_seconds: u64,
     ) -> io::Result<Accepted> {
         socket.set_nodelay(true)?;
-        SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)?;
+        // A silent client is probed as in Redis, because a subscriber or a blocked client may send nothing for ever.
+        if let seconds @ 1.. = keepalive_seconds.min(KEEPALIVE_SECONDS_MAX) {
+            let keepalive = TcpKeepalive::new()
+                .with_time(Duration::from_secs(seconds))
+                .with_interval(Duration::from_secs((seconds / 3).max(1)))
+                .with_retries(3);
+            SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
+        }
         let session = certificates.map(Certificates::redis_session).transpose()?;
         Ok(Accepted {
             address,

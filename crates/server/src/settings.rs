@@ -36,10 +36,12 @@ pub(crate) enum Number {
     TrackingTableMaxKeys,
     /// `maxmemory`, in bytes; 0 for none.
     MaxMemory,
+    /// `tcp-keepalive`, in seconds; 0 for none.
+    TcpKeepalive,
 }
 
 /// Each with its name, in their order.
-const NUMBERS: [(Number, &str); 8] = [
+const NUMBERS: [(Number, &str); 9] = [
     (Number::SlowlogLogSlowerThan, "slowlog-log-slower-than"),
     (Number::SlowlogMaxLen, "slowlog-max-len"),
     (Number::LatencyMonitorThreshold, "latency-monitor-threshold"),
@@ -48,6 +50,7 @@ const NUMBERS: [(Number, &str); 8] = [
     (Number::Timeout, "timeout"),
     (Number::TrackingTableMaxKeys, "tracking-table-max-keys"),
     (Number::MaxMemory, "maxmemory"),
+    (Number::TcpKeepalive, "tcp-keepalive"),
 ];
 
 /// Refuses a value, in its stored form, that nodes of the format in use would ignore.

@@ -276,7 +276,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
         .says("Maximum size in bytes of a stream node; `XTRIM ~` removes whole nodes."),
     setting("stream-node-max-entries", "100", COUNT)
         .says("Maximum number of entries in a stream node; `XTRIM ~` removes whole nodes."),
-    setting("tcp-keepalive", "300", SMALL).idle("TCP keepalive probes always start after 300 s"),
+    setting("tcp-keepalive", "300", SMALL)
+        .says("Seconds of silence after which TCP probes a client; three unanswered probes close the connection. Applies to new connections; 0 disables it."),
     setting("timeout", "0", SMALL)
         .says("Closes a connection that is idle for this many seconds; 0 disables it. Subscribers and blocked clients are exempt."),
     setting("tracking-table-max-keys", "1000000", COUNT)
