@@ -162,3 +162,20 @@ def test_tcp_keepalive_applies_to_new_connections(node, seconds, expected):
         return False
 
     wait_until(has_timer, f"the first probe is due in {expected} s")
+
+
+def test_stale_reads_can_be_forbidden(make_cluster):
+    cluster = make_cluster(3).start()
+    last = cluster.others(cluster.leader())[0]
+    with last.connect() as before, last.connect() as after:
+        assert before.call("SET", "key", "value") == "OK"
+        assert before.call("READONLY") == "OK"
+        assert after.call("CONFIG", "SET", "replica-serve-stale-data", "no") == "OK"
+        assert after.call("READONLY") == "OK"
+        assert before.call("GET", "key") == after.call("GET", "key") == b"value"
+        assert b" flags=r " in before.call("CLIENT", "INFO")
+        for node in cluster.others(last):
+            node.kill()
+        for connection in before, after:
+            with pytest.raises(ReplyError, match=r"CLUSTERDOWN|TRYAGAIN"):
+                connection.call("GET", "key")

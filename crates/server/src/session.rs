@@ -163,8 +163,8 @@ pub(crate) struct Session {
     client: Arc<Client>,
     /// The last command that the client was noted with, and its database.
     noted: (&'static str, Db),
-    /// Whether it was noted as `READONLY`.
-    noted_stale: bool,
+    /// After `READONLY`.
+    read_only: bool,
     stats: Arc<Stats>,
     parser: Parser,
     silence: Silence,
@@ -276,7 +276,7 @@ impl Session {
             shared,
             client,
             noted: ("", Db::default()),
-            noted_stale: false,
+            read_only: false,
             stats,
             parser: Parser::new(),
             silence: Silence::None,
@@ -361,10 +361,13 @@ impl Session {
         counters.queued_bytes.set(queued_bytes);
         self.client.account.hold(Buffer::Queued, queued_bytes);
         self.client.note_queued(self.state.queued());
-        if self.noted_stale != self.state.stale {
-            self.noted_stale = self.state.stale;
-            self.client.described().read_only = self.state.stale;
-        }
+    }
+
+    /// `READONLY` or `READWRITE`.
+    pub(crate) fn set_read_only(&mut self, read_only: bool) {
+        self.read_only = read_only;
+        self.client.described().read_only = read_only;
+        self.state.stale = read_only && self.shared.settings.serves_stale_data();
     }
 
     /// Shows the last command in `CLIENT LIST`.
@@ -384,6 +387,7 @@ impl Session {
     /// Back to the state of a new connection, as `RESET` asks for.
     pub(crate) fn reset(&mut self) {
         self.state.reset(&self.shared.users);
+        self.set_read_only(false);
         self.note_login(None);
         self.sync_options = SyncOptions::default();
         self.queued.clear();
@@ -436,6 +440,9 @@ impl Session {
         self.is_loading = self.shared.loading.is_on();
         if !self.refresh_access() {
             return Step::Close("it has lost its access");
+        }
+        if self.read_only {
+            self.state.stale = self.shared.settings.serves_stale_data();
         }
         if let Some(cluster) = &mut self.cluster {
             cluster.refresh();

@@ -38,10 +38,12 @@ pub(crate) enum Number {
     MaxMemory,
     /// `tcp-keepalive`, in seconds; 0 for none.
     TcpKeepalive,
+    /// `replica-serve-stale-data`: 1 or 0.
+    ServeStaleData,
 }
 
 /// Each with its name, in their order.
-const NUMBERS: [(Number, &str); 9] = [
+const NUMBERS: [(Number, &str); 10] = [
     (Number::SlowlogLogSlowerThan, "slowlog-log-slower-than"),
     (Number::SlowlogMaxLen, "slowlog-max-len"),
     (Number::LatencyMonitorThreshold, "latency-monitor-threshold"),
@@ -51,6 +53,7 @@ const NUMBERS: [(Number, &str); 9] = [
     (Number::TrackingTableMaxKeys, "tracking-table-max-keys"),
     (Number::MaxMemory, "maxmemory"),
     (Number::TcpKeepalive, "tcp-keepalive"),
+    (Number::ServeStaleData, "replica-serve-stale-data"),
 ];
 
 /// Refuses a value, in its stored form, that nodes of the format in use would ignore.
@@ -114,6 +117,11 @@ impl Settings {
     #[inline]
     pub(crate) fn number(&self, number: Number) -> i64 {
         self.numbers[number as usize].load(Ordering::Relaxed)
+    }
+
+    /// Whether `READONLY` takes effect.
+    pub(crate) fn serves_stale_data(&self) -> bool {
+        self.number(Number::ServeStaleData) != 0
     }
 
     /// What holds, in the form in which it is kept.

@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             ..MODE
         },
         run: |session, _, _| {
-            session.state.stale = true;
+            session.set_read_only(true);
             Reply::Ok
         },
     },
@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             ..MODE
         },
         run: |session, _, _| {
-            session.state.stale = false;
+            session.set_read_only(false);
             Reply::Ok
         },
     },

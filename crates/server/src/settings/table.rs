@@ -239,7 +239,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
         .formerly("slave-priority")
         .idle(REPLICAS),
     setting("replica-read-only", "yes", Form::YesNo).formerly("slave-read-only").idle(REPLICAS),
-    setting("replica-serve-stale-data", "yes", Form::YesNo).formerly("slave-serve-stale-data").idle(REPLICAS),
+    setting("replica-serve-stale-data", "yes", Form::YesNo).formerly("slave-serve-stale-data")
+        .says("With `no`, reads stay linearizable after `READONLY`. No other reads are ever stale."),
     setting("requirepass", "", Form::Password)
         .says("The password for `AUTH`. Only its hash is stored, so `CONFIG GET` shows only whether one is set. Overrides `redis.password`."),
     setting(
