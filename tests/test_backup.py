@@ -253,6 +253,28 @@ def test_users_and_settings_are_restored_on_request(node, make_node, load, tmp_p
         target.client().ping()
 
 
+def test_stored_settings_that_are_now_refused_cause_warnings(make_node, released, tmp_path):
+    settings = {"aof-load-truncated": "no", "min-replicas-to-write": "2", "oom-score-adj": "yes"}
+    node, file = make_node(), tmp_path / "settings.rdb"
+    node.program = released(2)
+    node.start()
+    for name, value in {**settings, "timeout": 70}.items():
+        node.client().config_set(name, value)
+    node.stop()
+    node.program = binary()
+    client = node.start().client()
+    assert client.config_get(*settings) == settings and client.set("key", 1)
+    warnings = json.loads(client.execute_command("PICCOLO", "STATUS"))["warnings"]
+    for name, value in settings.items():
+        assert any(warning.startswith(f"{name} {value} has no effect") for warning in warnings)
+        assert client.config_set(name, value)
+    piccolo("export", file, node)
+    target = make_node().start()
+    report, errors = piccolo("import", file, target, "--settings")
+    assert report["settings"] == 1 and errors.count("skipped a setting") == 3
+    assert target.client().config_get("timeout") == {"timeout": "70"}
+
+
 @pytest.mark.parametrize("oracle", ["PICCOLO_ORACLE", "PICCOLO_ORACLE_8"])
 def test_redis_cli_fetches_the_file(node, make_node, tool, load, tmp_path, oracle):
     program = Path(tool(oracle)).with_name("redis-cli")

@@ -179,3 +179,16 @@ def test_stale_reads_can_be_forbidden(make_cluster):
         for connection in before, after:
             with pytest.raises(ReplyError, match=r"CLUSTERDOWN|TRYAGAIN"):
                 connection.call("GET", "key")
+
+
+@pytest.mark.parametrize(("size", "followers"), [(1, 0), (3, 1)])
+def test_protections_that_do_not_exist_are_refused(make_cluster, size, followers):
+    cluster = make_cluster(size).start()
+    client = cluster.nodes[-1].client()
+    assert client.config_set("min-replicas-to-write", followers)
+    for name, value in [("min-slaves-to-write", followers + 1), ("aof-load-truncated", "no"), ("oom-score-adj", "yes")]:
+        before = config(client, name)
+        with pytest.raises(redis.ResponseError, match=f"CONFIG SET failed .*{name}"):
+            client.config_set(name, value)
+        assert config(client, name) == before
+    assert not any("has no effect" in warning for warning in cluster.status()["warnings"])

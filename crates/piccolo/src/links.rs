@@ -65,10 +65,11 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, warnings: Warnings, stop
         admin: Box::new(move |request| {
             let (_, helm) = for_admin.get().expect("PICCOLO is refused while loading");
             let warnings = (request == AdminRequest::Status).then(|| warnings.clone());
+            let voters = helm.view().borrow().voters;
             let answer = helm.ask(admin_command(request));
             Box::pin(async move {
                 match warnings {
-                    Some(warnings) => Ok(warnings.add_to(&answer.await?)),
+                    Some(warnings) => Ok(warnings.add_to(&answer.await?, voters)),
                     None => answer.await,
                 }
             })

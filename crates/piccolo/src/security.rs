@@ -98,8 +98,8 @@ impl Warnings {
         !self.has_secret && certificates.is_some_and(Certificates::peers_trust_client_ca)
     }
 
-    /// Adds them to a status in JSON.
-    pub(crate) fn add_to(&self, status: &str) -> String {
+    /// Adds them to a status in JSON. `voters` are those of the shard that has the fewest.
+    pub(crate) fn add_to(&self, status: &str, voters: usize) -> String {
         let mut warnings = Vec::from_iter(self.of_config.iter().map(String::as_str));
         if self
             .certificates
@@ -111,6 +111,8 @@ impl Warnings {
         warnings.extend(self.admits_clients_as_nodes().then_some(SHARED_CA));
         let of_passwords = server::password_warning(&self.store);
         warnings.extend(of_passwords.as_deref());
+        let of_settings = server::protection_warnings(&self.store, voters);
+        warnings.extend(of_settings.iter().map(String::as_str));
         let mut status: serde_json::Value = serde_json::from_str(status).expect("a status is JSON");
         let of_cluster = status["warnings"].take();
         let of_cluster = of_cluster.as_array().into_iter().flatten();

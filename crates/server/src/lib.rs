@@ -54,5 +54,6 @@ pub use sentinel::SentinelFacts;
 pub use server::{ClusterFacts, Config, Links, NodeFacts, PeerFacts, Server};
 pub use settings::initial::{ClusterSetting, InitialSettings};
 pub use settings::node_passwords::password_warning;
+pub use settings::protection_warnings;
 pub use statistics::{Load, Statistics};
 pub use stats::Latencies;

@@ -66,6 +66,36 @@ pub(crate) fn check_format(name: &str, value: &[u8], format: Format) -> Result<(
     }
 }
 
+/// Refuses a value, in its stored form, that promises a protection which a cluster with so many voters per shard does not give.
+pub(crate) fn check_protection(name: &str, value: &str, voters: usize) -> Result<(), String> {
+    let followers = voters / 2;
+    Err(match name {
+        "aof-load-truncated" if value == "no" => {
+            "an incomplete write at the end of the log is always truncated at startup".into()
+        }
+        "min-replicas-to-write" if value.parse().is_ok_and(|wanted: usize| wanted > followers) => {
+            format!(
+                "a write waits for a majority, which is {followers} besides the leader; raise the replication factor, or use WAIT"
+            )
+        }
+        "oom-score-adj" if value != "no" => {
+            "the node does not adjust its OOM score; set it in the service manager".into()
+        }
+        _ => return Ok(()),
+    })
+}
+
+/// For `PICCOLO STATUS`: the stored values that [`check_protection`] would refuse.
+pub fn protection_warnings(store: &runtime::Store, voters: usize) -> Vec<String> {
+    let settings = store.settings();
+    let warnings = table::SETTINGS.iter().filter_map(|&Setting { name, .. }| {
+        let value = String::from_utf8_lossy(settings.get(name)?);
+        let why = check_protection(name, &value, voters).err()?;
+        Some(format!("{name} {value} has no effect: {why}"))
+    });
+    warnings.collect()
+}
+
 /// See the module.
 pub(crate) struct Settings {
     known: RwLock<Arc<keyspace::Settings>>,

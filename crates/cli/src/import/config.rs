@@ -11,6 +11,13 @@ use crate::control::Target;
 use crate::link::{Link, Patience, may_pass};
 use crate::tally::Tally;
 
+/// Formats 1 and 2 stored any value of these. One that the target refuses had no effect there, so it does not fail the import.
+const ONCE_IGNORED: [&[u8]; 3] = [
+    b"aof-load-truncated",
+    b"min-replicas-to-write",
+    b"oom-score-adj",
+];
+
 /// The auxiliary fields that hold users and settings, where a file has them.
 #[derive(Default)]
 pub(crate) struct Fields {
@@ -58,7 +65,14 @@ pub(super) fn restore(
         request(&mut bytes, args);
         while let Some(Value::Error(text)) = link.ask(0, &bytes, 1)?.replies.pop() {
             if !may_pass(&text) && !text.starts_with("UNCERTAIN") {
-                tally.refuse(&format!("{what}, refused with {text}"), args[2]);
+                if args[0] == b"CONFIG"
+                    && ONCE_IGNORED.contains(&args[2])
+                    && text.starts_with("ERR")
+                {
+                    eprintln!("skipped a setting: {text}");
+                } else {
+                    tally.refuse(&format!("{what}, refused with {text}"), args[2]);
+                }
                 return Ok(0);
             }
             patience.wait(anyhow!("{target} replied {text}"))?;

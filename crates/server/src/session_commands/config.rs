@@ -15,8 +15,8 @@ use super::argument::{SYNTAX, bulk, shown};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
 use crate::server::{CoreServer, Shared};
 use crate::session::{Asked, Session};
-use crate::settings::check_format;
 use crate::settings::table::{self, SETTINGS, Setting};
+use crate::settings::{check_format, check_protection};
 
 use parameters::{PARAMETERS, Parameter, Set};
 
@@ -317,6 +317,10 @@ impl Configure {
                 if value != HIDDEN.as_bytes() || known.value(shared) != HIDDEN {
                     let text = setting.read(value)?;
                     check_format(setting.name, text.as_bytes(), shared.store().format())?;
+                    // A copy of all settings can be set again.
+                    if text != known.value(shared) {
+                        check_protection(setting.name, &text, shared.cluster().voters)?;
+                    }
                     // A format 1 node would take the whole value for invalid, and publish nothing.
                     if setting.name == "notify-keyspace-events"
                         && text.contains(['o', 'c', 'S', 'T', 'I', 'V'])

@@ -193,7 +193,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         .idle(REPLICAS),
     setting("min-replicas-to-write", "0", SMALL)
         .formerly("min-slaves-to-write")
-        .idle(REPLICAS),
+        .says("At most the followers that every write waits for anyway: half of the voters, rounded down. A higher value is refused."),
     setting("no-appendfsync-on-rewrite", "no", Form::YesNo).idle(LOG),
     setting("notify-keyspace-events", "", Form::Events)
         .says("Which keyspace events are published, as Redis's class letters; `m` (key misses) is accepted but publishes nothing. `S`, `T`, `I` and `V` add the subkey channels, which name the fields of a hash."),
