@@ -5,12 +5,14 @@
 //! - [`words`]: what must not be left in the sources.
 //! - [`vocabulary`]: messages and documents use standard terms.
 //! - [`links`]: documents point at files that are there.
+//! - [`tables`]: only the table of features names a format.
 //! - [`test_modules`]: every test file is compiled.
 
 mod arrows;
 mod files;
 mod lengths;
 mod links;
+mod tables;
 mod test_modules;
 mod vocabulary;
 mod words;
@@ -64,6 +66,12 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report) {
     report.check("tidy: vocabulary", || {
         let texts = files::texts(&workspace.root, &["rs", "md"])?;
         Ok(told(&vocabulary::check(&texts)))
+    });
+    report.check("tidy: tables", || {
+        Ok(told(&tables::check(&files::texts(
+            &workspace.root,
+            &["rs"],
+        )?)))
     });
     report.check("tidy: test modules", || {
         Ok(told(&test_modules::check(&files::texts(

@@ -17,6 +17,8 @@ pub enum Format {
 }
 
 impl Format {
+    /// The format of a node that does not know the cluster's yet.
+    pub const FIRST: Format = Format::V1;
     /// The newest format that this version supports.
     pub const LATEST: Format = Format::V3;
 
@@ -33,6 +35,108 @@ impl Format {
     /// Its number in log entries and in the cluster map.
     pub const fn number(self) -> u8 {
         self as u8
+    }
+
+    /// Whether the feature is part of this format.
+    #[inline]
+    pub const fn has(self, feature: Feature) -> bool {
+        self.number() >= feature.first_format().number()
+    }
+
+    /// Whether the feature came after this format.
+    #[inline]
+    pub const fn lacks(self, feature: Feature) -> bool {
+        !self.has(feature)
+    }
+}
+
+macro_rules! features {
+    ($($format:ident { $($(#[$doc:meta])* $feature:ident,)* })*) => {
+        /// What a format has changed. Code asks for a feature, and never for a format's number.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($($(#[$doc])* $feature,)*)*
+        }
+
+        impl Feature {
+            /// The format that brought it.
+            #[inline]
+            pub const fn first_format(self) -> Format {
+                match self {
+                    $($(Feature::$feature)|* => Format::$format,)*
+                }
+            }
+        }
+    };
+}
+
+// The features of a released format never change.
+features! {
+    V2 {
+        /// The options and subcommands that Redis and Valkey have added since 7.2.
+        CommandOptions,
+        /// Corrections to results, errors and encodings of commands.
+        CorrectedResults,
+        /// Corrections to consumer groups, stream counters and blocking stream reads.
+        CorrectedStreams,
+        /// DUMP and RESTORE use the RDB versions after Redis 7.2.
+        NewerPayloads,
+        /// Fields of hashes can expire.
+        FieldExpiry,
+        /// CLIENT NO-TOUCH, and idle times that cover the reads of all replicas.
+        NoTouch,
+        /// Each entry carries a memory budget.
+        MemoryBudgets,
+        /// The limits of scripts are settings, and a call is charged for its work.
+        ScriptLimits,
+        /// A script that meets a limit or a lock is rolled back.
+        ScriptRollback,
+        /// Scripts get the globals, commands and replies of Redis 8.
+        ScriptsAsRedis8,
+        /// Commands, transactions and scripts span shards.
+        CrossShard,
+        /// Shard 0 owns the function libraries, and distributes them.
+        SharedLibraries,
+        /// Slots move, and the number of shards changes.
+        Resize,
+        /// Zones, standby replicas, balancing by size, and a changeable number of replicas.
+        Placement,
+        /// Replicas compare digests of their state.
+        ConsistencyChecks,
+        /// A backup takes a snapshot of all shards.
+        Capture,
+        /// The cluster map holds the time of the bootstrap.
+        BootstrapTime,
+        /// A node receives the events and script calls of shards that it has no replica of.
+        RemoteEvents,
+        /// The keyspace event classes `o` and `c`, and subkey channels.
+        EventClasses,
+    }
+    V3 {
+        /// WATCH, FUNCTION, SCRIPT and reads of whole shards wait for prepared transactions.
+        WaitForCommit,
+        /// Time never goes backwards between shards.
+        SharedTime,
+        /// Validation sees changes of stream metadata and of a hash's encoding.
+        ExactVersions,
+        /// Results and replies are charged to the entry's budget, and a reply is never dropped after its write.
+        ResultBudgets,
+        /// A script gets a slice in the log, and can be killed.
+        LongScripts,
+        /// The replies to forwarded writes travel in parts.
+        LargeReplies,
+        /// Nodes tell each other of a SCAN on the cluster port.
+        ScanAnnouncements,
+        /// A change of settings and the deletion of a library travel alone.
+        Deltas,
+        /// The policies `allkeys-lrm` and `volatile-lrm`.
+        LrmEviction,
+        /// A node without `redis.password` requires that of the others.
+        InheritedPassword,
+        /// Followers keep log space for new leaders and for releasing locks.
+        LogReserve,
+        /// The cluster map holds the format that the cluster began with.
+        FirstFormat,
     }
 }
 

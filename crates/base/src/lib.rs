@@ -14,7 +14,7 @@ mod time;
 pub mod varint;
 
 pub use double::DoubleText;
-pub use format::Format;
+pub use format::{Feature, Format};
 pub use id::{ClusterId, Db, DbOutOfRange, Incarnation, NodeId, ReplicaId, ShardId};
 pub use lineage::Lineage;
 pub use rng::Rng;

@@ -6,7 +6,7 @@ pub(crate) mod fields;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use base::Format;
+use base::{Feature, Format};
 use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
@@ -220,7 +220,7 @@ struct Range {
 }
 
 fn bitcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    let is_format1 = keyspace.format() == Format::V1;
+    let is_format1 = keyspace.format().lacks(Feature::CorrectedResults);
     let parse = || match args[2..] {
         [] => Ok(Range::default()),
         // Valkey's form.
@@ -263,9 +263,9 @@ fn string_and_range<'k>(
     range: Result<Range, Reply<'static>>,
     context: ReadContext,
 ) -> Result<Option<(&'k [u8], Range)>, Reply<'static>> {
-    let range = match keyspace.format() {
-        Format::V1 => range,
-        _ => Ok(range?),
+    let range = match keyspace.format().lacks(Feature::CorrectedResults) {
+        true => range,
+        false => Ok(range?),
     };
     let Some(entry) = keyspace.get(context.db, key, context.now) else {
         return Ok(None);
@@ -360,7 +360,7 @@ fn operator(name: &[u8], sources: usize, format: Format) -> Result<Operator, Rep
             ));
         }
         b"NOT" => |first, _| first.iter().map(|byte| !byte).collect(),
-        _ if format == Format::V1 => return Err(SYNTAX),
+        _ if format.lacks(Feature::CommandOptions) => return Err(SYNTAX),
         b"DIFF" | b"DIFF1" | b"ANDOR" if sources < 2 => {
             return Err(Reply::error(format_args!(
                 "ERR BITOP {} must be called with at least two source keys.",

@@ -4,7 +4,7 @@ pub(crate) mod file;
 mod reading;
 mod writing;
 
-use base::{Db, Format, Timestamp};
+use base::{Db, Feature, Timestamp};
 use keyspace::{Class, Keyspace};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
@@ -73,7 +73,7 @@ const BAD_DATA: Reply<'static> = Reply::refusal("ERR Bad data format");
 
 /// The bytes before the footer of a payload. Format 1 accepts only the versions up to Redis 7.2.
 pub(crate) fn open<'p>(keyspace: &Keyspace, payload: &'p [u8]) -> Result<&'p [u8], Reply<'static>> {
-    let opened = match keyspace.format() == Format::V1 {
+    let opened = match keyspace.format().lacks(Feature::NewerPayloads) {
         true => rdb::open_strict(payload),
         false => rdb::open(payload),
     };
@@ -159,7 +159,7 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     };
     let limit = transient::limit(keyspace);
     let opened;
-    let value = if keyspace.format() == Format::V1 {
+    let value = if keyspace.format().lacks(Feature::NewerPayloads) {
         rdb::Value::read_strict(open(keyspace, args[3])?)
     } else {
         opened = rdb::open_value(args[3]).map_err(|_| NOT_A_PAYLOAD)?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use base::Format;
+use base::{Feature, Format};
 
 use crate::{COMMANDS, Reply, Spec, object};
 
@@ -61,7 +61,7 @@ const FORMAT2: [(&str, &str); 4] = [
 /// As [`of`], in the wording of a format.
 pub(crate) fn in_format(container: &[u8], format: Format) -> Reply<'static> {
     let mut help = of(container);
-    if let (true, Reply::Array(lines)) = (format < Format::V3, &mut help) {
+    if let (true, Reply::Array(lines)) = (format.lacks(Feature::LongScripts), &mut help) {
         for line in lines {
             if let Some((_, old)) = FORMAT2.iter().find(|(new, _)| *line == Reply::Simple(new)) {
                 *line = Reply::Simple(old);

@@ -8,6 +8,7 @@ mod registers;
 
 use std::fmt::Write;
 
+use base::Feature;
 use keyspace::{Class, Expiry, Keyspace};
 
 use self::registers::{Corrupt, REGISTERS, Sketch, SketchMut, forget_count, raise_dense};
@@ -237,7 +238,7 @@ fn pfmerge(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
 
 fn pfdebug(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let (subcommand, key) = (args[1], args[2]);
-    if is(subcommand, "SIMD") && keyspace.format() >= base::Format::V2 {
+    if is(subcommand, "SIMD") && keyspace.format().has(Feature::CommandOptions) {
         // There is one implementation, as in a Redis that is built without SIMD.
         return match is(key, "ON") || is(key, "OFF") {
             true => Ok(Reply::Simple("disabled")),

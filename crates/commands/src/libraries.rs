@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use base::Format;
+use base::Feature;
 use base::field::{DecodeError, Fields, put_record, put_u64};
 use keyspace::Keyspace;
 
@@ -123,7 +123,7 @@ fn advance(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<
 
 fn adopt(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let one = match *args {
-        [_, DELETE, before, after, name] if keyspace.format() >= Format::V3 => {
+        [_, DELETE, before, after, name] if keyspace.format().has(Feature::Deltas) => {
             Some((before, after, name, None))
         }
         [_, before, after, name, source] => Some((before, after, name, Some(source))),

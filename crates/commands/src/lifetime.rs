@@ -1,6 +1,6 @@
 //! The options of SET and GETEX, and moments of expiry.
 
-use base::{Format, Timestamp};
+use base::{Feature, Format, Timestamp};
 use keyspace::Expiry;
 
 use crate::Reply;
@@ -107,7 +107,7 @@ impl<'a> SetOptions<'a> {
                         .comparison
                         .is_some_and(|(other, _)| other != comparison);
                 match rest.split_off_first() {
-                    Some(argument) if !conflicts && format > Format::V1 => {
+                    Some(argument) if !conflicts && format.has(Feature::CommandOptions) => {
                         options.comparison = Some((comparison, argument));
                     }
                     _ => return Err(SYNTAX),

@@ -5,7 +5,7 @@ pub(crate) mod moving;
 
 use std::ops::{ControlFlow, Range};
 
-use base::Format;
+use base::Feature;
 use keyspace::{Absent, Class, End, Keyspace, List};
 
 use crate::argument::{
@@ -503,7 +503,7 @@ fn lrem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
         return Ok(Reply::ZERO);
     }
     // Removing by value repacks the whole list, however early the search ended.
-    let by_index = found <= first_few.len() && keyspace.format() != Format::V1;
+    let by_index = found <= first_few.len() && keyspace.format().has(Feature::CorrectedResults);
     keyspace.change_list(context.db, args[1], Absent::Leave, |list| {
         if by_index {
             first_few[..found].sort_unstable();

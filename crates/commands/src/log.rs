@@ -14,7 +14,7 @@
 //! accepts is what was written is the log's checksum to say.
 
 use base::varint::{self, VarintError};
-use base::{Db, Format, Timestamp};
+use base::{Db, Feature, Format, Timestamp};
 use keyspace::Budget;
 
 use crate::scripts::guarded;
@@ -108,7 +108,7 @@ impl BatchHeader {
         out.push(self.format.number());
         out.extend_from_slice(&self.stamp.millis().to_le_bytes());
         out.extend_from_slice(&self.seed.to_le_bytes());
-        if self.format >= Format::V2 {
+        if self.format.has(Feature::MemoryBudgets) {
             let budget = &self.budget;
             for bytes in [
                 budget.refuse_bytes,
@@ -119,7 +119,7 @@ impl BatchHeader {
                 varint::put(out, bytes.wrapping_add(1) as u64);
             }
         }
-        if self.format >= Format::V3 {
+        if self.format.has(Feature::LongScripts) {
             varint::put(out, self.slice_steps);
         }
     }
@@ -143,7 +143,7 @@ impl BatchHeader {
         };
         *bytes = rest;
         let mut limit = || varint::take(bytes).map(|number| (number as usize).wrapping_sub(1));
-        let budget = match format >= Format::V2 {
+        let budget = match format.has(Feature::MemoryBudgets) {
             true => Budget {
                 refuse_bytes: limit()?,
                 evict_bytes: limit()?,
@@ -157,7 +157,7 @@ impl BatchHeader {
             stamp: Timestamp::from_millis(number(1)),
             seed: number(9),
             budget,
-            slice_steps: match format >= Format::V3 {
+            slice_steps: match format.has(Feature::LongScripts) {
                 true => varint::take(bytes)?,
                 false => 0,
             },

@@ -1,6 +1,6 @@
 //! OBJECT: how a value is kept.
 
-use base::Format;
+use base::Feature;
 use keyspace::{Encoding, Entry, Eviction, Keyspace, Kind, Policy};
 
 use crate::argument::{Outcome, is, parse_integer};
@@ -95,7 +95,7 @@ fn object<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
     let Some(entry) = keyspace.get(context.db, key, context.now) else {
         return Ok(Reply::Null);
     };
-    let is_format1 = keyspace.format() == Format::V1;
+    let is_format1 = keyspace.format().lacks(Feature::CorrectedResults);
     if is(subcommand, "ENCODING") {
         let name = match entry.kind() {
             Kind::List if is_format1 => Encoding::Quicklist.name(),

@@ -1,6 +1,6 @@
 //! Internal commands of a resize (format 2). Each has one argument, whose numbers are varints.
 
-use base::{Format, SlotRange, varint};
+use base::{Feature, SlotRange, varint};
 use keyspace::{Keyspace, ShardLimit};
 
 use crate::argument::{Outcome, SYNTAX, owned};
@@ -35,7 +35,7 @@ fn limit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'s
         })
     };
     let limit = args.get(1).and_then(|bytes| decode(bytes)).ok_or(SYNTAX)?;
-    if keyspace.format() == Format::V1 {
+    if keyspace.format().lacks(Feature::Resize) {
         return Err(Reply::refusal("TRYAGAIN the shard still uses format 1"));
     }
     let present = &mut keyspace.locks_mut().limit;
@@ -71,7 +71,7 @@ fn sizes(keyspace: &Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
 
 #[cfg(test)]
 mod tests {
-    use base::{Db, ShardId, Timestamp};
+    use base::{Db, Format, ShardId, Timestamp};
     use keyspace::{Claim, TransactionId};
 
     use super::*;

@@ -1,6 +1,6 @@
 //! Finding keys: SCAN, KEYS, RANDOMKEY.
 
-use base::Format;
+use base::{Feature, Format};
 use keyspace::{Keyspace, Kind};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
@@ -126,7 +126,7 @@ impl<'a> Options<'a> {
         };
         while let Some(option) = args.split_off_first() {
             let mut value = || args.split_off_first().copied().ok_or(SYNTAX);
-            let is_new = format > Format::V1;
+            let is_new = format.has(Feature::CommandOptions);
             if is(option, "COUNT") {
                 options.count = usize::try_from(integer(value()?)?)
                     .ok()

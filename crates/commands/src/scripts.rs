@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 pub(crate) use speculation::speculate;
 
-use base::Format;
+use base::Feature;
 use keyspace::{Digest, Discarded, Keyspace};
 use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
 
@@ -365,7 +365,7 @@ fn limits(running: &Running<'_>) -> Limits {
     let (keyspace, headroom) = (running.keyspace(), running.headroom());
     let slice = watch::slice().filter(|_| running.changes_state());
     match keyspace.format() {
-        Format::V1 => format1::SCRIPT_LIMITS,
+        format if format.lacks(Feature::ScriptLimits) => format1::SCRIPT_LIMITS,
         format => Limits {
             steps: (keyspace.limits().script_max_steps).min(slice.unwrap_or(u64::MAX)),
             memory_bytes: keyspace
@@ -402,18 +402,18 @@ fn interpret(
         };
         let is_exhausted = attempt::is_exhausted(interpreter, &result, running);
         let interrupted = running.watched.take().filter(|_| is_exhausted).and_then(|it| it.ended());
-        if is_exhausted && limits.format >= Format::V3 && limits.steps < running.keyspace().limits().script_max_steps {
+        if is_exhausted && limits.format.has(Feature::LongScripts) && limits.steps < running.keyspace().limits().script_max_steps {
             running.halt = Some(Halt::Slow);
         }
         let result = result.map(|value| reply::of_value(interpreter.heap(), value, running.resp3));
         // The reply may be all that is left of what the script removed.
-        let loses_reply = matches!(result, Ok(None)) && limits.format >= Format::V3;
+        let loses_reply = matches!(result, Ok(None)) && limits.format.has(Feature::ResultBudgets);
         running.finish(loses_reply || interrupted.is_some() || running.limit.is_some() || matches!(result, Err(Failure::Time | Failure::Memory)));
         if let Some(reply) = running.halt.map(Halt::reply).or(interrupted) {
             interpreter.rest();
             return reply;
         }
-        let is_clamped = limits.format >= Format::V2
+        let is_clamped = limits.format.has(Feature::MemoryBudgets)
             && limits.memory_bytes < running.keyspace().limits().script_max_memory;
         let reply = match (result, running.limit) {
             (_, Some(Limit::NodeMemory)) => out_of_memory("more memory than", &name()),
@@ -445,9 +445,9 @@ fn out_of_memory(need: &str, name: &str) -> Reply<'static> {
 /// The error for a script or a function that did not come to its end.
 fn ended(failure: &Failure, name: &str, limits: Limits) -> Reply<'static> {
     let at_limit = |need: String, setting: &str| {
-        let (writes, remedy) = match limits.format {
-            Format::V1 => ("so far remain", "upgrade all nodes to raise"),
-            _ => ("were rolled back", "use CONFIG SET to raise"),
+        let (writes, remedy) = match limits.format.lacks(Feature::ScriptRollback) {
+            true => ("so far remain", "upgrade all nodes to raise"),
+            false => ("were rolled back", "use CONFIG SET to raise"),
         };
         Reply::error(format_args!(
             "ERR the script was ended: it needs more than {need}. Its writes {writes}; split the work into \
@@ -574,7 +574,9 @@ fn script(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'
         Ok(owned(text.to_vec()))
     } else {
         let mut help = help::in_format(args[0], keyspace.format());
-        if let (Format::V1, Reply::Array(lines)) = (keyspace.format(), &mut help) {
+        if keyspace.format().lacks(Feature::CommandOptions)
+            && let Reply::Array(lines) = &mut help
+        {
             // Without the two lines of SHOW.
             lines.truncate(lines.len() - 2);
         }

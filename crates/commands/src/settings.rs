@@ -4,7 +4,7 @@
 //! which has all of them, and [`ADOPT`] tells another shard what matters to its data. That a text fits its name is for the
 //! session to check; the shards keep what they are given.
 
-use base::Format;
+use base::Feature;
 use keyspace::{Keyspace, Settings, SettingsFull};
 
 use crate::argument::{Outcome, SYNTAX};
@@ -74,7 +74,7 @@ fn configure(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcom
         if expected != text(version.to_string().as_bytes()) {
             return Ok(Reply::Array(vec![all_settings(keyspace)]));
         }
-        (pairs, is_known) = (rest, keyspace.format() >= Format::V3);
+        (pairs, is_known) = (rest, keyspace.format().has(Feature::Deltas));
     }
     let mut changes = Vec::with_capacity(pairs.len());
     for &[name, text] in pairs {
@@ -107,7 +107,7 @@ fn adopt(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'s
 
 #[cfg(test)]
 mod tests {
-    use base::{Db, Timestamp};
+    use base::{Db, Format, Timestamp};
 
     use super::*;
     use crate::{apply, log};

@@ -8,7 +8,7 @@ pub(crate) mod ranges;
 
 use std::convert::Infallible;
 
-use base::{Db, DoubleText, Format, Rng};
+use base::{Db, DoubleText, Feature, Rng};
 use keyspace::{Absent, Class, Element, Keyspace, SortedSet};
 
 use crate::argument::{Outcome, SYNTAX, is, owned};
@@ -565,7 +565,7 @@ fn zscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         keyspace.format(),
     )?;
     // Redis 8.8 still gives 17 digits here, unless the set is packed.
-    let text = |score| match set.is_packed() && keyspace.format() != Format::V1 {
+    let text = |score| match set.is_packed() && keyspace.format().has(Feature::CorrectedResults) {
         true => owned(DoubleText::new(score).as_bytes()),
         false => owned(score::with_17_digits(score)),
     };

@@ -15,7 +15,7 @@ pub(crate) mod releasing;
 pub(crate) mod replay;
 pub(crate) mod trimming;
 
-use base::{Format, Timestamp};
+use base::{Feature, Format, Timestamp};
 use keyspace::{Absent, Class, Group, Keyspace, StreamEntry, StreamId};
 
 use crate::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is};
@@ -156,9 +156,9 @@ const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 /// The delivery count after one more delivery.
 fn delivered_again(deliveries: u64, format: Format) -> u64 {
-    match format {
-        Format::V1 => deliveries.saturating_add(1),
-        _ => deliveries.min(DELIVERIES_MAX - 1) + 1,
+    match format.lacks(Feature::CorrectedStreams) {
+        true => deliveries.saturating_add(1),
+        false => deliveries.min(DELIVERIES_MAX - 1) + 1,
     }
 }
 
@@ -171,9 +171,9 @@ fn assign(
     at: Timestamp,
     deliveries: u64,
 ) {
-    match format {
-        Format::V1 => group.assign(id, to, at, deliveries),
-        _ => group.assign_last(id, to, at, deliveries),
+    match format.lacks(Feature::CorrectedStreams) {
+        true => group.assign(id, to, at, deliveries),
+        false => group.assign_last(id, to, at, deliveries),
     }
 }
 
@@ -206,7 +206,7 @@ fn add(
             break;
         }
         if trimming.take(&mut rest, format)?
-            || format > Format::V1 && IdmpOption::take(&mut idmp, &mut rest)?
+            || format.has(Feature::CommandOptions) && IdmpOption::take(&mut idmp, &mut rest)?
         {
             continue;
         }
@@ -407,7 +407,7 @@ fn set_id(
     }
     let stream = keyspace.stream(context.db, args[1], context.stamp)?;
     let stream = stream.ok_or(NO_SUCH_KEY)?;
-    let is_strict = keyspace.format() > Format::V1 && sender == Sender::Client;
+    let is_strict = keyspace.format().has(Feature::CorrectedStreams) && sender == Sender::Client;
     if is_strict && last_id < stream.counters().max_deleted_id {
         return Err(Reply::refusal(
             "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",

@@ -1,6 +1,6 @@
 //! Strings as a whole: GET, SET and their variants.
 
-use base::Format;
+use base::Feature;
 use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, owned, string_of};
@@ -165,7 +165,9 @@ fn current(
 
 /// Sets a key, and says so.
 fn put(keyspace: &mut Keyspace, key: &[u8], value: &[u8], expiry: Expiry, context: WriteContext) {
-    if matches!(expiry, Expiry::At(at) if at <= context.stamp) && keyspace.format() > Format::V1 {
+    if matches!(expiry, Expiry::At(at) if at <= context.stamp)
+        && keyspace.format().has(Feature::CorrectedResults)
+    {
         delete(keyspace, context.db, key);
         return;
     }

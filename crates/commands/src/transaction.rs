@@ -13,7 +13,7 @@
 //! A command that fails undoes none of the others, as in Redis. From format 3 on, a command that has run keeps its reply: where the
 //! replies grow too large, later commands fail instead.
 
-use base::{Db, Format, field, varint};
+use base::{Db, Feature, Format, field, varint};
 use keyspace::{Discarded, Keyspace, Version};
 
 use crate::argument::Outcome;
@@ -290,7 +290,7 @@ pub fn run_all(
         };
         let is_stopped = written > REPLY_BYTES && written + keyspace.data_bytes() > write_limit;
         let is_spent = budget.as_mut().is_some_and(|it| it.is_spent(keyspace));
-        if (is_stopped || is_spent) && keyspace.format() >= Format::V3 {
+        if (is_stopped || is_spent) && keyspace.format().has(Feature::ResultBudgets) {
             all.push(NOT_RUN.into());
             continue;
         }
@@ -370,9 +370,9 @@ impl Collected {
         Collected {
             replies: Vec::new(),
             reply_bytes: 0,
-            limit_bytes: match format {
-                Format::V1 | Format::V2 => FORMAT2_REPLY_BYTES,
-                _ => usize::MAX,
+            limit_bytes: match format.lacks(Feature::ResultBudgets) {
+                true => FORMAT2_REPLY_BYTES,
+                false => usize::MAX,
             },
             discarded: None,
         }

@@ -4,7 +4,7 @@
 //! predicts only what is cheap to know, so handlers check the rest here, before they copy or change anything. The limit follows from the
 //! entry's budget, which makes it the same on every replica, and part of format 3.
 
-use base::Format;
+use base::Feature;
 use keyspace::{Budget, Element, Keyspace};
 
 use crate::eviction::NO_MEMORY;
@@ -17,9 +17,9 @@ const ELEMENT_BYTES: usize = 64;
 
 /// Half of the free memory, because the result is copied once more: into the keyspace, a script's heap or a client's buffer.
 pub(crate) fn limit(keyspace: &Keyspace) -> usize {
-    match keyspace.format() {
-        Format::V1 | Format::V2 => usize::MAX,
-        _ => LEAST_BYTES.max(keyspace.memory_headroom() / 2),
+    match keyspace.format().lacks(Feature::ResultBudgets) {
+        true => usize::MAX,
+        false => LEAST_BYTES.max(keyspace.memory_headroom() / 2),
     }
 }
 

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use std::vec;
 
-use base::{Db, Format, ShardId, SlotMap};
+use base::{Db, Feature, ShardId, SlotMap};
 use commands::blocking::Wait;
 use commands::cross::{Halt, belief};
 use commands::split::{self, Gather, Route};
@@ -357,7 +357,8 @@ impl Batch {
         let (Some(bytes), Some(client)) = (bytes, &self.shared.client) else {
             return false;
         };
-        if client.stale || self.kind != Kind::Plain || replicas.format() == Format::V1 {
+        if client.stale || self.kind != Kind::Plain || replicas.format().lacks(Feature::CrossShard)
+        {
             return false;
         }
         let reads = Reads {
@@ -425,7 +426,7 @@ impl Batch {
                 let format = self.shared.client.as_ref().and_then(|client| client.format);
                 let lacks_reads = replies.len() < self.len
                     && !part.commands.has_writes()
-                    && format > Some(Format::V1);
+                    && format.is_some_and(|it| it.has(Feature::CrossShard));
                 if let Some(halt) = halt.or_else(|| lacks_reads.then(Halt::again)) {
                     Box::pin(self.reroute(host, &halt)).await;
                 }

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use base::field::Fields;
-use base::{Db, Format, ShardId, SlotRange};
+use base::{Db, Feature, ShardId, SlotRange};
 use commands::cross::Halt;
 use commands::cross::protocol::{self, AWAIT};
 use commands::libraries::{ADOPT, ADVANCE, DELETE, GENERATION, STATE};
@@ -84,7 +84,7 @@ pub async fn dump(node: &(impl Host + Replicas)) -> Result<Vec<u8>, Reply<'stati
     let function = commands::by_name(b"function").expect("FUNCTION is a command");
     for _ in 0..HALTS_MAX {
         let mut commands = Commands::at_once(function, Db::default(), &[b"function", b"dump"]);
-        commands.guard(node.format() > Format::V1);
+        commands.guard(node.format().has(Feature::SharedLibraries));
         let outcome = node.submit(META, commands).await.outcome;
         let mut replies = outcome.map_err(refusals::reply)?;
         match (replies.iter().find_map(Halt::of), replies.pop()) {
@@ -164,7 +164,7 @@ impl Repair {
 
     /// `None` if there is nothing to compare.
     pub fn prepare(replicas: &impl Replicas) -> Option<Repair> {
-        if replicas.shards() < 2 || replicas.format() == Format::V1 {
+        if replicas.shards() < 2 || replicas.format().lacks(Feature::SharedLibraries) {
             return None;
         }
         let mut repair = Repair {

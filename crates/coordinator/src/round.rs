@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use base::{Db, Format, ShardId, SlotMap};
+use base::{Db, Feature, Format, ShardId, SlotMap};
 use commands::blocking::Wait;
 use commands::cross;
 use commands::import::{IMPORT, IMPORTED};
@@ -86,7 +86,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             replicas,
             pool,
             shards,
-            spans: shards > 1 && replicas.format() > Format::V1,
+            spans: shards > 1 && replicas.format().has(Feature::CrossShard),
             batch: pool.take_batch(&slots),
             slots,
             sealed: false,
@@ -153,7 +153,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             return None;
         }
         let format = self.replicas.format();
-        let no_touch = session.no_touch && format > Format::V1;
+        let no_touch = session.no_touch && format.has(Feature::NoTouch);
         let client = Client {
             hang_up: session.hang_up.clone(),
             caller: session.caller.clone(),
@@ -193,7 +193,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             return self.reply(refusal);
         }
         // A node of an older format could neither apply the command nor serve it as the leader.
-        if command.format() > Format::V1 {
+        if command.format() != Format::FIRST {
             let Some(available) = command.in_format(self.replicas.format()) else {
                 session.abort();
                 return self.reply(refusals::needs_upgrade(&command.spec));
@@ -277,7 +277,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             && !command.handler.is_write()
             && (cross::needs_all_slots(&command.spec) || cross::runs_script(&command.spec))
         {
-            self.batch.needs_all_slots |= self.replicas.format() > Format::V1;
+            self.batch.needs_all_slots |= self.replicas.format().has(Feature::CrossShard);
         }
         let alone = self.is_long_read(shard, command, session.db, args);
         self.push(
@@ -302,12 +302,18 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             command.newer_subcommand(args),
             Question::of(&command.spec, args),
         ) {
-            (Some(called), _) if format == Format::V1 => refusals::needs_upgrade(called),
+            (Some(called), _) if format.lacks(Feature::CommandOptions) => {
+                refusals::needs_upgrade(called)
+            }
             (_, Some(Err(refusal))) => refusal,
-            (_, Some(Ok(Question::Kill { force: true, .. }))) if format < Format::V3 => {
+            (_, Some(Ok(Question::Kill { force: true, .. })))
+                if format.lacks(Feature::LongScripts) =>
+            {
                 text("ERR FORCE needs format 3; upgrade all nodes first")
             }
-            (_, Some(Ok(question))) if format >= Format::V3 && session.transaction.is_none() => {
+            (_, Some(Ok(question)))
+                if format.has(Feature::LongScripts) && session.transaction.is_none() =>
+            {
                 let kind = Some(Kind::Question(question));
                 return Some(self.push(META, command, session.db, args, kind));
             }
@@ -326,7 +332,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         args: &[&[u8]],
     ) -> Taken<'static> {
         let taken = self.push(shard, command, db, args, Some(Kind::Plain));
-        if matches!(taken, Taken::Batched) && self.replicas.format() > Format::V1 {
+        if matches!(taken, Taken::Batched) && self.replicas.format().has(Feature::NoTouch) {
             let call = IdleTime::new(self.replicas, shard, db, args[2]);
             self.batch.idle_time = Some(Box::new(call));
         }
@@ -584,7 +590,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         command: &'static Command,
         args: &[&[u8]],
     ) -> Taken<'static> {
-        if command.spec.name == "function" && self.replicas.format() > Format::V1 {
+        if command.spec.name == "function" && self.replicas.format().has(Feature::SharedLibraries) {
             let spec = command.spec.subcommand(args[1]);
             let changes = spec.is_some_and(|spec| spec.flags.contains(Flags::WRITE));
             return self.push(

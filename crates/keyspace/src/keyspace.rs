@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicUsize;
 
-use base::{Db, Format, Rng, Slot, Timestamp};
+use base::{Db, Feature, Format, Rng, Slot, Timestamp};
 
 use crate::figures::{Figures, Lookups};
 use crate::imports::Imports;
@@ -198,7 +198,7 @@ impl Keyspace {
     /// Takes over the time of another shard if that is later, so that no later command runs at an earlier time than a write
     /// that it can see. Format 2 keeps the clocks of shards apart.
     pub fn catch_up(&mut self, time: Timestamp) {
-        if self.format >= Format::V3 {
+        if self.format.has(Feature::SharedTime) {
             self.raise_stamp(time);
         }
     }

@@ -17,7 +17,7 @@
 //!
 //! Left out: that a key which was there expires meanwhile is for the reader's time to tell ([`Keyspace::is_at`]).
 
-use base::{Db, Format, Slot, SlotRange, Timestamp, varint};
+use base::{Db, Feature, Slot, SlotRange, Timestamp, varint};
 
 use crate::change_times::ChangeTimes;
 use crate::keyspace::Keyspace;
@@ -339,7 +339,8 @@ impl Keyspace {
     /// A hash becomes `listpackex` without a new version, so the encoding counts too. Log entries check these numbers, so they
     /// follow the log's format; when that changes, a transaction meets one conflict.
     fn content_version(&self, entry: Entry<'_>) -> u32 {
-        let counts = entry.encoding() == Encoding::ListpackEx && self.logged_format >= Format::V3;
+        let counts = entry.encoding() == Encoding::ListpackEx
+            && self.logged_format.has(Feature::ExactVersions);
         entry.version() ^ u32::from(counts) << 31
     }
 

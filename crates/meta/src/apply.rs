@@ -109,7 +109,7 @@ impl ClusterMap {
         if replicas.is_multiple_of(2) || replicas > REPLICAS_MAX {
             return Err(Rejected::InvalidReplicas(replicas));
         }
-        if replicas != self.replicas && !self.has_format_2() {
+        if replicas != self.replicas && !self.has_placement() {
             return Err(Rejected::ReplicasNeedFormat2);
         }
         Ok(std::mem::replace(&mut self.replicas, replicas) != replicas)

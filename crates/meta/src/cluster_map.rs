@@ -8,7 +8,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use base::{
-    ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId, SlotMap, Timestamp,
+    ClusterId, Feature, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId, SlotMap,
+    Timestamp,
 };
 use thiserror::Error;
 
@@ -248,7 +249,7 @@ impl ClusterMap {
             redis: founder.redis.clone(),
             version: founder.version.clone(),
             formats: founder.formats,
-            zone: founder.zone.clone().filter(|_| self.has_format_2()),
+            zone: founder.zone.clone().filter(|_| self.has_placement()),
             state: NodeState::Member,
         }
     }
@@ -287,8 +288,8 @@ impl ClusterMap {
         Format::from_number(self.formats).unwrap_or(Format::LATEST)
     }
 
-    pub(crate) fn has_format_2(&self) -> bool {
-        self.formats >= u32::from(Format::V2.number())
+    pub(crate) fn has_placement(&self) -> bool {
+        self.formats >= u32::from(Feature::Placement.first_format().number())
     }
 
     /// Raises the formats in use to what all nodes read by now.

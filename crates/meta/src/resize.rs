@@ -21,7 +21,7 @@ mod planner;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use base::{Format, NodeId, ReplicaId, ShardId, Slot, SlotRange};
+use base::{Feature, NodeId, ReplicaId, ShardId, Slot, SlotRange};
 
 use crate::{ClusterMap, Member, Membership, NodeState, Placement, Rejected, Role, SHARDS_MAX};
 pub use next::{Next, Wait};
@@ -291,7 +291,7 @@ impl ClusterMap {
     }
 
     fn start_resize(&mut self, shards: u32, moves: &[SlotMove]) -> Option<()> {
-        require(self.format() >= Format::V2 && (1..=SHARDS_MAX).contains(&shards))?;
+        require(self.format().has(Feature::Resize) && (1..=SHARDS_MAX).contains(&shards))?;
         let mut owners = self.future_owners();
         for it in moves {
             let slots = &mut owners[it.indexes()];

@@ -39,7 +39,7 @@ type Listener = Box<dyn Fn(&Arc<Settings>) + Send + Sync>;
 impl KnownSettings {
     /// The format in use. Commands and settings of a later one must be refused: some node would not understand them.
     pub fn format(&self) -> Format {
-        Format::from_number(self.format.load(Ordering::Relaxed).into()).unwrap_or(Format::V1)
+        Format::from_number(self.format.load(Ordering::Relaxed).into()).unwrap_or(Format::FIRST)
     }
 
     /// Whether the settings, and with them users and passwords, have been read from a cluster map.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use base::{Format, NodeId, ShardId};
+use base::{Feature, NodeId, ShardId};
 use keyspace::{Class, Classes, Notice};
 use node::wire::{Heard, Kind, Outbox, Topics};
 use node::{Outputs, SharedInterest};
@@ -104,9 +104,9 @@ impl Store {
 
     fn tell_others(&self, shard: ShardId, members: &[NodeId], all: &[(u64, Vec<Notice>)]) {
         let format = self.format();
-        let is_sent = |notice: &&Notice| match format {
-            Format::V1 => notice.class != Class::Called,
-            _ => notice.class == Class::Published,
+        let is_sent = |notice: &&Notice| match format.lacks(Feature::RemoteEvents) {
+            true => notice.class != Class::Called,
+            false => notice.class == Class::Published,
         };
         let mut outbox = Outbox::default();
         for (index, notices) in all {
@@ -140,7 +140,7 @@ impl Store {
             .is_some_and(|cell| cell.replica_status().is_some());
         if !has_replica && self.notices.is_news(shard, u64::from_le_bytes(*index)) {
             let mut heard = Heard::decode_all(rest);
-            if self.format() > Format::V1 {
+            if self.format().has(Feature::RemoteEvents) {
                 // The leader may not have learnt of the format yet.
                 heard.retain(|heard| heard.class.contains(Class::Published));
             }

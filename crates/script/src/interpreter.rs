@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use base::Format;
+use base::{Feature, Format};
 
 use crate::compiler::{CompileError, compile};
 use crate::error::{Error, What};
@@ -32,7 +32,7 @@ pub struct Limits {
 const COMPILING: Limits = Limits {
     steps: 0,
     memory_bytes: 128 << 20,
-    format: Format::V1,
+    format: Format::FIRST,
 };
 
 /// A script that is to run.
@@ -237,7 +237,7 @@ impl Interpreter {
         machine.budget = limits.steps;
         machine.reserve = Reserve::default();
         machine.heap.reset(limits.memory_bytes);
-        machine.heap.is_format1 = limits.format == Format::V1;
+        machine.heap.is_format1 = limits.format.lacks(Feature::ScriptLimits);
     }
 
     /// Runs a script. What it returns is on the [`Interpreter::heap`].

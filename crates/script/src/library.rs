@@ -18,7 +18,7 @@ mod redis;
 mod strings;
 mod tables;
 
-use ::base::Format;
+use ::base::{Feature, Format};
 
 use crate::error::Error;
 use crate::machine::{Machine, Native};
@@ -133,7 +133,7 @@ pub(crate) fn open(machine: &mut Machine, format: Format) -> Result<(), Error> {
     machine.heap.set_field(of_globals, "__index", missing)?;
     machine.heap.tables[globals.0].metatable = Some(of_globals);
     functions::open(machine, of_globals, format)?;
-    if format >= Format::V2 {
+    if format.has(Feature::ScriptsAsRedis8) {
         add_format2(machine)?;
     }
     for table in 0..machine.heap.tables.len() {

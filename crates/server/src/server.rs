@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use base::{Clock, ClusterId, NodeId, Timestamp};
+use base::{Clock, ClusterId, Feature, NodeId, Timestamp};
 use commands::Reply;
 use coordinator::Pool;
 use coordinator::acl::Users;
@@ -676,7 +676,7 @@ impl CoreServer {
         // Otherwise the request is refused.
         if let crate::AdminRequest::ShardResize { slot_bytes, .. } = &mut request
             && store.shards() > 0
-            && store.format() >= base::Format::V2
+            && store.format().has(Feature::Resize)
         {
             *slot_bytes = Box::pin(self.core.slot_sizes()).await?;
         }

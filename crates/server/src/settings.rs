@@ -12,7 +12,7 @@ pub(crate) mod table;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use base::Format;
+use base::{Feature, Format};
 use coordinator::acl::Password;
 use keyspace::Policy;
 use table::Setting;
@@ -60,7 +60,7 @@ const NUMBERS: [(Number, &str); 10] = [
 pub(crate) fn check_format(name: &str, value: &[u8], format: Format) -> Result<(), String> {
     let is_lrm =
         name == "maxmemory-policy" && matches!(Policy::of_name(value), Some(Policy::Lrm(_)));
-    match is_lrm && format < Format::V3 {
+    match is_lrm && format.lacks(Feature::LrmEviction) {
         true => Err("the LRM policies are not available until the cluster uses format 3; upgrade all nodes first".into()),
         false => Ok(()),
     }

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use base::{Db, Format, ShardId, Timestamp};
+use base::{Db, Feature, ShardId, Timestamp};
 use commands::cross::{self, Guard, Halt};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
@@ -331,7 +331,8 @@ impl Batch {
         if let Some(client) = commands.caller.marks_writes {
             keyspace.notice_client(client);
         }
-        let (mut args, keeps_replies) = (Vec::new(), self.header.format >= Format::V3);
+        let (mut args, keeps_replies) =
+            (Vec::new(), self.header.format.has(Feature::ResultBudgets));
         let last_write = commands.order.iter().rposition(|it| *it == Access::Write);
         for (done, access) in commands.order.iter().enumerate().skip(answer.done) {
             let full = answer.reply_bytes > Response::LIMIT_BYTES;
@@ -393,7 +394,8 @@ impl Batch {
 
     fn halts_writes(&self) -> bool {
         self.has_slow_script
-            || self.written_reply_bytes > WRITTEN_REPLY_BYTES && self.header.format >= Format::V3
+            || self.written_reply_bytes > WRITTEN_REPLY_BYTES
+                && self.header.format.has(Feature::ResultBudgets)
     }
 
     /// Runs the next command. `reads` is for [`transaction::run_all`].

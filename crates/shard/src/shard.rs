@@ -18,7 +18,7 @@ mod trials;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use base::{Format, Moment, NodeId, ReplicaId, ShardId, Timestamp};
+use base::{Feature, Format, Moment, NodeId, ReplicaId, ShardId, Timestamp};
 use bytes::Bytes;
 use commands::log::BatchHeader;
 use commands::watch::Watch;
@@ -185,7 +185,7 @@ impl Shard {
             led: (0, false),
             offered_in: 0,
             time: LogTime::new(stamp, now),
-            format: Format::V1,
+            format: Format::FIRST,
             slice_steps: 0,
             trial: trials::Stage::None,
             watch: Watch::default(),
@@ -490,7 +490,7 @@ impl Shard {
             .check
             .requested
             .is_none_or(|other| other.after <= request.after);
-        if is_newest && self.is_leader() && self.format >= Format::V2 {
+        if is_newest && self.is_leader() && self.format.has(Feature::ConsistencyChecks) {
             self.check.requested = Some(request);
         }
     }

@@ -56,7 +56,7 @@ pub(super) fn check(texts: &[Text]) -> Vec<Violation> {
     violations
 }
 
-fn is_shipped(path: &str) -> bool {
+pub(super) fn is_shipped(path: &str) -> bool {
     path.starts_with("crates/")
         && path.contains("/src/")
         && !is_test_file(path)

@@ -1,6 +1,6 @@
 //! Keeps ordinary commands away from locked keys, and from slots of other shards.
 
-use base::{Db, Format, SlotMap};
+use base::{Db, Feature, SlotMap};
 use keyspace::{Holder, Keyspace, Locks, Mode, TransactionId};
 
 use super::{EXPECT, owner, runs_script, work};
@@ -126,7 +126,8 @@ pub(crate) fn blocker(
         return locks.blocker(None, mode);
     }
     if !spec.subcommands.is_empty() && matches!(spec.name, "function" | "script") {
-        return blocker_of_scripts(locks, spec, args).filter(|_| keyspace.format() >= Format::V3);
+        return blocker_of_scripts(locks, spec, args)
+            .filter(|_| keyspace.format().has(Feature::WaitForCommit));
     }
     // Scripts check each of their calls, and eviction each key. The coordinator waits for ENDS.
     if runs_script(spec) || [eviction::EVICT.id, ENDS.id].contains(&command.id) {
@@ -135,7 +136,7 @@ pub(crate) fn blocker(
     let mut keys = spec.key_positions(args).map(|key| args[key]);
     // It only notes where EXEC starts from, which must be after all that has committed.
     if command.id == WATCH.id {
-        let waits = keyspace.format() >= Format::V3;
+        let waits = keyspace.format().has(Feature::WaitForCommit);
         return keys.find_map(|key| locks.writer(key)).filter(|_| waits);
     }
     keys.find_map(|key| locks.blocker(Some(key), mode))

@@ -4,7 +4,7 @@
 //! an [`EXPECT`], which checks all that the coordinator believes about the shard. A shard that has never gained or lost a slot
 //! cannot be sent a wrong key, so it checks none.
 
-use base::{Format, ShardId, Slot, SlotMap, SlotRange, varint};
+use base::{Feature, ShardId, Slot, SlotMap, SlotRange, varint};
 use keyspace::{Keyspace, TransactionId};
 
 use super::Halt;
@@ -57,7 +57,7 @@ pub(super) fn contradict(keyspace: &Keyspace, belief: &[u8]) -> Option<Reply<'st
         // The target may own the slots already. If the request goes there too, the target's own check finds that out.
         // A transaction whose home has been emptied since may have committed there.
         true => {
-            let waits = keyspace.format() >= Format::V3;
+            let waits = keyspace.format().has(Feature::WaitForCommit);
             let writers = (keyspace.locks().holders()).filter(|it| waits && it.is_writing(None));
             let mut ids = leaving.map(|(_, id)| id).chain(writers.map(|it| it.id));
             ids.find(|id| u64::from(id.home.0) >= shards)?

@@ -12,7 +12,7 @@
 //! | [`VALIDATE`] | participants | the read that ends a transaction without writes |
 //! | [`AWAIT`], [`HOLDING`] | a participant | reads the state of the locks |
 
-use base::{Db, Format, ShardId, Timestamp, varint};
+use base::{Db, Feature, ShardId, Timestamp, varint};
 use keyspace::{
     Budget, Claim, Decision, Holder, Keyspace, Locks, Mode, RESERVED_BYTES_MAX, TransactionId,
 };
@@ -388,7 +388,7 @@ pub(super) fn may_enter(keyspace: &Keyspace, id: TransactionId) -> Result<(), Vo
     } else if !locks.admits(id.home.max(keyspace.shard())) {
         // Only a coordinator with an old slot map involves a shard that has been emptied.
         Err(Vote::Refused(Halt::moved(keyspace)))
-    } else if keyspace.format() == Format::V1
+    } else if keyspace.format().lacks(Feature::CrossShard)
         || locks.holders().len() >= HOLDERS_MAX
         || locks.decisions.len() >= DECISIONS_MAX
     {
@@ -471,7 +471,7 @@ fn decide(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
     let terms = proposal.terms;
     let time = terms.time.unwrap_or(terms.until.max(keyspace.stamp()));
     // Other readers may have seen a key expire since speculation, and then read what this is about to write.
-    let latest = match keyspace.format() >= Format::V3 {
+    let latest = match keyspace.format().has(Feature::SharedTime) {
         true => time.max(terms.until).max(keyspace.stamp()),
         false => time,
     };
@@ -558,10 +558,10 @@ fn run(
     let budget = *keyspace.budget();
     keyspace.at_time(time, |keyspace| {
         work::for_each(ops, |command, db, args| {
-            if keyspace.format() >= Format::V3 && command.handler.is_write() {
+            if keyspace.format().has(Feature::ResultBudgets) && command.handler.is_write() {
                 keyspace
                     .set_budget(transient::at_commit(command, budget).unwrap_or(Budget::UNLIMITED));
-            } else if keyspace.format() >= Format::V3 {
+            } else if keyspace.format().has(Feature::ResultBudgets) {
                 keyspace.set_budget(budget);
             }
             let context = work::context(db, time, id.nonce, all.len());
@@ -574,7 +574,7 @@ fn run(
             ));
         });
     });
-    if keyspace.format() >= Format::V3 {
+    if keyspace.format().has(Feature::ResultBudgets) {
         keyspace.set_budget(budget);
     }
     all.finish(reply)
@@ -595,7 +595,7 @@ pub fn ids(mut bytes: &[u8]) -> impl Iterator<Item = TransactionId> {
 fn resolve(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Reply<'static>> {
     let id = ids(bytes)
         .next()
-        .filter(|_| keyspace.format() > Format::V1)?;
+        .filter(|_| keyspace.format().has(Feature::CrossShard))?;
     let locks = keyspace.locks_mut();
     if let Some(decision) = locks.decisions.get(&id) {
         return Some(Reply::Integer(decision.time.millis().cast_signed()));

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use base::{Format, Timestamp};
+use base::{Feature, Timestamp};
 use keyspace::{Keyspace, NoTouch};
 
 use super::overlay::Overlay;
@@ -44,7 +44,7 @@ pub(super) fn admit(
     (time, seed): (Timestamp, u64),
     growth_bytes: usize,
 ) -> Result<(), Reply<'static>> {
-    if keyspace.format() < Format::V3 {
+    if keyspace.format().lacks(Feature::ResultBudgets) {
         return Ok(());
     }
     let of_stretch = stretch_limit(ops);

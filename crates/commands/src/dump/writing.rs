@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use base::{Format, Timestamp};
+use base::{Feature, Format, Timestamp};
 use keyspace::{Element, Group, Pending, Stream, StreamEntry, StreamId, View};
 use rdb::{Flavor, NodeWriter, StreamState, StreamType, Writer};
 
@@ -12,7 +12,7 @@ pub(super) fn payload(value: View<'_>, format: Format, now: Timestamp) -> Vec<u8
         View::String(string) => return Writer::of_string(string),
         View::Stream(stream) => {
             let state = stream_state(stream, now);
-            let kind = match format == Format::V1 {
+            let kind = match format.lacks(Feature::NewerPayloads) {
                 true => state.type_in(Flavor::Backup),
                 false => state.oldest_type(),
             };

@@ -1,6 +1,6 @@
 //! What is in an area: GEOSEARCH, what stores its result, and the older GEORADIUS and GEORADIUSBYMEMBER.
 
-use base::{Db, Format, Timestamp};
+use base::{Db, Feature, Format, Timestamp};
 use keyspace::{Element, Keyspace, SortedSet};
 
 use super::area::{Area, Shape};
@@ -274,7 +274,7 @@ impl<'a> Search<'a> {
             options = match rest {
                 [count, rest @ ..]
                     if is(option, "BYPOLYGON")
-                        && format > Format::V1
+                        && format.has(Feature::CommandOptions)
                         && !rest.is_empty()
                         && search.center.is_none()
                         && search.shape.is_none() =>

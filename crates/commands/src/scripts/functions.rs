@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::Format;
+use base::{Feature, Format};
 use keyspace::{Discarded, FunctionIndex, Keyspace};
 use script::{FLAGS, Failure, Function, Limits, Run, sha1};
 
@@ -372,7 +372,9 @@ fn add(
 fn function(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let rest = &args[2..];
     match args[1].to_ascii_lowercase().as_slice() {
-        b"load" | b"restore" if keyspace.format() >= Format::V2 && keyspace.is_full() => {
+        b"load" | b"restore"
+            if keyspace.format().has(Feature::MemoryBudgets) && keyspace.is_full() =>
+        {
             Err(eviction::refusal(keyspace))
         }
         b"load" => load(keyspace, rest),

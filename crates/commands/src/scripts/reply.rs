@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use base::{DoubleText, Format};
+use base::{DoubleText, Feature, Format};
 use script::{Error, Heap, TableRef, Value};
 
 use crate::{Reply, format1, score};
@@ -42,7 +42,7 @@ pub(super) fn to_value(
     match reply {
         Reply::Ok => text(heap, "ok", b"OK"),
         Reply::Queued => text(heap, "ok", b"QUEUED"),
-        Reply::Simple(status) if format == Format::V1 => {
+        Reply::Simple(status) if format.lacks(Feature::ScriptsAsRedis8) => {
             text(heap, "ok", format1::text(status).as_bytes())
         }
         Reply::Simple(status) => text(heap, "ok", status.as_bytes()),
@@ -51,7 +51,7 @@ pub(super) fn to_value(
         Reply::Null | Reply::NullArray if resp3 => Ok(Value::Nil),
         Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
         Reply::Integer(number) => Ok(Value::Number(*number as f64)),
-        Reply::Decimal(number) if format == Format::V1 => {
+        Reply::Decimal(number) if format.lacks(Feature::ScriptsAsRedis8) => {
             let text = format1::coordinate(*number);
             match resp3 {
                 true => field(
@@ -65,7 +65,7 @@ pub(super) fn to_value(
         Reply::Double(number) | Reply::Decimal(number) if resp3 => {
             field(heap, "double", Value::Number(*number))
         }
-        Reply::Double(number) if format == Format::V1 => {
+        Reply::Double(number) if format.lacks(Feature::ScriptsAsRedis8) => {
             heap.string(score::with_17_digits(*number).as_bytes())
         }
         Reply::Double(number) | Reply::Decimal(number) => {
@@ -144,11 +144,9 @@ pub(super) fn of_value(heap: &Heap, value: Value, resp3: bool) -> Option<Reply<'
 
 /// The error for a reply that is too large.
 pub(super) fn too_large(format: Format) -> Reply<'static> {
-    Reply::refusal(match format {
-        Format::V1 | Format::V2 => {
-            "ERR the script was run, but its reply exceeds 128 MiB and is left out"
-        }
-        _ => {
+    Reply::refusal(match format.lacks(Feature::ResultBudgets) {
+        true => "ERR the script was run, but its reply exceeds 128 MiB and is left out",
+        false => {
             "ERR the script's reply exceeds 128 MiB. Its writes were rolled back; split the work into several calls"
         }
     })

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use base::{Db, Format};
+use base::{Db, Feature, Format};
 use keyspace::{Discarded, Keyspace};
 use script::{Error, Heap, Host, Value};
 
@@ -39,7 +39,8 @@ pub(super) type Remote<'k> =
 
 /// Whether a logged script is rolled back and reported with a [`Halt`] when it cannot finish on this shard.
 pub(super) fn may_halt(keyspace: &Keyspace) -> bool {
-    !(keyspace.is_whole() && keyspace.locks().is_empty()) && keyspace.format() > Format::V1
+    !(keyspace.is_whole() && keyspace.locks().is_empty())
+        && keyspace.format().has(Feature::ScriptRollback)
 }
 
 /// See the module.
@@ -196,9 +197,9 @@ fn of_connection(name: &[u8]) -> Option<&'static Spec> {
 /// The command that a script calls, unless it is one of the connection.
 #[inline]
 fn command_of(format: Format, args: &[&[u8]]) -> Option<&'static Command> {
-    by_name_in(format, args[0]).or_else(|| match format {
-        Format::V1 => None,
-        _ => server_commands::find(args),
+    by_name_in(format, args[0]).or_else(|| match format.lacks(Feature::ScriptsAsRedis8) {
+        true => None,
+        false => server_commands::find(args),
     })
 }
 
@@ -251,7 +252,7 @@ impl<'k> Running<'k> {
     /// To be called before each attempt.
     pub(super) fn begin(&mut self) {
         if let Access::Write(keyspace) = &mut self.access
-            && keyspace.format() > Format::V1
+            && keyspace.format().has(Feature::ScriptRollback)
         {
             keyspace.begin_undo();
         }
@@ -351,7 +352,8 @@ impl<'k> Running<'k> {
         if !spec.subcommands.is_empty()
             && let Some(name) = args.get(1)
             && (spec.subcommand(name).is_none()
-                || format == Format::V1 && command.newer_subcommand(args).is_some())
+                || format.lacks(Feature::CommandOptions)
+                    && command.newer_subcommand(args).is_some())
         {
             return Err(UNKNOWN.into());
         }
@@ -363,7 +365,7 @@ impl<'k> Running<'k> {
         }
         self.counts.begin(spec.name);
         if spec.flags.contains(Flags::NOSCRIPT)
-            || format == Format::V1 && format1::is_refused_in_scripts(spec)
+            || format.lacks(Feature::ScriptsAsRedis8) && format1::is_refused_in_scripts(spec)
         {
             return Err(NOT_ALLOWED.into());
         }
@@ -513,7 +515,8 @@ impl<'k> Running<'k> {
 
     fn check_caller(&self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), String> {
         let last = geo::with_one_destination(spec, args);
-        if let Some(last) = last.filter(|_| self.keyspace().format() > Format::V1) {
+        if let Some(last) = last.filter(|_| self.keyspace().format().has(Feature::CorrectedResults))
+        {
             self.check_caller(spec, &last)?;
         }
         let denied = match self.caller.check(spec, args) {
@@ -625,7 +628,7 @@ impl<'k> Running<'k> {
         self.published_bytes += channel.len() + text.len() + NOTE_BYTES;
         match self.keyspace().format() {
             _ if self.published_bytes <= NOTED_BYTES => Ok(()),
-            Format::V1 => Err(TOO_MANY_MESSAGES.into()),
+            format if format.lacks(Feature::ScriptRollback) => Err(TOO_MANY_MESSAGES.into()),
             _ => Err(self.end_at(Limit::Messages, steps)),
         }
     }
@@ -644,7 +647,7 @@ impl Host for Running<'_> {
             self.counts.end(outcome.as_ref().err().map(String::as_str));
         }
         match outcome {
-            Err(text) if self.keyspace().format() == Format::V1 => {
+            Err(text) if self.keyspace().format().lacks(Feature::ScriptsAsRedis8) => {
                 Err(format1::text(&text).to_owned())
             }
             outcome => outcome,
@@ -664,7 +667,10 @@ impl Host for Running<'_> {
     fn may_call(&self, args: &[&[u8]]) -> Result<bool, &'static str> {
         let format = self.keyspace().format();
         let spec = match command_of(format, args) {
-            Some(command) if format == Format::V1 && command.newer_subcommand(args).is_some() => {
+            Some(command)
+                if format.lacks(Feature::CommandOptions)
+                    && command.newer_subcommand(args).is_some() =>
+            {
                 None
             }
             Some(command) => match args.get(1) {
@@ -676,7 +682,7 @@ impl Host for Running<'_> {
         let spec = spec.ok_or("Invalid command passed to redis.acl_check_cmd()")?;
         let is_wrong =
             !spec.arity_matches(args.len()) || watch::has_newer_option(spec, args, format);
-        if format >= Format::V2 && is_wrong {
+        if format.has(Feature::ScriptsAsRedis8) && is_wrong {
             return Err("Wrong number of args for redis.acl_check_cmd()");
         }
         Ok(self.caller.check(spec, args).is_ok())

@@ -2,7 +2,7 @@
 //!
 //! Handlers count their searches with [`crate::work`]. The interpreter charges for the reply as it allocates it.
 
-use base::Format;
+use base::Feature;
 use keyspace::{Keyspace, Kind};
 
 use crate::eviction::NO_MEMORY;
@@ -31,7 +31,7 @@ impl Charge {
         keyspace: &Keyspace,
         context: WriteContext,
     ) -> Charge {
-        let steps = if keyspace.format() == Format::V1 {
+        let steps = if keyspace.format().lacks(Feature::ScriptLimits) {
             format1::looked_at(spec, args, keyspace, context)
         } else {
             let of_arguments = args[1..].iter().map(|arg| ARGUMENT + arg.len() as u64 / 16);
@@ -69,14 +69,16 @@ impl Charge {
         let padding = self.unpadded.map_or(0, |before| {
             value_steps(args[1], 1, keyspace, context).saturating_sub(before)
         });
-        if keyspace.format() == Format::V1 {
+        if keyspace.format().lacks(Feature::ScriptLimits) {
             return self.steps + padding;
         }
         let built = match (spec.name, reply) {
             ("restore", Reply::Ok) => value_steps(args[1], INSERT, keyspace, context),
             ("restore", _) => args[3].len() as u64,
             (_, Reply::Error(_)) if *reply == TOO_LONG => Reply::OWNED_BYTES_MAX as u64 / 32,
-            (_, Reply::Error(_)) if *reply == NO_MEMORY && keyspace.format() >= Format::V3 => {
+            (_, Reply::Error(_))
+                if *reply == NO_MEMORY && keyspace.format().has(Feature::ResultBudgets) =>
+            {
                 transient::LEAST_BYTES as u64 / 32
             }
             _ => 0,

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use base::Format;
+use base::{Feature, Format};
 use script::Interrupt;
 
 use super::functions::RunningFunction;
@@ -55,7 +55,9 @@ pub(crate) fn is_interrupted(reply: &Reply<'_>) -> bool {
 
 /// Whether a call has an option that its format takes for a wrong number of arguments.
 pub(super) fn has_newer_option(spec: &Spec, args: &[&[u8]], format: Format) -> bool {
-    format < Format::V3 && args.len() > 2 && matches!(spec.name, "script|kill" | "function|kill")
+    format.lacks(Feature::LongScripts)
+        && args.len() > 2
+        && matches!(spec.name, "script|kill" | "function|kill")
 }
 
 /// What a client asks about a running script.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
-use base::{Db, Format, Timestamp};
+use base::{Db, Feature, Timestamp};
 use keyspace::{Class, Element, Keyspace, Set};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, non_negative};
@@ -258,7 +258,7 @@ fn store(
     let format = keyspace.format();
     let Ok(()) = keyspace.put_members(context.db, args[1], None, |set| {
         // Format 1 applies the limit for integers whenever the first member is one.
-        if format == Format::V1 || !set.could_pack(members.len()) {
+        if format.lacks(Feature::CorrectedResults) || !set.could_pack(members.len()) {
             set.expect(members.len(), first);
         }
         members.iter().for_each(|member| {
@@ -331,6 +331,8 @@ fn sintercard<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) 
 
 #[cfg(test)]
 mod tests {
+    use base::Format;
+
     use super::*;
 
     #[test]

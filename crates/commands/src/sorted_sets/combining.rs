@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{Db, Format, Timestamp};
+use base::{Db, Feature, Timestamp};
 use keyspace::{Element, Keyspace, Kind, Set, SortedSet};
 
 use super::{SORTED_SET, Scores, into_owned, members_reply, numbered, store};
@@ -293,7 +293,7 @@ impl<'k> Call<'k> {
                     Aggregate::Min
                 } else if is(aggregate, "MAX") {
                     Aggregate::Max
-                } else if is(aggregate, "COUNT") && keyspace.format() > Format::V1 {
+                } else if is(aggregate, "COUNT") && keyspace.format().has(Feature::CommandOptions) {
                     Aggregate::Count
                 } else {
                     return Err(SYNTAX);

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use base::{Db, Format};
+use base::{Db, Feature, Format};
 use keyspace::{Absent, Class, Element, Keyspace, SortedSet};
 
 use super::{SORTED_SET, into_owned, members_reply, store};
@@ -187,8 +187,9 @@ pub(super) fn of_scores(set: SortedSet<'_>, range: &ScoreRange) -> Range<usize> 
 pub(super) fn of_members(set: SortedSet<'_>, range: &LexRange<'_>, format: Format) -> Range<usize> {
     // With mixed scores the names are out of order, and a descent of the tree ends wherever its shape leads. Shapes
     // differ between replicas; ranks do not.
-    let by_rank =
-        format != Format::V1 && !set.is_packed() && set.nth(0).1 != set.nth(set.len() - 1).1;
+    let by_rank = format.has(Feature::CorrectedResults)
+        && !set.is_packed()
+        && set.nth(0).1 != set.nth(set.len() - 1).1;
     let count_before = |is_before: &dyn Fn(Element<'_>) -> bool| {
         if !by_rank {
             return set.count_before(|member, _| is_before(member));

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use base::{Db, Format, Timestamp};
+use base::{Db, Feature, Format, Timestamp};
 use keyspace::{Keyspace, StreamId};
 
 use super::ids;
@@ -30,7 +30,11 @@ pub(crate) fn check(
     for id in reading.ids {
         let is_new = match in_group {
             true => *id == b">",
-            false => *id == b"$" || *id == b"+" && format > Format::V1 || ids::parse(id).is_ok(),
+            false => {
+                *id == b"$"
+                    || *id == b"+" && format.has(Feature::CommandOptions)
+                    || ids::parse(id).is_ok()
+            }
         };
         if !is_new {
             return Err(SYNTAX);
@@ -58,7 +62,7 @@ pub(crate) fn has_news(keyspace: &Keyspace, db: Db, args: &[&[u8]], key: &[u8]) 
     }
     let mut ids = reading.keys.iter().zip(reading.ids);
     let is_behind = |id: &[u8]| match id {
-        b"+" => last_entry.is_some() || keyspace.format() == Format::V1,
+        b"+" => last_entry.is_some() || keyspace.format().lacks(Feature::CommandOptions),
         _ => ids::parse(id).is_ok_and(|seen| Some(seen) < last_entry),
     };
     ids.any(|(named, id)| *named == key && is_behind(id))
@@ -66,7 +70,7 @@ pub(crate) fn has_news(keyspace: &Keyspace, db: Db, args: &[&[u8]], key: &[u8]) 
 
 /// Whether a script may not make this call. From format 2 on, `BLOCK` in a script returns at once.
 pub(crate) fn is_refused_in_script(spec: &Spec, args: &[&[u8]], format: Format) -> bool {
-    format == Format::V1
+    format.lacks(Feature::CorrectedStreams)
         && matches!(spec.name, "xread" | "xreadgroup")
         && check(args, spec.name == "xreadgroup", format).is_ok()
 }
@@ -77,7 +81,10 @@ pub(crate) fn runs_first(keyspace: &Keyspace, db: Db, args: &[&[u8]], now: Times
     let Ok(reading) = Reading::parse(&args[1..], true, keyspace.format()) else {
         return true;
     };
-    let Some((name, consumer)) = reading.reader.filter(|_| keyspace.format() > Format::V1) else {
+    let Some((name, consumer)) = reading
+        .reader
+        .filter(|_| keyspace.format().has(Feature::CorrectedStreams))
+    else {
         return false;
     };
     let mut has_work = false;
@@ -155,8 +162,10 @@ pub(crate) fn gone(
     let (group, _) = reading.reader?;
     match keyspace.stream(db, key, keyspace.stamp()) {
         Ok(Some(stream)) if stream.group(group).is_some() => None,
-        Ok(_) if keyspace.format() > Format::V1 => Some(no_group(key, group)),
-        Err(wrong_kind) if keyspace.format() > Format::V1 => Some(wrong_kind.into()),
+        Ok(_) if keyspace.format().has(Feature::CorrectedStreams) => Some(no_group(key, group)),
+        Err(wrong_kind) if keyspace.format().has(Feature::CorrectedStreams) => {
+            Some(wrong_kind.into())
+        }
         Ok(Some(_)) => Some(Reply::refusal(
             "NOGROUP the consumer group this client was blocked on no longer exists",
         )),

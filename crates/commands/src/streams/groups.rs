@@ -1,6 +1,6 @@
 //! Consumer groups: XGROUP and XACK. Who reads is in `reading`, what was not acknowledged in `pending`.
 
-use base::Format;
+use base::Feature;
 use keyspace::{Absent, Class, Keyspace, StreamId, StreamMut};
 
 use super::{STREAM, ids};
@@ -175,7 +175,7 @@ fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     }
     let last_id = stream.map_or(StreamId::MIN, |stream| stream.last_id());
     let is_there = stream.is_some_and(|stream| stream.group(group).is_some());
-    let is_strict = keyspace.format() > Format::V1;
+    let is_strict = keyspace.format().has(Feature::CorrectedStreams);
     if is_strict {
         let added = stream.map_or(0, |stream| stream.counters().entries_added);
         options.entries_read = options.entries_read.map(|read| read.min(added));

@@ -1,6 +1,6 @@
 //! XINFO: what a stream, its groups and their consumers look like.
 
-use base::{Format, Timestamp};
+use base::{Feature, Format, Timestamp};
 use keyspace::{Consumer, Group, Keyspace, Stream, StreamId};
 
 use super::groups::{no_group_of, wrong_subcommand};
@@ -133,7 +133,7 @@ fn counters<'k>(stream: Stream<'k>, format: Format, now: Timestamp) -> Fields<'k
         field("entries-added", number(counters.entries_added)),
         field("recorded-first-entry-id", ids::reply(counters.first_id)),
     ];
-    if format > Format::V1 {
+    if format.has(Feature::CommandOptions) {
         let (idmp, tracked) = (stream.idmp(), stream.idmp_tracked(now));
         work::add(tracked.expired, work::VISIT);
         fields.extend([
@@ -180,7 +180,7 @@ fn full_reply(stream: Stream<'_>, format: Format, now: Timestamp, count: usize) 
         let mut fields = vec![field("name", Reply::bulk(group.name()))];
         fields.extend(progress(stream, group, format));
         fields.push(field("pel-count", group.pending_len()));
-        if format > Format::V1 {
+        if format.has(Feature::CommandOptions) {
             fields.push(field("nacked-count", group.released_len()));
         }
         fields.extend([

@@ -1,6 +1,6 @@
 //! What was delivered to consumers and not acknowledged: XPENDING, XCLAIM, XAUTOCLAIM.
 
-use base::{Format, Timestamp};
+use base::{Feature, Format, Timestamp};
 use keyspace::{Class, Group, Keyspace, Pending, StreamId, StreamMut};
 
 use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
@@ -212,7 +212,8 @@ impl Claim<'_> {
     /// Notes that the consumer was seen; whether it was created. Format 1 waits until it has claimed something.
     fn begin(&self, stream: &mut StreamMut<'_>, now: Timestamp) -> bool {
         let see = |group: &mut Group| group.see_consumer(self.consumer, now);
-        self.format > Format::V1 && stream.change_group(self.group, see) == Some(true)
+        self.format.has(Feature::CorrectedStreams)
+            && stream.change_group(self.group, see) == Some(true)
     }
 
     /// Claims an entry; `made` becomes true if the consumer was made for it.

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use base::Format;
+use base::{Feature, Format};
 use keyspace::{Class, Group, Keyspace, Pending, Stream, StreamEntry, StreamId};
 
 use super::pending::idle;
@@ -101,7 +101,9 @@ impl<'a> Reading<'a> {
                     reading.block = Some(block(timeout, format)?);
                     rest
                 }
-                [option, millis, rest @ ..] if is(option, "CLAIM") && format > Format::V1 => {
+                [option, millis, rest @ ..]
+                    if is(option, "CLAIM") && format.has(Feature::CommandOptions) =>
+                {
                     if !in_group {
                         return Err(Reply::refusal(
                             "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
@@ -154,8 +156,8 @@ impl<'a> Reading<'a> {
 }
 
 fn unbalanced(in_group: bool, format: Format) -> Reply<'static> {
-    Reply::refusal(match (format, in_group) {
-        (Format::V1, _) => {
+    Reply::refusal(match (format.has(Feature::CorrectedStreams), in_group) {
+        (false, _) => {
             "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
         }
         (_, true) => {
@@ -180,7 +182,9 @@ const BLOCK_MS_MAX: i64 = i64::MAX - (1 << 41);
 
 fn block(arg: &[u8], format: Format) -> Result<Duration, Reply<'static>> {
     let refusal = match parse_integer(arg) {
-        Some(BLOCK_MS_MAX..) if format > Format::V1 => "ERR timeout is out of range",
+        Some(BLOCK_MS_MAX..) if format.has(Feature::CorrectedStreams) => {
+            "ERR timeout is out of range"
+        }
         Some(millis @ 0..) => return Ok(Duration::from_millis(millis.unsigned_abs())),
         Some(_) => "ERR timeout is negative",
         None => "ERR timeout is not an integer or out of range",
@@ -241,7 +245,7 @@ fn xread<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         let stream = keyspace.stream(context.db, key, context.now)?;
         let last_seen = match id {
             b"$" => stream.map_or(StreamId::MIN, |stream| stream.last_id()),
-            b"+" if keyspace.format() > Format::V1 => {
+            b"+" if keyspace.format().has(Feature::CommandOptions) => {
                 let last = stream.and_then(|stream| stream.last_entry());
                 last.and_then(StreamId::previous).unwrap_or(StreamId::MIN)
             }
@@ -306,7 +310,7 @@ fn xreadgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
                      just return an empty result set.",
                 ));
             }
-            b"+" if format > Format::V1 => {
+            b"+" if format.has(Feature::CommandOptions) => {
                 return Err(Reply::refusal(
                     "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of \
                      this consumer by specifying a proper ID, or use the > ID to get new messages. The + ID would \
@@ -394,11 +398,11 @@ impl Reader<'_> {
                 None => entry_reply(entry).into_owned(),
             });
         }
-        if replies.is_empty() && self.format == Format::V1 {
+        if replies.is_empty() && self.format.lacks(Feature::CorrectedStreams) {
             return Ok(None);
         }
         self.change_group(keyspace, key, |group| {
-            let mut is_active = self.format == Format::V1 || !claimed.is_empty();
+            let mut is_active = self.format.lacks(Feature::CorrectedStreams) || !claimed.is_empty();
             for (id, deliveries) in claimed {
                 assign(group, self.format, id, self.consumer, stamp, deliveries);
             }

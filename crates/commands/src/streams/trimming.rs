@@ -1,6 +1,6 @@
 //! How XADD and XTRIM are told to trim.
 
-use base::{Db, Format};
+use base::{Db, Feature, Format};
 use keyspace::{Keyspace, Limits, NoTouch, Stream, StreamId, StreamMut, Trim, TrimWork};
 
 use super::deleting::References;
@@ -29,7 +29,7 @@ impl Trimming {
         let [option, rest @ ..] = *args else {
             return Ok(false);
         };
-        if format > Format::V1
+        if format.has(Feature::CommandOptions)
             && self.references.is_none()
             && let Some(references) = References::parse(option)
         {

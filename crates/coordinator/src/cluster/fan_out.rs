@@ -6,7 +6,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use base::{Format, ShardId, Slot};
+use base::{Feature, ShardId, Slot};
 use commands::split::Split;
 use commands::{Command, Flags, Reply, by_name, libraries};
 use keyspace::Keyspace;
@@ -131,7 +131,7 @@ impl<N: Replicas + Host> Client<'_, N> {
             commands.set_hang_up(&session.hang_up);
         };
         let requests = shards.into_iter().map(async |shard| {
-            if !session.stale && node.format() > Format::V1 {
+            if !session.stale && node.format().has(Feature::CrossShard) {
                 return unlocked::read(node, shard, &[], add).await;
             }
             let mut commands = Commands::default();
@@ -154,7 +154,10 @@ impl<N: Replicas + Host> Client<'_, N> {
 
     /// Tells the other nodes of a scan. Returns whether one of them knows of a recent scan under another assignment.
     async fn announce(&self, scan: &Scan) -> bool {
-        let Some(assignment) = scan.assignment.filter(|_| self.node.format() >= Format::V3) else {
+        let Some(assignment) = scan
+            .assignment
+            .filter(|_| self.node.format().has(Feature::ScanAnnouncements))
+        else {
             return false;
         };
         let message = Message::Scan(assignment).encode();

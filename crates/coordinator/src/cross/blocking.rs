@@ -9,7 +9,7 @@ use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{self, Poll, Waker};
 
-use base::{Db, Format, ShardId, SlotMap};
+use base::{Db, Feature, ShardId, SlotMap};
 use commands::blocking::{ENDS, Probe, READY, READY_IN_GROUP, Wait};
 use commands::cross::Halt;
 use commands::{Command, Reply};
@@ -141,7 +141,11 @@ pub(crate) async fn ends_of<H: Host>(
     keys: &[&[u8]],
 ) -> Result<Reply<'static>, Refusal> {
     let args = [&[ENDS.spec.name.as_bytes()], keys].concat();
-    if context.client().format <= Some(Format::V1) {
+    if context
+        .client()
+        .format
+        .is_none_or(|it| it.lacks(Feature::CrossShard))
+    {
         return send(context.host, shard, Commands::at_once(&ENDS, db, &args)).await;
     }
     let add = |commands: &mut Commands| commands.push(&ENDS, db, &args);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use base::{Db, Format, ShardId, SlotMap, Timestamp};
+use base::{Db, Feature, ShardId, SlotMap, Timestamp};
 use commands::cross::step::{BYTES_MAX, Progress, STEP, Step, Stop};
 use commands::cross::{self, SOURCE, STRETCH, Work};
 use commands::libraries::ADVANCE;
@@ -391,7 +391,12 @@ impl Plan {
 /// The work of a shard before the first command is added.
 fn first_work<H>(context: &Context<'_, H>) -> Work {
     let mut work = Work::default();
-    if context.is_stretch && context.client().format >= Some(Format::V3) {
+    if context.is_stretch
+        && context
+            .client()
+            .format
+            .is_some_and(|it| it.has(Feature::ResultBudgets))
+    {
         let limit = STRETCH_REPLY_BYTES / u64::from(context.slots.shards());
         let args = [STRETCH.spec.name.as_bytes(), &limit.to_le_bytes()];
         work.push(&STRETCH, Db::default(), &args);

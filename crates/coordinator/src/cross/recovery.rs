@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{Format, ShardId, Timestamp};
+use base::{Feature, ShardId, Timestamp};
 use commands::Reply;
 use commands::cross::protocol::{self, AWAIT, COMMIT, FORGET, HOLDING, RELEASE, RESOLVE};
 use keyspace::TransactionId;
@@ -44,7 +44,7 @@ impl Recovery {
     /// Returns what is to be done, if anything. `now` is monotonic. Sweeps may overlap.
     pub fn look(&mut self, replicas: &impl Replicas, now: Duration) -> Option<Sweep> {
         // Even the only shard can get a lock, from a node that does not know yet that the others are gone.
-        if replicas.format() == Format::V1 {
+        if replicas.format().lacks(Feature::CrossShard) {
             return None;
         }
         let (mut sweep, before) = (Sweep::default(), std::mem::take(&mut self.due));
@@ -169,7 +169,7 @@ async fn resolve(host: &impl Host, id: TransactionId, shards: &[ShardId]) {
 mod tests {
     use std::rc::Rc;
 
-    use base::{Clock, Db, SlotMap};
+    use base::{Clock, Db, Format, SlotMap};
     use commands::WriteContext;
     use keyspace::{Claim, Decision, Keyspace};
     use node::Lease;

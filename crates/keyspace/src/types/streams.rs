@@ -1,6 +1,6 @@
 //! Streams as commands see them.
 
-use base::{Db, Format, Timestamp};
+use base::{Db, Feature, Timestamp};
 
 use crate::keyspace::Keyspace;
 use crate::tables::entry::Entry;
@@ -328,12 +328,14 @@ impl Keyspace {
         let watched = self.entry(db, key).map(watched_version);
         let (format, version) = (self.format(), self.versions.next());
         let result = self.change_stream(db, key, Absent::Leave, |stream| {
-            if format >= Format::V3 {
+            if format.has(Feature::ExactVersions) {
                 stream.log_mut().hidden = watched.map(|watched| HiddenChange { version, watched });
             }
             change(stream)
         })?;
-        if let Some(version) = watched.filter(|_| format == Format::V2) {
+        let keeps_version =
+            format.has(Feature::CorrectedStreams) && format.lacks(Feature::ExactVersions);
+        if let Some(version) = watched.filter(|_| keeps_version) {
             let (place, hasher) = (self.place(key), self.hasher);
             let spot = self.find_live(db, place, key).expect("streams stay");
             let database = self.database_mut(db);

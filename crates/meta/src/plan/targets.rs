@@ -10,7 +10,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{Format, NodeId, ShardId};
+use base::{Feature, NodeId, ShardId};
 
 use super::load::Load;
 use super::view::View;
@@ -60,7 +60,7 @@ impl Target {
 
     /// A format 1 balancer removes such a learner, so there is none while one may lead.
     fn wants_standby(&self, view: &View<'_>) -> bool {
-        self.wanted == 1 && view.map.replicas > 1 && view.map.format() >= Format::V2
+        self.wanted == 1 && view.map.replicas > 1 && view.map.format().has(Feature::Placement)
     }
 
     /// The other one of two nodes. An operator's move ends first, as it waits for its source to have no replica.

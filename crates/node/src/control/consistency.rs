@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use base::{Format, ShardId};
+use base::{Feature, ShardId};
 use meta::{ClusterMap, Member, Membership};
 use serde_json::{Value, json};
 use shard::CheckRequest;
@@ -163,7 +163,7 @@ impl Control {
         let (Some(map), Some(own)) = (&self.map, &self.own) else {
             return;
         };
-        if self.config.verify_interval.is_zero() || map.format() < Format::V2 {
+        if self.config.verify_interval.is_zero() || map.format().lacks(Feature::ConsistencyChecks) {
             return;
         }
         for leading in &own.replicas {
@@ -208,7 +208,7 @@ impl Control {
             .map
             .as_ref()
             .ok_or("TRYAGAIN this node has no cluster map yet")?;
-        if map.format() < Format::V2 {
+        if map.format().lacks(Feature::ConsistencyChecks) {
             return Err("ERR consistency checks need format 2; upgrade all nodes first".into());
         }
         let leading = |shard: ShardId| {

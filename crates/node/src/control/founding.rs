@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{ClusterId, Format, NodeId};
+use base::{ClusterId, Feature, NodeId};
 use meta::{ClusterMap, Founder};
 
 use super::action::Action;
@@ -263,8 +263,9 @@ impl Control {
                 self.chance.draw(),
             ),
         };
-        proposal.map.founded_at = (proposal.map.format() >= Format::V2).then_some(self.wall);
-        if proposal.map.format() >= Format::V3 {
+        proposal.map.founded_at =
+            (proposal.map.format().has(Feature::BootstrapTime)).then_some(self.wall);
+        if proposal.map.format().has(Feature::FirstFormat) {
             proposal.map.first_format = proposal.map.formats;
         }
         self.agree(proposal, actions);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{Format, NodeId, ShardId};
+use base::{Feature, NodeId, ShardId};
 use meta::{Change, ClusterMap, NodeState, PlanConfig, Role, shards_without_memory};
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ impl Control {
     /// Empty in format 1: its nodes report no sizes, and their balancer would undo moves that were made by size.
     pub(super) fn shard_bytes(&self) -> BTreeMap<ShardId, u64> {
         let map = self.map.as_ref();
-        if map.is_none_or(|map| map.format() < Format::V2) {
+        if map.is_none_or(|map| map.format().lacks(Feature::Placement)) {
             return BTreeMap::new();
         }
         let mut newest: BTreeMap<ShardId, (u64, u64)> = BTreeMap::new();
@@ -62,7 +62,7 @@ impl Control {
             return Vec::new();
         };
         let mut warnings = Vec::new();
-        if self.config.local.zone.is_some() && map.format() < Format::V2 {
+        if self.config.local.zone.is_some() && map.format().lacks(Feature::Placement) {
             warnings
                 .push("node.zone has no effect until all nodes are upgraded to format 2".into());
         }
@@ -108,7 +108,7 @@ impl Control {
             return None;
         };
         let map = self.map.as_ref()?;
-        if map.format() < Format::V2 {
+        if map.format().lacks(Feature::Placement) {
             return Some(format!("ERR {}", meta::Rejected::ReplicasNeedFormat2));
         }
         with_replicas(map, replicas).err()

@@ -6,7 +6,7 @@ mod request;
 
 use std::time::Duration;
 
-use base::{Format, ShardId, SlotRange};
+use base::{Feature, ShardId, SlotRange};
 use meta::{
     Change, ClusterMap, Next, NodeState, Observed, PlanConfig, Resize, ResizeChange, Task, Wait,
     Work, plan_resize,
@@ -206,7 +206,7 @@ impl Control {
         // A sole voter has a standby.
         let copies = members.min(map.replicas as usize);
         let has_idle = copies * (map.shards as usize) < members;
-        (has_idle && map.resize().is_none() && map.format() >= Format::V2).then_some(members)
+        (has_idle && map.resize().is_none() && map.format().has(Feature::Resize)).then_some(members)
     }
 }
 

@@ -120,7 +120,7 @@ impl Control {
     /// Passes the format of a new map on to the shards, if it has risen.
     fn announce_format(&self, map: &ClusterMap, actions: &mut Vec<Action>) {
         let (before, format) = (self.map.as_ref().map(ClusterMap::format), map.format());
-        if before.unwrap_or(Format::V1) >= format {
+        if before.unwrap_or(Format::FIRST) >= format {
             return;
         }
         let order = |shard| Action::Shard {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::{Format, NodeId, ReplicaId, ShardId};
+use base::{Feature, NodeId, ReplicaId, ShardId};
 use keyspace::Keyspace;
 use meta::ClusterMap;
 use shard::SnapshotMeta;
@@ -83,7 +83,7 @@ fn begin<D: Disk>(
 /// The initial state of a shard that a resize adds.
 pub fn empty_keyspace(shard: ShardId, hash_seed: u64) -> Keyspace {
     let mut keyspace = Keyspace::new(hash_seed);
-    keyspace.set_format(Format::V2);
+    keyspace.set_format(Feature::Resize.first_format());
     keyspace.set_empty_share(shard);
     keyspace
 }

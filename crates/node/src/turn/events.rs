@@ -15,7 +15,7 @@ mod subscription;
 
 use std::time::Duration;
 
-use base::{Format, NodeId};
+use base::{Feature, NodeId};
 use commands::ScriptEvent;
 use shard::Shard;
 
@@ -43,7 +43,7 @@ impl Turn {
                     && shard.incoming().is_none()
                     && !shard.is_quarantined(),
             },
-            None if self.config.format == Format::V1 => Source::None,
+            None if self.config.format.lacks(Feature::RemoteEvents) => Source::None,
             None => Source::Remote,
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{Format, NodeId};
+use base::{Feature, Format, NodeId};
 use shard::{Caller, Commands, Origin, Refusal, Request, Ticket};
 
 use super::events::ScriptReport;
@@ -53,7 +53,8 @@ impl Guests {
         self.bytes += bytes;
         self.last += 1;
         let caller = commands.caller();
-        let is_observed = caller.tracks || caller.may_run_scripts && format > Format::V1;
+        let is_observed =
+            caller.tracks || caller.may_run_scripts && format.has(Feature::RemoteEvents);
         let scripts = is_observed.then(ScriptReport::default);
         let caller = Caller {
             scripts: scripts.as_ref().map(|all| all.observer(caller.tracks)),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::Format;
+use base::Feature;
 use shard::{Refusal, Request, Response, Shard};
 
 use super::outside::TurnClock;
@@ -53,7 +53,7 @@ impl Turn {
         let scripts = &self.scripts;
         (scripts.is_busy || scripts.is_leader_busy && !self.leads())
             && scripts.threshold.refuses
-            && self.config.format >= Format::V3
+            && self.config.format.has(Feature::LongScripts)
     }
 
     /// Looks at the script of the outstanding job, and answers the requests that need not wait for it.

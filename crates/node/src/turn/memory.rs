@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Db, Format, ShardId};
+use base::{Db, Feature, ShardId};
 use commands::eviction::{EVICT, FULL, NO, YES};
 use keyspace::{Budget, Coldness, Keyspace, Policy, Relief};
 use shard::{Commands, Priority, Request, Shard};
@@ -413,7 +413,7 @@ impl Turn {
             return;
         }
         let most = EVICTED + 2 * std::mem::take(&mut memory.writes);
-        let has_budgets = self.config.format >= Format::V2;
+        let has_budgets = self.config.format.has(Feature::MemoryBudgets);
         let (excess, is_full) = outside.read_keyspace(|keyspace| {
             (
                 memory.excess(keyspace, writes, has_budgets),

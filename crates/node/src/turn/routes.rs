@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use base::{Format, NodeId, ShardId};
+use base::{Feature, Format, NodeId, ShardId};
 use commands::{Reply, ScriptObserver};
 use shard::{Commands, Refusal, Request, Response, Ticket};
 
@@ -547,9 +547,11 @@ impl Routes {
             (first <= last && last <= term).then_some(last)
         });
         let until = last_term.unwrap_or(u64::MAX);
-        outbox.put_forward(to, kind, self.shard, id, until, |out| match self.format {
-            Format::V1 => commands.encode(out),
-            _ => commands.encode_with_caller(out),
+        outbox.put_forward(to, kind, self.shard, id, until, |out| {
+            match self.format.lacks(Feature::RemoteEvents) {
+                true => commands.encode(out),
+                false => commands.encode_with_caller(out),
+            }
         });
         // Ticks do not reset the count of a probe that is in flight at each of them.
         waiting.hops = waiting.hops.saturating_add(1);

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use base::{Format, NodeId, ShardId};
+use base::{Feature, Format, NodeId, ShardId};
 use bytes::Bytes;
 use commands::Reply;
 
@@ -193,7 +193,7 @@ impl Outbox {
             parcel.is_owed |= outcome.is_ok();
         };
         let size_bytes: usize = outcome.iter().flatten().map(Reply::size_bytes).sum();
-        if size_bytes <= PARCEL_BYTES || format < Format::V3 {
+        if size_bytes <= PARCEL_BYTES || format.lacks(Feature::LargeReplies) {
             return put(Kind::Forwarded, &|out| outcome::encode(outcome, out));
         }
         let mut bytes = Vec::with_capacity(size_bytes);

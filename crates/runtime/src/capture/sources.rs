@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use base::{Format, NodeId, Rng, ShardId};
+use base::{Feature, NodeId, Rng, ShardId};
 use coordinator::{Cut, Replicas};
 use shard::Refusal;
 use tracing::info;
@@ -54,7 +54,7 @@ impl Store {
         if self.shards() == 0 {
             return Err(CaptureError::Unavailable(self.why_not()));
         }
-        if self.format() < Format::V2 {
+        if self.format().lacks(Feature::Capture) {
             return Err(CaptureError::OldFormat);
         }
         let mut rng = Rng::new(self.on_core(async |core| core.random())?);

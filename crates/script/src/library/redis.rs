@@ -1,6 +1,6 @@
 //! `redis`: commands, replies, the log.
 
-use base::{DoubleText, Format};
+use base::{DoubleText, Feature, Format};
 
 use super::Named;
 use crate::error::Error;
@@ -41,9 +41,9 @@ pub(crate) const ERROR_FIELD: &str = "err";
 
 /// The version of Redis whose commands a cluster of that format has. Clients and scripts choose commands by it.
 pub const fn redis_version(format: Format) -> &'static str {
-    match format {
-        Format::V1 => "7.2.5",
-        _ => "8.8.0",
+    match format.lacks(Feature::ScriptsAsRedis8) {
+        true => "7.2.5",
+        false => "8.8.0",
     }
 }
 
@@ -81,7 +81,7 @@ pub(super) fn set_version(
     let version = redis_version(format);
     super::set_numbers(machine, table, &[("REDIS_VERSION_NUM", number_of(version))])?;
     super::set_texts(machine, table, &[("REDIS_VERSION", version)])?;
-    if format >= Format::V2 {
+    if format.has(Feature::ScriptsAsRedis8) {
         super::set_numbers(
             machine,
             table,

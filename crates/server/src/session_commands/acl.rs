@@ -6,7 +6,7 @@ mod format1;
 
 use std::borrow::Cow;
 
-use base::Format;
+use base::Feature;
 use commands::permission::Denied;
 use commands::{Categories, Flags, Reply, Spec};
 use coordinator::acl::{DEFAULT, Selector, User, setting_of};
@@ -226,7 +226,11 @@ fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
         all_channels: session.shared.settings.text_of("acl-pubsub-default") == "allchannels",
     };
     // A format 1 node disables a user whose rules name a command that it does not know.
-    if session.shared.store().format() == Format::V1
+    if session
+        .shared
+        .store()
+        .format()
+        .lacks(Feature::CommandOptions)
         && change
             .rules
             .iter()

@@ -5,7 +5,7 @@ pub(super) mod parameters;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use base::Format;
+use base::Feature;
 use commands::{Flags, Reply, Spec, format1, glob};
 use coordinator::settings::{Changes, UserChange, change};
 use coordinator::{Replicas, refusals};
@@ -139,7 +139,8 @@ impl Known {
 
 /// The value of a setting that the format in use does not allow to change.
 fn fixed_value(setting: &Setting, shared: &Shared) -> Option<u64> {
-    format1::fixed_setting(setting.name).filter(|_| shared.store().format() == Format::V1)
+    format1::fixed_setting(setting.name)
+        .filter(|_| shared.store().format().lacks(Feature::ScriptLimits))
 }
 
 /// All names, former ones too.
@@ -324,7 +325,7 @@ impl Configure {
                     // A format 1 node would take the whole value for invalid, and publish nothing.
                     if setting.name == "notify-keyspace-events"
                         && text.contains(['o', 'c', 'S', 'T', 'I', 'V'])
-                        && shared.store().format() == Format::V1
+                        && shared.store().format().lacks(Feature::EventClasses)
                     {
                         return Err("the classes 'o' and 'c' and subkey channels are not available while the cluster uses format 1; upgrade all nodes first".into());
                     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use base::Format;
+use base::Feature;
 use commands::{Reply, format1};
 use coordinator::settings::{Changes, change_at};
 use runtime::Core;
@@ -109,7 +109,9 @@ impl InitialSettings {
                 .filter(|(name, _)| current.get(name).is_none());
             let (mut changes, mut deferred) = (Changes::new(), None);
             for (&name, value) in missing {
-                if store.format() == Format::V1 && format1::fixed_setting(name).is_some() {
+                if store.format().lacks(Feature::ScriptLimits)
+                    && format1::fixed_setting(name).is_some()
+                {
                     deferred = Some(format!("{name} is fixed while the cluster uses format 1"));
                 } else if let Err(why) = check_format(name, value.as_bytes(), store.format()) {
                     deferred = Some(why);

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::Format;
+use base::Feature;
 use coordinator::acl::Password;
 use coordinator::message::{Message, NodePassword};
 use coordinator::settings::{Changes, change_at};
@@ -131,7 +131,7 @@ pub(crate) async fn run(core: Rc<Core>, shared: Arc<Shared>) {
     loop {
         let is_first = timeout(pause, first.wanted.notified()).await.is_ok();
         let is_due = (is_first || store.leads(0))
-            && store.format() >= Format::V3
+            && store.format().has(Feature::InheritedPassword)
             && shared.cluster().members > 0;
         let is_complete = is_due && survey(&core, &shared).await;
         if is_first {

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{Format, ReplicaId};
+use base::{Feature, ReplicaId};
 
 use super::Shard;
 
@@ -70,7 +70,7 @@ impl Shard {
 
     /// What this replica's answers report. Before format 3 there is no reserve to report.
     pub(super) fn reported_priority(&self) -> Priority {
-        match self.format >= Format::V3 {
+        match self.format.has(Feature::LogReserve) {
             true => self.disks.lowest,
             false => self.disks.lowest.min(Priority::Freeing),
         }
@@ -78,7 +78,7 @@ impl Shard {
 
     /// Whether the entries that this leader sends are marked as needing the reserve.
     pub(super) fn needs_reserve(&self) -> bool {
-        self.format >= Format::V3 && !self.others_take(Priority::Freeing)
+        self.format.has(Feature::LogReserve) && !self.others_take(Priority::Freeing)
     }
 
     /// Whether enough others have space for entries of that priority to make a majority with this replica. Once any of them has

@@ -1,6 +1,6 @@
 //! Changing a hash. A field that has expired by the stamp counts as absent, and is removed when a write meets it.
 
-use base::{Db, Format, Timestamp};
+use base::{Db, Feature, Timestamp};
 
 use super::{Form, Hash, triples};
 use crate::keyspace::Keyspace;
@@ -344,13 +344,13 @@ impl Keyspace {
     /// Gives a small hash the encoding `listpackex`, as Redis does for every attempt to set an expiry, even one that
     /// changes no field. WATCH does not see it as a change.
     pub fn allow_field_expiry(&mut self, db: Db, key: &[u8]) {
-        debug_assert!(self.format() > Format::V1);
+        debug_assert!(self.format().has(Feature::FieldExpiry));
         let is_small_hash = self.entry(db, key).is_some_and(|entry| {
             (entry.kind(), entry.encoding()) == (Kind::Hash, Encoding::Listpack)
         });
         let place = self.place(key);
         if is_small_hash && let Some(spot) = self.find_live(db, place, key) {
-            if self.format() >= Format::V3 {
+            if self.format().has(Feature::ExactVersions) {
                 // The key keeps its version, but the shard has changed.
                 self.versions.draw(db);
             }

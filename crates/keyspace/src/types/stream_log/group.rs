@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use base::{Format, Timestamp};
+use base::{Feature, Format, Timestamp};
 
 use super::Counters;
 use super::id::StreamId;
@@ -198,7 +198,7 @@ impl Group {
         // It has read nothing of what is there, and none of that was deleted.
         let first = counters.first_id;
         let is_all_unread = self.last_id < first && counters.max_deleted_id < first;
-        if format > Format::V1 && (is_all_unread || counters.len == 0) {
+        if format.has(Feature::CorrectedStreams) && (is_all_unread || counters.len == 0) {
             return Some(counters.len as i128);
         }
         let known = self
@@ -226,7 +226,7 @@ impl Group {
         if id <= self.last_id {
             return;
         }
-        let may_have_skipped = if format == Format::V1 {
+        let may_have_skipped = if format.lacks(Feature::CorrectedStreams) {
             counters.has_tombstone_from(id)
         } else {
             self.last_id < counters.first_id || counters.has_tombstone_from(self.last_id)

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{Format, NodeId, ShardId};
+use base::{Feature, NodeId, ShardId};
 use keyspace::Settings;
 use meta::{
     ClusterMap, PlanConfig, ResizePlan, SHARDS_MAX, SlotMove, place_new_shards, plan_resize,
@@ -41,7 +41,7 @@ struct Forecast {
 impl Control {
     /// Refuses on the node that was asked, as a leader of format 1 could not read the request.
     pub(in crate::control) fn refuse_resize(&self, command: &AdminCommand) -> Option<String> {
-        let is_old = self.map.as_ref()?.format() < Format::V2;
+        let is_old = self.map.as_ref()?.format().lacks(Feature::Resize);
         (is_old && matches!(command, AdminCommand::Resize { .. }))
             .then(|| "ERR a resize needs format 2; upgrade all nodes first".to_owned())
     }

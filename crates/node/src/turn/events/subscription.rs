@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use base::{Format, NodeId};
+use base::{Feature, Format, NodeId};
 use keyspace::{Class, Notice, REPLICA_GONE};
 use shard::Response;
 
@@ -118,7 +118,7 @@ impl Subscription {
 
     /// Removes the events of the replica here that a subscription has already delivered.
     pub(super) fn filter_local(&mut self, notices: &mut Vec<(u64, Vec<Notice>)>, format: Format) {
-        if format == Format::V1 {
+        if format.lacks(Feature::RemoteEvents) {
             return;
         }
         notices.retain_mut(|(index, notices)| {

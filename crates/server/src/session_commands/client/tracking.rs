@@ -1,6 +1,6 @@
 //! CLIENT TRACKING, TRACKINGINFO, CACHING and GETREDIR.
 
-use base::Format;
+use base::Feature;
 use commands::Reply;
 
 use crate::server::CoreServer;
@@ -69,7 +69,9 @@ pub(super) fn tracking(
         return refusal;
     }
     let store = server.core.store();
-    if store.format() == Format::V1 && store.replica_statuses().len() < store.shards() {
+    if store.format().lacks(Feature::RemoteEvents)
+        && store.replica_statuses().len() < store.shards()
+    {
         return refusal(
             "ERR CLIENT TRACKING is not supported by this node: it lacks a replica of some shards and would miss \
              their changes; upgrade all nodes, or use one with replicas of all shards, see PICCOLO STATUS",
