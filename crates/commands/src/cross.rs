@@ -15,6 +15,7 @@ mod halt;
 pub mod handover;
 pub mod mark;
 mod ops;
+mod outcome;
 mod overlay;
 mod owner;
 pub mod protocol;
@@ -25,10 +26,11 @@ mod work;
 
 use base::{ShardId, SlotMap};
 
-pub use halt::{GUARD, Guard, Halt, blocked, halts_local_read, needs_all_slots, spans_keyspace};
+pub use halt::{GUARD, Guard, blocked, halts_local_read, needs_all_slots, spans_keyspace};
 pub(crate) use halt::{blocker, keys_of};
 pub(crate) use ops::{CACHE, PUBLISH};
 pub use ops::{SOURCE, decode};
+pub use outcome::{Halt, Outcome};
 pub use owner::{EXPECT, belief, is_batched};
 pub use replies::STRETCH;
 pub use scan::Scan;

@@ -75,7 +75,8 @@ mod tests {
     use keyspace::{Claim, TransactionId};
 
     use super::*;
-    use crate::cross::protocol::{LOCK, RELEASE, Vote, ids_argument, lock_argument};
+    use crate::cross::Outcome;
+    use crate::cross::protocol::{LOCK, RELEASE, ids_argument, lock_argument};
 
     fn call(keyspace: &mut Keyspace, command: &'static Command, argument: &[u8]) -> Reply<'static> {
         let context = WriteContext {
@@ -93,7 +94,7 @@ mod tests {
 
     fn enters(keyspace: &mut Keyspace, id: TransactionId) -> bool {
         let vote = call(keyspace, &LOCK, &lock_argument(id, 100, &Claim::default()));
-        matches!(Vote::of(vote), Vote::Yes(..))
+        matches!(Outcome::of(&LOCK, vote), Outcome::Yes(..))
     }
 
     #[test]

@@ -409,7 +409,7 @@ fn interpret(
         // The reply may be all that is left of what the script removed.
         let loses_reply = matches!(result, Ok(None)) && limits.format.has(Feature::ResultBudgets);
         running.finish(loses_reply || interrupted.is_some() || running.limit.is_some() || matches!(result, Err(Failure::Time | Failure::Memory)));
-        if let Some(reply) = running.halt.map(Halt::reply).or(interrupted) {
+        if let Some(reply) = running.halt.as_ref().map(Halt::reply).or(interrupted) {
             interpreter.rest();
             return reply;
         }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use base::{Db, ShardId, SlotMap, SlotRange, Timestamp};
+use commands::cross::Outcome;
 use commands::cross::handover::{
     ACCEPT, Batch, LEAVE, NONCE_MARK, PAGE, Pass, STAGE, must_be_synced, numbers,
 };
-use commands::cross::protocol::{self, COMMIT, RESOLVE, Vote};
+use commands::cross::protocol::{self, COMMIT, RESOLVE};
 use commands::cross::{EXPECT, GUARD, Guard, Halt, belief};
 use commands::{Command, Reply, WriteContext, apply, by_name, log};
 use keyspace::{Budget, Keyspace, PageCursor, TransactionId};
@@ -102,8 +103,11 @@ fn read_pass(
     }
 }
 
-fn leave(source: &mut Keyspace, batch: Batch) -> Vote {
-    Vote::of(run(source, &LEAVE, &[&batch.encode(), &numbers([1500])]))
+fn leave(source: &mut Keyspace, batch: Batch) -> Outcome {
+    Outcome::of(
+        &LEAVE,
+        run(source, &LEAVE, &[&batch.encode(), &numbers([1500])]),
+    )
 }
 
 fn accept(
@@ -111,7 +115,7 @@ fn accept(
     batch: Batch,
     early: &[Vec<u8>],
     late: &(Vec<Vec<u8>>, Vec<u8>),
-) -> Vote {
+) -> Outcome {
     let (last, staged) = late.0.split_last().unwrap();
     for (number, page) in (0..).zip(early.iter().chain(staged)) {
         let args = [&batch.encode()[..], &numbers([number]), page];
@@ -119,11 +123,10 @@ fn accept(
     }
     *target = load(&snapshot(target), &mut Random::new(1));
     let counts = numbers([early.len(), early.len() + staged.len()].map(|count| count as u64));
-    Vote::of(run(
-        target,
+    Outcome::of(
         &ACCEPT,
-        &[&batch.encode(), &counts, last, &late.1],
-    ))
+        run(target, &ACCEPT, &[&batch.encode(), &counts, last, &late.1]),
+    )
 }
 
 fn locked(since: Option<u64>) -> Pass {
@@ -136,9 +139,12 @@ fn locked(since: Option<u64>) -> Pass {
 
 fn move_slots(number: u64, source: &mut Keyspace, target: &mut Keyspace, range: SlotRange) {
     let batch = batch(number, source, target, range);
-    assert!(matches!(leave(source, batch), Vote::Yes(..)));
+    assert!(matches!(leave(source, batch), Outcome::Yes(..)));
     let pages = read_pass(source, batch, locked(None), |_| {});
-    assert!(matches!(accept(target, batch, &[], &pages), Vote::Yes(..)));
+    assert!(matches!(
+        accept(target, batch, &[], &pages),
+        Outcome::Yes(..)
+    ));
     run(
         source,
         &COMMIT,
@@ -217,11 +223,11 @@ fn every_key_arrives_as_it_is_while_writes_and_leaders_change() {
             ..locked(None)
         };
         let (early, _) = read_pass(&mut source, batch, unlocked, &mut write);
-        assert!(matches!(leave(&mut source, batch), Vote::Yes(..)));
+        assert!(matches!(leave(&mut source, batch), Outcome::Yes(..)));
         let mut source = load(&snapshot(&mut source), &mut Random::new(seed));
         let late = read_pass(&mut source, batch, locked(Some(since)), |_| {});
         let vote = accept(&mut target, batch, &early, &late);
-        assert!(matches!(vote, Vote::Yes(..)), "seed {seed}: {vote:?}");
+        assert!(matches!(vote, Outcome::Yes(..)), "seed {seed}: {vote:?}");
         assert!(content(&target) == content(&source), "seed {seed}");
         assert_eq!(target.data_bytes(), source.data_bytes());
         run(
@@ -272,7 +278,7 @@ fn commands_wait_for_a_move_and_are_then_sent_to_the_target() {
     assert_eq!(call(&mut source, "scan 0"), page);
     // A node that knows only this shard sends no guards.
     let unguarded = run(&mut source, by_name(b"set").unwrap(), &[b"bar", b"2"]);
-    assert_eq!(Halt::of(&unguarded), Some(Halt::Moved));
+    assert!(matches!(Halt::of(&unguarded), Some(Halt::Moved(_))));
 
     let pages = read_pass(&mut source, batch, locked(None), |_| {});
     accept(&mut target, batch, &[], &pages);
@@ -283,15 +289,15 @@ fn commands_wait_for_a_move_and_are_then_sent_to_the_target() {
     );
     let (old, new) = (SlotMap::even(1), SlotMap::even(1).with_owner(range, TARGET));
     assert_eq!(
-        Halt::slots(&call(&mut source, "incr foo")),
-        Some(new.clone())
+        Halt::of(&call(&mut source, "incr foo")),
+        Some(Halt::Moved(new.clone()))
     );
     assert_eq!(call(&mut target, "incr foo"), Reply::ONE);
     assert_eq!(call(&mut source, "scan 0"), page);
     let mut expect = |slots| run(&mut source, &EXPECT, &[&belief(slots, ShardId(0))]);
     assert_eq!(
         (Halt::of(&expect(&old)), expect(&new)),
-        (Some(Halt::Moved), Reply::Ok)
+        (Some(Halt::Moved(new.clone())), Reply::Ok)
     );
 }
 
@@ -305,7 +311,7 @@ fn an_old_belief_is_corrected_although_the_next_batch_has_begun() {
     let present = source.slot_map().clone();
     let mut expect = |slots| run(&mut source, &EXPECT, &[&belief(slots, ShardId(0))]);
     let (old, ahead) = (SlotMap::even(1), present.with_owner(second, TARGET));
-    assert_eq!(Halt::slots(&expect(&old)).as_ref(), Some(&present));
+    assert_eq!(Halt::of(&expect(&old)), Some(Halt::Moved(present.clone())));
     assert_eq!(expect(&present), Reply::Ok);
     assert_eq!(Halt::of(&expect(&ahead)), Some(Halt::Locked(batch.id)));
 }
@@ -333,7 +339,10 @@ fn a_target_at_its_hard_limit_takes_no_batch() {
     };
     // A leader grants this much even if its node has no memory left.
     assert!(accept_with(1 << 20).is_error());
-    assert!(matches!(Vote::of(accept_with(2 << 20)), Vote::Yes(..)));
+    assert!(matches!(
+        Outcome::of(&ACCEPT, accept_with(2 << 20)),
+        Outcome::Yes(..)
+    ));
 }
 
 #[test]
@@ -342,7 +351,7 @@ fn an_old_move_and_an_aborted_one_take_no_slots() {
     move_slots(7, &mut source, &mut target, SlotRange::ALL);
     move_slots(9, &mut target, &mut source, SlotRange::ALL);
     let old = batch(7, &source, &target, SlotRange::ALL);
-    assert!(matches!(leave(&mut source, old), Vote::Refused(_)));
+    assert!(matches!(leave(&mut source, old), Outcome::Refused(_)));
     assert!(source.locks().is_empty());
 
     let aborted = batch(10, &source, &target, SlotRange::ALL);
@@ -350,7 +359,7 @@ fn an_old_move_and_an_aborted_one_take_no_slots() {
     let pages = read_pass(&mut source, aborted, locked(None), |_| {});
     let id = protocol::ids_argument([aborted.id]);
     assert_eq!(run(&mut target, &RESOLVE, &[&id]), Reply::Null);
-    assert_eq!(accept(&mut target, aborted, &[], &pages), Vote::Stale(1));
+    assert_eq!(accept(&mut target, aborted, &[], &pages), Outcome::Stale(1));
     assert!(!target.is_for(b"key"));
 }
 

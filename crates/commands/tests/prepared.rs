@@ -68,7 +68,7 @@ fn watch_and_the_only_shard_wait_from_format_3_on() {
         keyspace.set_format(format);
         let keys = [&b"read"[..], b"written", b"locked"];
         let halts = keys.map(|key| Halt::of(&run(&mut keyspace, &WATCH, key)));
-        assert_eq!(halts, [None, halt, None]);
+        assert_eq!(halts, [None, halt.clone(), None]);
         // The transaction's home has given all its slots to this shard.
         let belief = cross::belief(&SlotMap::default(), ShardId(0));
         assert_eq!(Halt::of(&run(&mut keyspace, &EXPECT, &belief)), halt);

@@ -1,8 +1,9 @@
 //! Prepared transactions reserve the memory that their commit takes.
 
 use base::{Db, ShardId, Timestamp};
+use commands::cross::Outcome;
 use commands::cross::Work;
-use commands::cross::protocol::{self, COMMIT, PREPARE, Proposal, RELEASE, Terms, Vote};
+use commands::cross::protocol::{self, COMMIT, PREPARE, Proposal, RELEASE, Terms};
 use commands::{Command, Reply, WriteContext, apply, by_name, eviction};
 use keyspace::{Budget, Keyspace, TransactionId};
 
@@ -51,9 +52,9 @@ fn prepares(keyspace: &mut Keyspace, nonce: u64, calls: &str) -> bool {
         has_locks: false,
     };
     let proposal = Proposal::encode(terms, &[], &work);
-    match Vote::of(run(keyspace, &PREPARE, &[b"prepare", &proposal])) {
-        Vote::Yes(..) => true,
-        Vote::Refused(Reply::Error(text)) if text.starts_with("OOM") => false,
+    match Outcome::of(&PREPARE, run(keyspace, &PREPARE, &[b"prepare", &proposal])) {
+        Outcome::Yes(..) => true,
+        Outcome::Refused(Reply::Error(text)) if text.starts_with("OOM") => false,
         other => panic!("{other:?}"),
     }
 }

@@ -1,8 +1,9 @@
 //! Transactions that read one key at different times, on a shard whose clock is behind theirs.
 
 use base::{Db, Format, ShardId, Timestamp};
+use commands::cross::Outcome;
 use commands::cross::Work;
-use commands::cross::protocol::{self, COMMIT, DECIDE, LOCK, PREPARE, Proposal, Terms, Vote};
+use commands::cross::protocol::{self, COMMIT, DECIDE, LOCK, PREPARE, Proposal, Terms};
 use commands::{Command, Reply, WriteContext, apply, by_name};
 use keyspace::{Keyspace, Mode, TransactionId};
 
@@ -52,7 +53,7 @@ impl Shard {
         nonce: u64,
         until: u64,
         expires_at: Option<u64>,
-    ) -> Vote {
+    ) -> Outcome {
         let terms = Terms {
             id: id(nonce),
             timeout_ms: 1,
@@ -61,7 +62,10 @@ impl Shard {
             expires_at: expires_at.map(Timestamp::from_millis),
             has_locks: false,
         };
-        Vote::of(self.run(command, &[&Proposal::encode(terms, &[], &read())]))
+        Outcome::of(
+            command,
+            self.run(command, &[&Proposal::encode(terms, &[], &read())]),
+        )
     }
 
     fn commit(&mut self, nonce: u64, time: u64) -> Reply<'static> {
@@ -70,8 +74,8 @@ impl Shard {
     }
 }
 
-fn yes(time: u64, reply: Reply<'static>) -> Vote {
-    Vote::Yes(Timestamp::from_millis(time), vec![reply])
+fn yes(time: u64, reply: Reply<'static>) -> Outcome {
+    Outcome::Yes(Timestamp::from_millis(time), vec![reply])
 }
 
 #[test]
@@ -79,9 +83,9 @@ fn a_reader_cannot_commit_past_the_expiry_of_a_key_that_it_shares() {
     let mut shard = Shard::new();
     let vote = shard.propose(&PREPARE, 1, 0, None);
     assert_eq!(vote, yes(NOW, Reply::Integer(EXPIRY.cast_signed())));
-    assert_eq!(shard.propose(&DECIDE, 2, EXPIRY, None), Vote::Expiring);
+    assert_eq!(shard.propose(&DECIDE, 2, EXPIRY, None), Outcome::Expiring);
     // The key of another participant.
-    assert_eq!(shard.propose(&DECIDE, 3, 150, Some(150)), Vote::Expiring);
+    assert_eq!(shard.propose(&DECIDE, 3, 150, Some(150)), Outcome::Expiring);
     assert_eq!(shard.propose(&DECIDE, 4, 150, Some(151)), yes(150, VALUE));
     assert_eq!(shard.commit(1, EXPIRY - 1), Reply::Array(vec![VALUE]));
 }
@@ -122,7 +126,7 @@ fn the_expiry_of_a_hash_field_counts_too() {
         shard.run(by_name(b"hsetex").unwrap(), &args),
         Reply::Integer(1)
     );
-    assert_eq!(shard.propose(&DECIDE, 1, EXPIRY, None), Vote::Expiring);
+    assert_eq!(shard.propose(&DECIDE, 1, EXPIRY, None), Outcome::Expiring);
 }
 
 #[test]

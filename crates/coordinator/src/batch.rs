@@ -409,7 +409,7 @@ impl Batch {
             (Kind::Question(question), [part]) => {
                 match Box::pin(scripts::ask(host, question)).await {
                     Some(reply) => part.outcome = Ok(vec![reply]),
-                    None => Box::pin(self.reroute(host, &Halt::again())).await,
+                    None => Box::pin(self.reroute(host, &Halt::Again)).await,
                 }
             }
             (_, [part]) if self.shards == 1 => {
@@ -420,14 +420,13 @@ impl Batch {
                 let Ok(replies) = &mut part.outcome else {
                     return;
                 };
-                let halted = replies.iter().position(|reply| Halt::of(reply).is_some());
-                let halt = halted.and_then(|at| replies.drain(at..).next());
+                let halt = Halt::split_off(replies);
                 replies.drain(..replies.len().min(self.needs_all_slots.into()));
                 let format = self.shared.client.as_ref().and_then(|client| client.format);
                 let lacks_reads = replies.len() < self.len
                     && !part.commands.has_writes()
                     && format.is_some_and(|it| it.has(Feature::CrossShard));
-                if let Some(halt) = halt.or_else(|| lacks_reads.then(Halt::again)) {
+                if let Some(halt) = halt.or(lacks_reads.then_some(Halt::Again)) {
                     Box::pin(self.reroute(host, &halt)).await;
                 }
             }
@@ -439,11 +438,11 @@ impl Batch {
     }
 
     /// Runs the commands that the only shard has not answered. None of their writes has taken effect.
-    async fn reroute(&mut self, host: &impl Host, halt: &Reply<'_>) {
+    async fn reroute(&mut self, host: &impl Host, halt: &Halt) {
         let Some(part) = self.parts.pop() else { return };
         self.part_of.fill(0);
         self.plan.clear();
-        self.pipeline.slow_at = (Halt::of(halt) == Some(Halt::Slow)).then_some(META);
+        self.pipeline.slow_at = (*halt == Halt::Slow).then_some(META);
         let mut context = self.shared.context(host, &self.slots);
         context.learn(halt);
         let mut position = 0;
@@ -635,12 +634,12 @@ impl Part {
 
     /// Puts ids in the place of each `$` of an XREAD that waits: it wants what comes after now, whoever leads later.
     ///
-    /// Returns the shard's reply if that has no ids.
+    /// Returns the shard's halt, or its reply if that has no ids.
     async fn resolve_ends(
         &mut self,
         context: &Context<'_, impl Host>,
         shard: ShardId,
-    ) -> Result<Option<Reply<'static>>, Refusal> {
+    ) -> Result<Option<Result<Reply<'static>, Halt>>, Refusal> {
         let (command, db, args) = self.commands.call();
         let open = Wait::of(command, &args).map_or(Vec::new(), |wait| wait.open_ends(&args));
         if open.is_empty() {
@@ -648,7 +647,7 @@ impl Part {
         }
         let keys: Vec<&[u8]> = open.iter().map(|(key, _)| args[*key]).collect();
         let ends = Box::pin(blocking::ends_of(context, shard, db, &keys)).await?;
-        let Reply::Array(ids) = &ends else {
+        let Ok(Reply::Array(ids)) = &ends else {
             return Ok(Some(ends));
         };
         let mut resolved = args.clone();
@@ -671,10 +670,10 @@ impl Part {
         mut over: Pin<&mut impl Future<Output = Reply<'static>>>,
     ) -> Result<Option<Reply<'static>>, Refusal> {
         match self.resolve_ends(context, shard).await? {
-            Some(halt) if Halt::of(&halt).is_some() => {
+            Some(Err(halt)) => {
                 return Box::pin(context.follow(shard, &halt)).await.map(|_| None);
             }
-            Some(reply) => return Ok(Some(reply)),
+            Some(Ok(reply)) => return Ok(Some(reply)),
             None => {}
         }
         let mut last = None;
@@ -691,10 +690,10 @@ impl Part {
             }
             outcome => outcome?.pop(),
         };
-        let Some(halt) = reply.as_ref().filter(|reply| Halt::of(reply).is_some()) else {
+        let Some(halt) = reply.as_ref().and_then(Halt::of) else {
             return Ok(reply.or(last).or(Some(Reply::NullArray)));
         };
-        context.learn(halt);
+        context.learn(&halt);
         let (command, db, args) = self.commands.call();
         Ok(Box::pin(blocking::attempt(context, command, db, &args))
             .await?

@@ -20,8 +20,8 @@ pub(crate) mod unlocked;
 use std::rc::Rc;
 
 use base::{Db, Format, Rng, ShardId, SlotMap, SlotRange, Timestamp};
-use commands::cross::Halt;
 use commands::cross::protocol::{self, AWAIT};
+use commands::cross::{Halt, Outcome};
 use commands::{Command, Reply};
 use keyspace::TransactionId;
 use shard::{Caller, Commands, HangUp, Refusal};
@@ -169,9 +169,9 @@ impl<H> Context<'_, H> {
 
 impl<H: Host> Context<'_, H> {
     /// Takes the node's current slot map, with the one in a [`Halt::Moved`]. Returns whether that is news.
-    pub(crate) fn learn(&mut self, reply: &Reply<'_>) -> bool {
-        if let Some(slots) = Halt::slots(reply) {
-            self.host.adopt_slots(&slots);
+    pub(crate) fn learn(&mut self, halt: &Halt) -> bool {
+        if let Halt::Moved(slots) = halt {
+            self.host.adopt_slots(slots);
         }
         let before = std::mem::replace(&mut self.slots, self.host.routing());
         before.epoch() != self.slots.epoch()
@@ -179,16 +179,12 @@ impl<H: Host> Context<'_, H> {
 
     /// After a refusal: whether it may be that of a shard that was emptied and removed. If so, takes the current slot map.
     pub(crate) fn has_lost_shards(&mut self) -> bool {
-        self.host.routing().shards() < self.slots.shards() && self.learn(&Reply::Null)
+        self.host.routing().shards() < self.slots.shards() && self.learn(&Halt::Again)
     }
 
     /// Does what a halt asks for before its command is sent again. Returns whether the slot map has changed.
-    pub(crate) async fn follow(
-        &mut self,
-        shard: ShardId,
-        halt: &Reply<'_>,
-    ) -> Result<bool, Refusal> {
-        if let Some(Halt::Locked(id)) = Halt::of(halt) {
+    pub(crate) async fn follow(&mut self, shard: ShardId, halt: &Halt) -> Result<bool, Refusal> {
+        if let Halt::Locked(id) = *halt {
             let (_timer, mut ended) = (self.host.time_lock_wait(), None);
             while ended.is_none() {
                 let polled = self.poll_locks(shard, id, false).await;
@@ -202,7 +198,7 @@ impl<H: Host> Context<'_, H> {
     /// Learns what these shards own.
     async fn survey(&mut self, shards: impl Iterator<Item = ShardId>) {
         join_all(shards.map(|shard| moves::survey(self.host, shard, SlotRange::ALL, 1))).await;
-        self.learn(&Reply::Null);
+        self.learn(&Halt::Again);
     }
 
     /// Waits up to 500 ms until a transaction is gone from a shard, or with `or_granted` has its locks there. Returns the shard's
@@ -217,11 +213,11 @@ impl<H: Host> Context<'_, H> {
             return Err(Refusal::Busy);
         }
         let argument = protocol::await_argument(id, or_granted);
-        let Reply::Integer(now) = ask(self.host, shard, &AWAIT, &argument).await? else {
+        let Outcome::Ready(now) = ask(self.host, shard, &AWAIT, &argument).await? else {
             self.waits += 1;
             return Ok(None);
         };
-        Ok(Some(Timestamp::from_millis(now.cast_unsigned())))
+        Ok(Some(now))
     }
 }
 
@@ -246,14 +242,25 @@ async fn send(
         .unwrap_or(Reply::Null))
 }
 
-/// Runs an internal command of one argument.
-async fn ask(
+/// Runs a step of two-phase commit.
+pub(crate) async fn ask(
     host: &impl Host,
     shard: ShardId,
-    command: &Command,
+    step: &Command,
     argument: &[u8],
-) -> Result<Reply<'static>, Refusal> {
-    send(host, shard, request(command, argument)).await
+) -> Result<Outcome, Refusal> {
+    let reply = send(host, shard, request(step, argument)).await?;
+    Ok(Outcome::of(step, reply))
+}
+
+/// As [`send_all`], for requests of one step.
+async fn ask_all(
+    host: &impl Host,
+    step: &Command,
+    requests: Vec<(ShardId, Commands)>,
+) -> impl Iterator<Item = (ShardId, Result<Outcome, Refusal>)> {
+    let replies = send_all(host, requests).await.into_iter();
+    replies.map(|(shard, reply)| (shard, reply.map(|reply| Outcome::of(step, reply))))
 }
 
 /// Sends the requests concurrently. The outcomes are in the order of the shards.

@@ -38,11 +38,11 @@ pub(crate) async fn change<H: Host>(
         commands.prepend(&ADVANCE);
         commands.push(&ADVANCE, Db::default(), &[ADVANCE.spec.name.as_bytes()]);
         commands.guard(true);
-        let replies = host.submit(META, commands).await.outcome?;
-        match replies.iter().find(|reply| Halt::of(reply).is_some()) {
+        let mut replies = host.submit(META, commands).await.outcome?;
+        match Halt::split_off(&mut replies) {
             None => break replies,
             Some(_) if halts == HALTS_MAX => return Err(Refusal::Busy),
-            Some(halt) => context.follow(META, halt).await?,
+            Some(halt) => context.follow(META, &halt).await?,
         };
         halts += 1;
     };
@@ -86,15 +86,14 @@ pub async fn dump(node: &(impl Host + Replicas)) -> Result<Vec<u8>, Reply<'stati
         let mut commands = Commands::at_once(function, Db::default(), &[b"function", b"dump"]);
         commands.guard(node.format().has(Feature::SharedLibraries));
         let outcome = node.submit(META, commands).await.outcome;
-        let mut replies = outcome.map_err(refusals::reply)?;
-        match (replies.iter().find_map(Halt::of), replies.pop()) {
-            (Some(Halt::Locked(id)), _) => {
+        match Halt::or_last(outcome.map_err(refusals::reply)?) {
+            Err(Halt::Locked(id)) => {
                 call(node, META, &AWAIT, &[&protocol::await_argument(id, false)]).await;
             }
-            (Some(_), _) => {}
-            (None, Some(Reply::Bulk(payload))) => return Ok(payload.into_owned()),
-            (None, Some(error @ Reply::Error(_))) => return Err(error),
-            (None, _) => return Err(refusals::text("ERR the function libraries are too large")),
+            Err(_) => {}
+            Ok(Reply::Bulk(payload)) => return Ok(payload.into_owned()),
+            Ok(error @ Reply::Error(_)) => return Err(error),
+            Ok(_) => return Err(refusals::text("ERR the function libraries are too large")),
         }
     }
     Err(refusals::reply(Refusal::Busy))

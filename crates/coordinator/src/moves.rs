@@ -10,17 +10,18 @@
 //! repeat the move.
 
 use base::{Rng, ShardId, SlotRange, Timestamp};
-use commands::cross::Halt;
 use commands::cross::handover::{
     self, ACCEPT, Batch, KEEP_SCRIPTS, LACKS_LIBRARIES, LACKS_MEMORY, LEAVE, LOCK_LOST, NONCE_MARK,
     PAGE, Pass, SCRIPTS, STAGE, SURVEY, Survey, numbers,
 };
-use commands::cross::protocol::{self, AWAIT, COMMIT, PENDING, RELEASE, RENEW, RESOLVE, Vote};
+use commands::cross::protocol::{self, AWAIT, COMMIT, RELEASE, RENEW, RESOLVE};
+use commands::cross::{Halt, Outcome};
 use commands::libraries::ADVANCE;
 use commands::{Command, Reply};
 use keyspace::{PageCursor, TransactionId};
 use shard::{Commands, Refusal};
 
+use crate::cross::ask;
 use crate::host::{META, call};
 use crate::{Host, libraries, refusals};
 
@@ -163,7 +164,7 @@ impl<H: Host> Mover<'_, H> {
                         }
                         Failure::Reply(reply) if reply == LOCK_LOST => self.expirations += 1,
                         Failure::Reply(reply) => {
-                            if let Vote::Stale(epoch) = Vote::of(reply) {
+                            if let Outcome::Stale(epoch) = Outcome::of(&ACCEPT, reply) {
                                 self.epoch = epoch;
                             }
                         }
@@ -252,23 +253,21 @@ impl<H: Host> Mover<'_, H> {
             Err(Failure::Refused(Refusal::Uncertain)) => {
                 let id = protocol::ids_argument([batch.id]);
                 self.epoch += 1;
-                return match call(self.host, to, &RESOLVE, &[&id]).await {
-                    Reply::Integer(time) => {
-                        Ok(Some((Timestamp::from_millis(time.cast_unsigned()), 0)))
-                    }
-                    Reply::Null => Err(Failure::Refused(Refusal::Uncertain)),
+                return match ask(self.host, to, &RESOLVE, &id).await {
+                    Ok(Outcome::Committed(time)) => Ok(Some((time, 0))),
+                    Ok(Outcome::Absent) => Err(Failure::Refused(Refusal::Uncertain)),
                     _ => Ok(None),
                 };
             }
             outcome => outcome?,
         };
-        match (Halt::of(&reply), Vote::of(reply.clone())) {
-            (_, Vote::Yes(time, replies)) => Ok(Some(match replies[..] {
+        match Outcome::of(&ACCEPT, reply) {
+            Outcome::Yes(time, replies) => Ok(Some(match replies[..] {
                 [Reply::Integer(keys)] => (time, keys.cast_unsigned()),
                 _ => (time, 0),
             })),
-            (Some(Halt::Locked(blocker)), _) => Err(Failure::Locked(Some(blocker))),
-            _ => Err(Failure::Reply(reply)),
+            Outcome::Halted(Halt::Locked(blocker)) => Err(Failure::Locked(Some(blocker))),
+            other => Err(Failure::Reply(other.reply())),
         }
     }
 
@@ -280,10 +279,10 @@ impl<H: Host> Mover<'_, H> {
     ) -> Result<End, Failure> {
         let args = [&batch.encode()[..], &numbers([timeout_ms])];
         let reply = self.ask(batch.from, &LEAVE, &args).await?;
-        match Vote::of(reply.clone()) {
-            Vote::Yes(..) => {}
-            Vote::Conflict => self.wait(batch.from, batch.id, true).await?,
-            _ => return Err(Failure::Reply(reply)),
+        match Outcome::of(&LEAVE, reply) {
+            Outcome::Yes(..) => {}
+            Outcome::Conflict => self.wait(batch.from, batch.id, true).await?,
+            other => return Err(Failure::Reply(other.reply())),
         }
         self.copy(batch, true, since).await
     }
@@ -338,7 +337,8 @@ impl<H: Host> Mover<'_, H> {
     ) -> Result<(), Failure> {
         let argument = protocol::await_argument(id, or_granted);
         for _ in 0..WAITS_MAX {
-            if self.ask(shard, &AWAIT, &[&argument]).await? != PENDING {
+            let awaited = ask(self.host, shard, &AWAIT, &argument).await;
+            if awaited.map_err(Failure::Refused)? != Outcome::Pending {
                 return Ok(());
             }
             if or_granted {

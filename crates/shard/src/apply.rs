@@ -344,7 +344,7 @@ impl Batch {
                     self.apply_next(decoder, allowance, keyspace, reads, effects)
                 }
                 Access::Read if full && !keeps_replies => continue,
-                Access::Read if full && !is_pinned => Some(Halt::again()),
+                Access::Read if full && !is_pinned => Some(Halt::Again.reply()),
                 Access::Read => {
                     let mut reads = &commands.reads[answer.read_bytes..];
                     let (command, db) = decode_read(&mut reads, &mut args);
@@ -425,8 +425,10 @@ impl Batch {
         };
         let args = &decoder.args[args.clone()];
         if self.script.is_none() {
-            let again =
-                || (self.halts_writes() && cross::is_batched(command, args)).then(Halt::again);
+            let again = || {
+                (self.halts_writes() && cross::is_batched(command, args))
+                    .then(|| Halt::Again.reply())
+            };
             if let Some(reply) = self.guard.check(keyspace, command, args).or_else(again) {
                 self.guard.note(command, args, &reply);
                 (self.position, self.left_bytes) = (self.position + 1, left_bytes);

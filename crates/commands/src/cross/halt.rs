@@ -1,78 +1,15 @@
 //! Keeps ordinary commands away from locked keys, and from slots of other shards.
 
-use base::{Db, Feature, SlotMap};
+use base::{Db, Feature};
 use keyspace::{Holder, Keyspace, Locks, Mode, TransactionId};
 
-use super::{EXPECT, owner, runs_script, work};
+use super::{EXPECT, Halt, owner, runs_script, work};
 use crate::blocking::{ENDS, TAKE};
 use crate::import::IMPORT;
 use crate::spec::{Flags, Spec};
 use crate::split::Split;
 use crate::transaction::{self, EXEC, WATCH};
 use crate::{Command, CommandId, Handler, Reply, by_name, eviction, log, sort};
-
-/// Why a command had no effect and must be sent again. It travels as a push reply, which no command or script returns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Halt {
-    /// That transaction holds one of its keys.
-    Locked(TransactionId),
-    /// A script needs other shards, and was rolled back.
-    Foreign,
-    /// A script needs more than its [slice](crate::watch::with_slice), and was rolled back, with its transaction if it is in one.
-    Slow,
-    /// The request was routed by an old slot map. [`Halt::slots`] reads the shard's from the reply.
-    Moved,
-}
-
-impl Halt {
-    /// The halt that a reply stands for.
-    #[inline]
-    pub fn of(reply: &Reply<'_>) -> Option<Halt> {
-        let Reply::Push(parts) = reply else {
-            return None;
-        };
-        Some(match parts.first() {
-            Some(Reply::Bulk(id)) => Halt::Locked(TransactionId::decode(&mut &id[..])?),
-            Some(Reply::Integer(_)) => Halt::Slow,
-            Some(_) => Halt::Moved,
-            None => Halt::Foreign,
-        })
-    }
-
-    /// The slot map in the reply of [`Halt::Moved`].
-    pub fn slots(reply: &Reply<'_>) -> Option<SlotMap> {
-        match reply {
-            Reply::Push(parts) => match &parts[..] {
-                [Reply::Null, Reply::Bulk(slots)] => SlotMap::decode(&mut &slots[..]),
-                _ => None,
-            },
-            _ => None,
-        }
-    }
-
-    /// The reply to a command that only has to be sent again: a [`Halt::Moved`] without a slot map.
-    pub fn again() -> Reply<'static> {
-        Reply::Push(vec![Reply::Null])
-    }
-
-    /// The reply of [`Halt::Moved`].
-    pub(crate) fn moved(keyspace: &Keyspace) -> Reply<'static> {
-        let mut slots = Vec::new();
-        keyspace.slot_map().encode(&mut slots);
-        Reply::Push(vec![Reply::Null, Reply::Bulk(slots.into())])
-    }
-
-    pub(crate) fn reply(self) -> Reply<'static> {
-        let holder = match self {
-            Halt::Locked(holder) => holder,
-            Halt::Slow => return Reply::Push(vec![Reply::ZERO]),
-            Halt::Foreign | Halt::Moved => return Reply::Push(Vec::new()),
-        };
-        let mut id = Vec::new();
-        holder.encode(&mut id);
-        Reply::Push(vec![Reply::Bulk(id.into())])
-    }
-}
 
 /// Whether the command reads or writes all keys of a database. SCRIPT and FUNCTION go to all shards too, but use no key.
 pub fn spans_keyspace(spec: &Spec) -> bool {
@@ -183,7 +120,7 @@ pub fn blocked(keyspace: &Keyspace, command: &Command, args: &[&[u8]]) -> Option
 
 fn halt(keyspace: &Keyspace, command: &Command, args: &[&[u8]]) -> Option<Reply<'static>> {
     if owner::is_misrouted(keyspace, command, args) {
-        return Some(Halt::moved(keyspace));
+        return Some(Halt::Moved(keyspace.slot_map().clone()).reply());
     }
     if keyspace.locks().is_empty() {
         return None;
@@ -265,7 +202,7 @@ impl Guard {
         } else if keyspace.locks().is_empty() && !keyspace.checks_owners() {
             None
         } else if self.left == 0 && owner::lacks_guard(keyspace, command, args) {
-            Some(Halt::moved(keyspace))
+            Some(Halt::Moved(keyspace.slot_map().clone()).reply())
         } else {
             halt(keyspace, command, args)
         }

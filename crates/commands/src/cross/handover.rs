@@ -19,8 +19,8 @@ use keyspace::{
     Claim, Decision, Departure, Digest, Holder, Keyspace, PageCursor, Pages, TransactionId,
 };
 
-use super::Halt;
-use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, Vote, internal, may_enter, number};
+use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, internal, may_enter, number};
+use super::{Halt, Outcome};
 use crate::argument::owned;
 use crate::resize::LIMIT;
 use crate::{Command, Handler, Reply, log};
@@ -56,7 +56,7 @@ pub static SURVEY: Command = internal(
     2,
     Handler::Read(|keyspace, args, _| survey(keyspace, args[1]).unwrap_or(MALFORMED)),
 );
-/// Takes [`Batch::encode`], and the lock's timeout in ms. Returns a [`Vote`] as [`protocol::LOCK`] does.
+/// Takes [`Batch::encode`], and the lock's timeout in ms. Returns a [`Outcome`] as [`protocol::LOCK`] does.
 pub static LEAVE: Command = internal(
     462,
     "slots-leave",
@@ -78,7 +78,7 @@ pub static STAGE: Command = internal(
     4,
     Handler::Write(|keyspace, args, _| stage(keyspace, args).unwrap_or(MALFORMED)),
 );
-/// Takes [`Batch::encode`]; the numbers of early and of staged pages; the last page; and the [`Departure`]. Returns a [`Vote`]
+/// Takes [`Batch::encode`]; the numbers of early and of staged pages; the last page; and the [`Departure`]. Returns a [`Outcome`]
 /// whose one reply is the number of keys, or halts.
 pub static ACCEPT: Command = internal(
     465,
@@ -160,7 +160,7 @@ impl Batch {
 
     /// Whether it may change this shard, which is its source or its target.
     fn admit(self, keyspace: &mut Keyspace) -> Result<(), Reply<'static>> {
-        may_enter(keyspace, self.id).map_err(Vote::reply)?;
+        may_enter(keyspace, self.id).map_err(Outcome::reply)?;
         if !keyspace.note_move(self.number) {
             return Err(SUPERSEDED);
         }
@@ -285,8 +285,8 @@ fn leave(keyspace: &mut Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
         reserved_bytes: 0,
     });
     let vote = match keyspace.locks().is_granted(id) {
-        true => Vote::Yes(since, Vec::new()),
-        false => Vote::Conflict,
+        true => Outcome::Yes(since, Vec::new()),
+        false => Outcome::Conflict,
     };
     Some(vote.reply())
 }
@@ -375,7 +375,7 @@ fn accept(keyspace: &mut Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
     let (time, shards) = (departure.time, vec![batch.from]);
     let decisions = &mut keyspace.locks_mut().decisions;
     decisions.insert(batch.id, Decision { time, shards });
-    Some(Vote::Yes(time, vec![Reply::Integer(keys.try_into().ok()?)]).reply())
+    Some(Outcome::Yes(time, vec![Reply::Integer(keys.try_into().ok()?)]).reply())
 }
 
 fn missing_scripts(keyspace: &Keyspace, known: &[u8], wants_called: bool) -> Reply<'static> {

@@ -66,7 +66,7 @@ pub(super) fn contradict(keyspace: &Keyspace, belief: &[u8]) -> Option<Reply<'st
         // help: the next batch has its lock by the time that the request comes again.
         false => match leaving.find(|(slots, _)| !is_believed(*slots)) {
             Some((_, id)) => id,
-            None => return Some(Halt::moved(keyspace)),
+            None => return Some(Halt::Moved(keyspace.slot_map().clone()).reply()),
         },
     };
     Some(Halt::Locked(awaited).reply())

@@ -1,4 +1,4 @@
-//! Two-phase commit, as internal commands. Each has one argument, whose numbers are varints.
+//! Two-phase commit, as internal commands. Each has one argument, whose numbers are varints, and returns an [`Outcome`].
 //!
 //! | command | sent to | effect |
 //! | --- | --- | --- |
@@ -19,8 +19,7 @@ use keyspace::{
 
 use super::handover::{ACCEPT, STAGE};
 use super::work::{self, Work};
-use super::{Halt, keys_of, owner};
-use crate::argument::owned;
+use super::{Halt, Outcome, keys_of, owner};
 use crate::spec::{Flags, Spec};
 use crate::table::run_within;
 use crate::{
@@ -50,36 +49,36 @@ pub(super) const fn internal(id: u16, name: &'static str, arity: i16, handler: H
     }
 }
 
-/// Takes [`lock_argument`] and returns a [`Vote`].
+/// Takes [`lock_argument`] and returns a vote.
 pub static LOCK: Command = internal(
     421,
     "lock",
     2,
     Handler::Write(|keyspace, args, _| or_malformed(lock(keyspace, args[1]))),
 );
-/// Takes [`ids_argument`] with one id, and returns a [`Vote`].
+/// Takes [`ids_argument`] with one id, and returns a vote.
 pub static RENEW: Command = internal(
     441,
     "renew",
     2,
     Handler::Write(|keyspace, args, _| {
         match ids(args[1]).any(|id| keyspace.locks_mut().renew(id)) {
-            true => Vote::Yes(keyspace.stamp(), Vec::new()),
-            false => Vote::Expired,
+            true => Outcome::Yes(keyspace.stamp(), Vec::new()),
+            false => Outcome::Expired,
         }
         .reply()
     }),
 );
-/// Takes a [`Proposal`] and returns a [`Vote`]. Its replies hold the shard's part of [`Terms::expires_at`], if it has one.
+/// Takes a [`Proposal`] and returns a vote. Its replies hold the shard's part of [`Terms::expires_at`], if it has one.
 pub static PREPARE: Command = internal(
     422,
     "prepare",
     2,
     Handler::Write(|keyspace, args, _| or_malformed(prepare(keyspace, args[1]))),
 );
-/// Takes a [`Proposal`] and returns a [`Vote`] with the replies.
+/// Takes a [`Proposal`] and returns a vote with the replies.
 pub static DECIDE: Command = internal(423, "decide", 2, Handler::Flush(decide));
-/// Takes [`commit_argument`]. Returns the replies, or null if the transaction is not here.
+/// Takes [`commit_argument`].
 pub static COMMIT: Command = internal(424, "commit", 2, Handler::Flush(commit));
 /// Takes [`ids_argument`].
 pub static RELEASE: Command = internal(
@@ -91,7 +90,7 @@ pub static RELEASE: Command = internal(
         Reply::Ok
     }),
 );
-/// Takes [`ids_argument`] with one id. Returns the time of the commit, or null.
+/// Takes [`ids_argument`] with one id.
 pub static RESOLVE: Command = internal(
     426,
     "resolve",
@@ -108,21 +107,21 @@ pub static FORGET: Command = internal(
         Reply::Ok
     }),
 );
-/// Returns the transactions that are here, as [`ids`] reads them. Its argument is empty or a [`writers_argument`].
+/// Returns the transactions that are here. Its argument is empty or a [`writers_argument`].
 pub static HOLDING: Command = internal(
     428,
     "holding",
     2,
-    Handler::Read(|keyspace, args, _| owned(holding(keyspace.locks(), args[1]))),
+    Handler::Read(|keyspace, args, _| Outcome::Holders(holding(keyspace.locks(), args[1])).reply()),
 );
-/// Takes [`await_argument`]. Returns the time, or [`PENDING`]; a leader holds that reply back for a while.
+/// Takes [`await_argument`].
 pub static AWAIT: Command = internal(
     429,
     "await",
     2,
     Handler::Read(|keyspace, args, context| or_malformed(awaited(keyspace, args[1], context))),
 );
-/// Takes a [`Proposal`] and returns a [`Vote`].
+/// Takes a [`Proposal`] and returns a vote.
 pub static VALIDATE: Command = internal(
     431,
     "validate",
@@ -132,8 +131,7 @@ pub static VALIDATE: Command = internal(
             let checked = proposal.validate(keyspace, &proposal.work.claim(), context.now);
             checked
                 .err()
-                .unwrap_or(Vote::Yes(context.now, Vec::new()))
-                .reply()
+                .unwrap_or(Outcome::Yes(context.now, Vec::new()))
         }))
     }),
 );
@@ -143,13 +141,10 @@ pub(super) const COMMANDS: [&Command; 11] = [
     &VALIDATE,
 ];
 
-/// The reply of [`AWAIT`] while the wait is not over.
-pub const PENDING: Reply<'static> = Reply::Queued;
-
 pub(super) const MALFORMED: Reply<'static> = Reply::refusal("ERR malformed step of a transaction");
 
-fn or_malformed(reply: Option<Reply<'static>>) -> Reply<'static> {
-    reply.unwrap_or(MALFORMED)
+fn or_malformed(outcome: Option<Outcome>) -> Reply<'static> {
+    outcome.map_or(MALFORMED, Outcome::reply)
 }
 
 pub(super) fn number(bytes: &mut &[u8]) -> Option<u64> {
@@ -158,60 +153,6 @@ pub(super) fn number(bytes: &mut &[u8]) -> Option<u64> {
 
 pub(super) fn time(bytes: &mut &[u8]) -> Option<Timestamp> {
     number(bytes).map(Timestamp::from_millis)
-}
-
-/// A shard's answer to a transaction.
-#[derive(Debug, PartialEq)]
-pub enum Vote {
-    /// The shard's time, or for [`DECIDE`] the transaction's time and the replies to its commands there.
-    Yes(Timestamp, Vec<Reply<'static>>),
-    /// A key is locked or has changed.
-    Conflict,
-    /// The home shard needs at least this epoch.
-    Stale(u64),
-    /// The transaction has lost the locks that it queued for, by its timeout.
-    Expired,
-    /// A key with a shared lock expires by the transaction's time; see [`Terms::expires_at`].
-    Expiring,
-    /// A watched key has changed.
-    Watched,
-    /// The error for the client.
-    Refused(Reply<'static>),
-}
-
-impl Vote {
-    pub(super) fn reply(self) -> Reply<'static> {
-        match self {
-            Vote::Yes(time, mut replies) => {
-                replies.push(Reply::Integer(time.millis().cast_signed()));
-                Reply::Array(replies)
-            }
-            Vote::Conflict => Reply::Null,
-            Vote::Stale(epoch) => Reply::Integer(epoch.cast_signed()),
-            Vote::Expired => Reply::Boolean(false),
-            Vote::Expiring => Reply::Ok,
-            Vote::Watched => Reply::NullArray,
-            Vote::Refused(refusal) => refusal,
-        }
-    }
-
-    /// The vote that a reply stands for.
-    pub fn of(reply: Reply<'static>) -> Vote {
-        match reply {
-            Reply::Array(mut replies) => match replies.pop() {
-                Some(Reply::Integer(time)) => {
-                    Vote::Yes(Timestamp::from_millis(time.cast_unsigned()), replies)
-                }
-                _ => Vote::Refused(MALFORMED),
-            },
-            Reply::Null => Vote::Conflict,
-            Reply::Integer(epoch) => Vote::Stale(epoch.cast_unsigned()),
-            Reply::Boolean(_) => Vote::Expired,
-            Reply::Ok => Vote::Expiring,
-            Reply::NullArray => Vote::Watched,
-            refusal => Vote::Refused(refusal),
-        }
-    }
 }
 
 /// The terms that all shards of a transaction get.
@@ -292,7 +233,7 @@ impl Proposal {
     }
 
     /// Checks that the locks are free and that the keys are as the transaction saw them.
-    fn validate(&self, keyspace: &Keyspace, claim: &Claim, now: Timestamp) -> Result<(), Vote> {
+    fn validate(&self, keyspace: &Keyspace, claim: &Claim, now: Timestamp) -> Result<(), Outcome> {
         let (id, locks, work) = (self.terms.id, keyspace.locks(), &self.work);
         // A key that was locked before speculation began cannot have changed.
         let was_locked = |key| {
@@ -301,27 +242,27 @@ impl Proposal {
                 .is_some_and(|holder| holder.claim.covers(key, Mode::Shared))
         };
         if !locks.is_free(id, claim) || work.reads_all && !was_locked(None) {
-            return Err(Vote::Conflict);
+            return Err(Outcome::Conflict);
         }
         let is_misrouted = |(key, _)| match key {
             Some(key) => !keyspace.is_for(key),
             None => !owner::is_true(keyspace, &self.belief),
         };
         if keyspace.has_moved() && claim.locks().any(is_misrouted) {
-            return Err(Vote::Refused(Halt::moved(keyspace)));
+            return Err(Outcome::Halted(Halt::Moved(keyspace.slot_map().clone())));
         }
         let until = self.terms.until.max(now);
         let lasts = |db, key| !keyspace.expires_by(db, key, until);
         let mut watched = work.watched.iter();
         if !watched.all(|((db, key), at)| keyspace.is_watched_at(*db, key, *at) && lasts(*db, key))
         {
-            return Err(Vote::Watched);
+            return Err(Outcome::Watched);
         }
         match work.reads.iter().all(|((db, key), at)| {
             was_locked(Some(key)) || keyspace.is_at(*db, key, *at) && lasts(*db, key)
         }) {
             true => Ok(()),
-            false => Err(Vote::Conflict),
+            false => Err(Outcome::Conflict),
         }
     }
 
@@ -348,26 +289,26 @@ impl Proposal {
     }
 
     /// Whether the work can be promised: from then on, no limit may refuse it. Returns its locks and the memory to reserve.
-    fn admit(&self, keyspace: &Keyspace) -> Result<(Claim, usize), Vote> {
+    fn admit(&self, keyspace: &Keyspace) -> Result<(Claim, usize), Outcome> {
         if self.terms.has_locks && keyspace.locks().holder(self.terms.id).is_none() {
-            return Err(Vote::Expired);
+            return Err(Outcome::Expired);
         }
         may_enter(keyspace, self.terms.id)?;
         let claim = self.work.claim();
         self.validate(keyspace, &claim, keyspace.stamp())?;
         match growth::of_staged(keyspace, &self.work.ops) {
             _ if self.work.needs_room && keyspace.is_full() => {
-                Err(Vote::Refused(eviction::refusal(keyspace)))
+                Err(Outcome::Refused(eviction::refusal(keyspace)))
             }
             bytes @ 1..
                 if bytes >= keyspace.memory_headroom() || bytes as u64 > RESERVED_BYTES_MAX =>
             {
-                Err(Vote::Refused(eviction::NO_MEMORY))
+                Err(Outcome::Refused(eviction::NO_MEMORY))
             }
             bytes => {
                 let at = self.terms.time.unwrap_or(keyspace.stamp());
                 super::replies::admit(keyspace, &self.work.ops, (at, self.terms.id.nonce), bytes)
-                    .map_err(Vote::Refused)?;
+                    .map_err(Outcome::Refused)?;
                 Ok((claim, bytes))
             }
         }
@@ -381,22 +322,22 @@ pub fn proposed(mut bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// Whether a transaction may leave state on this shard.
-pub(super) fn may_enter(keyspace: &Keyspace, id: TransactionId) -> Result<(), Vote> {
+pub(super) fn may_enter(keyspace: &Keyspace, id: TransactionId) -> Result<(), Outcome> {
     let locks = keyspace.locks();
     if locks.holder(id).is_some() {
         Ok(())
     } else if !locks.admits(id.home.max(keyspace.shard())) {
         // Only a coordinator with an old slot map involves a shard that has been emptied.
-        Err(Vote::Refused(Halt::moved(keyspace)))
+        Err(Outcome::Halted(Halt::Moved(keyspace.slot_map().clone())))
     } else if keyspace.format().lacks(Feature::CrossShard)
         || locks.holders().len() >= HOLDERS_MAX
         || locks.decisions.len() >= DECISIONS_MAX
     {
-        Err(Vote::Refused(Reply::refusal(
+        Err(Outcome::Refused(Reply::refusal(
             "TRYAGAIN the shard cannot take further transactions now; nothing was done; retry with backoff",
         )))
     } else if id.home == keyspace.shard() && id.epoch < locks.epoch {
-        Err(Vote::Stale(locks.epoch))
+        Err(Outcome::Stale(locks.epoch))
     } else {
         Ok(())
     }
@@ -411,7 +352,7 @@ pub fn lock_argument(id: TransactionId, timeout_ms: u64, claim: &Claim) -> Vec<u
 }
 
 /// The vote is `Conflict` if the transaction has to wait in the queue.
-fn lock(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Reply<'static>> {
+fn lock(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Outcome> {
     let (bytes, since) = (&mut bytes, keyspace.stamp());
     let (id, timeout_ms, claim) = (
         TransactionId::decode(bytes)?,
@@ -419,7 +360,7 @@ fn lock(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Reply<'static>> {
         Claim::decode(bytes)?,
     );
     if let Err(vote) = may_enter(keyspace, id) {
-        return Some(vote.reply());
+        return Some(vote);
     }
     if keyspace.locks().holder(id).is_none() {
         keyspace.locks_mut().insert(Holder {
@@ -432,18 +373,13 @@ fn lock(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Reply<'static>> {
             reserved_bytes: 0,
         });
     }
-    let is_granted = keyspace.locks().is_granted(id);
-    Some(
-        if is_granted {
-            Vote::Yes(since, Vec::new())
-        } else {
-            Vote::Conflict
-        }
-        .reply(),
-    )
+    Some(match keyspace.locks().is_granted(id) {
+        true => Outcome::Yes(since, Vec::new()),
+        false => Outcome::Conflict,
+    })
 }
 
-fn prepare(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Reply<'static>> {
+fn prepare(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Outcome> {
     let proposal = Proposal::decode(bytes)?;
     let (Terms { id, timeout_ms, .. }, since) = (proposal.terms, keyspace.stamp());
     let vote = proposal.admit(keyspace).map(|(claim, reserved_bytes)| {
@@ -459,9 +395,9 @@ fn prepare(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Reply<'static>> {
             reserved_bytes,
         });
         let expiry = expiry.map(|at| Reply::Integer(at.millis().cast_signed()));
-        Vote::Yes(since, expiry.into_iter().collect())
+        Outcome::Yes(since, expiry.into_iter().collect())
     });
-    Some(vote.unwrap_or_else(|vote| vote).reply())
+    Some(vote.unwrap_or_else(|vote| vote))
 }
 
 fn decide(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
@@ -478,7 +414,7 @@ fn decide(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
     let admitted = proposal.admit(keyspace).and_then(|(claim, _)| {
         let expiries = [terms.expires_at, proposal.first_expiry(keyspace, &claim)];
         match expiries.into_iter().flatten().any(|at| at <= latest) {
-            true => Err(Vote::Expiring),
+            true => Err(Outcome::Expiring),
             false => Ok(claim),
         }
     });
@@ -497,7 +433,7 @@ fn decide(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
         keyspace.locks_mut().decisions.insert(terms.id, decision);
     }
     run(keyspace, &proposal.work.ops, terms.id, time, |replies| {
-        Vote::Yes(time, replies).reply()
+        Outcome::Yes(time, replies)
     })
 }
 
@@ -517,9 +453,9 @@ fn commit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
         Some(holder) => {
             keyspace.catch_up(time);
             remove_expiring(keyspace, &holder.staged, &holder.claim, time);
-            run(keyspace, &holder.staged, id, time, Reply::Array)
+            run(keyspace, &holder.staged, id, time, Outcome::Applied)
         }
-        None => Reply::Null.into(),
+        None => Outcome::Absent.reply().into(),
     }
 }
 
@@ -552,7 +488,7 @@ fn run(
     ops: &[u8],
     id: TransactionId,
     time: Timestamp,
-    reply: impl FnOnce(Vec<Reply<'static>>) -> Reply<'static>,
+    outcome: impl FnOnce(Vec<Reply<'static>>) -> Outcome,
 ) -> Applied {
     let mut all = crate::transaction::Collected::new(keyspace.format());
     let budget = *keyspace.budget();
@@ -577,7 +513,7 @@ fn run(
     if keyspace.format().has(Feature::ResultBudgets) {
         keyspace.set_budget(budget);
     }
-    all.finish(reply)
+    all.finish(|replies| outcome(replies).reply())
 }
 
 /// The argument of [`RELEASE`], [`RESOLVE`] and [`FORGET`].
@@ -592,17 +528,17 @@ pub fn ids(mut bytes: &[u8]) -> impl Iterator<Item = TransactionId> {
     std::iter::from_fn(move || TransactionId::decode(&mut bytes))
 }
 
-fn resolve(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Reply<'static>> {
+fn resolve(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Outcome> {
     let id = ids(bytes)
         .next()
         .filter(|_| keyspace.format().has(Feature::CrossShard))?;
     let locks = keyspace.locks_mut();
     if let Some(decision) = locks.decisions.get(&id) {
-        return Some(Reply::Integer(decision.time.millis().cast_signed()));
+        return Some(Outcome::Committed(decision.time));
     }
     locks.remove(id);
     locks.epoch = locks.epoch.max(id.epoch.saturating_add(1));
-    Some(Reply::Null)
+    Some(Outcome::Absent)
 }
 
 /// Asks [`HOLDING`] only for the transactions that [are writing](Holder::is_writing) one of these keys, or without keys any: a 1,
@@ -613,17 +549,17 @@ pub fn writers_argument(keys: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-fn holding(locks: &Locks, argument: &[u8]) -> Vec<u8> {
+fn holding(locks: &Locks, argument: &[u8]) -> Vec<TransactionId> {
     match argument {
-        [] => ids_argument(locks.holders().map(|holder| holder.id)),
+        [] => locks.holders().map(|holder| holder.id).collect(),
         [_] => {
             let writers = locks.holders().filter(|holder| holder.is_writing(None));
-            ids_argument(writers.map(|holder| holder.id))
+            writers.map(|holder| holder.id).collect()
         }
         [_, keys @ ..] => {
             let mut keys = keys;
             let keys = std::iter::from_fn(|| varint::take_bytes(&mut keys).ok());
-            ids_argument(keys.filter_map(|key| locks.writer(key)))
+            keys.filter_map(|key| locks.writer(key)).collect()
         }
     }
 }
@@ -635,12 +571,12 @@ pub fn await_argument(id: TransactionId, or_granted: bool) -> Vec<u8> {
     out
 }
 
-fn awaited(keyspace: &Keyspace, mut bytes: &[u8], context: ReadContext) -> Option<Reply<'static>> {
+fn awaited(keyspace: &Keyspace, mut bytes: &[u8], context: ReadContext) -> Option<Outcome> {
     let (id, locks) = (TransactionId::decode(&mut bytes)?, keyspace.locks());
     Some(
         match locks.holder(id).is_none() || bytes == [1] && locks.is_granted(id) {
-            true => Reply::Integer(context.now.millis().cast_signed()),
-            false => PENDING,
+            true => Outcome::Ready(context.now),
+            false => Outcome::Pending,
         },
     )
 }

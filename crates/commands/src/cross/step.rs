@@ -155,7 +155,9 @@ impl<'a> Step<'a> {
     fn run(&self, keyspace: &Keyspace, context: ReadContext) -> Option<Reply<'static>> {
         let time = self.time.unwrap_or(context.now.max(self.not_before));
         let slots = match self.slots {
-            [] if keyspace.has_moved() => return Some(Halt::moved(keyspace)),
+            [] if keyspace.has_moved() => {
+                return Some(Halt::Moved(keyspace.slot_map().clone()).reply());
+            }
             [] | OWN_SLOTS => None,
             mut slots => Some(SlotMap::decode(&mut slots)?),
         };
@@ -196,7 +198,7 @@ impl<'a> Step<'a> {
             }
         };
         if run.is_misrouted {
-            return Some(Halt::moved(keyspace));
+            return Some(Halt::Moved(keyspace.slot_map().clone()).reply());
         }
         // The transaction ends here, so that no conflict has the script run again.
         if run.is_rolled_back && outcome.as_ref().is_ok_and(scripts::watch::is_interrupted) {

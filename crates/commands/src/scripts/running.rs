@@ -372,7 +372,7 @@ impl<'k> Running<'k> {
         self.check_caller(spec, args)?;
         if let Err(refusal) = self.check_place(command, args) {
             // No script can catch running out of steps.
-            *steps = self.halt.map_or(*steps, |_| u64::MAX);
+            *steps = self.halt.as_ref().map_or(*steps, |_| u64::MAX);
             return Err(refusal);
         }
         if matches!(self.access, Access::Write(_))
@@ -491,7 +491,7 @@ impl<'k> Running<'k> {
                 true => cross::blocker(keyspace, command, args).map(Halt::Locked),
                 false => Some(Halt::Foreign),
             };
-            return self.halt.map_or(Ok(()), |_| Err(String::new()));
+            return self.halt.as_ref().map_or(Ok(()), |_| Err(String::new()));
         }
         if matches!(spec.split, Split::Everywhere(_) | Split::ByCursor) {
             return Err(

@@ -16,7 +16,7 @@ use commands::{Command, Reply};
 use keyspace::Kind;
 use shard::{Commands, Refusal};
 
-use super::{Context, Pipeline, send, unlocked};
+use super::{Context, Pipeline, unlocked};
 use crate::Host;
 use crate::host::join_all;
 
@@ -139,18 +139,21 @@ pub(crate) async fn ends_of<H: Host>(
     shard: ShardId,
     db: Db,
     keys: &[&[u8]],
-) -> Result<Reply<'static>, Refusal> {
+) -> Result<Result<Reply<'static>, Halt>, Refusal> {
     let args = [&[ENDS.spec.name.as_bytes()], keys].concat();
     if context
         .client()
         .format
         .is_none_or(|it| it.lacks(Feature::CrossShard))
     {
-        return send(context.host, shard, Commands::at_once(&ENDS, db, &args)).await;
+        let response = context
+            .host
+            .submit(shard, Commands::at_once(&ENDS, db, &args));
+        return response.await.outcome.map(Halt::or_last);
     }
     let add = |commands: &mut Commands| commands.push(&ENDS, db, &args);
-    let mut replies = unlocked::read(context.host, shard, keys, add).await?;
-    Ok(replies.pop().unwrap_or(Reply::Null))
+    let replies = unlocked::read(context.host, shard, keys, add).await?;
+    Ok(Halt::or_last(replies))
 }
 
 /// The id of each stream's last entry; `None` if they must be asked for again, by the current slot map.
@@ -168,10 +171,8 @@ async fn last_ids<'k>(
     for (shard, outcome) in outcomes {
         let ids = match outcome {
             Err(_) if context.has_lost_shards() => return Ok(None),
-            Ok(halt) if Halt::of(&halt).is_some() => {
-                return context.follow(shard, &halt).await.map(|_| None);
-            }
-            Ok(Reply::Array(ids)) => ids,
+            Ok(Err(halt)) => return context.follow(shard, &halt).await.map(|_| None),
+            Ok(Ok(Reply::Array(ids))) => ids,
             // A key of another type has none, and the attempt reports it.
             Ok(_) => continue,
             Err(refusal) => return Err(refusal),

@@ -12,14 +12,15 @@ use std::time::Duration;
 
 use base::{Rng, ShardId, Slot, SlotRange, Timestamp};
 use commands::Reply;
+use commands::cross::Outcome;
 use commands::cross::mark::{MARK, Mark};
-use commands::cross::protocol::{self, AWAIT, LOCK, RELEASE, Vote};
+use commands::cross::protocol::{self, AWAIT, LOCK, RELEASE};
 use commands::cross::step::{OWN_SLOTS, Progress, STEP, Step};
 use commands::split::Gather;
 use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
 
-use super::{Call, Context, ask, request, send_all};
+use super::{Call, Context, ask, ask_all, request, send_all};
 use crate::host::META;
 use crate::{Event, Host, refusals};
 
@@ -189,9 +190,9 @@ impl Cut {
             let window = self.shards[next..end].iter();
             let requests = window.map(|shard| (*shard, request(&LOCK, &argument)));
             let mut queued = None;
-            for (at, (_, outcome)) in (next..).zip(send_all(host, requests.collect()).await) {
-                match outcome.map(Vote::of) {
-                    Ok(Vote::Conflict) => queued = queued.or(Some(at)),
+            for (at, (_, outcome)) in (next..).zip(ask_all(host, &LOCK, requests.collect()).await) {
+                match outcome {
+                    Ok(Outcome::Conflict) => queued = queued.or(Some(at)),
                     // It takes no writes either, so its marks can agree without a lock.
                     Err(Refusal::DiskFull) => self.refusal = Refusal::DiskFull,
                     Err(Refusal::Unreachable) => return Err(Refusal::Unreachable),
@@ -205,7 +206,7 @@ impl Cut {
                 let higher = self.holding.split_off(next);
                 self.release(host, &higher).await;
                 let granted = protocol::await_argument(self.id, true);
-                while ask(host, self.shards[at], &AWAIT, &granted).await == Ok(protocol::PENDING) {
+                while ask(host, self.shards[at], &AWAIT, &granted).await == Ok(Outcome::Pending) {
                     waits += 1;
                     if waits == WAITS_MAX {
                         return Ok(());

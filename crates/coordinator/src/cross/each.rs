@@ -53,8 +53,8 @@ pub(super) async fn run<H: Host>(
         outcomes.sort_by_key(|(shard, ..)| *shard);
         for (shard, places, outcome) in outcomes {
             match outcome {
-                Ok(halt) if Halt::of(&halt).is_some() => halts.push((shard, halt)),
-                Ok(reply) => {
+                Ok(Err(halt)) => halts.push((shard, halt)),
+                Ok(Ok(reply)) => {
                     has_written |= is_write;
                     context.written.extend(is_write.then_some(shard));
                     replies.push((places, reply));
@@ -104,7 +104,7 @@ async fn send_part<H: Host>(
     call: &Call<'_>,
     shard: ShardId,
     args: &[&[u8]],
-) -> Result<Reply<'static>, Refusal> {
+) -> Result<Result<Reply<'static>, Halt>, Refusal> {
     let spec = &call.command.spec;
     let add = |commands: &mut Commands| {
         if cross::needs_all_slots(spec) && spec.split != Split::ByCursor {
@@ -115,17 +115,14 @@ async fn send_part<H: Host>(
         context.attach(commands, shard);
     };
     let is_read = !call.command.handler.is_write();
-    let mut replies = if is_read && cross::spans_keyspace(spec) && !context.client().stale {
+    let replies = if is_read && cross::spans_keyspace(spec) && !context.client().stale {
         unlocked::read(context.host, shard, &[], add).await?
     } else {
         let mut commands = Commands::default();
         add(&mut commands);
         context.host.submit(shard, commands).await.outcome?
     };
-    if let Some(halted) = replies.iter().position(|reply| Halt::of(reply).is_some()) {
-        replies.truncate(halted + 1);
-    }
-    Ok(replies.pop().unwrap_or(Reply::Null))
+    Ok(Halt::or_last(replies))
 }
 
 /// A shard checks that it owns the slot of the cursor, and stops where its range ends.
@@ -136,12 +133,16 @@ async fn scan<H: Host>(
     let (mut scan, mut halts) = (Scan::new(&call.args), 0);
     while halts < HALTS_MAX {
         let (shard, args) = scan.call(&context.slots);
-        let page = send_part(context, call, shard, &args).await?;
-        if Halt::of(&page).is_some() {
-            context.follow(shard, &page).await?;
-            halts += 1;
-        } else if let Some(reply) = scan.take(page, &context.slots) {
-            return Ok(reply);
+        match send_part(context, call, shard, &args).await? {
+            Err(halt) => {
+                context.follow(shard, &halt).await?;
+                halts += 1;
+            }
+            Ok(page) => {
+                if let Some(reply) = scan.take(page, &context.slots) {
+                    return Ok(reply);
+                }
+            }
         }
     }
     Err(Refusal::Busy)

@@ -247,7 +247,7 @@ impl Pipeline {
                 Err(End::Refused(refusal, _))
                     if refusals::is_certain(refusal) && context.has_lost_shards() => {}
                 // The full shard may no longer own the keys.
-                Err(End::Refused(Refusal::DiskFull, _)) if context.learn(&Reply::Null) => {}
+                Err(End::Refused(Refusal::DiskFull, _)) if context.learn(&Halt::Again) => {}
                 Err(End::Refused(Refusal::DiskFull, _)) if !*run.is_disk_full => {
                     *run.is_disk_full = true;
                 }
@@ -401,21 +401,20 @@ impl Run<'_> {
         }
         let outcome = context.host.submit(shard, commands).await.outcome;
         let mut replies = outcome.map_err(|refusal| End::Refused(refusal, calls.len()))?;
-        let halted = replies.iter().position(|reply| Halt::of(reply).is_some());
         let is_whole = replies.len() == guards + calls.len();
-        let halt = halted.and_then(|at| replies.drain(at..).next());
+        let halt = Halt::split_off(&mut replies);
         if replies.len() > guards {
             (self.halts, context.waits) = (0, 0);
             self.replies.extend(replies.into_iter().skip(guards));
         }
         match halt {
             // It has met no lock, so a transaction would not help.
-            Some(halt) if halt == Halt::again() => Ok(()),
-            Some(halt) if Halt::of(&halt) == Some(Halt::Foreign) => {
+            Some(Halt::Again) => Ok(()),
+            Some(Halt::Foreign) => {
                 self.halts = HALTS_MAX;
                 Ok(())
             }
-            Some(halt) if Halt::of(&halt) == Some(Halt::Slow) => {
+            Some(Halt::Slow) => {
                 *self.slow_at = Some(shard);
                 Ok(())
             }

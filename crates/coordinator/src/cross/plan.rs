@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use base::{Db, Feature, ShardId, SlotMap, Timestamp};
 use commands::cross::step::{BYTES_MAX, Progress, STEP, Step, Stop};
-use commands::cross::{self, SOURCE, STRETCH, Work};
+use commands::cross::{self, Halt, SOURCE, STRETCH, Work};
 use commands::libraries::ADVANCE;
 use commands::split::Gather;
 use commands::{Command, Flags, Reply, by_name, transaction};
@@ -39,6 +39,8 @@ const NOSCRIPT: Reply<'static> = text("NOSCRIPT No matching script. Please use E
 pub(super) enum Failure {
     /// Another attempt may succeed.
     Conflict,
+    /// A participant has halted the attempt, as a rule because its slots have moved.
+    Halted(Halt),
     /// A watched key has changed.
     Watched,
     /// The error for the client.
@@ -240,7 +242,8 @@ impl Plan {
     }
 
     fn note(&mut self, reply: Reply<'static>) -> Result<Progress, Failure> {
-        let mut progress = Progress::of(reply).map_err(Failure::Error)?;
+        let failure = |reply| Halt::of(&reply).map_or(Failure::Error(reply), Failure::Halted);
+        let mut progress = Progress::of(reply).map_err(failure)?;
         match progress.outcome {
             Err(Stop::TooLarge) => return Err(Failure::Error(TOO_LARGE)),
             Err(Stop::NoMemory) => return Err(Failure::Error(NO_MEMORY)),

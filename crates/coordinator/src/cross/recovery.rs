@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{Feature, ShardId, Timestamp};
-use commands::Reply;
+use base::{Feature, ShardId};
+use commands::cross::Outcome;
 use commands::cross::protocol::{self, AWAIT, COMMIT, FORGET, HOLDING, RELEASE, RESOLVE};
 use keyspace::TransactionId;
 
-use super::{ask, request, send_all};
+use super::{ask, ask_all, request, send_all};
 use crate::host::join_all;
 use crate::{Event, Freshness, Host, Replicas};
 
@@ -116,13 +116,11 @@ impl Sweep {
         let requests = participants
             .into_iter()
             .map(|shard| (shard, request(&HOLDING, &[])));
-        let held = send_all(host, requests.collect())
-            .await
-            .into_iter()
-            .filter_map(|(shard, outcome)| match outcome {
-                Ok(Reply::Bulk(ids)) => Some((shard, protocol::ids(&ids).collect())),
-                _ => None,
-            });
+        let held = ask_all(host, &HOLDING, requests.collect()).await;
+        let held = held.filter_map(|(shard, outcome)| match outcome {
+            Ok(Outcome::Holders(ids)) => Some((shard, BTreeSet::from_iter(ids))),
+            _ => None,
+        });
         let held: BTreeMap<ShardId, BTreeSet<TransactionId>> = held.collect();
         let forgets = self.decided.iter().filter_map(|(home, decisions)| {
             let done = decisions.iter().filter(|(id, shards)| {
@@ -144,11 +142,8 @@ impl Sweep {
 async fn resolve(host: &impl Host, id: TransactionId, shards: &[ShardId]) {
     let (command, argument) =
         match ask(host, id.home, &RESOLVE, &protocol::ids_argument([id])).await {
-            Ok(Reply::Integer(time)) => (
-                &COMMIT,
-                protocol::commit_argument(id, Timestamp::from_millis(time.cast_unsigned())),
-            ),
-            Ok(Reply::Null) => (&RELEASE, protocol::ids_argument([id])),
+            Ok(Outcome::Committed(time)) => (&COMMIT, protocol::commit_argument(id, time)),
+            Ok(Outcome::Absent) => (&RELEASE, protocol::ids_argument([id])),
             _ => return,
         };
     host.note(Event::Recovered);
@@ -169,7 +164,7 @@ async fn resolve(host: &impl Host, id: TransactionId, shards: &[ShardId]) {
 mod tests {
     use std::rc::Rc;
 
-    use base::{Clock, Db, Format, SlotMap};
+    use base::{Clock, Db, Format, SlotMap, Timestamp};
     use commands::WriteContext;
     use keyspace::{Claim, Decision, Keyspace};
     use node::Lease;

@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 use base::{ShardId, SlotMap, Timestamp};
 use commands::cross::protocol::{
     self, COMMIT, DECIDE, HOLDING, LOCK, PREPARE, Proposal, RELEASE, RENEW, RESOLVE, Terms,
-    VALIDATE, Vote,
+    VALIDATE,
 };
-use commands::cross::{self, Halt, Work};
+use commands::cross::{self, Outcome, Work};
 use commands::transaction::EXEC;
 use commands::{Reply, ScriptEvent};
 use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
 
 use super::plan::{Failure, Plan};
-use super::{Call, Context, ask, request, send, send_all};
+use super::{Call, Context, ask, ask_all, request, send};
 use crate::host::join_all;
 use crate::{Event, Host, libraries, refusals};
 
@@ -48,7 +48,7 @@ pub(super) async fn run<H: Host>(
         return match transaction.attempt(context).await {
             Ok(replies) if is_exec => Ok(Reply::Array(replies)),
             Ok(mut replies) => Ok(replies.swap_remove(0)),
-            Err(Failure::Conflict) => continue,
+            Err(Failure::Conflict | Failure::Halted(_)) => continue,
             Err(Failure::Watched) => Ok(Reply::NullArray),
             Err(Failure::Error(error)) if is_exec => Ok(refusals::exec_aborted(&error)),
             Err(Failure::Error(error)) => Ok(error),
@@ -124,7 +124,7 @@ impl<'t> Transaction<'t> {
         )
         .await;
         match outcome {
-            Err(Failure::Error(halt)) if Halt::of(&halt) == Some(Halt::Moved) => {
+            Err(Failure::Halted(halt)) => {
                 // A participant may only know that the home has been emptied.
                 if !context.learn(&halt) {
                     context.survey([id.home].into_iter()).await;
@@ -219,10 +219,11 @@ impl<'t> Transaction<'t> {
                 (*shard, context.request(&LOCK, &argument))
             });
             let mut queued = None;
-            for (at, (_, outcome)) in (next..).zip(send_all(context.host, requests.collect()).await)
+            for (at, (_, outcome)) in
+                (next..).zip(ask_all(context.host, &LOCK, requests.collect()).await)
             {
-                match Vote::of(outcome.map_err(|refusal| failure_of_vote(context, refusal))?) {
-                    Vote::Conflict => queued = queued.or(Some(at)),
+                match outcome.map_err(|refusal| failure_of_vote(context, refusal))? {
+                    Outcome::Conflict => queued = queued.or(Some(at)),
                     vote => latest = latest.max(Some(self.accept(context, vote)?.0)),
                 }
             }
@@ -252,8 +253,8 @@ impl<'t> Transaction<'t> {
         loop {
             if std::mem::replace(&mut has_waited, true) {
                 let renewed = tell(context.host, &RENEW, id, &self.holding).await;
-                for reply in renewed.into_iter().flatten() {
-                    self.accept(context, Vote::of(reply))?;
+                for vote in renewed.into_iter().flatten() {
+                    self.accept(context, vote)?;
                 }
             }
             if let Some(now) = context.poll_locks(shard, id, true).await? {
@@ -265,25 +266,26 @@ impl<'t> Transaction<'t> {
     fn accept<H>(
         &mut self,
         context: &mut Context<'_, H>,
-        vote: Vote,
+        vote: Outcome,
     ) -> Result<(Timestamp, Vec<Reply<'static>>), Failure> {
         match vote {
-            Vote::Yes(time, replies) => Ok((time, replies)),
-            Vote::Conflict => Err(Failure::Conflict),
-            Vote::Stale(epoch) => {
+            Outcome::Yes(time, replies) => Ok((time, replies)),
+            Outcome::Conflict => Err(Failure::Conflict),
+            Outcome::Stale(epoch) => {
                 *context.epoch = epoch.max(*context.epoch);
                 Err(Failure::Conflict)
             }
-            Vote::Expired => {
+            Outcome::Expired => {
                 self.has_expired = true;
                 Err(Failure::Conflict)
             }
-            Vote::Expiring => {
+            Outcome::Expiring => {
                 self.read_mode = Mode::Exclusive;
                 Err(Failure::Conflict)
             }
-            Vote::Watched => Err(Failure::Watched),
-            Vote::Refused(error) => Err(Failure::Error(error)),
+            Outcome::Watched => Err(Failure::Watched),
+            Outcome::Halted(halt) => Err(Failure::Halted(halt)),
+            refusal => Err(Failure::Error(refusal.reply())),
         }
     }
 
@@ -330,10 +332,9 @@ impl<'t> Transaction<'t> {
             requests.push((*shard, context.request(command, &proposal)));
         }
         let mut result = Ok(());
-        for (shard, outcome) in send_all(context.host, requests).await {
-            let vote = outcome.map(Vote::of);
+        for (shard, vote) in ask_all(context.host, command, requests).await {
             if prepares
-                && matches!(vote, Ok(Vote::Yes(..)) | Err(Refusal::Uncertain))
+                && matches!(vote, Ok(Outcome::Yes(..)) | Err(Refusal::Uncertain))
                 && !self.holding.contains(&shard)
             {
                 self.holding.push(shard);
@@ -385,7 +386,7 @@ impl<'t> Transaction<'t> {
         let time = match send(context.host, id.home, decide).await {
             Err(Refusal::Uncertain) => self.inquire(context, id, &others, plan).await?,
             outcome => {
-                let vote = Vote::of(outcome?);
+                let vote = Outcome::of(&DECIDE, outcome?);
                 self.holding.retain(|shard| *shard != id.home);
                 let (time, replies) = self.accept(context, vote)?;
                 plan.replies.insert(id.home, replies);
@@ -405,15 +406,16 @@ impl<'t> Transaction<'t> {
             (*shard, commit)
         };
         // A participant that does not answer commits through recovery. Its keys stay locked until then.
-        let mut outcomes = send_all(context.host, others.iter().map(commit).collect()).await;
+        let commits = others.iter().map(commit).collect();
+        let mut outcomes = Vec::from_iter(ask_all(context.host, &COMMIT, commits).await);
         // A commit can be repeated, and returns the replies if the first one was lost with its leader.
         let lost = outcomes
             .iter()
             .filter(|(_, outcome)| matches!(outcome, Err(Refusal::Uncertain)));
         let again = lost.map(|(shard, _)| commit(shard)).collect();
-        outcomes.extend(send_all(context.host, again).await);
+        outcomes.extend(ask_all(context.host, &COMMIT, again).await);
         for (shard, outcome) in outcomes {
-            if let Ok(Reply::Array(replies)) = outcome {
+            if let Ok(Outcome::Applied(replies)) = outcome {
                 plan.replies.insert(shard, replies);
             }
         }
@@ -430,12 +432,12 @@ impl<'t> Transaction<'t> {
     ) -> Result<Timestamp, Failure> {
         let host = context.host;
         match ask(host, id.home, &RESOLVE, &protocol::ids_argument([id])).await {
-            Ok(Reply::Integer(time)) => return Ok(Timestamp::from_millis(time.cast_unsigned())),
+            Ok(Outcome::Committed(time)) => return Ok(time),
             // The home also answers so for a commit that it has dropped, but it drops none that a participant still holds.
-            Ok(Reply::Null) => {
+            Ok(Outcome::Absent) => {
                 if let Some(other) = others.first()
-                    && let Ok(Reply::Bulk(held)) = ask(host, *other, &HOLDING, &[]).await
-                    && protocol::ids(&held).any(|held| held == id)
+                    && let Ok(Outcome::Holders(held)) = ask(host, *other, &HOLDING, &[]).await
+                    && held.contains(&id)
                 {
                     return Err(failure_of_vote(context, Refusal::Uncertain));
                 }
@@ -453,15 +455,14 @@ async fn tell(
     command: &commands::Command,
     id: TransactionId,
     shards: &[ShardId],
-) -> Vec<Result<Reply<'static>, Refusal>> {
-    let ask = |shard: &ShardId| {
-        send(
-            host,
-            *shard,
-            request(command, &protocol::ids_argument([id])),
-        )
-    };
-    join_all(shards.iter().map(ask)).await
+) -> Vec<Result<Outcome, Refusal>> {
+    let argument = protocol::ids_argument([id]);
+    join_all(
+        shards
+            .iter()
+            .map(|shard| ask(host, *shard, command, &argument)),
+    )
+    .await
 }
 
 /// A transaction without writes can run again, whether it has committed or not.

@@ -5,8 +5,8 @@
 
 use base::ShardId;
 use commands::Reply;
-use commands::cross::Halt;
-use commands::cross::protocol::{self, AWAIT, HOLDING, PENDING};
+use commands::cross::protocol::{self, AWAIT, HOLDING};
+use commands::cross::{Halt, Outcome};
 use keyspace::TransactionId;
 use shard::{Commands, Refusal};
 
@@ -26,18 +26,19 @@ pub(crate) async fn read(
         let mut commands = super::request(&HOLDING, &protocol::writers_argument(keys));
         add_reads(&mut commands);
         let mut replies = host.submit(shard, commands).await.outcome?;
-        if let Some(halted) = replies.iter().position(|reply| Halt::of(reply).is_some()) {
-            return Ok(vec![replies.swap_remove(halted)]);
+        if let Some(halt) = Halt::split_off(&mut replies) {
+            return Ok(vec![halt.reply()]);
         }
-        let Some(Reply::Bulk(prepared)) = replies.first() else {
+        let mut replies = replies.into_iter();
+        let held = replies.next().map(|reply| Outcome::of(&HOLDING, reply));
+        let Some(Outcome::Holders(mut prepared)) = held else {
             return Err(Refusal::Busy);
         };
-        let mut prepared: Vec<TransactionId> = protocol::ids(prepared).collect();
         if let Some(earlier) = &awaited {
             prepared.retain(|id| earlier.binary_search(id).is_ok());
         }
         let Some(last) = prepared.last() else {
-            return Ok(replies.split_off(1));
+            return Ok(replies.collect());
         };
         let (_timer, argument) = (
             host.time_lock_wait(),
@@ -46,7 +47,7 @@ pub(crate) async fn read(
         while ask(host, shard, &AWAIT, &argument)
             .await
             .map_err(refusals::without_effect)?
-            == PENDING
+            == Outcome::Pending
         {
             waits += 1;
             if waits == WAITS_MAX {

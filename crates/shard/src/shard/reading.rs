@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::{Moment, Timestamp};
-use commands::cross::protocol::PENDING;
+use commands::cross::Outcome;
 use keyspace::Keyspace;
 use raft::ReadState;
 
@@ -105,7 +105,7 @@ impl Shard {
                 Some(_) if hangs && !is_stopped => {
                     reads.unsettled.push(request);
                 }
-                Some(replies) if replies == [PENDING] => {
+                Some(replies) if Outcome::is_pending(&replies) => {
                     reads.parked.push((request, now.monotonic + PARKED));
                 }
                 Some(replies) => return Some((request, replies)),
@@ -136,7 +136,7 @@ impl Shard {
     fn wake_parked(&mut self, keyspace: &Keyspace, wall: Timestamp, effects: &mut Effects) {
         for (request, until) in std::mem::take(&mut self.reads.parked) {
             let replies = read_all(&request.commands, keyspace, wall, 0, &mut { usize::MAX });
-            match replies.filter(|replies| *replies != [PENDING] || self.now >= until) {
+            match replies.filter(|replies| !Outcome::is_pending(replies) || self.now >= until) {
                 Some(replies) => effects.responses.push(answered(request, replies)),
                 None => self.reads.parked.push((request, until)),
             }
@@ -197,7 +197,7 @@ impl Shard {
         if done.term.map_or(!self.is_quarantined, still_leads) && !self.watch.is_abandoned() {
             for (request, replies) in done.answers {
                 // A wait for locks gets here when other reads have used up the turn's allowance.
-                match replies == [PENDING] {
+                match Outcome::is_pending(&replies) {
                     true => self.reads.parked.push((request, self.now + PARKED)),
                     false => effects.responses.push(answered(request, replies)),
                 }

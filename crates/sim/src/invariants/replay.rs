@@ -5,8 +5,8 @@
 
 use base::{Db, ShardId, Timestamp};
 use commands::blocking::READY_IN_GROUP;
-use commands::cross::protocol::{self, COMMIT, DECIDE, Vote};
-use commands::cross::{self, Guard, Halt};
+use commands::cross::protocol::{self, COMMIT, DECIDE};
+use commands::cross::{self, Guard, Halt, Outcome};
 use commands::log::{BatchHeader, decode};
 use commands::transaction::{EXEC, ReadBudget, run_sliced};
 use commands::watch::with_slice;
@@ -127,7 +127,8 @@ fn apply_batch(
             break;
         }
         let (command, db) = decode(&mut batch, &mut args).ok()?;
-        let again = (has_slow_script && cross::is_batched(command, &args)).then(Halt::again);
+        let again =
+            (has_slow_script && cross::is_batched(command, &args)).then(|| Halt::Again.reply());
         if let Some(halt) = guard.check(keyspace, command, &args).or(again) {
             guard.note(command, &args, &halt);
             continue;
@@ -146,8 +147,8 @@ fn apply_batch(
         has_slow_script |= Halt::of(&reply) == Some(Halt::Slow);
         guard.note(command, &args, &reply);
         let (mut ops, replies) = match reply {
-            reply if command.id == DECIDE.id => match Vote::of(reply) {
-                Vote::Yes(time, replies) => {
+            reply if command.id == DECIDE.id => match Outcome::of(&DECIDE, reply) {
+                Outcome::Yes(time, replies) => {
                     note(db, &[DECISION.as_bytes()], Reply::Ok, id, time);
                     (protocol::proposed(args[1])?, replies)
                 }

@@ -1,0 +1,223 @@
+//! What a shard answers a coordinator, other than a command's result. These travel as replies, whose forms only this module knows.
+
+use base::{SlotMap, Timestamp};
+use keyspace::TransactionId;
+
+use super::protocol::{self, AWAIT, COMMIT, HOLDING, MALFORMED, RESOLVE};
+use crate::argument::owned;
+use crate::{Command, Reply};
+
+/// Why a command had no effect and must be sent again. It travels as a push reply, which no command or script returns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Halt {
+    /// That transaction holds one of its keys.
+    Locked(TransactionId),
+    /// A script needs other shards, and was rolled back.
+    Foreign,
+    /// A script needs more than its [slice](crate::watch::with_slice), and was rolled back, with its transaction if it is in one.
+    Slow,
+    /// The request was routed by an old slot map. This is the shard's.
+    Moved(SlotMap),
+    /// Nothing is in its way: an earlier command of its entry has halted, or has used up the space for replies.
+    Again,
+}
+
+impl Halt {
+    /// The reply that stands for it.
+    pub fn reply(&self) -> Reply<'static> {
+        let mut bytes = Vec::new();
+        Reply::Push(match self {
+            Halt::Locked(holder) => {
+                holder.encode(&mut bytes);
+                vec![owned(bytes)]
+            }
+            Halt::Foreign => Vec::new(),
+            Halt::Slow => vec![Reply::ZERO],
+            Halt::Moved(slots) => {
+                slots.encode(&mut bytes);
+                vec![Reply::Null, owned(bytes)]
+            }
+            Halt::Again => vec![Reply::Null],
+        })
+    }
+
+    /// The halt that a reply stands for.
+    #[inline]
+    pub fn of(reply: &Reply<'_>) -> Option<Halt> {
+        match reply {
+            Reply::Push(parts) => Halt::decode(parts),
+            _ => None,
+        }
+    }
+
+    fn decode(parts: &[Reply<'_>]) -> Option<Halt> {
+        Some(match parts {
+            [Reply::Bulk(id), ..] => Halt::Locked(TransactionId::decode(&mut &id[..])?),
+            [] => Halt::Foreign,
+            [Reply::Integer(_), ..] => Halt::Slow,
+            [Reply::Null, Reply::Bulk(slots)] => {
+                SlotMap::decode(&mut &slots[..]).map_or(Halt::Again, Halt::Moved)
+            }
+            _ => Halt::Again,
+        })
+    }
+
+    /// Cuts the replies to a request off at the first halt, and returns that.
+    #[inline]
+    pub fn split_off(replies: &mut Vec<Reply<'_>>) -> Option<Halt> {
+        let mut numbered = replies.iter().enumerate();
+        let (at, halt) = numbered.find_map(|(at, reply)| Some((at, Halt::of(reply)?)))?;
+        replies.truncate(at);
+        Some(halt)
+    }
+
+    /// The reply to the last command of a request.
+    ///
+    /// # Errors
+    /// The first halt among them.
+    pub fn or_last(mut replies: Vec<Reply<'static>>) -> Result<Reply<'static>, Halt> {
+        match Halt::split_off(&mut replies) {
+            Some(halt) => Err(halt),
+            None => Ok(replies.pop().unwrap_or(Reply::Null)),
+        }
+    }
+}
+
+/// The outcome of a step of [two-phase commit](protocol), or of a [handover](super::handover).
+#[derive(Debug, PartialEq)]
+pub enum Outcome {
+    /// The vote to commit, with the shard's time. For `DECIDE` it is the transaction's time, and the replies to its commands there.
+    Yes(Timestamp, Vec<Reply<'static>>),
+    /// A key is locked or has changed.
+    Conflict,
+    /// The home shard needs at least this epoch.
+    Stale(u64),
+    /// The transaction has lost the locks that it queued for, by its timeout.
+    Expired,
+    /// A key with a shared lock expires by the transaction's time; see [`Terms::expires_at`](protocol::Terms::expires_at).
+    Expiring,
+    /// A watched key has changed.
+    Watched,
+    /// [`COMMIT`] has run the staged commands, which gave these replies.
+    Applied(Vec<Reply<'static>>),
+    /// [`RESOLVE`] has found a commit at that time.
+    Committed(Timestamp),
+    /// [`COMMIT`] or [`RESOLVE`] has not found the transaction.
+    Absent,
+    /// [`AWAIT`] is over, at that time of the shard.
+    Ready(Timestamp),
+    /// [`AWAIT`] is not over.
+    Pending,
+    /// The transactions that [`HOLDING`] has found.
+    Holders(Vec<TransactionId>),
+    /// The step must be sent again.
+    Halted(Halt),
+    /// The error for the client.
+    Refused(Reply<'static>),
+}
+
+impl Outcome {
+    /// The reply that stands for it.
+    pub fn reply(self) -> Reply<'static> {
+        let integer = |time: Timestamp| Reply::Integer(time.millis().cast_signed());
+        match self {
+            Outcome::Yes(time, mut replies) => {
+                replies.push(integer(time));
+                Reply::Array(replies)
+            }
+            Outcome::Conflict | Outcome::Absent => Reply::Null,
+            Outcome::Stale(epoch) => Reply::Integer(epoch.cast_signed()),
+            Outcome::Expired => Reply::Boolean(false),
+            Outcome::Expiring => Reply::Ok,
+            Outcome::Watched => Reply::NullArray,
+            Outcome::Applied(replies) => Reply::Array(replies),
+            Outcome::Committed(time) | Outcome::Ready(time) => integer(time),
+            Outcome::Pending => Reply::Queued,
+            Outcome::Holders(ids) => owned(protocol::ids_argument(ids)),
+            Outcome::Halted(halt) => halt.reply(),
+            Outcome::Refused(refusal) => refusal,
+        }
+    }
+
+    /// The outcome that the reply to a step stands for.
+    pub fn of(step: &Command, reply: Reply<'static>) -> Outcome {
+        let is = |other: &Command| step.id == other.id;
+        let time = |millis: i64| Timestamp::from_millis(millis.cast_unsigned());
+        match reply {
+            Reply::Array(replies) if is(&COMMIT) => Outcome::Applied(replies),
+            Reply::Integer(at) if is(&RESOLVE) => Outcome::Committed(time(at)),
+            Reply::Null if is(&COMMIT) || is(&RESOLVE) => Outcome::Absent,
+            Reply::Integer(now) if is(&AWAIT) => Outcome::Ready(time(now)),
+            Reply::Queued if is(&AWAIT) => Outcome::Pending,
+            Reply::Bulk(ids) if is(&HOLDING) => Outcome::Holders(protocol::ids(&ids).collect()),
+            Reply::Array(mut replies) => match replies.pop() {
+                Some(Reply::Integer(at)) => Outcome::Yes(time(at), replies),
+                _ => Outcome::Refused(MALFORMED),
+            },
+            Reply::Null => Outcome::Conflict,
+            Reply::Integer(epoch) => Outcome::Stale(epoch.cast_unsigned()),
+            Reply::Boolean(_) => Outcome::Expired,
+            Reply::Ok => Outcome::Expiring,
+            Reply::NullArray => Outcome::Watched,
+            other => Halt::of(&other).map_or(Outcome::Refused(other), Outcome::Halted),
+        }
+    }
+
+    /// Whether these are the replies to an [`AWAIT`] that is not over. A leader holds them back for a while.
+    pub fn is_pending(replies: &[Reply<'_>]) -> bool {
+        matches!(replies, [Reply::Queued])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::ShardId;
+
+    use super::protocol::PREPARE;
+    use super::*;
+
+    /// Nodes of released formats send and expect these forms.
+    #[test]
+    fn each_outcome_has_its_released_form() {
+        let (at, seven) = (Timestamp::from_millis(7), Reply::Integer(7));
+        let id = TransactionId {
+            nonce: 1,
+            home: ShardId(2),
+            epoch: 3,
+        };
+        let encoded = owned(protocol::ids_argument([id]));
+        let (halted, push) = (Outcome::Halted, Reply::Push);
+        let yes = Reply::Array(vec![Reply::Ok, seven.clone()]);
+        let forms = [
+            (&PREPARE, Outcome::Yes(at, vec![Reply::Ok]), yes),
+            (&PREPARE, Outcome::Conflict, Reply::Null),
+            (&PREPARE, Outcome::Stale(7), seven.clone()),
+            (&PREPARE, Outcome::Expired, Reply::Boolean(false)),
+            (&PREPARE, Outcome::Expiring, Reply::Ok),
+            (&PREPARE, Outcome::Watched, Reply::NullArray),
+            (&PREPARE, Outcome::Refused(MALFORMED), MALFORMED),
+            (
+                &PREPARE,
+                halted(Halt::Locked(id)),
+                push(vec![encoded.clone()]),
+            ),
+            (&PREPARE, halted(Halt::Foreign), push(Vec::new())),
+            (&PREPARE, halted(Halt::Again), push(vec![Reply::Null])),
+            (
+                &COMMIT,
+                Outcome::Applied(vec![seven.clone()]),
+                Reply::Array(vec![seven.clone()]),
+            ),
+            (&COMMIT, Outcome::Absent, Reply::Null),
+            (&RESOLVE, Outcome::Committed(at), seven.clone()),
+            (&RESOLVE, Outcome::Absent, Reply::Null),
+            (&AWAIT, Outcome::Ready(at), seven),
+            (&AWAIT, Outcome::Pending, Reply::Queued),
+            (&HOLDING, Outcome::Holders(vec![id]), encoded),
+        ];
+        for (step, outcome, reply) in forms {
+            assert_eq!(Outcome::of(step, reply.clone()), outcome);
+            assert_eq!(outcome.reply(), reply);
+        }
+    }
+}
