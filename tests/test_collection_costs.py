@@ -95,21 +95,19 @@ def test_a_change_of_one_library_costs_the_same_beside_many(make_node, shards):
 
 
 @pytest.mark.parametrize(("size", "users", "pattern_bytes"), [(1, MANY if FULL else 3000, 5), (3, 1000, 900)])
-def test_a_change_of_a_user_or_setting_costs_the_same_beside_many_users(make_cluster, size, users, pattern_bytes):
+def test_adding_a_user_or_changing_a_setting_costs_the_same_beside_many_users(make_cluster, size, users, pattern_bytes):
     cluster = make_cluster(size, **{"cluster.shards": size}).start()
     node = cluster.nodes[-1]
 
     def change():
-        calls = []
-        for number in range(100):
-            calls += [
-                ("ACL", "SETUSER", f"user{number}x", "on"),
-                ("CONFIG", "SET", "maxmemory-samples", 1 + number % 2),
-            ]
-            calls += [("ACL", "DELUSER", f"user{number}x")]
+        names, calls = [f"user{number}x" for number in range(150)], []
+        for number, name in enumerate(names):
+            calls += [("ACL", "SETUSER", name, "on"), ("CONFIG", "SET", "maxmemory-samples", 1 + number % 2)]
         before = sum(each.cpu_seconds() for each in cluster.nodes)
-        assert run(node, calls)[0] == ["OK", "OK", 1] * 100
-        return sum(each.cpu_seconds() for each in cluster.nodes) - before
+        assert run(node, calls)[0] == ["OK"] * 300
+        seconds = sum(each.cpu_seconds() for each in cluster.nodes) - before
+        assert run(node, [("ACL", "DELUSER", *names)])[0] == [150]
+        return seconds
 
     alone = change()
     replies, _ = run(

@@ -157,6 +157,15 @@ impl Settings {
         }
     }
 
+    /// Whether it is certain that `later` takes no access away: it only has further users, or other settings of data.
+    pub fn keeps_access_in(&self, later: &Settings) -> bool {
+        self.differences(later).into_iter().all(|name| {
+            let user = name.strip_prefix(Settings::USER_PREFIX);
+            let is_new = user.is_some_and(|user| user != "default") && self.get(name).is_none();
+            is_new || Settings::is_of_data(name)
+        })
+    }
+
     fn at(&self, start: u32) -> (&str, &[u8]) {
         take_setting(&mut &self.encoded[start as usize..]).expect("a builder has written it")
     }

@@ -191,8 +191,10 @@ pub struct Control {
     evaluation: Throttle,
     planning: Throttle,
     broadcast: Throttle,
-    /// Of storing and sending a map in which only the settings are new.
+    /// Of storing and sending a map in which only settings are new that take no access away.
     new_settings: Throttle,
+    /// Those of the last map that was adopted.
+    settings: keyspace::Settings,
     /// What was told last of [`Action::Voters`].
     voters: usize,
 }
@@ -257,6 +259,7 @@ impl Control {
             planning: Throttle::default(),
             broadcast: Throttle::default(),
             new_settings: Throttle::default(),
+            settings: keyspace::Settings::default(),
             voters: 0,
             config,
         })

@@ -83,7 +83,7 @@ impl Host for Core {
     }
 
     fn broadcast(&self, message: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
-        self.store().ask_others(message)
+        self.store().ask_each(message)
     }
 
     fn adopt_settings(&self, settings: Settings) {

@@ -80,7 +80,8 @@ impl Control {
                 }
             }
         }
-        let before = self.map.as_ref();
+        let keeps_access = self.follow_settings(&map);
+        let before = self.map.as_ref().filter(|_| keeps_access);
         let can_wait = before.is_some_and(|before| before.differs_only_in_settings(&map));
         if can_wait {
             actions.push(Action::Settings(map.settings.clone()));
@@ -103,7 +104,20 @@ impl Control {
         }
     }
 
-    /// Stores and broadcasts a map in which only the settings are new, if that is due.
+    /// Decodes the settings of a new map. Returns whether they are known to take no access away.
+    fn follow_settings(&mut self, map: &ClusterMap) -> bool {
+        if self.settings.version() == map.settings.version {
+            return false;
+        }
+        let Ok(settings) = self.settings.decode_similar(&map.settings.bytes) else {
+            return false;
+        };
+        let before = std::mem::replace(&mut self.settings, settings);
+        let is_of_map = |map: &ClusterMap| map.settings.version == before.version();
+        self.map.as_ref().is_some_and(is_of_map) && before.keeps_access_in(&self.settings)
+    }
+
+    /// Stores and broadcasts a map whose new settings could wait, if that is due.
     pub(super) fn keep_settings(&mut self, actions: &mut Vec<Action>) {
         let Some(map) = &self.map else { return };
         let pause = Duration::from_millis(

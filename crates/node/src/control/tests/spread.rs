@@ -802,9 +802,14 @@ fn large_settings_are_in_force_at_once_but_stored_once_per_pause() {
         (in_force, stored)
     };
     member.actions.clear();
-    for version in 1..=3 {
-        member.map.set_settings(version, vec![0; 100 << 10]);
+    let (mut settings, rules) = (keyspace::Settings::default(), [b'x'; 30 << 10]);
+    let mut change = |member: &mut Member, name, rules| {
+        settings = settings.changed(&[(name, rules)]).unwrap();
+        (member.map).set_settings(settings.version(), settings.encoded().to_vec());
         member.hear_map();
+    };
+    for name in ["user a", "user b", "user c"] {
+        change(&mut member, name, Some(&rules[..]));
     }
     assert_eq!(outcome(&mut member), (vec![1, 2, 3], vec![1]));
     member.now.monotonic += Duration::from_millis(100);
@@ -813,4 +818,13 @@ fn large_settings_are_in_force_at_once_but_stored_once_per_pause() {
     member.allocate();
     member.hear_map();
     assert_eq!(outcome(&mut member), (vec![], vec![3]), "other changes");
+    for (version, name, rules) in [
+        (4, "user a", None),
+        (5, "user b", Some(&b"off"[..])),
+        (6, "user default", Some(b"off")),
+        (7, "requirepass", Some(b"#")),
+    ] {
+        change(&mut member, name, rules);
+        assert_eq!(outcome(&mut member), (vec![], vec![version]), "{name}");
+    }
 }
