@@ -14,7 +14,9 @@ use crate::{Batch, Fence, Pool};
 pub struct Session {
     /// The selected database.
     pub db: Db,
-    /// Any replica may serve reads (`READONLY`).
+    /// It has sent `READONLY`.
+    pub read_only: bool,
+    /// Any replica may serve reads: it is `read_only`, and the settings allow that.
     pub stale: bool,
     /// Reads do not count as uses of their keys (`CLIENT NO-TOUCH`).
     pub no_touch: bool,
@@ -37,6 +39,7 @@ impl Session {
     pub fn new(users: &Users) -> Session {
         Session {
             db: Db::default(),
+            read_only: false,
             stale: false,
             no_touch: false,
             written: BTreeSet::new(),
@@ -52,6 +55,7 @@ impl Session {
     /// `RESET`.
     pub fn reset(&mut self, users: &Users) {
         (self.db, self.stale, self.no_touch) = (Db::default(), false, false);
+        self.read_only = false;
         self.access = Access::new(users);
         self.discard();
     }

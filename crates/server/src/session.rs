@@ -163,8 +163,6 @@ pub(crate) struct Session {
     client: Arc<Client>,
     /// The last command that the client was noted with, and its database.
     noted: (&'static str, Db),
-    /// After `READONLY`.
-    read_only: bool,
     stats: Arc<Stats>,
     parser: Parser,
     silence: Silence,
@@ -276,7 +274,6 @@ impl Session {
             shared,
             client,
             noted: ("", Db::default()),
-            read_only: false,
             stats,
             parser: Parser::new(),
             silence: Silence::None,
@@ -365,7 +362,7 @@ impl Session {
 
     /// `READONLY` or `READWRITE`.
     pub(crate) fn set_read_only(&mut self, read_only: bool) {
-        self.read_only = read_only;
+        self.state.read_only = read_only;
         self.client.described().read_only = read_only;
         self.state.stale = read_only && self.shared.settings.serves_stale_data();
     }
@@ -441,7 +438,7 @@ impl Session {
         if !self.refresh_access() {
             return Step::Close("it has lost its access");
         }
-        if self.read_only {
+        if self.state.read_only {
             self.state.stale = self.shared.settings.serves_stale_data();
         }
         if let Some(cluster) = &mut self.cluster {

@@ -87,6 +87,8 @@ pub(crate) fn check_protection(name: &str, value: &str, voters: usize) -> Result
 
 /// For `PICCOLO STATUS`: the stored values that [`check_protection`] would refuse.
 pub fn protection_warnings(store: &runtime::Store, voters: usize) -> Vec<String> {
+    // The voters are unknown until each shard's leader has reported.
+    let voters = if voters == 0 { usize::MAX } else { voters };
     let settings = store.settings();
     let warnings = table::SETTINGS.iter().filter_map(|&Setting { name, .. }| {
         let value = String::from_utf8_lossy(settings.get(name)?);

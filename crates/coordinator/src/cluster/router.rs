@@ -70,7 +70,7 @@ impl Router {
         if now >= self.redirected_at + IN_FLIGHT {
             self.redirected.clear();
         }
-        let is_replica_read = session.stale
+        let is_replica_read = session.read_only
             && !command.handler.is_write()
             && (span.is_held || span.primary == topology.own().primary);
         let in_transaction = session.queued().is_some() || session.watched() > 0;

@@ -177,7 +177,7 @@ fn the_first_key_decides() {
 #[test]
 fn readonly_reads_stay_at_a_replica() {
     let mut client = Client::new(view(&nodes(), 2));
-    client.session.stale = true;
+    client.session.read_only = true;
     assert_eq!(client.route("get b"), "runs");
     assert_eq!(client.route("get c"), "MOVED 7365 n2:7000");
     assert_eq!(client.route("set b 1"), "MOVED 3300 n1:7000");

@@ -76,7 +76,7 @@ impl Session {
     pub(crate) fn must_rediscover(&self) -> bool {
         self.origin == Origin::Referred
             && self.shared.sentinel.is_cut_off()
-            && !self.state.stale
+            && !self.state.read_only
             && (self.uses_cluster || !self.subscriptions.is_empty())
     }
 
