@@ -72,6 +72,14 @@ impl Picks {
         Ok((Picks::parse(args[0])?, in_pairs))
     }
 
+    /// How many elements are picked among `len`.
+    pub(crate) fn count(self, len: usize) -> usize {
+        match self {
+            Picks::Different(count) => count.min(len),
+            Picks::Any(count) => count,
+        }
+    }
+
     /// The numbers of the elements that are picked among `len`.
     pub(crate) fn pick(self, len: usize, chance: &mut Rng) -> Vec<usize> {
         match self {

@@ -85,6 +85,9 @@ fn dump<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
         return Ok(Reply::Null);
     };
     entry.touch(context.now);
+    if entry.string().is_none() {
+        transient::check(keyspace, 0, entry.data_bytes())?;
+    }
     let value = keyspace.view(entry);
     Ok(owned(writing::payload(
         value,

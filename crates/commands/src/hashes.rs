@@ -12,7 +12,7 @@ use crate::extended::Extended;
 use crate::scan::{self, Options};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
 const HASH: Spec = Spec {
     categories: Categories::HASH,
@@ -358,6 +358,7 @@ fn hmget<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
 fn hgetall<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut pairs = Vec::new();
     if let Some(hash) = whole_hash(keyspace, args, context)? {
+        transient::check(keyspace, 2 * hash.len(), 0)?;
         pairs.reserve(hash.len());
         hash.for_each(&mut |(field, value)| pairs.push((field.into(), value.into())));
     }
@@ -367,6 +368,7 @@ fn hgetall<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
 fn hkeys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut fields = Vec::new();
     if let Some(hash) = whole_hash(keyspace, args, context)? {
+        transient::check(keyspace, hash.len(), 0)?;
         fields.reserve(hash.len());
         hash.for_each(&mut |(field, _)| fields.push(field.into()));
     }
@@ -376,6 +378,7 @@ fn hkeys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
 fn hvals<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut values = Vec::new();
     if let Some(hash) = whole_hash(keyspace, args, context)? {
+        transient::check(keyspace, hash.len(), 0)?;
         values.reserve(hash.len());
         hash.for_each(&mut |(_, value)| values.push(value.into()));
     }
@@ -462,14 +465,16 @@ fn hscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         return Ok(scan::page(0, Vec::new()));
     };
     let options = Options::parse(&args[3..], Some(keyspace::Kind::Hash), keyspace.format())?;
-    let mut found = Vec::new();
+    let mut found = transient::Elements::new(keyspace);
     let next = hash.scan(cursor, options.count, &mut |(field, value)| {
         if field.with_bytes(|field| options.wants(field)) {
             found.push(field.into());
-            found.extend((!options.names_only).then(|| value.into()));
+            if !options.names_only {
+                found.push(value.into());
+            }
         }
     });
-    Ok(scan::page(next, found))
+    Ok(scan::page(next, found.finish()?))
 }
 
 fn hrandfield<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
@@ -484,6 +489,7 @@ fn hrandfield<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) 
     let Some(hash) = whole_hash(keyspace, args, context)? else {
         return Ok(Reply::Array(Vec::new()));
     };
+    transient::check(keyspace, 2 * picks.count(hash.len()), 0)?;
     let picked = picks.pick(hash.len(), &mut chance);
     let pairs = hash.each(&picked);
     Ok(if with_values {

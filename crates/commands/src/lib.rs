@@ -60,6 +60,7 @@ pub mod permission;
 mod ranges;
 mod reply;
 pub mod resize;
+pub mod returned;
 mod scan;
 mod score;
 mod scripts;

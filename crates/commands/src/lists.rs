@@ -13,7 +13,7 @@ use crate::argument::{
 };
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
 const LIST: Spec = Spec {
     categories: Categories::LIST,
@@ -288,6 +288,11 @@ fn pop_several(
         End::Head => 0..count,
         End::Tail => len - count..len,
     };
+    transient::check_pop(keyspace, count, || {
+        let mut bytes = 0;
+        list.range(range.clone(), &mut |element| bytes += element.len());
+        bytes
+    })?;
     let mut popped = Vec::with_capacity(count);
     list.range(range.clone(), &mut |element| {
         popped.push(Reply::from(element).into_owned());
@@ -423,6 +428,7 @@ fn lrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> O
     if let Some(list) = list(keyspace, args, context)? {
         let range = range(start, stop, list.len());
         count_seek(range.start, list.len());
+        transient::check(keyspace, range.len(), 0)?;
         elements.reserve(range.len());
         list.range(range, &mut |element| elements.push(element.into()));
     }
@@ -564,7 +570,7 @@ fn lpos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
     // Of both, 0 stands for all.
     let all = |limit: usize| if limit == 0 { usize::MAX } else { limit };
     let wanted = count.map_or(1, all);
-    let mut found = Vec::new();
+    let mut found = transient::Elements::new(keyspace);
     if let Some(list) = list(keyspace, args, context)? {
         let from = if rank < 0 { End::Tail } else { End::Head };
         let mut passed = rank.unsigned_abs() - 1;
@@ -574,13 +580,14 @@ fn lpos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
                 return ControlFlow::Continue(());
             }
             found.push(Reply::from(index));
-            if found.len() == wanted {
+            if found.len() == wanted || found.is_full() {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             }
         });
     }
+    let mut found = found.finish()?;
     Ok(match count {
         Some(_) => Reply::Array(found),
         None => found.pop().unwrap_or(Reply::Null),

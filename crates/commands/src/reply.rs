@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use crate::transient::ELEMENT_BYTES;
+
 /// An answer. It may borrow from the keyspace, so that a read copies nothing.
 ///
 /// The types are those of RESP3; a RESP2 connection gets each in its older form.
@@ -113,6 +115,32 @@ impl<'k> Reply<'k> {
         }
     }
 
+    /// About the memory that it takes once it borrows nothing. For tiny elements, that is several times [`Reply::size_bytes`].
+    /// Limits in the log count it, so it is part of format 3, and short errors count alike.
+    #[inline]
+    pub fn memory_bytes(&self) -> usize {
+        match self {
+            Reply::Ok | Reply::Null | Reply::Integer(_) => ELEMENT_BYTES,
+            Reply::Bulk(bytes) => ELEMENT_BYTES + bytes.len(),
+            other => ELEMENT_BYTES + other.nested_memory_bytes(),
+        }
+    }
+
+    fn nested_memory_bytes(&self) -> usize {
+        match self {
+            Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
+                replies.iter().map(Reply::memory_bytes).sum()
+            }
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
+                let pairs = pairs.iter();
+                pairs
+                    .map(|(key, value)| key.memory_bytes() + value.memory_bytes())
+                    .sum()
+            }
+            other => other.logged_bytes() - Reply::HEAD,
+        }
+    }
+
     /// The size that limits in the log count, which is part of the format. The wording of an error is not, so all short ones count alike.
     #[inline]
     pub(crate) fn logged_bytes(&self) -> usize {
@@ -169,11 +197,11 @@ impl<'k> Reply<'k> {
         self.into_owned_within(|| usize::MAX)
     }
 
-    /// The same, or `OOM` if it is larger than `limit`, which is asked only for a large reply.
+    /// The same, or `OOM` if it takes more memory than `limit`, which is asked only for a large reply.
     pub fn into_owned_within(self, limit: impl FnOnce() -> usize) -> Reply<'static> {
-        match self.size_bytes() {
+        match self.memory_bytes() {
             ..=crate::transient::LEAST_BYTES => self.owned(),
-            bytes if bytes > Self::OWNED_BYTES_MAX => TOO_LONG,
+            _ if self.size_bytes() > Self::OWNED_BYTES_MAX => TOO_LONG,
             bytes if bytes > limit() => crate::eviction::NO_MEMORY,
             _ => self.owned(),
         }

@@ -8,7 +8,7 @@ use crate::keys::kind_name;
 use crate::spec::{Categories, Flags, Spec};
 use crate::split::{Gather, Split};
 use crate::table::reads;
-use crate::{Command, CommandId, ReadContext, Reply, glob, work};
+use crate::{Command, CommandId, ReadContext, Reply, glob, transient, work};
 
 const GENERIC: Spec = Spec {
     flags: Flags::READONLY,
@@ -174,7 +174,7 @@ fn scan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
     let options = Options::parse(&args[2..], None, keyspace.format())?;
     // The walk also passes expired keys, which it does not show.
     work::add(options.count.min(keyspace.len(context.db)), work::VISIT);
-    let mut found = Vec::new();
+    let mut found = transient::Elements::new(keyspace);
     let next = keyspace.scan(
         context.db,
         cursor,
@@ -189,19 +189,19 @@ fn scan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
             }
         },
     );
-    Ok(page(next, found))
+    Ok(page(next, found.finish()?))
 }
 
 fn keys<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let wanted = pattern(args[1]);
     work::add(keyspace.len(context.db), work::VISIT);
-    let mut found = Vec::new();
+    let mut found = transient::Elements::new(keyspace);
     keyspace.for_each(context.db, context.now, &mut |entry| {
         if wanted.is_none_or(|wanted| glob::matches(wanted, entry.key())) {
             found.push(owned(entry.key()));
         }
     });
-    Ok(Reply::Array(found))
+    Ok(Reply::Array(found.finish()?))
 }
 
 fn randomkey<'k>(keyspace: &'k Keyspace, _args: &[&[u8]], context: ReadContext) -> Outcome<'k> {

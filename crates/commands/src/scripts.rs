@@ -405,7 +405,7 @@ fn interpret(
         if is_exhausted && limits.format.has(Feature::LongScripts) && limits.steps < running.keyspace().limits().script_max_steps {
             running.halt = Some(Halt::Slow);
         }
-        let result = result.map(|value| reply::of_value(interpreter.heap(), value, running.resp3));
+        let result = result.map(|value| reply::of_value(interpreter.heap(), value, running.resp3, running.keyspace()));
         // The reply may be all that is left of what the script removed.
         let loses_reply = matches!(result, Ok(None)) && limits.format.has(Feature::ResultBudgets);
         running.finish(loses_reply || interrupted.is_some() || running.limit.is_some() || matches!(result, Err(Failure::Time | Failure::Memory)));
@@ -422,7 +422,7 @@ fn interpret(
                  script: {}",
                 name()
             )),
-            (Ok(reply), _) => reply.unwrap_or_else(|| reply::too_large(limits.format)),
+            (Ok(reply), _) => reply.unwrap_or_else(|| reply::too_large(running.keyspace())),
             (Err(Failure::Memory), _) if is_clamped => {
                 let need = format!("more than the {} MiB that", limits.memory_bytes >> 20);
                 out_of_memory(&need, &name())

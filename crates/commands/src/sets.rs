@@ -10,7 +10,7 @@ use crate::chance::Picks;
 use crate::scan::{self, Options};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient};
 
 const SET: Spec = Spec {
     categories: Categories::SET,
@@ -237,6 +237,7 @@ fn smismember<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) 
 fn smembers<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let mut members = Vec::new();
     if let Some(set) = set(keyspace, args, context)? {
+        transient::check(keyspace, set.len(), 0)?;
         members.reserve(set.len());
         set.for_each(&mut |member| members.push(member.into()));
     }
@@ -263,11 +264,15 @@ fn spop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
         return Ok(nothing);
     };
     let mut chance = Rng::new(context.seed);
-    let picked = Picks::Different(count.unwrap_or(1)).pick(set.len(), &mut chance);
+    let picks = Picks::Different(count.unwrap_or(1));
+    transient::check(keyspace, picks.count(set.len()), 0)?;
+    let picked = picks.pick(set.len(), &mut chance);
     if picked.is_empty() {
         return Ok(nothing);
     }
     let members = set.each(&picked).into_iter();
+    let bytes = || members.as_slice().iter().map(|member| member.len()).sum();
+    transient::check_pop(keyspace, picked.len(), bytes)?;
     let members: Vec<Vec<u8>> = members
         .map(|member| member.to_bytes().into_owned())
         .collect();
@@ -301,6 +306,7 @@ fn srandmember<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext)
     let Some(set) = set(keyspace, args, context)? else {
         return Ok(Reply::Array(Vec::new()));
     };
+    transient::check(keyspace, picks.count(set.len()), 0)?;
     let picked = picks.pick(set.len(), &mut chance);
     let members = set.each(&picked).into_iter();
     Ok(Reply::Array(members.map(Reply::from).collect()))
@@ -334,11 +340,11 @@ fn sscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         return Ok(scan::page(0, Vec::new()));
     };
     let options = Options::parse(&args[3..], Some(keyspace::Kind::Set), keyspace.format())?;
-    let mut found = Vec::new();
+    let mut found = transient::Elements::new(keyspace);
     let next = set.scan(cursor, options.count, &mut |member| {
         if member.with_bytes(|member| options.wants(member)) {
             found.push(member.into());
         }
     });
-    Ok(scan::page(next, found))
+    Ok(scan::page(next, found.finish()?))
 }

@@ -18,7 +18,7 @@ use crate::scan::{self, Options};
 use crate::score::{self, LexRange, ScoreRange};
 use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
 const SORTED_SET: Spec = Spec {
     categories: Categories::SORTEDSET,
@@ -539,6 +539,7 @@ fn zrandmember<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext)
     let Some(set) = set(keyspace, args, context)? else {
         return Ok(Reply::Array(Vec::new()));
     };
+    transient::check(keyspace, 2 * picks.count(set.len()), 0)?;
     let mut members = Vec::new();
     match picks {
         Picks::Different(count) if count >= set.len() => {
@@ -569,12 +570,14 @@ fn zscan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         true => owned(DoubleText::new(score).as_bytes()),
         false => owned(score::with_17_digits(score)),
     };
-    let mut found = Vec::new();
+    let mut found = transient::Elements::new(keyspace);
     let next = set.scan(cursor, options.count, &mut |member, score| {
         if member.with_bytes(|member| options.wants(member)) {
             found.push(member.into());
-            found.extend((!options.names_only).then(|| text(score)));
+            if !options.names_only {
+                found.push(text(score));
+            }
         }
     });
-    Ok(scan::page(next, found))
+    Ok(scan::page(next, found.finish()?))
 }

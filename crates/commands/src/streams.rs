@@ -21,7 +21,7 @@ use keyspace::{Absent, Class, Group, Keyspace, StreamEntry, StreamId};
 use crate::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient};
 use idmp::IdmpOption;
 use ids::NewId;
 use trimming::Trimming;
@@ -317,10 +317,10 @@ fn range<'k>(
     }
     Ok(Reply::Array(if reversed {
         let entries = stream.range_reversed(start, end).take(count);
-        entries.map(entry_reply).collect()
+        transient::Elements::collect(keyspace, entries.map(entry_reply))?
     } else {
         let entries = stream.range(start, end).take(count);
-        entries.map(entry_reply).collect()
+        transient::Elements::collect(keyspace, entries.map(entry_reply))?
     }))
 }
 

@@ -67,19 +67,38 @@ pub struct ReadBudget {
     used_bytes: usize,
     /// The size of the replies and of the shard's data at the first read beyond `FREE_BYTES`.
     start: Option<(usize, usize)>,
+    /// The memory of the replies, with those to the entry's earlier requests: they all exist at once.
+    memory_bytes: usize,
 }
 
 impl ReadBudget {
     /// Replies may take this much in any case.
     const FREE_BYTES: usize = 256 << 20;
 
+    /// The budget of a request whose entry has replies of that much memory already.
+    pub fn after(memory_bytes: usize) -> ReadBudget {
+        ReadBudget {
+            memory_bytes,
+            ..ReadBudget::default()
+        }
+    }
+
+    /// For [`ReadBudget::after`].
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
     /// Counts the reply to a read.
-    pub fn spend(&mut self, bytes: usize) {
-        self.used_bytes += bytes;
+    pub fn spend(&mut self, reply: &Reply<'_>) {
+        self.used_bytes += reply.logged_bytes();
+        self.memory_bytes += reply.memory_bytes();
     }
 
     /// Whether the next read must return [`NOT_RUN`]. Replicas differ in it, so no write may depend on it.
     pub fn is_spent(&mut self, keyspace: &Keyspace) -> bool {
+        if transient::is_exhausted(keyspace, self.memory_bytes) {
+            return true;
+        }
         if self.used_bytes < Self::FREE_BYTES {
             return false;
         }
@@ -252,7 +271,7 @@ fn unfit(error: LogError) -> ! {
     panic!("a transaction of the log cannot be run: {error}")
 }
 
-/// Runs a call of [`EXEC`]. Also returns the size of the replies to its writes, which is the same on all replicas.
+/// Runs a call of [`EXEC`]. Also returns the memory of the replies to its writes, which is the same on all replicas.
 ///
 /// Without a budget for `reads`, they are left out.
 pub fn run_all(
@@ -273,7 +292,7 @@ pub fn run_all(
     }
     let mut all = Collected::new(keyspace.format());
     let write_limit = REPLY_BYTES + commands.len() + keyspace.data_bytes();
-    let mut written = 0;
+    let (mut written, mut memory_bytes) = (0, 0);
     // A call takes about so much of them.
     all.replies.reserve((commands.len() / 16).min(64));
     let mut seed = context.seed;
@@ -288,7 +307,8 @@ pub fn run_all(
             (false, None) => continue,
             (false, budget) => budget,
         };
-        let is_stopped = written > REPLY_BYTES && written + keyspace.data_bytes() > write_limit;
+        let is_stopped = written > REPLY_BYTES && written + keyspace.data_bytes() > write_limit
+            || transient::is_exhausted(keyspace, memory_bytes);
         let is_spent = budget.as_mut().is_some_and(|it| it.is_spent(keyspace));
         if (is_stopped || is_spent) && keyspace.format().has(Feature::ResultBudgets) {
             all.push(NOT_RUN.into());
@@ -299,19 +319,17 @@ pub fn run_all(
             seed,
             ..context
         };
-        let bytes = all.push(apply_if_full(
-            keyspace,
-            command,
-            &args,
-            context,
-            transient::read_limit,
-        ));
+        let applied = apply_if_full(keyspace, command, &args, context, transient::read_limit);
         match budget {
-            Some(budget) => budget.spend(bytes),
-            None => written += bytes,
+            Some(budget) => budget.spend(&applied.reply),
+            None => {
+                written += applied.reply.logged_bytes();
+                memory_bytes += applied.reply.memory_bytes();
+            }
         }
+        all.push(applied);
     }
-    (all.finish(Reply::Array), written)
+    (all.finish(Reply::Array), memory_bytes)
 }
 
 /// As [`run_all`], in an entry with a [slice](crate::watch::with_slice). If a script needs more than that, or a rollback of its own, the
@@ -382,21 +400,18 @@ impl Collected {
         self.replies.len()
     }
 
-    /// Returns the size of the reply.
     #[inline]
-    pub(crate) fn push(&mut self, applied: Applied) -> usize {
+    pub(crate) fn push(&mut self, applied: Applied) {
         match (&mut self.discarded, applied.discarded) {
             (Some(all), Some(more)) => all.join(*more),
             (all, more) => *all = all.take().or(more),
         }
-        let bytes = applied.reply.logged_bytes();
         if self.reply_bytes > self.limit_bytes {
             self.replies.push(TOO_MUCH);
         } else {
             self.reply_bytes += applied.reply.size_bytes();
             self.replies.push(applied.reply);
         }
-        bytes
     }
 
     pub(crate) fn finish(

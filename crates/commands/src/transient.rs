@@ -1,8 +1,8 @@
 //! The memory that a command may take while it runs: the copy of a result that it stores, or its reply.
 //!
 //! Both can be far larger than the arguments, and than the data too, since a call may name one value many times. [`growth`](crate::growth)
-//! predicts only what is cheap to know, so handlers check the rest here, before they copy or change anything. The limit follows from the
-//! entry's budget, which makes it the same on every replica, and part of format 3.
+//! predicts only what is cheap to know, so handlers check the rest here, before they copy or change anything. In an entry, the limits follow
+//! from its budget, which makes them the same on every replica, and part of format 3. Other reads go by the node's free memory.
 
 use base::Feature;
 use keyspace::{Budget, Element, Keyspace};
@@ -13,14 +13,31 @@ use crate::{Command, Reply};
 /// A command may always take this much, so that reads and deletes work on a full node.
 pub(crate) const LEAST_BYTES: usize = 64 << 20;
 /// What an element of a result takes beside its bytes.
-const ELEMENT_BYTES: usize = 64;
+pub(crate) const ELEMENT_BYTES: usize = 64;
 
 /// Half of the free memory, because the result is copied once more: into the keyspace, a script's heap or a client's buffer.
+/// Outside an entry it is a third, because other reads run at the same time.
 pub(crate) fn limit(keyspace: &Keyspace) -> usize {
-    match keyspace.format().lacks(Feature::ResultBudgets) {
-        true => usize::MAX,
-        false => LEAST_BYTES.max(keyspace.memory_headroom() / 2),
-    }
+    let half = keyspace.memory_headroom() / 2;
+    LEAST_BYTES.max(match keyspace.format() {
+        format if format.lacks(Feature::ResultBudgets) => usize::MAX,
+        _ if keyspace.is_applying() => half,
+        _ => half.min(keyspace.free_memory() / 3),
+    })
+}
+
+/// Whether a result that takes this much memory is within the limit of one command.
+#[inline]
+pub fn fits(keyspace: &Keyspace, bytes: usize) -> bool {
+    bytes <= LEAST_BYTES || bytes <= limit(keyspace)
+}
+
+/// Whether the replies of several commands in an entry have used up the memory. What the commands have removed counts as free.
+#[inline]
+pub(crate) fn is_exhausted(keyspace: &Keyspace, bytes: usize) -> bool {
+    bytes > LEAST_BYTES
+        && keyspace.format().has(Feature::ResultBudgets)
+        && bytes - LEAST_BYTES > keyspace.memory_headroom()
 }
 
 /// The limit of a reply that is built piece by piece.
@@ -28,16 +45,27 @@ pub(crate) fn reply_limit(keyspace: &Keyspace) -> usize {
     limit(keyspace).min(Reply::OWNED_BYTES_MAX)
 }
 
-/// The limit of a read's reply that no replica's state depends on. It covers all data of the shard: a later command may remove it.
-pub fn read_limit(keyspace: &Keyspace) -> usize {
-    let free = keyspace.free_memory() / 3;
-    free.max(keyspace.data_bytes().saturating_add(LEAST_BYTES))
+/// The limit of the reply to a read that a write may follow. It covers all data of the shard: the write may remove it.
+pub(crate) fn read_limit(keyspace: &Keyspace) -> usize {
+    limit(keyspace).max(keyspace.data_bytes().saturating_add(LEAST_BYTES))
+}
+
+/// A copy of the reply to a read, or `OOM`. A stored string can always be read.
+#[inline]
+pub fn own_read(keyspace: &Keyspace, command: &Command, reply: Reply<'_>) -> Reply<'static> {
+    let is_string = matches!(reply, Reply::Bulk(_));
+    reply.into_owned_within(|| match crate::by_id(command.id) {
+        // Internal commands have limits of their own, and borrow nothing.
+        None => usize::MAX,
+        Some(_) if is_string || keyspace.is_applying() => read_limit(keyspace),
+        Some(_) => limit(keyspace),
+    })
 }
 
 /// Refuses a result of `count` elements that have `bytes` together.
 pub(crate) fn check(keyspace: &Keyspace, count: usize, bytes: usize) -> Result<(), Reply<'static>> {
     let size = count.saturating_mul(ELEMENT_BYTES).saturating_add(bytes);
-    match size <= LEAST_BYTES || size <= limit(keyspace) {
+    match fits(keyspace, size) {
         true => Ok(()),
         false => Err(NO_MEMORY),
     }
@@ -53,6 +81,77 @@ pub(crate) fn check_copy<'k>(
     check(keyspace, count, bytes)
 }
 
+/// Refuses to pop `count` elements for the memory of their reply. One element can always be popped.
+pub(crate) fn check_pop(
+    keyspace: &Keyspace,
+    count: usize,
+    bytes: impl FnOnce() -> usize,
+) -> Result<(), Reply<'static>> {
+    if count > 1 {
+        check(keyspace, count, 0)?;
+        check(keyspace, count, bytes())?;
+    }
+    Ok(())
+}
+
+/// Collects the elements of a reply whose length is not known beforehand.
+pub(crate) struct Elements<'k> {
+    replies: Vec<Reply<'k>>,
+    left_bytes: usize,
+}
+
+impl<'k> Elements<'k> {
+    pub(crate) fn new(keyspace: &Keyspace) -> Elements<'k> {
+        Elements {
+            replies: Vec::new(),
+            left_bytes: limit(keyspace),
+        }
+    }
+
+    /// All of `replies`, or `OOM`.
+    pub(crate) fn collect(
+        keyspace: &Keyspace,
+        replies: impl Iterator<Item = Reply<'k>>,
+    ) -> Result<Vec<Reply<'k>>, Reply<'static>> {
+        let mut all = Elements::new(keyspace);
+        for reply in replies {
+            if all.is_full() {
+                return Err(NO_MEMORY);
+            }
+            all.push(reply);
+        }
+        Ok(all.replies)
+    }
+
+    /// Beyond the limit, the element is dropped and [`Elements::finish`] fails.
+    pub(crate) fn push(&mut self, reply: Reply<'k>) {
+        if !self.is_full() {
+            self.left_bytes = self.left_bytes.saturating_sub(reply.memory_bytes());
+            self.replies.push(reply);
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.replies.len()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.left_bytes == 0
+    }
+
+    pub(crate) fn finish(self) -> Result<Vec<Reply<'k>>, Reply<'static>> {
+        match self.is_full() {
+            true => Err(NO_MEMORY),
+            false => Ok(self.replies),
+        }
+    }
+
+    /// The elements up to the limit, for a command that may return fewer than it was asked for.
+    pub(crate) fn into_taken(self) -> Vec<Reply<'k>> {
+        self.replies
+    }
+}
+
 /// The budget of a command when its transaction across shards commits, given that of the entry; `None` if its memory is reserved.
 ///
 /// A script may have seen the command's reply in advance. That run gets [`LEAST_BYTES`], so a command that succeeded then succeeds
@@ -60,17 +159,12 @@ pub(crate) fn check_copy<'k>(
 pub(crate) fn at_commit(command: &Command, entry: Budget) -> Option<Budget> {
     match command.spec.name {
         "sort" | "restore" | "restore-asking" | "hgetex" | "hgetdel" => Some(entry),
-        "xclaim" | "xreadgroup" => Some(Budget {
+        "xclaim" | "xautoclaim" | "xreadgroup" => Some(Budget {
             hard_bytes: 0,
             ..entry
         }),
         _ => None,
     }
-}
-
-/// As [`read_limit`], but the same on every replica.
-pub(crate) fn logged_read_limit(keyspace: &Keyspace) -> usize {
-    limit(keyspace).max(keyspace.data_bytes().saturating_add(LEAST_BYTES))
 }
 
 /// Sets the budget of a scratch keyspace so that it has that much free memory.

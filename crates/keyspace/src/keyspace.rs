@@ -30,6 +30,8 @@ pub struct Keyspace {
     pub(crate) format: Format,
     /// That of the last entry, also between entries. Not part of the state.
     pub(crate) logged_format: Format,
+    /// See [`Keyspace::is_applying`].
+    pub(crate) is_applying: bool,
     pub(crate) databases: [Database; Db::COUNT],
     /// The number of the last snapshot, modulo 256. Entries that it has written, or that are newer,
     /// carry it.
@@ -132,6 +134,7 @@ impl Keyspace {
             stamp: Timestamp::ZERO,
             format: Format::LATEST,
             logged_format: Format::LATEST,
+            is_applying: false,
             databases: std::array::from_fn(|_| Database::default()),
             epoch: 0,
             stale_epochs: 0,
@@ -169,13 +172,19 @@ impl Keyspace {
 
     /// An entry of that format begins.
     pub fn set_format(&mut self, format: Format) {
-        self.logged_format = format;
+        (self.logged_format, self.is_applying) = (format, true);
         self.follow_format(format);
     }
 
     /// The entry has ended.
     pub fn reset_format(&mut self) {
+        self.is_applying = false;
         self.follow_format(Format::LATEST);
+    }
+
+    /// Whether an entry has begun and not ended, so that commands must have the same results on all replicas.
+    pub fn is_applying(&self) -> bool {
+        self.is_applying
     }
 
     fn follow_format(&mut self, format: Format) {

@@ -47,6 +47,7 @@ impl Keyspace {
             locks: _,
             // These last for one entry.
             format: _,
+            is_applying: _,
             budget: _,
             is_over_budget: _,
             scheduled_fields: _,

@@ -39,6 +39,8 @@ impl Writer {
     /// The payload of a string.
     pub fn of_string(string: &[u8]) -> Vec<u8> {
         let mut writer = Writer::new(Form::String);
+        // With its length and the footer, which would otherwise double the buffer.
+        writer.bytes.reserve_exact(string.len() + 32);
         writer.string(string);
         writer.seal()
     }

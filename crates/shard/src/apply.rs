@@ -32,11 +32,11 @@ const SWEEP_LIMIT: usize = 256;
 /// Budgets count flushed data as gone. Once an entry has added this much after a flush, it frees that data itself.
 const REFILL_BYTES: usize = 16 << 20;
 
-/// From format 3 on, the writes of clients halt once the earlier ones of their entry have returned this much. No reply of a write
-/// is dropped then: it may be all that is left of what the write removed.
+/// From format 3 on, the writes of clients halt once the replies to the earlier ones of their entry take this much, or an eighth of
+/// the longest string. No reply of a write is dropped then: it may be all that is left of what the write removed.
 const WRITTEN_REPLY_BYTES: usize = 64 << 20;
 /// Shorter replies do not count towards that, so that the state does not depend on the wording of errors.
-const SHORT_REPLY_BYTES: usize = 512;
+const SHORT_REPLY_BYTES: usize = 512 + 64;
 
 /// The allowance with which a batch never stops.
 pub(crate) const UNLIMITED: usize = usize::MAX;
@@ -175,6 +175,8 @@ pub(crate) struct Batch {
     written_reply_bytes: usize,
     /// A script has halted for its trial. The later writes of clients halt too: one may be of its pipeline.
     has_slow_script: bool,
+    /// See [`ReadBudget::after`].
+    read_reply_bytes: usize,
 }
 
 /// The replies to a request so far.
@@ -238,6 +240,7 @@ impl Batch {
             guard: Guard::default(),
             written_reply_bytes: 0,
             has_slow_script: false,
+            read_reply_bytes: 0,
         }
     }
 
@@ -325,6 +328,7 @@ impl Batch {
     ) -> Option<Vec<Reply<'static>>> {
         let mut answer = self.answer.take().unwrap_or_else(|| Answer {
             replies: Vec::with_capacity(commands.len()),
+            reads: ReadBudget::after(self.read_reply_bytes),
             ..Answer::default()
         });
         let _observing = commands.caller.scripts.as_ref().map(ScriptObserver::begin);
@@ -344,13 +348,18 @@ impl Batch {
                     self.apply_next(decoder, allowance, keyspace, reads, effects)
                 }
                 Access::Read if full && !keeps_replies => continue,
-                Access::Read if full && !is_pinned => Some(Halt::Again.reply()),
+                Access::Read
+                    if !is_pinned
+                        && (full || !transient::fits(keyspace, answer.reads.memory_bytes())) =>
+                {
+                    Some(Halt::Again.reply())
+                }
                 Access::Read => {
                     let mut reads = &commands.reads[answer.read_bytes..];
                     let (command, db) = decode_read(&mut reads, &mut args);
                     charge(allowance, command, &args, keyspace, db).map(|()| {
                         answer.read_bytes = commands.reads.len() - reads.len();
-                        if full && answer.reads.is_spent(keyspace) {
+                        if answer.reads.is_spent(keyspace) {
                             return NOT_RUN;
                         }
                         let (now, random) = (keyspace.stamp(), self.header.seed);
@@ -364,10 +373,9 @@ impl Batch {
                 return None;
             };
             if !full || keeps_replies {
-                let bytes = reply.size_bytes();
-                answer.reply_bytes += bytes;
+                answer.reply_bytes += reply.size_bytes();
                 if *access == Access::Read {
-                    answer.reads.spend(bytes);
+                    answer.reads.spend(&reply);
                 }
                 answer.replies.push(reply);
             }
@@ -375,6 +383,7 @@ impl Batch {
         if commands.caller.marks_writes.is_some() {
             keyspace.notice_client(0);
         }
+        self.read_reply_bytes = answer.reads.memory_bytes();
         Some(answer.replies)
     }
 
@@ -394,7 +403,9 @@ impl Batch {
 
     fn halts_writes(&self) -> bool {
         self.has_slow_script
-            || self.written_reply_bytes > WRITTEN_REPLY_BYTES
+            || self.written_reply_bytes > 0
+                && self.written_reply_bytes
+                    > WRITTEN_REPLY_BYTES.min(self.header.budget.string_bytes / 8)
                 && self.header.format.has(Feature::ResultBudgets)
     }
 
@@ -448,7 +459,7 @@ impl Batch {
                 true => self.run_script(allowance, run)?,
                 false => run(),
             };
-            let reply_bytes = applied.reply.size_bytes();
+            let reply_bytes = applied.reply.memory_bytes();
             (applied, reply_bytes)
         };
         if reply_bytes > SHORT_REPLY_BYTES && cross::is_batched(command, args) {
@@ -569,7 +580,7 @@ pub(crate) fn read_all(
     let mut reply_bytes = 0;
     let _observing = commands.caller.scripts.as_ref().map(ScriptObserver::begin);
     for _ in &commands.order {
-        if reply_bytes > Response::LIMIT_BYTES {
+        if !transient::fits(keyspace, reply_bytes) || reply_bytes > Response::LIMIT_BYTES {
             break;
         }
         let (command, db) = decode_read(&mut reads, &mut args);
@@ -587,9 +598,11 @@ pub(crate) fn read_all(
             ReadContext { db, now, random },
             commands.no_touch,
         );
-        reply_bytes += reply.size_bytes();
+        reply_bytes += reply.memory_bytes();
         replies.push(reply);
     }
+    // Copying a reply is faster than looking at data, but the replies of a turn exist all at once.
+    *short_bytes = short_bytes.saturating_sub(reply_bytes / 4);
     Some(replies)
 }
 
@@ -632,10 +645,7 @@ fn run(
     }
     let _no_touch = (no_touch && command.spec.name != "touch").then(NoTouch::begin);
     let before = Lookups::of_thread();
-    // Internal commands have limits of their own, and borrow nothing.
-    let limit =
-        || commands::by_id(command.id).map_or(usize::MAX, |_| transient::read_limit(keyspace));
-    let reply = run(keyspace, args, context).into_owned_within(limit);
+    let reply = transient::own_read(keyspace, command, run(keyspace, args, context));
     keyspace.note_lookups(Lookups::of_thread().since(before));
     reply
 }

@@ -95,6 +95,8 @@ pub struct LongReads {
 #[derive(Debug)]
 pub(crate) struct LongReadsDone {
     pub(crate) answers: Vec<(Request, Vec<Reply<'static>>)>,
+    /// The requests that have not run, because the replies to the others are large.
+    pub(crate) rest: Vec<(Request, Timestamp)>,
     pub(crate) term: Option<u64>,
 }
 
@@ -116,7 +118,16 @@ impl LongReads {
 
     /// Runs them.
     pub fn run(self, keyspace: &Keyspace) -> JobDone {
-        let run = |(request, now): (Request, Timestamp)| {
+        self.watch.clone().over(|| self.run_some(keyspace))
+    }
+
+    fn run_some(self, keyspace: &Keyspace) -> JobDone {
+        /// The replies of one job take no more than this and those of one request.
+        const REPLY_BYTES: usize = 16 << 20;
+        let (mut requests, mut answers, mut bytes) = (self.requests.into_iter(), Vec::new(), 0);
+        while bytes < REPLY_BYTES
+            && let Some((request, now)) = requests.next()
+        {
             let now = now.max(keyspace.stamp());
             let mut unlimited = UNLIMITED;
             let replies = read_all(
@@ -126,10 +137,13 @@ impl LongReads {
                 self.random,
                 &mut unlimited,
             );
-            (request, replies.expect("nothing is as long as that"))
-        };
+            let replies = replies.expect("nothing is as long as that");
+            bytes += replies.iter().map(Reply::memory_bytes).sum::<usize>();
+            answers.push((request, replies));
+        }
         JobDone(Done::Read(LongReadsDone {
-            answers: (self.watch).over(|| self.requests.into_iter().map(run).collect()),
+            answers,
+            rest: requests.collect(),
             term: self.term,
         }))
     }

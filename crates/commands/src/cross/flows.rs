@@ -13,6 +13,7 @@ use super::overlay::elements;
 use super::runs_script;
 use super::step::{Speculation, Stop};
 use crate::argument::{is, parse_integer};
+use crate::eviction::NO_MEMORY;
 use crate::spec::{Find, KeyFlags};
 use crate::split::Split;
 use crate::table::run_handler;
@@ -49,6 +50,7 @@ pub(super) fn run(
     args: &[&[u8]],
 ) -> Flow {
     let scratch = run.base.scratch(run.time);
+    scratch.set_free_memory(run.base.free_memory());
     let mut call = Call {
         run,
         command,
@@ -250,17 +252,24 @@ impl Call<'_, '_> {
         }
         checked!(self.fetch(&keys)?);
         if spec.split == Split::ByPattern {
-            let sorted = elements(self.on_scratch(
-                named(b"sort_ro"),
-                self.db,
-                &[b"sort_ro", args[1], b"by", b"nosort"],
-            ));
-            let found = sorted
-                .iter()
-                .flat_map(|element| sort::keys_reached(args, element));
-            let found: BTreeMap<_, _> = found
-                .map(|key| ((self.shard_of(&key), self.db, key), true))
-                .collect();
+            let unsorted: [&[u8]; 4] = [b"sort_ro", args[1], b"by", b"nosort"];
+            let unsorted = self.on_scratch(named(b"sort_ro"), self.db, &unsorted);
+            if unsorted == NO_MEMORY {
+                return Err(Stop::NoMemory);
+            }
+            let (mut found, mut bytes) = (BTreeMap::new(), 0);
+            for element in elements(unsorted) {
+                for key in sort::keys_reached(args, &element) {
+                    let size = key.len() + 2 * transient::ELEMENT_BYTES;
+                    if found
+                        .insert((self.shard_of(&key), self.db, key), true)
+                        .is_none()
+                    {
+                        bytes += size;
+                        self.check_memory(bytes)?;
+                    }
+                }
+            }
             checked!(self.fetch(&found)?);
         }
         let time = self.run.time;

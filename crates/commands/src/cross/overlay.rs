@@ -126,19 +126,13 @@ impl<'k> Overlay<'k> {
         self.check_memory(predicted)?;
         let free = match transient::at_commit(command, Budget::UNLIMITED) {
             Some(_) => 0,
-            None => self.limit_bytes - self.bytes,
+            None if command.handler.is_write() => self.limit_bytes - self.bytes,
+            None => (self.limit_bytes - self.bytes).min(self.base.memory_headroom()),
         };
         let scratch = self.scratch();
         let before = scratch.data_bytes();
         transient::grant(scratch, free);
-        let reply = run_within(
-            scratch,
-            command,
-            args,
-            context,
-            transient::logged_read_limit,
-        )
-        .reply;
+        let reply = run_within(scratch, command, args, context, transient::read_limit).reply;
         scratch.set_budget(Budget::UNLIMITED);
         if reply == NO_MEMORY {
             return Err(Stop::NoMemory);

@@ -506,7 +506,7 @@ fn run(
                 command,
                 args,
                 context,
-                transient::logged_read_limit,
+                transient::read_limit,
             ));
         });
     });

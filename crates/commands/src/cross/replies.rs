@@ -12,10 +12,8 @@ use super::overlay::Overlay;
 use super::protocol::internal;
 use super::step::BYTES_MAX;
 use super::{decode, keys_of, spans_keyspace, work};
-use crate::argument::is;
-use crate::spec::KeyFlags;
 use crate::split::Split;
-use crate::{Command, Handler, Reply, eviction, growth};
+use crate::{Command, Handler, Reply, eviction, growth, returned, transient};
 
 /// The first command on each shard of a transaction that stands for a stretch of a pipeline. It has no effect. Its argument is the
 /// limit of the shard's replies, as a little-endian u64.
@@ -53,27 +51,41 @@ pub(super) fn admit(
         return Err(eviction::OOM);
     }
     let limit = of_stretch.unwrap_or(BYTES_MAX);
-    if estimate(keyspace, ops) <= limit {
+    // At the commit, nothing refuses a pop.
+    let mut pops_fit = true;
+    work::for_each(ops, |command, db, args| {
+        pops_fit &= transient::fits(keyspace, returned::by_pop(keyspace, command, db, args));
+    });
+    if !pops_fit {
+        return Err(eviction::NO_MEMORY);
+    }
+    if estimate(keyspace, ops) <= limit.min(transient::limit(keyspace)) {
         return Ok(());
     }
     // Replicas differ in their free memory. The copies are no larger than the keys and their admitted growth.
     let (mut overlay, _no_touch) = (Overlay::new(keyspace, time, usize::MAX), NoTouch::begin());
     let (mut rest, mut args, mut bytes) = (ops, Vec::new(), 0);
-    let mut position = 0;
+    let (mut position, mut memory_bytes) = (0, 0);
     while let Some((command, db)) = decode(&mut rest, &mut args)
         && !rest.is_empty()
     {
         let reply = overlay.run(command, &args, work::context(db, time, seed, position));
-        bytes += reply.map_or(0, |reply| reply.logged_bytes());
+        if let Ok(reply) = reply {
+            bytes += reply.logged_bytes();
+            memory_bytes += reply.memory_bytes();
+        }
         if bytes > limit {
             return Err(TOO_LARGE);
+        }
+        if transient::is_exhausted(keyspace, memory_bytes) {
+            return Err(eviction::NO_MEMORY);
         }
         position += 1;
     }
     Ok(())
 }
 
-/// The most data that the replies before the last one can hold; `usize::MAX` if only running the commands shows that.
+/// The most memory that the replies before the last one can take; `usize::MAX` if only running the commands shows that.
 fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
     let (mut args, mut added, mut total) = (Vec::new(), BTreeMap::new(), 0_usize);
     while let Some((command, db)) = decode(&mut ops, &mut args)
@@ -84,9 +96,11 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
         if repeats && args.len() > 2 || spans_keyspace(spec) || spec.name == "function" {
             return usize::MAX;
         }
-        if returns_data(command, &args) {
+        if returned::may_hold_data(command, &args) {
             for (db, key) in keys_of(spec, db, &args) {
-                let stored = keyspace.entry(db, key).map_or(0, |it| it.data_bytes());
+                let stored = keyspace
+                    .entry(db, key)
+                    .map_or(0, |it| returned::of_elements(keyspace, it, usize::MAX));
                 let size = stored.saturating_add(added.get(key).copied().unwrap_or(0));
                 // Each argument may name the same field or entry.
                 let times = match spec.split {
@@ -111,15 +125,4 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
         }
     }
     total
-}
-
-/// Whether the reply to a call can hold stored data.
-fn returns_data(command: &Command, args: &[&[u8]]) -> bool {
-    let mut keys = command.spec.keys.iter();
-    match command.spec.name {
-        "set" => args[3..].iter().any(|arg| is(arg, "get")),
-        "incr" | "decr" | "incrby" | "decrby" | "hincrby" | "zincrby" => false,
-        "xclaim" | "xautoclaim" => true,
-        _ => !command.handler.is_write() || keys.any(|key| key.flags.contains(KeyFlags::ACCESS)),
-    }
 }

@@ -32,6 +32,11 @@ pub(crate) fn memory_limit(keyspace: &Keyspace) -> usize {
     keyspace.free_memory().clamp(64 << 20, 1 << 30)
 }
 
+/// The size of the commands and replies that steps may pass on. A node holds several copies of them.
+fn carried_limit(keyspace: &Keyspace) -> usize {
+    (keyspace.free_memory() / 4).max(32 << 20)
+}
+
 /// Takes a [`Step`] and returns its [`Progress`].
 pub static STEP: Command = Command {
     id: CommandId(430),
@@ -571,13 +576,19 @@ impl Speculation<'_> {
         steps: u64,
         reply: &Reply<'_>,
     ) -> Result<(), Stop> {
+        let limit = carried_limit(self.base);
+        // Before it is copied.
+        if (limit..BYTES_MAX).contains(&reply.size_bytes()) {
+            return Err(Stop::NoMemory);
+        }
         varint::put(&mut self.record, hash_of(command, args));
         varint::put(&mut self.record, steps);
         wire::encode(reply, &mut self.record);
         self.steps += steps;
-        match self.bytes.0.max(self.bytes.1 + self.record.len()) > BYTES_MAX {
-            true => Err(Stop::TooLarge),
-            false => Ok(()),
+        match self.bytes.0.max(self.bytes.1 + self.record.len()) {
+            bytes if bytes > BYTES_MAX => Err(Stop::TooLarge),
+            bytes if bytes > limit => Err(Stop::NoMemory),
+            _ => Ok(()),
         }
     }
 }

@@ -536,6 +536,11 @@ fn read<'k>(
     form: Form,
 ) -> Outcome<'k> {
     let (search, found) = find(keyspace, context.db, context.now, form, args)?;
+    let parts = 1
+        + usize::from(search.with_distance)
+        + usize::from(search.with_hash)
+        + 3 * usize::from(search.with_position);
+    transient::check(keyspace, found.len() * parts, 0)?;
     Ok(answer(&search, found))
 }
 

@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 
 use base::{DoubleText, Feature, Format};
+use keyspace::Keyspace;
 use script::{Error, Heap, TableRef, Value};
 
-use crate::{Reply, format1, score};
+use crate::{Reply, format1, score, transient};
 
 /// Tables lie in each other to this depth at the most, so that a reply can go from node to node.
 const MAX_DEPTH: usize = 30;
@@ -136,17 +137,27 @@ fn set(heap: &mut Heap, table: TableRef, key: Value, value: Value) -> Result<(),
 }
 
 /// The reply that a script's value stands for. With `resp3` the script has asked for truth values as such. `None` if it is too large.
-pub(super) fn of_value(heap: &Heap, value: Value, resp3: bool) -> Option<Reply<'static>> {
-    let mut left = MAX_BYTES;
+pub(super) fn of_value(
+    heap: &Heap,
+    value: Value,
+    resp3: bool,
+    keyspace: &Keyspace,
+) -> Option<Reply<'static>> {
+    let mut left = MAX_BYTES.min(transient::limit(keyspace));
     let reply = convert(heap, value, resp3, MAX_DEPTH, &mut left);
     (left > 0).then_some(reply)
 }
 
 /// The error for a reply that is too large.
-pub(super) fn too_large(format: Format) -> Reply<'static> {
-    Reply::refusal(match format.lacks(Feature::ResultBudgets) {
-        true => "ERR the script was run, but its reply exceeds 128 MiB and is left out",
-        false => {
+pub(super) fn too_large(keyspace: &Keyspace) -> Reply<'static> {
+    Reply::refusal(match keyspace.format() {
+        _ if !transient::fits(keyspace, MAX_BYTES) => {
+            "OOM the script's reply needs more memory than is free. Its writes were rolled back; split the work into several calls"
+        }
+        format if format.lacks(Feature::ResultBudgets) => {
+            "ERR the script was run, but its reply exceeds 128 MiB and is left out"
+        }
+        _ => {
             "ERR the script's reply exceeds 128 MiB. Its writes were rolled back; split the work into several calls"
         }
     })

@@ -150,7 +150,8 @@ fn contains(set: &Set<'_>, member: Element<'_>) -> bool {
 }
 
 /// A way to make one set of several.
-type Combine = for<'k> fn(&[Option<Set<'k>>]) -> Vec<Element<'k>>;
+type Combine = for<'k> fn(&Keyspace, &[Option<Set<'k>>]) -> Combined<'k>;
+type Combined<'k> = Result<Vec<Element<'k>>, Reply<'static>>;
 
 /// Visits the members that all sets have, until it is told to stop by `false`.
 fn visit_common<'k>(sets: &[Option<Set<'k>>], visit: &mut dyn FnMut(Element<'k>) -> bool) {
@@ -167,16 +168,17 @@ fn visit_common<'k>(sets: &[Option<Set<'k>>], visit: &mut dyn FnMut(Element<'k>)
     });
 }
 
-fn intersection<'k>(sets: &[Option<Set<'k>>]) -> Vec<Element<'k>> {
+fn intersection<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
     let mut common = Vec::new();
     visit_common(sets, &mut |member| {
         common.push(member);
         true
     });
-    common
+    transient::check(keyspace, common.len(), 0).map(|()| common)
 }
 
-fn union<'k>(sets: &[Option<Set<'k>>]) -> Vec<Element<'k>> {
+fn union<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
+    transient::check(keyspace, sets.iter().flatten().map(Set::len).sum(), 0)?;
     let mut all = Vec::new();
     let mut seen = BTreeSet::new();
     let several = sets.iter().flatten().count() > 1;
@@ -188,12 +190,12 @@ fn union<'k>(sets: &[Option<Set<'k>>]) -> Vec<Element<'k>> {
             }
         });
     }
-    all
+    Ok(all)
 }
 
-fn difference<'k>(sets: &[Option<Set<'k>>]) -> Vec<Element<'k>> {
+fn difference<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>]) -> Combined<'k> {
     let Some((Some(first), others)) = sets.split_first() else {
-        return Vec::new();
+        return Ok(Vec::new());
     };
     let others: Vec<&Set<'k>> = others.iter().flatten().collect();
     let mut rest = Vec::new();
@@ -222,7 +224,7 @@ fn difference<'k>(sets: &[Option<Set<'k>>]) -> Vec<Element<'k>> {
             }
         });
     }
-    rest
+    transient::check(keyspace, rest.len(), 0).map(|()| rest)
 }
 
 fn give<'k>(
@@ -233,7 +235,10 @@ fn give<'k>(
 ) -> Outcome<'k> {
     let sets = sets(keyspace, context.db, &args[1..], context.now)?;
     Ok(Reply::Set(
-        combine(&sets).into_iter().map(Reply::from).collect(),
+        combine(keyspace, &sets)?
+            .into_iter()
+            .map(Reply::from)
+            .collect(),
     ))
 }
 
@@ -245,7 +250,7 @@ fn store(
     combine: Combine,
 ) -> Outcome<'static> {
     let sets = sets(keyspace, context.db, &args[2..], context.stamp)?;
-    let members = combine(&sets).into_iter();
+    let members = combine(keyspace, &sets)?.into_iter();
     transient::check_copy(keyspace, members.as_slice().iter().copied())?;
     // The destination may be one of the sets.
     let members: Vec<Vec<u8>> = members

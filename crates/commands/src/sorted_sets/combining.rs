@@ -326,9 +326,13 @@ impl<'k> Call<'k> {
     }
 
     /// The members of the result, in the order of a sorted set.
-    fn members(&self) -> Scores<'k> {
+    fn members(&self, keyspace: &Keyspace) -> Result<Scores<'k>, Reply<'static>> {
         let mut members = match self.combination {
-            Combination::Union => self.union(),
+            Combination::Union => {
+                let sources = self.sources.iter().filter_map(|(source, _)| *source);
+                transient::check(keyspace, sources.map(|source| source.len()).sum(), 0)?;
+                self.union()
+            }
             Combination::Inter => {
                 let mut members = Vec::new();
                 self.visit_common(&mut |member, score| {
@@ -339,6 +343,7 @@ impl<'k> Call<'k> {
             }
             Combination::Difference => self.difference(),
         };
+        transient::check(keyspace, members.len() << u8::from(self.with_scores), 0)?;
         work::add(members.len(), work::INSERT);
         members.sort_by(|(member, score), (other, other_score)| {
             let scores = score.partial_cmp(other_score).expect("no score is NaN");
@@ -346,7 +351,7 @@ impl<'k> Call<'k> {
                 member.with_bytes(|member| other.with_bytes(|other| member.cmp(other)))
             })
         });
-        members
+        Ok(members)
     }
 
     fn union(&self) -> Scores<'k> {
@@ -438,7 +443,7 @@ fn give<'k>(
 ) -> Outcome<'k> {
     let what = (combination, Purpose::Give);
     let call = Call::parse(keyspace, name, &args[1..], (context.db, context.now), what)?;
-    Ok(members_reply(call.members(), call.with_scores))
+    Ok(members_reply(call.members(keyspace)?, call.with_scores))
 }
 
 fn keep(
@@ -456,7 +461,7 @@ fn keep(
         (context.db, context.stamp),
         what,
     )?;
-    let members = call.members();
+    let members = call.members(keyspace)?;
     transient::check_copy(keyspace, members.iter().map(|(member, _)| *member))?;
     let members = into_owned(members);
     Ok(store(keyspace, context.db, args[1], &members, name))

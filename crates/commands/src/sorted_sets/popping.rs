@@ -7,7 +7,7 @@ use super::{SORTED_SET, into_owned, numbered};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::writes;
-use crate::{Command, CommandId, Reply, WriteContext};
+use crate::{Command, CommandId, Reply, WriteContext, transient};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
@@ -94,10 +94,13 @@ pub(crate) fn pop(
         End::Min => 0..count,
         End::Max => set.len() - count..set.len(),
     };
+    transient::check(keyspace, 2 * count, 0)?;
     let mut members = Vec::with_capacity(count);
     set.for_each(ranks.clone(), end == End::Max, &mut |member, score| {
         members.push((member, score));
     });
+    let bytes = || members.iter().map(|(member, _)| member.len()).sum();
+    transient::check_pop(keyspace, count, bytes)?;
     let members = into_owned(members);
     keyspace.change_sorted_set(db, key, Absent::Leave, |set| set.remove_ranks(ranks))?;
     let event = match end {

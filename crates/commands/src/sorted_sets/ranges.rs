@@ -334,14 +334,21 @@ impl<'a> Query<'a> {
         }
     }
 
-    fn members<'k>(&self, set: Option<SortedSet<'k>>, format: Format) -> super::Scores<'k> {
-        let Some(set) = set else { return Vec::new() };
-        let ranks = self.ranks(set, format);
+    fn members<'k>(
+        &self,
+        set: Option<SortedSet<'k>>,
+        keyspace: &Keyspace,
+    ) -> Result<super::Scores<'k>, Reply<'static>> {
+        let Some(set) = set else {
+            return Ok(Vec::new());
+        };
+        let ranks = self.ranks(set, keyspace.format());
+        transient::check(keyspace, ranks.len() << u8::from(self.with_scores), 0)?;
         let mut members = Vec::with_capacity(ranks.len());
         set.for_each(ranks, self.is_reversed, &mut |member, score| {
             members.push((member, score));
         });
-        members
+        Ok(members)
     }
 }
 
@@ -353,7 +360,7 @@ fn range<'k>(
     is_reversed: Option<bool>,
 ) -> Outcome<'k> {
     let query = Query::parse(&args[2..], by, is_reversed, false)?;
-    let members = query.members(super::set(keyspace, args, context)?, keyspace.format());
+    let members = query.members(super::set(keyspace, args, context)?, keyspace)?;
     Ok(members_reply(members, query.with_scores))
 }
 
@@ -405,7 +412,7 @@ fn zrevrangebylex<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadConte
 fn zrangestore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let query = Query::parse(&args[3..], None, None, true)?;
     let source = keyspace.sorted_set(context.db, args[2], context.stamp)?;
-    let members = query.members(source, keyspace.format());
+    let members = query.members(source, keyspace)?;
     transient::check_copy(keyspace, members.iter().map(|(member, _)| *member))?;
     let members = into_owned(members);
     Ok(store(

@@ -8,7 +8,7 @@ use super::{STREAM, entry_reply, ids, number};
 use crate::argument::{NO_SUCH_KEY, Outcome, integer, is};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::reads;
-use crate::{Categories, Command, CommandId, ReadContext, Reply, help, work};
+use crate::{Categories, Command, CommandId, ReadContext, Reply, help, transient, work};
 
 const SUBCOMMAND: Spec = Spec {
     flags: Flags::READONLY,
@@ -89,16 +89,23 @@ fn xinfo<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
     match rest {
         [] => Ok(stream_reply(stream, format, now)),
         [full] if is(full, "FULL") => Ok(full_reply(stream, format, now, FEW)),
-        [full, option, count] if is(full, "FULL") && is(option, "COUNT") => Ok(full_reply(
-            stream,
-            format,
-            now,
-            match integer(count)? {
+        [full, option, count] if is(full, "FULL") && is(option, "COUNT") => {
+            let count = match integer(count)? {
                 ..0 => FEW,
                 0 => usize::MAX,
                 count => usize::try_from(count).unwrap_or(usize::MAX),
-            },
-        )),
+            };
+            // A pending entry is listed for its group and for its consumer. Each entry has five elements or more.
+            let pending = stream
+                .groups()
+                .map(|group| 2 * count.min(group.pending_len()));
+            transient::check(
+                keyspace,
+                5 * (count.min(stream.len()) + pending.sum::<usize>()),
+                0,
+            )?;
+            Ok(full_reply(stream, format, now, count))
+        }
         _ => Err(wrong_subcommand(args)),
     }
 }

@@ -7,6 +7,7 @@ use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec, lossy};
 use crate::table::{reads, writes};
+use crate::transient::Elements;
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -98,7 +99,7 @@ fn xpending<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) ->
         .and_then(|stream| stream.group(args[2]))
         .ok_or_else(|| no_group(args[1], args[2]))?;
     Ok(match range {
-        Some(range) => range.reply(group, context.now),
+        Some(range) => range.reply(keyspace, group, context.now)?,
         None => summary(group),
     })
 }
@@ -157,7 +158,7 @@ impl<'a> PendingRange<'a> {
         })
     }
 
-    fn reply<'k>(&self, group: &'k Group, now: Timestamp) -> Reply<'k> {
+    fn reply<'k>(&self, keyspace: &Keyspace, group: &'k Group, now: Timestamp) -> Outcome<'k> {
         let of_group: Box<dyn Iterator<Item = &'k Pending>> = match self.consumer {
             None => Box::new(group.pending_from(self.start)),
             Some(name) => {
@@ -182,7 +183,7 @@ impl<'a> PendingRange<'a> {
                 number(pending.deliveries),
             ])
         });
-        Reply::Array(pending.collect())
+        Elements::collect(keyspace, pending).map(Reply::Array)
     }
 }
 
@@ -402,7 +403,7 @@ fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
     if stream.and_then(|stream| stream.group(group)).is_none() {
         return Err(no_group(key, group));
     }
-    let (mut claimed, mut gone, mut made) = (Vec::new(), Vec::new(), false);
+    let (mut claimed, mut gone, mut made) = (Elements::new(keyspace), Vec::new(), false);
     let next = keyspace.change_stream_metadata(db, key, |stream| {
         made = claim.begin(stream, now);
         let pending_from = |stream: &StreamMut<'_>, from| {
@@ -414,6 +415,7 @@ fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
         while let Some(id) = next
             && left > 0
             && attempts > 0
+            && !claimed.is_full()
         {
             attempts -= 1;
             work::add(1, work::INSERT);
@@ -432,7 +434,7 @@ fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
     }
     Ok(Reply::Array(vec![
         ids::reply(next.flatten().unwrap_or(StreamId::MIN)),
-        Reply::Array(claimed),
+        Reply::Array(claimed.into_taken()),
         Reply::Array(gone),
     ]))
 }

@@ -15,6 +15,7 @@ use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
 use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec, lossy};
 use crate::table::{reads, writes};
+use crate::transient::Elements;
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
 /// Keys after the word STREAMS, in the first half of what follows.
@@ -260,7 +261,7 @@ fn xread<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Ou
         let entries = stream
             .into_iter()
             .flat_map(|stream| after(stream, last_seen));
-        let entries: Vec<_> = entries.take(reading.count).map(entry_reply).collect();
+        let entries = Elements::collect(keyspace, entries.take(reading.count).map(entry_reply))?;
         if !entries.is_empty() {
             let entries = Reply::Array(entries);
             if is_again {
@@ -378,11 +379,15 @@ impl Reader<'_> {
         let Some(group) = stream.group(self.group) else {
             return Ok(None);
         };
-        let (mut claimed, mut delivered, mut replies) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut claimed, mut delivered) = (Vec::new(), Vec::new());
+        let mut replies = Elements::new(keyspace);
         if let Some(min_idle) = self.reading.min_idle {
             let due = claimable(stream, group);
             let due = due.take_while(|(pending, _)| idle(pending, stamp) >= min_idle);
             for (pending, entry) in due.take(self.reading.count) {
+                if replies.is_full() {
+                    break;
+                }
                 claimed.push((entry.id, delivered_again(pending.deliveries, self.format)));
                 replies.push(claimed_reply(
                     entry,
@@ -392,12 +397,16 @@ impl Reader<'_> {
             }
         }
         for entry in after(stream, group.last_id()).take(self.reading.count - claimed.len()) {
+            if replies.is_full() {
+                break;
+            }
             delivered.push(entry.id);
             replies.push(match self.reading.min_idle {
                 Some(_) => claimed_reply(entry, 0, 0),
                 None => entry_reply(entry).into_owned(),
             });
         }
+        let replies = replies.into_taken();
         if replies.is_empty() && self.format.lacks(Feature::CorrectedStreams) {
             return Ok(None);
         }
@@ -429,13 +438,16 @@ impl Reader<'_> {
         id: StreamId,
     ) -> Result<Vec<Reply<'static>>, Reply<'static>> {
         let WriteContext { db, stamp, .. } = self.context;
-        let (mut delivered, mut replies) = (Vec::new(), Vec::new());
+        let (mut delivered, mut replies) = (Vec::new(), Elements::new(keyspace));
         if let Some(stream) = keyspace.stream(db, key, stamp)?
             && let Some(group) = stream.group(self.group)
             && let Some(consumer) = group.consumer(self.consumer)
             && let Some(from) = id.next()
         {
             for id in consumer.pending_from(from).take(self.reading.count) {
+                if replies.is_full() {
+                    break;
+                }
                 let entry = stream.get(id);
                 if entry.is_some() {
                     let before = group.pending(id).map_or(0, |pending| pending.deliveries);
@@ -452,7 +464,7 @@ impl Reader<'_> {
                 assign(group, self.format, id, self.consumer, stamp, deliveries);
             }
         })?;
-        Ok(replies)
+        Ok(replies.into_taken())
     }
 
     /// Changes the group once its consumer is there.

@@ -195,6 +195,11 @@ impl Shard {
     pub(super) fn long_reads_done(&mut self, done: LongReadsDone, effects: &mut Effects) {
         let still_leads = |term| self.is_leader() && self.term() == term;
         if done.term.map_or(!self.is_quarantined, still_leads) && !self.watch.is_abandoned() {
+            let queue = match done.term {
+                Some(_) => &mut self.reads.long,
+                None => &mut self.reads.stale,
+            };
+            queue.splice(..0, done.rest);
             for (request, replies) in done.answers {
                 // A wait for locks gets here when other reads have used up the turn's allowance.
                 match Outcome::is_pending(&replies) {
@@ -204,6 +209,7 @@ impl Shard {
             }
         } else {
             let requests = done.answers.into_iter().map(|(request, _)| request);
+            let requests = requests.chain(done.rest.into_iter().map(|(request, _)| request));
             Self::refuse(requests.collect(), self.not_leader(), effects);
         }
     }

@@ -1,0 +1,59 @@
+"""No reply ends a capped node, however many elements it has and however many clients get one."""
+
+from support.resp import ReplyError, command
+from test_memory_limits import MIB, PROCESS_LIMIT, cap, guard, peak
+
+TINY = 20_000_000
+CALL = "return redis.call(unpack(ARGV))"
+
+
+def test_a_reply_of_many_tiny_elements_is_refused_without_effect(make_node):
+    node = cap(make_node(cluster__shards=2)).start("--threads", "2")
+    guard(node)
+    with node.connect(timeout=60) as connection:
+        push = "local t = {} for i = 1, 5000 do t[i] = '1' end for i = 1, 400 do redis.call('rpush', KEYS[1], unpack(t)) end"
+        for _ in range(TINY // 2_000_000):
+            connection.call("EVAL", push, 1, "{a}list")
+        connection.call("HSET", "{a}hash", 1, 1)
+        connection.call("ZADD", "{a}zset", 1, 1)
+        for call in [
+            ("LRANGE", "{a}list", 0, -1),
+            ("LPOS", "{a}list", 1, "COUNT", 0),
+            ("SORT_RO", "{a}list", "BY", "nosort"),
+            ("HRANDFIELD", "{a}hash", -(4 << 20), "WITHVALUES"),
+            ("ZRANDMEMBER", "{a}zset", -(4 << 20), "WITHSCORES"),
+            ("LPOP", "{a}list", TINY),
+            ("BLMPOP", 0, 1, "{a}list", "RIGHT", "COUNT", TINY),
+            ("LMPOP", 2, "{b}absent", "{a}list", "LEFT", "COUNT", TINY),
+        ]:
+            for calls in [
+                [call],
+                [("EVAL", CALL, 1, "{a}list", *call)],
+                [("MULTI",), call, ("EXEC",)],
+                [("MULTI",), ("INCR", "{b}count"), call, ("EXEC",)],
+            ]:
+                connection.send(b"".join(command(*each) for each in calls))
+                reply = [connection.reply() for _ in calls][-1]
+                refusal = reply[-1] if isinstance(reply, list) else reply
+                assert isinstance(refusal, ReplyError), calls
+                assert "OOM " in str(refusal), calls
+        assert connection.call("LLEN", "{a}list") == TINY
+        assert connection.call("LPOP", "{a}list", 1000) == [b"1"] * 1000
+    assert peak(node) < PROCESS_LIMIT
+
+
+def test_a_transaction_stops_when_its_replies_have_used_up_the_memory(make_node):
+    node = cap(make_node()).start("--threads", "2")
+    guard(node)
+    with node.connect(timeout=60) as connection:
+        connection.call("SET", "big", b"x" * 20 * MIB)
+        assert connection.call("SETRANGE", "filler", 55 * MIB, "x")
+        for number in range(3):
+            assert connection.call("COPY", "filler", number)
+        for call in ("GET", "big"), ("GETEX", "big", "PERSIST"):
+            connection.call("MULTI")
+            for _ in range(30):
+                connection.call(*call)
+            replies = [len(each) if isinstance(each, bytes) else str(each)[:16] for each in connection.call("EXEC")]
+            # The seventh crosses 64 MiB plus the free memory, which is about 70 MiB.
+            assert replies == [20 * MIB] * 7 + ["ERR not executed"] * 23
