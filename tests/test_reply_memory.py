@@ -1,6 +1,12 @@
 """No reply ends a capped node, however many elements it has and however many clients get one."""
 
+import select
+from contextlib import ExitStack
+
+import pytest
+
 from support.resp import ReplyError, command
+from support.waiting import wait_until
 from test_memory_limits import MIB, PROCESS_LIMIT, cap, guard, peak
 
 TINY = 20_000_000
@@ -57,3 +63,30 @@ def test_a_transaction_stops_when_its_replies_have_used_up_the_memory(make_node)
             replies = [len(each) if isinstance(each, bytes) else str(each)[:16] for each in connection.call("EXEC")]
             # The seventh crosses 64 MiB plus the free memory, which is about 70 MiB.
             assert replies == [20 * MIB] * 7 + ["ERR not executed"] * 23
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_large_replies_to_many_writing_clients_all_arrive(make_cluster, nodes):
+    size, clients = 25 * MIB, 32
+    cluster = make_cluster(nodes, cluster__heartbeat_ms=500, cluster__election_ms=2500)
+    for node in cluster.nodes:
+        cap(node).spawn("--threads", "2")
+    leader = cluster.wait_until_ok().leader()
+    node = [*cluster.others(leader), leader][0]
+    guard(leader)
+    client = node.client()
+    client.setrange("big", size - 1, "x")
+    with ExitStack() as stack:
+        waiting = [stack.enter_context(node.connect(timeout=60)) for _ in range(clients)]
+        for connection in waiting:
+            connection.send(command("GETEX", "big", "PERSIST"))
+        budget = PROCESS_LIMIT // 4
+        wait_until(lambda: client.info("memory")["client_memory_used"] > budget, "unread replies exceed the budget")
+        assert client.set("small", 1)
+        for _ in range(clients):
+            readable = select.select([connection.socket for connection in waiting], [], [], 60)[0]
+            connection = next(connection for connection in waiting if connection.socket in readable)
+            assert len(connection.reply()) == size
+            waiting.remove(connection)
+    assert client.info("stats")["evicted_clients"] == 0
+    assert max(peak(node) for node in cluster.nodes) < PROCESS_LIMIT

@@ -13,6 +13,7 @@ use std::vec;
 use base::{Db, Feature, ShardId, SlotMap};
 use commands::blocking::Wait;
 use commands::cross::{Halt, belief};
+use commands::returned::may_hold_data;
 use commands::split::{self, Gather, Route};
 use commands::watch::Question;
 use commands::{Command, Reply};
@@ -176,6 +177,26 @@ impl Batch {
     /// submitting it.
     pub fn refuse(&mut self, reply: Reply<'static>) {
         self.pipeline.refuse_rest(reply);
+    }
+
+    /// Whether the reply to one of its commands may be far larger than the command.
+    pub fn may_return_data(&self) -> bool {
+        let mut found = self.pipeline.may_return_data();
+        for part in &self.parts {
+            part.commands
+                .for_each(|command, _, args| found |= may_hold_data(command, args));
+        }
+        found
+    }
+
+    /// Answers its commands with `TRYAGAIN`, in place of submitting it.
+    pub fn refuse_busy(&mut self) {
+        match &mut self.parts[..] {
+            [] => self.pipeline.refuse_busy(),
+            parts => parts
+                .iter_mut()
+                .for_each(|part| part.outcome = Err(Refusal::Busy)),
+        }
     }
 
     /// About the size of the replies that it holds, and never less.
@@ -453,7 +474,10 @@ impl Batch {
             position += 1;
         });
         self.pipeline.replies = part.outcome.unwrap_or_default();
-        self.pipeline.run(&mut context).await;
+        match self.pipeline.has_writes && *halt == Halt::Again {
+            true => self.pipeline.is_paused = true,
+            false => self.pipeline.run(&mut context).await,
+        }
         self.shared.written.push(META);
     }
 
@@ -534,11 +558,15 @@ impl Batch {
         } else if let Some(part) = self.parts.pop() {
             match part.outcome {
                 Ok(replies) => {
-                    replies.iter().take(len).for_each(|reply| show(Some(reply)));
-                    if replies.len() < len {
+                    let is_short = replies.len() < len;
+                    // Each is freed before the next one is copied.
+                    for reply in replies.into_iter().take(len) {
+                        show(Some(&reply));
+                        reply.discard();
+                    }
+                    if is_short {
                         show(None);
                     }
-                    replies.into_iter().for_each(Reply::discard);
                 }
                 Err(refusal) => {
                     let reply = refusals::reply(refusal);

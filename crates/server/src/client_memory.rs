@@ -2,7 +2,7 @@
 //!
 //! Each client has an [`Account`] of its large buffers. When their sum exceeds the budget, the clients with the most are disconnected.
 //! A client whose write is in flight, or who is receiving the reply to one, is spared: the reply may be all that is left of what the
-//! write removed.
+//! write removed. So that such replies cannot pile up, further writes that return data wait while the node [is congested](Account::is_congested).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,8 +19,10 @@ use crate::clients::Client;
 const UNIT_BYTES: usize = 16 << 10;
 /// The smallest budget, as in Redis.
 const LEAST_BYTES: usize = 128 << 10;
+/// Unsent replies hold back no writes below this size, however small the budget is.
+const CONGESTED_BYTES: usize = 64 << 20;
 /// A client that has not read from the reply to its write for this long is no longer spared.
-const STALL: Duration = Duration::from_secs(10);
+pub(crate) const STALL: Duration = Duration::from_secs(10);
 
 /// The kinds of buffers that a client has.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +41,8 @@ pub(crate) enum Buffer {
 #[derive(Debug, Default)]
 pub(crate) struct ClientMemory {
     used_bytes: AtomicUsize,
+    /// The part of it in [`Buffer::Output`].
+    output_bytes: AtomicUsize,
     /// 0 for none.
     limit_bytes: AtomicUsize,
     evicted: AtomicU64,
@@ -175,6 +179,9 @@ impl Account {
             known.store(bytes, Relaxed);
             let change = bytes.wrapping_sub(before);
             self.memory.used_bytes.fetch_add(change, Relaxed);
+            if let Buffer::Output = buffer {
+                self.memory.output_bytes.fetch_add(change, Relaxed);
+            }
         }
         bytes > before
     }
@@ -190,6 +197,13 @@ impl Account {
         self.awaits_write.store(awaits, Relaxed);
     }
 
+    /// Whether the unsent replies of all clients exceed the budget, which only those of spared clients can do for long.
+    #[inline]
+    pub(crate) fn is_congested(&self) -> bool {
+        let bytes = self.memory.output_bytes.load(Relaxed);
+        bytes > CONGESTED_BYTES && (1..bytes).contains(&self.memory.limit_bytes())
+    }
+
     fn total_bytes(&self) -> usize {
         self.bytes.iter().map(|bytes| bytes.load(Relaxed)).sum()
     }
@@ -198,6 +212,7 @@ impl Account {
 impl Drop for Account {
     fn drop(&mut self) {
         self.memory.clients().remove(&self.client);
+        self.record(Buffer::Output, 0);
         self.memory
             .used_bytes
             .fetch_sub(self.total_bytes(), Relaxed);

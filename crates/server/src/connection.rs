@@ -228,19 +228,28 @@ impl Serving<'_, '_, '_> {
             more = match step {
                 Step::NeedsInput => false,
                 Step::Submit(mut batch) => {
+                    let mut is_admitted = true;
                     if batch.may_write() {
                         self.client.account.set_awaits_write(true);
+                        if self.client.account.is_congested() {
+                            is_admitted = Box::pin(self.hold_back(&mut batch)).await;
+                        }
                     }
-                    self.submit(&mut batch, session).await;
+                    if is_admitted {
+                        self.submit(&mut batch, session).await;
+                    }
                     while let Some(mut rest) =
                         session.answer(batch, &taken[from..], &mut output, server)
                     {
                         let read_ahead = server.shared().config.query_limit_bytes;
-                        if !self.send_reading(&output, read_ahead).await? {
+                        if !output.is_empty() && !self.send_reading(&output, read_ahead).await? {
                             return Ok(End::Closed("closed by the server"));
                         }
                         output.clear();
-                        self.submit(&mut rest, session).await;
+                        output.shrink_to(KEPT_BYTES);
+                        if !rest.may_write() || Box::pin(self.hold_back(&mut rest)).await {
+                            self.submit(&mut rest, session).await;
+                        }
                         batch = rest;
                     }
                     session.finish(&mut output, server).await;

@@ -844,7 +844,7 @@ impl Session {
         });
         self.keeps_replies = kept;
         if rest.is_some() && self.closing.is_none() {
-            (self.seen, self.left_out) = (seen, left_out);
+            (self.seen, self.left_out, self.calls) = (seen, left_out, calls);
             return rest;
         }
         self.count_answered(taken);

@@ -10,7 +10,7 @@ use commands::blocking::{Wait, may_serve};
 use commands::cross::{EXPECT, GUARD, protocol};
 use commands::log::{LogError, decode};
 use commands::watch::{ASK, Question};
-use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth};
+use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth, returned};
 use keyspace::Keyspace;
 use thiserror::Error;
 
@@ -136,7 +136,7 @@ pub struct Commands {
     is_trial: bool,
     /// Whether a write may make the data grow.
     grows: bool,
-    /// Whether [`Commands::growth_bytes`] has anything to predict.
+    /// Whether [`Commands::growth_bytes`] or [`Commands::reply_bytes`] has anything to predict.
     amplifies: bool,
     /// See [`Commands::may_serve`].
     may_serve: bool,
@@ -212,11 +212,21 @@ fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
         || command.id == commands::import::IMPORT.id
 }
 
+/// Whether the growth or the reply of a call is predicted.
+#[inline]
+fn may_amplify(command: &Command, args: &[&[u8]]) -> bool {
+    match command.spec.name {
+        "get" => false,
+        "set" if args.len() == 3 => false,
+        _ => growth::is_predicted(command) || returned::is_predicted(command, args),
+    }
+}
+
 impl Commands {
     /// Adds a command. `args[0]` is its name.
     pub fn push(&mut self, command: &Command, db: Db, args: &[&[u8]]) {
         self.grows |= may_grow(command, args);
-        self.amplifies |= growth::is_predicted(command);
+        self.amplifies |= may_amplify(command, args);
         let (access, out) = if command.handler.is_write() {
             (Access::Write, self.writes.to_mut())
         } else {
@@ -419,6 +429,18 @@ impl Commands {
         bytes
     }
 
+    /// The sum of [`returned::predict`] over the writes.
+    #[inline]
+    pub fn reply_bytes(&self, keyspace: &Keyspace) -> usize {
+        let mut bytes = 0;
+        if self.amplifies {
+            self.for_each_write(|command, db, args| {
+                bytes += returned::predict(keyspace, command, db, args);
+            });
+        }
+        bytes
+    }
+
     /// Whether any of them writes.
     pub fn has_writes(&self) -> bool {
         !self.writes.is_empty()
@@ -517,7 +539,7 @@ impl Commands {
                 }
                 waits |= may_wait(command, &args);
                 grows |= may_grow(command, &args);
-                amplifies |= growth::is_predicted(command);
+                amplifies |= may_amplify(command, &args);
                 serves |= may_serve(&command.spec);
                 caller.may_run_scripts |= commands::cross::runs_script(&command.spec)
                     || command.id == commands::transaction::EXEC.id;

@@ -4,13 +4,14 @@
 //! tried as one transaction first, which takes three rounds however long it is. No limit of that transaction shows in the replies:
 //! if it fails without an effect, the commands run one by one.
 //!
-//! A pipeline pauses once its replies have grown large, and goes on when the front end has taken them.
+//! A pipeline pauses once its replies have grown large, or when those of other clients have halted its writes. It goes on when the front
+//! end has taken the replies and has the memory for more.
 
 use base::{Db, ShardId, SlotMap};
 use commands::cross::{self, Halt};
 use commands::split::{Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
-use commands::{Command, Flags, Reply, growth};
+use commands::{Command, Flags, Reply, growth, returned};
 use shard::{Commands, HangUp, Refusal};
 
 use super::plan::Failure;
@@ -131,6 +132,7 @@ pub(crate) struct Pipeline {
 enum End {
     Refused(Refusal, usize),
     TooLarge,
+    Paused,
 }
 
 impl Pipeline {
@@ -179,12 +181,24 @@ impl Pipeline {
         self.is_paused = false;
     }
 
+    /// Refuses the commands that have no reply, in place of running them.
+    pub(crate) fn refuse_busy(&mut self) {
+        (self.refusal, self.is_paused) = (Some((Refusal::Busy, 1)), false);
+    }
+
+    /// See [`Batch::may_return_data`](crate::Batch::may_return_data).
+    pub(crate) fn may_return_data(&self) -> bool {
+        Call::all(&self.bytes).any(|call| returned::may_hold_data(call.command, &call.args))
+    }
+
     /// Shows each reply and keeps only the commands that wait in a pause; see [`Replies::for_each`](crate::Replies::for_each).
     pub(crate) fn take_replies(&mut self, mut show: impl FnMut(Option<&Reply<'_>>)) {
         let (done, missing) = (self.replies.len(), self.scopes.len() - self.replies.len());
-        std::mem::take(&mut self.replies)
-            .iter()
-            .for_each(|reply| show(Some(reply)));
+        // Each is freed before the next one is copied.
+        for reply in std::mem::take(&mut self.replies) {
+            show(Some(&reply));
+            reply.discard();
+        }
         if self.is_paused {
             let done_bytes: usize = Call::all(&self.bytes)
                 .take(done)
@@ -253,6 +267,7 @@ impl Pipeline {
                 }
                 Err(End::Refused(refusal, count)) => return self.refusal = Some((refusal, count)),
                 Err(End::TooLarge) => return,
+                Err(End::Paused) => return self.is_paused = true,
             }
         }
     }
@@ -408,6 +423,7 @@ impl Run<'_> {
             self.replies.extend(replies.into_iter().skip(guards));
         }
         match halt {
+            Some(Halt::Again) if calls.iter().any(is_write) => Err(End::Paused),
             // It has met no lock, so a transaction would not help.
             Some(Halt::Again) => Ok(()),
             Some(Halt::Foreign) => {

@@ -2,7 +2,7 @@
 //!
 //! Only the leader knows which keys were read, so it chooses the keys to evict, one entry at a time. The budget bounds
 //! what writes add meanwhile. It is the shard's data size plus the shard's share of the node's free memory. Writes that
-//! are predicted to exceed the share are a burst: one shard of a node at a time may have one in flight.
+//! are predicted to exceed the share, or to have large replies, are a burst: one shard of a node at a time may have one in flight.
 //!
 //! Of several shards, each evicts its [share](crate::memory::shares) of the excess of the fullest node that holds it. A shard
 //! whose keys are clearly colder than those that another one is losing also frees memory ahead of the limit.
@@ -29,6 +29,8 @@ const EVICTED: usize = 1000;
 const WRITE_BYTES: usize = 64;
 /// Less growth than this is never a burst, and no reason for replicas to evict on their own.
 const SMALL_BYTES: usize = 1 << 20;
+/// Writes whose replies are predicted to take more than this are a burst. Entries in flight would all be applied before any is sent.
+const LARGE_REPLY_BYTES: usize = 4 << 20;
 /// A shard evicts this much beyond its share for its own writes, so that small writes need not wait for another shard's turn.
 const BEYOND_SHARE_BYTES: usize = 64 << 10;
 /// A cold shard keeps this fraction of `maxmemory` free for warmer ones.
@@ -231,6 +233,10 @@ impl Memory {
         let writes = writes.iter().map(|request| &request.commands);
         let logged =
             shard.in_flight_bytes() + writes.clone().map(Commands::size_bytes).sum::<usize>();
+        let replies: usize = writes
+            .clone()
+            .map(|commands| commands.reply_bytes(keyspace))
+            .sum();
         let predicted: usize = match shards > 1 || evicts {
             true => writes.map(|commands| commands.growth_bytes(keyspace)).sum(),
             false => 0,
@@ -279,7 +285,8 @@ impl Memory {
             string_bytes: limits.string_bytes,
         };
         let share = soft.saturating_sub(used) / shards;
-        (budget, shards > 1 && predicted > share.max(SMALL_BYTES))
+        let grows = shards > 1 && predicted > share.max(SMALL_BYTES);
+        (budget, grows || replies > LARGE_REPLY_BYTES)
     }
 }
 

@@ -11,7 +11,7 @@ use commands::Reply;
 use coordinator::{Batch, refusals};
 
 use super::Serving;
-use crate::client_memory::Buffer;
+use crate::client_memory::{Buffer, STALL};
 use crate::clients::Client;
 use crate::session::Session;
 
@@ -23,6 +23,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// While a batch is in flight and further input waits, the socket is checked this often for a hang-up.
 const HANG_UP_POLL: Duration = Duration::from_millis(10);
+
+/// A write that is held back is refused after this time, by when clients that do not read are disconnected.
+const HELD_BACK: Duration = STALL.saturating_add(Duration::from_secs(5));
 
 /// An invalidation for a blocked client waits this long for the reply, which it must follow if one entry caused both.
 const REPLY_FIRST: Duration = Duration::from_millis(50);
@@ -60,6 +63,28 @@ impl Serving<'_, '_, '_> {
             () = Box::pin(self.hung_up()) => session.note_hang_up(),
         }
         submitted.await;
+    }
+
+    /// Holds a batch with writes back while its replies could add to those that congest the node. Returns false if it has refused the
+    /// batch instead: the wait was too long, or the client has hung up and may have sent its writes again.
+    pub(super) async fn hold_back(&mut self, batch: &mut Batch) -> bool {
+        if !self.client.account.is_congested() || !batch.may_return_data() {
+            return true;
+        }
+        let account = &self.client.account;
+        let relieved = tokio::time::timeout(HELD_BACK, async {
+            while account.is_congested() {
+                tokio::time::sleep(HANG_UP_POLL).await;
+            }
+        });
+        let is_admitted = tokio::select! {
+            relieved = relieved => relieved.is_ok(),
+            () = self.hung_up() => false,
+        };
+        if !is_admitted {
+            batch.refuse_busy();
+        }
+        is_admitted
     }
 
     async fn hung_up(&mut self) {
