@@ -1,5 +1,6 @@
 """maxmemory per command, the guard that keeps a process alive, and the return of freed memory."""
 
+import json
 import os
 import random
 import re
@@ -190,6 +191,22 @@ def test_a_refill_at_the_guard_waits_for_the_snapshot_that_holds_the_flushed_dat
     client.bgsave()
     client.flushall()
     assert fill() == len(calls)
+    assert peak(node) < PROCESS_LIMIT
+
+
+def test_a_refill_with_large_values_waits_until_the_flushed_data_is_no_longer_reported_resident(make_node):
+    node = cap(make_node(**BURSTS)).start("--threads", "2")
+    client = node.client()
+    calls = [("SETRANGE", f"key:{number}", MIB - 192, "x") for number in range(guard(node) // MIB * 9 // 10)]
+
+    def reported_bytes():
+        return json.loads(client.execute_command("PICCOLO", "STATUS"))["nodes"][0]["memory_bytes"]
+
+    assert accepted(client, calls) == len(calls)
+    wait_until(lambda: reported_bytes() > len(calls) * MIB, "the node has reported its resident memory")
+    client.bgsave()
+    client.flushall()
+    assert accepted(client, calls) == len(calls)
     assert peak(node) < PROCESS_LIMIT
 
 

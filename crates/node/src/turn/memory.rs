@@ -7,7 +7,8 @@
 //! Of several shards, each evicts its [share](crate::memory::shares) of the excess of the fullest node that holds it. A shard
 //! whose keys are clearly colder than those that another one is losing also frees memory ahead of the limit.
 //!
-//! Deleted data that a snapshot retains counts for the hard limit alone. Eviction cannot free it, and writes wait for it.
+//! Deleted data that a snapshot retains counts for the hard limit alone. Eviction cannot free it, and writes wait for it. They
+//! also wait for data that was just freed to leave the resident memory that nodes report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,6 +36,8 @@ const LARGE_REPLY_BYTES: usize = 4 << 20;
 const BEYOND_SHARE_BYTES: usize = 64 << 10;
 /// A cold shard keeps this fraction of `maxmemory` free for warmer ones.
 const YIELDED_DIVISOR: usize = 32;
+/// Freed data may show in the reported resident memory for this long.
+const RESIDENT_LAG: Duration = Duration::from_secs(5);
 /// A burst that waits for another one tries again this often.
 pub(super) const BURST_RETRY: Duration = Duration::from_millis(1);
 
@@ -51,6 +54,8 @@ pub(super) struct Memory {
     published: (usize, u64),
     /// Its part of [`NodeMemory::retained_bytes`].
     retained_bytes: usize,
+    /// The most that the node's data and snapshots took at a tick within about [`RESIDENT_LAG`], and when.
+    recent_peak: (usize, Duration),
     /// [`Keyspace::data_bytes`] as of the last tick.
     pub(super) data_bytes: usize,
     /// The last eviction entry.
@@ -68,7 +73,7 @@ pub(super) struct Memory {
     writes: usize,
     /// The entry of this shard's burst.
     burst: Option<EntryId>,
-    /// Since when writes have waited to begin a burst, or for a snapshot to free memory.
+    /// Since when writes have waited to begin a burst, or for memory that is being freed.
     pub(super) waits_since: Option<Duration>,
 }
 
@@ -80,6 +85,7 @@ impl Memory {
             capacity: None,
             published: (0, 0),
             retained_bytes: 0,
+            recent_peak: (0, Duration::ZERO),
             data_bytes: 0,
             eviction: (0, 0),
             eviction_bytes: 0,
@@ -205,21 +211,25 @@ impl Memory {
         keyspace.retained_bytes() + all.saturating_sub(self.retained_bytes)
     }
 
-    /// Whether `writes` may reach the hard limit only because of the memory that snapshots retain.
-    fn awaits_snapshot(&self, shard: &Shard, keyspace: &Keyspace, writes: &[Request]) -> bool {
+    /// Whether `writes` may reach the hard limit only because of the memory that snapshots retain, or the limit on resident memory
+    /// only because of data that is freed already.
+    fn awaits_freeing(&self, shard: &Shard, keyspace: &Keyspace, writes: &[Request]) -> bool {
         let retained = self.retained(keyspace);
-        let Some(limits) = self.limits(keyspace).filter(|_| retained > 0) else {
+        let has_shrunk = self.recent_peak.0 > self.node.used_bytes() + SMALL_BYTES;
+        let Some(limits) = self.limits(keyspace).filter(|_| retained > 0 || has_shrunk) else {
             return false;
         };
         let mut writes = writes.iter().map(|request| &request.commands);
         let growth = writes
             .clone()
             .map(|commands| commands.growth_bytes(keyspace) + commands.size_bytes());
-        let used = keyspace.live_bytes() + self.elsewhere() + shard.in_flight_bytes();
-        let used = growth.fold(used, usize::saturating_add);
+        let growth = growth.fold(shard.in_flight_bytes(), usize::saturating_add);
+        let used = growth.saturating_add(keyspace.live_bytes() + self.elsewhere());
         // The margin is for growth that is not predicted, and for that of entries in flight.
         let margin = limits.hard_bytes.saturating_sub(limits.soft_bytes) / 2;
-        used.min(limits.soft_bytes) + retained > limits.hard_bytes - margin
+        let is_retained =
+            retained > 0 && used.min(limits.soft_bytes) + retained > limits.hard_bytes - margin;
+        (is_retained || growth.saturating_mul(2) > limits.spare_bytes)
             && writes.any(|commands| commands.priority(keyspace) == Priority::Data)
     }
 
@@ -354,6 +364,11 @@ impl Turn {
             });
         }
         if tick {
+            let held = memory.node.used_bytes() + memory.node.retained_bytes();
+            let now = outside.now().monotonic;
+            if held >= memory.recent_peak.0 || now > memory.recent_peak.1 + RESIDENT_LAG {
+                memory.recent_peak = (held, now);
+            }
             memory.set_target(shard, outside);
             outside.read_keyspace(|keyspace| {
                 let free = |limits: Limits| {
@@ -372,7 +387,7 @@ impl Turn {
         }
     }
 
-    /// Evicts ahead of `writes` and returns their budget; `None` if they have to wait for another burst or a snapshot.
+    /// Evicts ahead of `writes` and returns their budget; `None` if they have to wait for another burst or for memory.
     pub(super) fn budget_for(
         &mut self,
         writes: &[Request],
@@ -389,12 +404,12 @@ impl Turn {
         let (memory, shard) = (&mut self.memory, self.shard.as_ref()?);
         let (mut budget, is_burst) =
             outside.read_keyspace(|keyspace| memory.budget(shard, keyspace, writes));
-        let awaits_snapshot =
-            outside.read_keyspace(|keyspace| memory.awaits_snapshot(shard, keyspace, writes));
-        if is_burst && !awaits_snapshot && memory.node.try_begin_burst() {
+        let awaits_freeing =
+            outside.read_keyspace(|keyspace| memory.awaits_freeing(shard, keyspace, writes));
+        if is_burst && !awaits_freeing && memory.node.try_begin_burst() {
             memory.burst = Some((shard.term(), shard.last_index() + 1));
             (budget, _) = outside.read_keyspace(|keyspace| memory.budget(shard, keyspace, writes));
-        } else if is_burst || awaits_snapshot {
+        } else if is_burst || awaits_freeing {
             let now = clock.now(outside).monotonic;
             // Before a forwarding node would give up, the writes go on with the shard's ordinary share.
             if now < *memory.waits_since.get_or_insert(now) + self.config.patience / 2 {
