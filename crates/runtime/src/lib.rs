@@ -26,6 +26,7 @@ mod crashes;
 mod driver;
 mod follower_reads;
 mod host;
+mod job_gate;
 mod log;
 mod mailbox;
 mod memory_limit;

@@ -211,6 +211,7 @@ impl Store {
             hash_seed: map.hash_seed,
             log,
             saves: Saves::default(),
+            jobs: crate::job_gate::JobGate::default(),
         });
         let threads =
             SnapshotThreads::start(Arc::clone(self), Arc::new(recovered.snapshots), policy)

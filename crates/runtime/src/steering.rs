@@ -266,14 +266,19 @@ impl Steering {
 
     fn status(&self) -> NodeStatus {
         let (disk_free_bytes, disk_total_bytes) = disk_space(self.folder.path());
+        let limit_bytes = MemoryLimit::detect(self.store.cores()).map(|limit| limit.bytes);
+        let memory_bytes = memory();
+        if let Some(running) = self.store.running() {
+            let free_bytes = limit_bytes.map(|limit| limit.saturating_sub(memory_bytes));
+            running.jobs.set_free_memory(free_bytes);
+        }
         NodeStatus {
             epoch: 0,
             incarnation: self.supervisor.identity().incarnation,
             disk_free_bytes,
             disk_total_bytes,
-            memory_bytes: memory(),
-            memory_limit_bytes: MemoryLimit::detect(self.store.cores())
-                .map_or(0, |limit| limit.bytes),
+            memory_bytes,
+            memory_limit_bytes: limit_bytes.unwrap_or(0),
             refuses_writes: self.store.is_disk_full(),
             replicas: self.store.replica_statuses(),
         }

@@ -91,6 +91,7 @@ pub(crate) struct Running {
     pub(crate) log: Arc<LogWriter>,
     pub(crate) memory: Arc<node::NodeMemory>,
     pub(crate) saves: Saves,
+    pub(crate) jobs: crate::job_gate::JobGate,
 }
 
 /// A shard's keyspace as it is right now, for reads. Writes wait while it is held, so it must be

@@ -73,7 +73,7 @@ pub(crate) fn start(running: &Arc<Running>, shard: usize, job: Job) {
     let running = Arc::clone(running);
     cell.worker.run(Box::new(move || {
         let cell = &running.cells[shard];
-        let done = match job {
+        let done = running.jobs.run(|| match job {
             Job::Read(reads) => reads.run(&keyspace),
             job => {
                 let keyspace = Arc::get_mut(&mut keyspace).expect("it was withdrawn for this job");
@@ -85,7 +85,7 @@ pub(crate) fn start(running: &Arc<Running>, shard: usize, job: Job) {
                     trial => trial.run(keyspace),
                 })
             }
-        };
+        });
         cell.end_job(done, keyspace);
         running.log.wake_shards();
     }));
