@@ -45,6 +45,8 @@ pub(crate) struct ClientMemory {
     output_bytes: AtomicUsize,
     /// 0 for none.
     limit_bytes: AtomicUsize,
+    /// How far the resident memory is above three quarters of the process limit.
+    shortage_bytes: AtomicUsize,
     evicted: AtomicU64,
     clients: Mutex<BTreeMap<u64, Weak<Client>>>,
     /// Held while clients are chosen, so that two threads do not evict for the same excess.
@@ -78,8 +80,20 @@ impl ClientMemory {
         self.used_bytes.load(Relaxed)
     }
 
+    /// The budget, of which up to half gives way to a shortage.
     pub(crate) fn limit_bytes(&self) -> usize {
-        self.limit_bytes.load(Relaxed)
+        let limit = self.limit_bytes.load(Relaxed);
+        limit - self.shortage_bytes.load(Relaxed).min(limit / 2)
+    }
+
+    /// Takes the resident memory and the limit of the process, 0 if it has none, and enforces the budget.
+    pub(crate) fn note_resident(&self, bytes: usize, process_bytes: usize) {
+        let shortage = match process_bytes {
+            0 => 0,
+            limit => bytes.saturating_sub(limit / 4 * 3),
+        };
+        self.shortage_bytes.store(shortage, Relaxed);
+        self.enforce();
     }
 
     pub(crate) fn set_limit(&self, bytes: usize) {
@@ -242,6 +256,21 @@ mod tests {
             assert_eq!(limit / MIB, expected, "{setting}");
         }
         assert_eq!(limit_bytes("1", 0, 0), LEAST_BYTES);
+    }
+
+    #[test]
+    fn up_to_half_of_the_budget_gives_way_to_resident_memory() {
+        let memory = ClientMemory::default();
+        memory.set_limit(256 * MIB);
+        for (resident, process, expected) in [
+            (768, 1024, 256),
+            (800, 1024, 224),
+            (1000, 1024, 128),
+            (1000, 0, 256),
+        ] {
+            memory.note_resident(resident * MIB, process * MIB);
+            assert_eq!(memory.limit_bytes() / MIB, expected);
+        }
     }
 
     #[test]
