@@ -45,7 +45,7 @@ pub(crate) struct ClientMemory {
     output_bytes: AtomicUsize,
     /// 0 for none.
     limit_bytes: AtomicUsize,
-    /// How far the resident memory is above three quarters of the process limit.
+    /// How far the resident memory is above five eighths of the process limit.
     shortage_bytes: AtomicUsize,
     evicted: AtomicU64,
     clients: Mutex<BTreeMap<u64, Weak<Client>>>,
@@ -90,7 +90,7 @@ impl ClientMemory {
     pub(crate) fn note_resident(&self, bytes: usize, process_bytes: usize) {
         let shortage = match process_bytes {
             0 => 0,
-            limit => bytes.saturating_sub(limit / 4 * 3),
+            limit => bytes.saturating_sub(limit / 8 * 5),
         };
         self.shortage_bytes.store(shortage, Relaxed);
         self.enforce();
@@ -263,8 +263,8 @@ mod tests {
         let memory = ClientMemory::default();
         memory.set_limit(256 * MIB);
         for (resident, process, expected) in [
-            (768, 1024, 256),
-            (800, 1024, 224),
+            (640, 1024, 256),
+            (672, 1024, 224),
             (1000, 1024, 128),
             (1000, 0, 256),
         ] {

@@ -174,6 +174,8 @@ pub(crate) struct Session {
     seen: Seen,
     /// Its replies may carry data that a write has removed, so the output limit must not drop them.
     pub(crate) keeps_replies: bool,
+    /// Output up to this size needs no [`Session::admit_output`].
+    small_output_bytes: usize,
     /// The queued data commands, for statistics.
     queued: Calls,
     /// The commands of the connection in the EXEC that is in flight.
@@ -271,6 +273,7 @@ impl Session {
             scripts: None,
             is_loading: false,
             sync_options: SyncOptions::default(),
+            small_output_bytes: shared.config.output_limit_bytes.min(HELD_BYTES),
             shared,
             client,
             noted: ("", Db::default()),
@@ -918,13 +921,27 @@ impl Session {
             self.stats.note_error(text);
             self.failed = true;
         }
-        if output.len() + reply.size_bytes() > self.shared.config.output_limit_bytes
-            && !self.keeps_replies
-        {
-            self.close_over_limit();
-            return;
+        let bytes = output.len() + reply.size_bytes();
+        if bytes <= self.small_output_bytes || self.admit_output(bytes) {
+            render(reply, self.protocol, output);
         }
-        render(reply, self.protocol, output);
+    }
+
+    /// Whether the output may grow to that size. It counts towards the budget of all clients before it is written, so that others
+    /// give way in time.
+    #[cold]
+    fn admit_output(&mut self, bytes: usize) -> bool {
+        if bytes > self.shared.config.output_limit_bytes && !self.keeps_replies {
+            self.close_over_limit();
+            return false;
+        }
+        // Sending the output takes it off the account.
+        if !matches!(self.origin, Origin::InProcess) && !self.silent {
+            // The wait for the reply must not count as a stall.
+            self.client.note_activity(self.shared.now());
+            self.client.account.hold(Buffer::Output, bytes);
+        }
+        true
     }
 
     fn protocol_error(&mut self, error: &ProtocolError, taking: &mut Taking<'_>) -> Step {
