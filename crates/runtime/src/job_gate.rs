@@ -41,6 +41,11 @@ impl JobGate {
         self.changed.notify_all();
     }
 
+    /// Whether the free memory does not cover a job with much to spare.
+    pub(crate) fn is_memory_short(&self) -> bool {
+        (self.state().free_bytes).is_some_and(|free| free < JOB_BYTES + JOB_BYTES / 2)
+    }
+
     /// Blocks until a job may start, and runs it.
     pub(crate) fn run<T>(&self, job: impl FnOnce() -> T) -> T {
         let mut state = self.state();

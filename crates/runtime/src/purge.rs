@@ -25,6 +25,8 @@ unsafe extern "C" {
 const SLACK_BYTES: usize = 32 << 20;
 /// The time between full purges while there is such a surplus.
 const FULL_EVERY: Duration = Duration::from_secs(5);
+/// The same while the process is near its limit.
+const FULL_EVERY_IF_SHORT: Duration = Duration::from_millis(500);
 /// For this long after the data shrank, each tick collects, so that no single purge stalls a core.
 const FOLLOW_FOR: Duration = Duration::from_secs(10);
 
@@ -61,7 +63,7 @@ impl Purge {
 pub(crate) struct Purger {
     used_bytes: usize,
     follow_until: Duration,
-    next_full: Duration,
+    last_full: Duration,
 }
 
 impl Purger {
@@ -77,9 +79,13 @@ impl Purger {
         if std::mem::replace(&mut self.used_bytes, used) > used + SLACK_BYTES {
             self.follow_until = now + FOLLOW_FOR;
         }
-        let is_full = now >= self.next_full;
+        let interval = match store.running() {
+            Some(running) if running.jobs.is_memory_short() => FULL_EVERY_IF_SHORT,
+            _ => FULL_EVERY,
+        };
+        let is_full = now >= self.last_full + interval;
         if is_full {
-            self.next_full = now + FULL_EVERY;
+            self.last_full = now;
         }
         if now < self.follow_until
             || (is_full && resident_bytes() as usize > used + used / 8 + SLACK_BYTES)

@@ -80,10 +80,10 @@ impl ClientMemory {
         self.used_bytes.load(Relaxed)
     }
 
-    /// The budget, of which up to half gives way to a shortage.
+    /// The budget, of which up to three quarters give way to a shortage.
     pub(crate) fn limit_bytes(&self) -> usize {
         let limit = self.limit_bytes.load(Relaxed);
-        limit - self.shortage_bytes.load(Relaxed).min(limit / 2)
+        limit - (self.shortage_bytes.load(Relaxed) / 2 * 3).min(limit / 4 * 3)
     }
 
     /// Takes the resident memory and the limit of the process, 0 if it has none, and enforces the budget.
@@ -259,13 +259,13 @@ mod tests {
     }
 
     #[test]
-    fn up_to_half_of_the_budget_gives_way_to_resident_memory() {
+    fn most_of_the_budget_gives_way_to_resident_memory() {
         let memory = ClientMemory::default();
         memory.set_limit(256 * MIB);
         for (resident, process, expected) in [
             (640, 1024, 256),
-            (672, 1024, 224),
-            (1000, 1024, 128),
+            (672, 1024, 208),
+            (1000, 1024, 64),
             (1000, 0, 256),
         ] {
             memory.note_resident(resident * MIB, process * MIB);
