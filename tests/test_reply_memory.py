@@ -48,7 +48,8 @@ def test_a_reply_of_many_tiny_elements_is_refused_without_effect(make_node):
     assert peak(node) < PROCESS_LIMIT
 
 
-def test_a_transaction_stops_when_its_replies_have_used_up_the_memory(make_node):
+@pytest.mark.parametrize("call", [("GET", "big"), ("GETEX", "big", "PERSIST")])
+def test_a_transaction_stops_when_its_replies_have_used_up_the_memory(make_node, call):
     node = cap(make_node()).start("--threads", "2")
     guard(node)
     with node.connect(timeout=60) as connection:
@@ -56,13 +57,12 @@ def test_a_transaction_stops_when_its_replies_have_used_up_the_memory(make_node)
         assert connection.call("SETRANGE", "filler", 55 * MIB, "x")
         for number in range(3):
             assert connection.call("COPY", "filler", number)
-        for call in ("GET", "big"), ("GETEX", "big", "PERSIST"):
-            connection.call("MULTI")
-            for _ in range(30):
-                connection.call(*call)
-            replies = [len(each) if isinstance(each, bytes) else str(each)[:16] for each in connection.call("EXEC")]
-            # The seventh crosses 64 MiB plus the free memory, which is about 70 MiB.
-            assert replies == [20 * MIB] * 7 + ["ERR not executed"] * 23
+        connection.call("MULTI")
+        for _ in range(30):
+            connection.call(*call)
+        replies = [len(each) if isinstance(each, bytes) else str(each)[:16] for each in connection.call("EXEC")]
+        # The seventh crosses 64 MiB plus the free memory, which is about 70 MiB.
+        assert replies == [20 * MIB] * 7 + ["ERR not executed"] * 23
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
