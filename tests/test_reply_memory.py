@@ -1,6 +1,7 @@
 """No reply ends a capped node, however many elements it has and however many clients get one."""
 
 import select
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -90,3 +91,32 @@ def test_large_replies_to_many_writing_clients_all_arrive(make_cluster, nodes):
             waiting.remove(connection)
     assert client.info("stats")["evicted_clients"] == 0
     assert max(peak(node) for node in cluster.nodes) < PROCESS_LIMIT
+
+
+REPEATED = "local s, t = ('x'):rep(2^20), {} for i = 1, ARGV[1] do t[i] = s end "
+
+
+@pytest.mark.parametrize("call", ["'rpush', KEYS[1]", "'xadd', KEYS[1], '*'", "'hset', KEYS[1]"])
+def test_a_script_cannot_multiply_one_string_through_the_arguments_of_a_call(make_node, call):
+    node = cap(make_node()).start("--threads", "2")
+    guard(node)
+    with node.connect(timeout=60) as connection:
+        for before in "", "redis.call('set', 'before', 1) ":
+            with pytest.raises(ReplyError, match=r"^OOM "):
+                connection.call("EVAL", f"{REPEATED}{before}return redis.call({call}, unpack(t))", 1, "key", 1000)
+        assert connection.call("DBSIZE") == 0
+        assert connection.call("EVAL", f"{REPEATED}return redis.call({call}, unpack(t))", 1, "key", 10)
+    assert peak(node) < PROCESS_LIMIT
+
+
+def test_many_scripts_with_large_replies_are_all_answered(make_node):
+    node = cap(make_node()).start("--threads", "2")
+    guard(node)
+
+    def run(_):
+        with node.connect(timeout=120) as connection:
+            return len(connection.call("EVAL", f"{REPEATED}return t", 1, "key", 50))
+
+    with ThreadPoolExecutor(30) as pool:
+        assert set(pool.map(run, range(30))) == {50}
+    assert peak(node) < PROCESS_LIMIT

@@ -636,8 +636,15 @@ impl<'k> Running<'k> {
 
 impl Host for Running<'_> {
     fn call(&mut self, args: &[&[u8]], steps: &mut u64) -> Result<(), String> {
-        if args.iter().any(|arg| arg.len() > STRING_BYTES_MAX) {
+        let measure =
+            |(all, most): (usize, usize), arg: &&[u8]| (all + arg.len(), most.max(arg.len()));
+        let (bytes, longest) = args.iter().fold((0, 0), measure);
+        if longest > STRING_BYTES_MAX {
             return Err("ERR string exceeds maximum allowed size (proto-max-bulk-len)".into());
+        }
+        // The heap counts a string once, however often the call names it.
+        if !transient::fits(self.keyspace(), bytes - longest) {
+            return Err(self.end_at(Limit::NodeMemory, steps));
         }
         let outcome = match command_of(self.keyspace().format(), args) {
             Some(command) => self.run(command, args, steps),
