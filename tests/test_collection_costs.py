@@ -1,5 +1,7 @@
 """The cost of scripts, libraries, users and error counts does not grow with their number."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from support.resp import command
@@ -123,3 +125,17 @@ def test_users_beyond_the_limit_are_refused(node):
     assert replies[:10] == ["OK"] * 10
     assert "would exceed 1 MiB, including ACL users" in str(replies[10])
     assert run(node, [("ACL", "DELUSER", "user0"), ("ACL", "SETUSER", "user10", "~" + "x" * 100_000)])[0] == [1, "OK"]
+
+
+def test_concurrent_changes_of_users_all_take_effect(make_cluster):
+    cluster = make_cluster(3).start()
+
+    def change(client):
+        calls = [("ACL", "SETUSER", f"user{client}.{number}", "on") for number in range(60)]
+        return run(cluster.nodes[client % 3], [*calls, ("ACL", "SETUSER", "shared", f"~{client}")])[0]
+
+    with ThreadPoolExecutor(24) as pool:
+        assert {str(reply) for replies in pool.map(change, range(24)) for reply in replies} == {"OK"}
+    for node in cluster.nodes:
+        assert len(node.client().acl_users()) == 24 * 60 + 2
+        assert len(node.client().acl_getuser("shared")["keys"]) == 24

@@ -15,7 +15,7 @@ use crate::{Command, CommandId, Reply, WriteContext};
 /// Changes settings, all or none. The arguments are pairs of a name and what [`text`] or [`NOTHING`] gives; the reply is all
 /// settings as [`Settings::encode`] writes them. With [`IF_VERSION`] as the first name, the text is the version that the settings
 /// must have; if it is another one nothing changes, and the reply is an array with all settings. From format 3 on, the reply at
-/// the right version is `OK`, because the caller can work out the result.
+/// the right version is `OK`, because the caller can work out the result, and [`OR_IF_TEXT`] may follow.
 pub static CONFIGURE: Command = Command {
     id: CommandId(280),
     spec: Spec {
@@ -45,6 +45,9 @@ pub const NOTHING: &[u8] = b"";
 /// In the place of a name: the changes are made of what the settings were at a version.
 pub const IF_VERSION: &str = "";
 
+/// In the place of the name after [`IF_VERSION`]: at another version, it suffices that the first of the changed settings has this text.
+pub const OR_IF_TEXT: &str = " ";
+
 const SET: u8 = b'=';
 
 const FULL: Reply<'static> = Reply::refusal(
@@ -71,10 +74,24 @@ fn configure(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcom
     if let Some((&[name, expected], rest)) = pairs.split_first()
         && name == IF_VERSION.as_bytes()
     {
-        if expected != text(version.to_string().as_bytes()) {
+        let (is_at_version, has_deltas) = (
+            expected == text(version.to_string().as_bytes()),
+            keyspace.format().has(Feature::Deltas),
+        );
+        let mut has_text = false;
+        pairs = rest;
+        if let [[condition, expected], [name, _], ..] = *rest
+            && condition == OR_IF_TEXT.as_bytes()
+            && has_deltas
+        {
+            let name = std::str::from_utf8(name).map_err(|_| SYNTAX)?;
+            let present = keyspace.settings().get(name);
+            (pairs, has_text) = (&rest[1..], expected == present.map_or(Vec::new(), text));
+        }
+        if !is_at_version && !has_text {
             return Ok(Reply::Array(vec![all_settings(keyspace)]));
         }
-        (pairs, is_known) = (rest, keyspace.format().has(Feature::Deltas));
+        is_known = is_at_version && has_deltas;
     }
     let mut changes = Vec::with_capacity(pairs.len());
     for &[name, text] in pairs {

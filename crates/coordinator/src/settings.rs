@@ -7,15 +7,15 @@
 //!
 //! A node or shard that was not reached gets them later, through the cluster map.
 
-use base::ShardId;
+use base::{Feature, ShardId};
 use commands::Reply;
-use commands::settings::{ADOPT, CONFIGURE, IF_VERSION, NOTHING, text};
+use commands::settings::{ADOPT, CONFIGURE, IF_VERSION, NOTHING, OR_IF_TEXT, text};
 use keyspace::Settings;
 
 use crate::acl::{DEFAULT, User, Users, setting_of};
 use crate::host::{META, call, join_all};
 use crate::message::{Message, encode_done};
-use crate::{Host, refusals};
+use crate::{Host, Replicas, refusals};
 
 /// The limit of attempts to change a user while other clients change settings.
 const ATTEMPTS: u32 = 100;
@@ -45,7 +45,19 @@ pub async fn change_at(
     base: Option<&Settings>,
     changes: &Changes,
 ) -> Option<Reply<'static>> {
-    let condition = base.map(|base| (IF_VERSION, text(base.version().to_string().as_bytes())));
+    change_if(host, shards, base, None, changes).await
+}
+
+/// As [`change_at`]. With `former`, it suffices that the first of the changed settings still has that text.
+async fn change_if(
+    host: &impl Host,
+    shards: u32,
+    base: Option<&Settings>,
+    former: Option<Vec<u8>>,
+    changes: &Changes,
+) -> Option<Reply<'static>> {
+    let version = base.map(|base| (IF_VERSION, text(base.version().to_string().as_bytes())));
+    let condition = version.into_iter().chain(former.map(|it| (OR_IF_TEXT, it)));
     let changes = changes
         .iter()
         .map(|(name, value)| (&**name, value.as_deref()));
@@ -53,7 +65,7 @@ pub async fn change_at(
     let texts = changes
         .iter()
         .map(|(name, value)| (*name, value.map_or(NOTHING.to_vec(), text)));
-    let pairs: Vec<_> = condition.into_iter().chain(texts).collect();
+    let pairs: Vec<_> = condition.chain(texts).collect();
     let args: Vec<&[u8]> = pairs
         .iter()
         .flat_map(|(name, value)| [name.as_bytes(), value])
@@ -128,13 +140,21 @@ impl UserChange {
     }
 
     /// Applies the rules to the latest version of the user.
-    pub async fn apply(&self, host: &impl Host, shards: u32, users: &Users) -> Reply<'static> {
+    pub async fn apply(
+        &self,
+        host: &(impl Host + Replicas),
+        shards: u32,
+        users: &Users,
+    ) -> Reply<'static> {
         for _ in 0..ATTEMPTS {
             let (changes, base) = match self.resolve(users) {
                 Ok(resolved) => resolved,
                 Err(refusal) => return refusal,
             };
-            if let Some(reply) = change_at(host, shards, Some(&base), &changes).await {
+            // The default user also depends on passwords that are other settings.
+            let is_alone = self.name != DEFAULT && host.format().has(Feature::Deltas);
+            let former = is_alone.then(|| base.get(&changes[0].0).map_or(Vec::new(), text));
+            if let Some(reply) = change_if(host, shards, Some(&base), former, &changes).await {
                 return reply;
             }
         }
