@@ -44,6 +44,10 @@ def wait_for_ping(node, expected):
     wait_until(lambda: code(call(node, "PING")) == expected, f"PING returns {expected}", 60)
 
 
+def wait_for_any_shard(node, is_busy):
+    wait_until(lambda: (code(call(node, "FUNCTION", "LIST")) == "BUSY") == is_busy, f"busy is {is_busy}", 60)
+
+
 def assert_consistent(node):
     ended = ask(node, "verify", "--json")
     assert {shard["result"] for shard in json.loads(ended.stdout)["shards"]} == {"consistent"}, ended
@@ -177,14 +181,19 @@ def test_a_transaction_that_is_refused_as_busy_stops_its_pipeline(node):
         assert other.call("SCRIPT", "KILL") == "OK"
 
 
-def test_commands_for_the_scripts_of_all_shards_get_busy_from_one(cluster):
+def test_a_busy_shard_leaves_the_clients_of_others_alone(cluster):
     node = cluster.nodes[0]
     with node.connect(SECONDS) as caller:
         caller.send(command("EVAL", ENDLESS, 1, SECOND))
-        wait_for_ping(node, "BUSY")
-        for words in "FUNCTION STATS", "FUNCTION LIST", "SCRIPT EXISTS none", "SCRIPT LOAD return", "SCRIPT FLUSH":
+        wait_for_any_shard(node, True)
+        for words in "FUNCTION STATS", "SCRIPT FLUSH":
             assert code(call(node, *words.split())) == "BUSY", words
+        client = node.client()
+        script, pipeline = client.register_script("return redis.call('incr', KEYS[1])"), client.pipeline()
+        script([FIRST], client=pipeline)
+        assert (client.ping(), pipeline.execute(), script([FIRST])) == (True, [1], 2)
         assert call(node, "SCRIPT", "KILL") == "OK"
+    assert call(node, "EVALSHA", script.sha, 1, SECOND) == 1
 
 
 def test_a_script_that_has_written_needs_force_and_leaves_no_trace(cluster):
@@ -196,11 +205,11 @@ def test_a_script_that_has_written_needs_force_and_leaves_no_trace(cluster):
         wait_until(lambda: b"blocked_clients:1" in call(third, "INFO", "clients"), "the client is blocked")
         caller.send(command("EVAL", WRITES_FOREVER, 1, SECOND))
         for node in cluster.nodes:
-            wait_for_ping(node, "BUSY")
+            wait_for_any_shard(node, True)
             assert code(call(node, "INCR", f"{SECOND}n")) == "BUSY"
             assert call(node, "SET", FIRST, 1) == "OK"
             assert fetch(node, "/readyz").status == (503 if node is leader else 200)
-            assert [shard["busy"] for shard in cluster.status(node)["shards"]] == [False, True]
+            cluster.wait_for(lambda status: [it["busy"] for it in status["shards"]] == [False, True], "busy", node=node)
         assert code(call(third, "SCRIPT", "KILL")) == "UNKILLABLE"
         assert code(call(third, "SCRIPT", "KILL", "NOW")) == "ERR"
         assert call(third, "SCRIPT", "KILL", "FORCE") == "OK"
@@ -208,7 +217,7 @@ def test_a_script_that_has_written_needs_force_and_leaves_no_trace(cluster):
         assert call(leader, "RPUSH", f"{SECOND}queue", "job") == 1
         assert blocked.reply()[1] == b"job"
     for node in cluster.nodes:
-        wait_for_ping(node, "PONG")
+        wait_for_any_shard(node, False)
     assert call(third, "KEYS", f"{SECOND}*") == [SECOND.encode()]
     assert call(third, "HGET", SECOND, "field") == b"value"
     assert_consistent(leader)
@@ -221,10 +230,10 @@ def test_scripts_across_shards_and_on_a_follower_are_killed(cluster):
         caller.call("READONLY")
         for words in ("EVAL", across, 2, FIRST, SECOND), ("EVAL_RO", ENDLESS, 1, SECOND):
             caller.send(command(*words))
-            wait_for_ping(follower, "BUSY")
+            cluster.wait_for(lambda status: any(it["busy"] for it in status["shards"]), "busy", node=follower)
             assert call(follower, "SCRIPT", "KILL", "FORCE") == "OK"
             assert "killed by user" in str(caller.reply())
-            wait_for_ping(follower, "PONG")
+            cluster.wait_for(lambda status: not any(it["busy"] for it in status["shards"]), "idle", node=follower)
     assert call(follower, "DBSIZE") == 0
 
 
@@ -274,7 +283,7 @@ def test_a_new_leader_takes_over_a_script_that_can_still_be_killed(cluster):
     new, other = cluster.others(old)
     with other.connect(SECONDS) as caller:
         caller.send(command("EVAL", WRITES_FOREVER, 1, SECOND))
-        wait_for_ping(old, "BUSY")
+        wait_for_any_shard(old, True)
         assert ask(other, "shard", "lead", 1, cluster.name(new)).returncode == 0
         wait_for_probe(new, "busy")
         assert call(old, "SCRIPT", "KILL", "FORCE") == "OK"

@@ -39,6 +39,12 @@ pub use work::Work;
 use crate::split::{self, Gather, Part, Route, Split};
 use crate::{Categories, Command, CommandId, Reply, Spec, geo, sort};
 
+/// Whether the call loads a script or looks for one.
+pub fn suffices_at_any_shard(spec: &Spec, args: &[&[u8]]) -> bool {
+    let called = args.get(1).and_then(|name| spec.subcommand(name));
+    called.is_some_and(|it| matches!(it.name, "script|load" | "script|exists"))
+}
+
 /// The internal command of that id.
 pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
     internal().find(|command| command.id == id)

@@ -228,12 +228,12 @@ impl Store {
         Some(cell.lease.read_stale(cell.keyspace.read()?, self.clock))
     }
 
-    /// Whether any shard's leader answers requests with `BUSY`, as far as this node knows.
-    pub fn has_busy_shard(&self) -> bool {
-        self.cells().any(Cell::refuses_as_busy)
+    /// Whether the leaders of all shards answer requests with `BUSY`, as far as this node knows.
+    pub fn is_busy(&self) -> bool {
+        self.shards() > 0 && self.cells().all(Cell::refuses_as_busy)
     }
 
-    /// Whether one that is led here does.
+    /// Whether a shard that is led here does.
     pub fn leads_busy_shard(&self) -> bool {
         self.cells()
             .any(|cell| cell.refuses_as_busy() && cell.status().led)

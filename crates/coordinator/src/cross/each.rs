@@ -65,6 +65,10 @@ pub(super) async fn run<H: Host>(
                 }
             }
         }
+        // EVALSHA finds a script at any shard, so the clients of the others need not wait for a busy one.
+        if !replies.is_empty() && cross::suffices_at_any_shard(&call.command.spec, &call.args) {
+            refusal = refusal.filter(|it| *it != Refusal::ScriptBusy);
+        }
         if refusal.is_none() && halts.is_empty() {
             let is_one_moment = replies.len() == 1 || context.client().stale;
             let reply = cross::merge(gather, replies, context.rng.draw());

@@ -89,9 +89,7 @@ fn ping(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
             let message = rest.first().copied().unwrap_or_default();
             Reply::Array(vec![bulk(*b"pong"), bulk(message)])
         }
-        [_] | [_, _]
-            if !session.is_on_sentinel_port() && session.shared.store().has_busy_shard() =>
-        {
+        [_] | [_, _] if !session.is_on_sentinel_port() && session.shared.store().is_busy() => {
             coordinator::refusals::BUSY
         }
         [_] => Reply::Simple("PONG"),
