@@ -109,7 +109,7 @@ def withdraw(admin):
 
 
 def test_logins_on_a_node_that_was_down_are_closed_when_it_catches_up(make_cluster):
-    cluster = make_cluster(3).start().wait_until_led()
+    cluster = make_cluster(3, cluster__patience_ms=30_000).start().wait_until_led()
     *others, stale = cluster.nodes
     add_users(others[0].connect())
     wait_until(lambda: b"user unchanged" in (stale.data / "map").read_bytes(), "the node has stored the users")
@@ -118,6 +118,7 @@ def test_logins_on_a_node_that_was_down_are_closed_when_it_catches_up(make_clust
     # These log in before the change, so they stay.
     earlier = [log_in(node, *user) for node in others for user in [(), ("disabled", "old"), ("rotated", "old")]]
     withdraw(earlier[0])
+    earlier[0].call("SET", "secret", 1)
     assert [connection.call("PING") for connection in earlier] == ["PONG"] * 6
     for node in others:
         node.pause()
@@ -130,9 +131,16 @@ def test_logins_on_a_node_that_was_down_are_closed_when_it_catches_up(make_clust
     wait_until(has_loaded, "the node has loaded its data")
     outdated = [log_in(stale), log_in(stale, "disabled", "old"), log_in(stale, "rotated", "old")]
     valid = log_in(stale, "unchanged", "old")
+    calls = ["SET taken 1", "ACL SETUSER intruder on nopass +@all", "GET secret"]
+    for connection, call in zip([*outdated, valid], [*calls, "SET kept 1"], strict=True):
+        connection.send(command(*call.split()))
+    with stale.connect() as observer:
+        wait_until(lambda: observer.call("CLIENT", "LIST").count(b" cmd=set ") == 2, "the commands have arrived")
     for node in others:
         node.resume()
-    assert [connection.closed() for connection in outdated] == [b""] * 3
+    assert [connection.closed()[:1] in b"-" for connection in outdated] == [True] * 3
+    assert valid.reply() == "OK"
+    assert (valid.call("EXISTS", "taken"), valid.call("ACL", "GETUSER", "intruder")) == (0, None)
     assert [connection.call("PING") for connection in [valid, *earlier]] == ["PONG"] * 7
 
 

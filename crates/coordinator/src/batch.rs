@@ -189,13 +189,13 @@ impl Batch {
         found
     }
 
-    /// Answers its commands with `TRYAGAIN`, in place of submitting it.
-    pub fn refuse_busy(&mut self) {
+    /// Answers its commands with a refusal, in place of submitting it.
+    pub fn refuse_all(&mut self, refusal: Refusal) {
         match &mut self.parts[..] {
-            [] => self.pipeline.refuse_busy(),
+            [] => self.pipeline.refuse_all(refusal),
             parts => parts
                 .iter_mut()
-                .for_each(|part| part.outcome = Err(Refusal::Busy)),
+                .for_each(|part| part.outcome = Err(refusal)),
         }
     }
 

@@ -40,4 +40,5 @@ pub use fence::{Fence, Hold};
 pub use host::{Event, Freshness, Host, Replicas, View};
 pub use round::{Round, Taken};
 pub use session::{Replies, Session};
+pub use shard::Refusal;
 pub use transaction::LocalCall;

@@ -13,7 +13,7 @@ use std::task::Poll;
 
 use base::Clock;
 use commands::Reply;
-use coordinator::Hold;
+use coordinator::{Hold, refusals};
 use runtime::SystemClock;
 use tokio::sync::futures::Notified;
 use tracing::debug;
@@ -225,11 +225,25 @@ impl Serving<'_, '_, '_> {
                 self.consume(consumed);
                 (Vec::new(), 0)
             };
+            let refusal = match session.is_held(&step) {
+                true => Box::pin(self.await_login(session)).await,
+                false => None,
+            };
             more = match step {
+                // Its commands on data may have run.
+                Step::Ask(Asked::Exec(_)) if refusal.is_some() => {
+                    return self.close_after(&output, CUT_OFF).await;
+                }
+                Step::Ask(_) if let Some(refusal) = refusal => {
+                    session.answer_asked(&refusals::reply(refusal), &taken[from..], &mut output);
+                    !self.input.is_empty()
+                }
                 Step::NeedsInput => false,
                 Step::Submit(mut batch) => {
-                    let mut is_admitted = true;
-                    if batch.may_write() {
+                    let mut is_admitted = refusal.is_none();
+                    if let Some(refusal) = refusal {
+                        batch.refuse_all(refusal);
+                    } else if batch.may_write() {
                         self.client.account.set_awaits_write(true);
                         if self.client.account.is_congested() {
                             is_admitted = Box::pin(self.hold_back(&mut batch)).await;
@@ -267,7 +281,9 @@ impl Serving<'_, '_, '_> {
                     buffers.give(std::mem::take(&mut output));
                     let commands = taken[from..].to_vec();
                     buffers.give(taken);
-                    if !self.wait(&mut batch, timeout, session).await? {
+                    if let Some(refusal) = refusal {
+                        batch.refuse_all(refusal);
+                    } else if !self.wait(&mut batch, timeout, session).await? {
                         return Ok(End::Closed(
                             "the connection ended while the client was blocked",
                         ));

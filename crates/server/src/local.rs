@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use commands::Reply;
+use coordinator::refusals;
 use resp::{Limits, Parser};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::Instant;
@@ -304,7 +305,22 @@ async fn run(
         let step = session.take_commands(input, &mut consumed, &mut output, core);
         let taken;
         (taken, input) = input.split_at(consumed);
+        let refusal = match session.is_held(&step) {
+            true => link.unless_closed(Box::pin(session.await_login())).await?,
+            false => None,
+        };
         match step {
+            Step::Submit(mut batch) | Step::Wait { mut batch, .. }
+                if let Some(refusal) = refusal =>
+            {
+                batch.refuse_all(refusal);
+                session.answer(batch, taken, &mut output, core);
+                session.finish(&mut output, core).await;
+            }
+            Step::Ask(Asked::Exec(_)) if refusal.is_some() => return Err(CallError::Closed),
+            Step::Ask(_) if let Some(refusal) = refusal => {
+                session.answer_asked(&refusals::reply(refusal), taken, &mut output);
+            }
             Step::NeedsInput => input = &[],
             Step::Submit(mut batch) => {
                 session.keeps_replies |= batch.may_write();

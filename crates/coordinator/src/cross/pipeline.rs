@@ -182,8 +182,8 @@ impl Pipeline {
     }
 
     /// Refuses the commands that have no reply, in place of running them.
-    pub(crate) fn refuse_busy(&mut self) {
-        (self.refusal, self.is_paused) = (Some((Refusal::Busy, 1)), false);
+    pub(crate) fn refuse_all(&mut self, refusal: Refusal) {
+        (self.refusal, self.is_paused) = (Some((refusal, 1)), false);
     }
 
     /// See [`Batch::may_return_data`](crate::Batch::may_return_data).

@@ -7,8 +7,11 @@
 //! - A node is *in touch* while such answers arrive. A change that it adopts then is a recent one, whose reply waits for this node,
 //!   so it confirms all logins too.
 //! - A change that it adopts while out of touch may be of any age. It closes the unconfirmed logins that would now fail.
+//! - While a node is *cut off*, the commands of unconfirmed logins wait for the confirmation instead of a leader. They would reach that
+//!   before the node has caught up. A node that has long had a leader of some shard is not cut off: it serves the others without shard 0.
 
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -40,6 +43,8 @@ pub(crate) struct Login {
 pub(crate) struct Confirmations {
     state: Mutex<State>,
     logged_in: Notify,
+    /// The opposite of being cut off.
+    is_connected: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +81,18 @@ impl Confirmations {
 
     pub(crate) fn is_in_touch(&self) -> bool {
         self.lock().is_in_touch()
+    }
+
+    /// Whether the client's commands must wait, because the node is cut off and its login is not confirmed.
+    #[inline]
+    pub(crate) fn holds(&self, client: &Client) -> bool {
+        !self.is_connected.load(Ordering::Acquire) && self.is_unconfirmed(client)
+    }
+
+    fn is_unconfirmed(&self, client: &Client) -> bool {
+        let first_unconfirmed = self.lock().first_unconfirmed;
+        let login = &client.described().login;
+        (login.as_ref()).is_some_and(|login| login.period >= first_unconfirmed)
     }
 
     /// The users have changed. Returns whether the node is out of touch, so that its logins must be checked.
@@ -137,8 +154,16 @@ pub(crate) async fn confirm_logins(shared: &Shared, store: &Arc<Store>) -> bool 
 
 /// Runs for ever, on one core.
 pub(crate) async fn keep_in_touch(core: Rc<Core>, shared: Arc<Shared>) {
+    let (store, confirmations) = (core.store(), &shared.confirmations);
+    let mut led_since = None;
     loop {
-        let is_current = confirm_logins(&shared, core.store()).await;
+        let is_current = confirm_logins(&shared, store).await;
+        let is_led = store.statuses().iter().any(|shard| shard.leader.is_some());
+        led_since = is_led.then(|| led_since.unwrap_or_else(Instant::now));
+        let is_connected = confirmations.is_in_touch()
+            || led_since.is_some_and(|since| since.elapsed() > 2 * store.config().election)
+            || store.shards() == 0;
+        (confirmations.is_connected).store(is_connected, Ordering::Release);
         tokio::time::sleep(ASK_PAUSE).await;
         if is_current {
             let logged_in = shared.confirmations.logged_in.notified();

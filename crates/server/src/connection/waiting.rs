@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use commands::Reply;
-use coordinator::{Batch, refusals};
+use coordinator::{Batch, Refusal, refusals};
 
 use super::Serving;
 use crate::client_memory::{Buffer, STALL};
@@ -82,9 +82,18 @@ impl Serving<'_, '_, '_> {
             () = self.hung_up() => false,
         };
         if !is_admitted {
-            batch.refuse_busy();
+            batch.refuse_all(Refusal::Busy);
         }
         is_admitted
+    }
+
+    /// As [`Session::await_login`]. A client that has hung up may have sent its writes again.
+    pub(super) async fn await_login(&mut self, session: &Session) -> Option<Refusal> {
+        tokio::select! {
+            biased;
+            refusal = session.await_login() => refusal,
+            () = self.hung_up() => Some(Refusal::Unreachable),
+        }
     }
 
     async fn hung_up(&mut self) {

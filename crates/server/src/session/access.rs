@@ -1,10 +1,14 @@
 //! The access of a session beyond the check of each command; see [`crate::acl`].
 
+use std::time::{Duration, Instant};
+
 use commands::{Reply, Spec};
-use coordinator::Batch;
+use coordinator::{Batch, Refusal};
 use runtime::Core;
 
-use super::Session;
+use super::{Asked, Session, Step};
+
+const LOGIN_POLL: Duration = Duration::from_millis(5);
 
 /// While this lives, a change of the user can refuse the call that the client is blocked in.
 pub(crate) struct BlockedIn<'s>(&'s Session);
@@ -29,6 +33,34 @@ impl Session {
             self.note_login(None);
         }
         exists && !self.client.is_revoked()
+    }
+
+    /// Whether the step must not reach the cluster before [`Session::await_login`].
+    #[inline]
+    pub(crate) fn is_held(&self, step: &Step) -> bool {
+        self.shared.confirmations.holds(&self.client)
+            && match step {
+                Step::Submit(batch) => batch.may_write() || !self.state.stale,
+                Step::Ask(Asked::FanOut(_)) => !self.state.stale,
+                Step::Wait { .. }
+                | Step::Ask(Asked::Configure(_) | Asked::Exec(_) | Asked::Export(_)) => true,
+                _ => false,
+            }
+    }
+
+    /// Waits until the node knows whether the login is valid, as long as a command waits for a leader. Returns the refusal of the
+    /// commands that were taken, unless their user is unchanged.
+    pub(crate) async fn await_login(&self) -> Option<Refusal> {
+        let deadline = Instant::now() + self.shared.store().config().patience;
+        while self.shared.confirmations.holds(&self.client) {
+            if Instant::now() >= deadline {
+                return Some(Refusal::Unreachable);
+            }
+            tokio::time::sleep(LOGIN_POLL).await;
+        }
+        let user = self.state.access.user();
+        let is_same = (self.shared.users.get(user.name())).is_some_and(|it| *it == *user);
+        (!is_same || self.client.is_revoked()).then_some(Refusal::NotLeader { leader: None })
     }
 
     /// Records the current user for `CLIENT LIST`, and the password that the client gave, if any.
