@@ -137,7 +137,11 @@ impl Peers {
     ///
     /// # Errors
     /// [`SendError`], but not for a full queue; nothing was queued then.
-    pub fn send_owed(&self, to: NodeId, payload: Vec<u8>) -> Result<(), SendError> {
+    pub fn send_owed(
+        &self,
+        to: NodeId,
+        payload: impl Into<crate::Payload>,
+    ) -> Result<(), SendError> {
         self.shared.queue(to, payload.into(), false, true)
     }
 

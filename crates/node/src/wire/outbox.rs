@@ -28,7 +28,7 @@ pub struct Parcel {
     pub to: NodeId,
     /// The payload.
     pub payload: Vec<u8>,
-    /// The end of the payload, if that is a large log entry: it is shared with the log, not copied.
+    /// The end of the payload, if that is a large log entry or a piece of a large reply: it is shared, not copied.
     pub tail: Bytes,
     /// The ids of the forwards in it lie in this range, and no others that go to this node do. If the
     /// payload cannot be sent, [`FromPeer::Unsent`](crate::FromPeer::Unsent) tells so.
@@ -110,20 +110,19 @@ impl Outbox {
         if tail.is_empty() {
             return self.put_raft(to, shard, message);
         }
-        let length = u32::try_from(4 + message.len() + tail.len()).expect("an item is below 4 GiB");
-        let payload = [
-            &[VERSION, Kind::Raft as u8][..],
-            &length.to_le_bytes(),
-            &shard.0.to_le_bytes(),
-            &message,
-        ];
+        self.put_with_tail(to, Kind::Raft, &[&shard.0.to_le_bytes(), &message], tail);
+    }
+
+    fn put_with_tail(&mut self, to: NodeId, kind: Kind, head: &[&[u8]], tail: Bytes) {
+        let head = head.concat();
+        let length = u32::try_from(head.len() + tail.len()).expect("an item is below 4 GiB");
         self.parcels.push(Parcel {
             to,
-            payload: payload.concat(),
+            payload: [&[VERSION, kind as u8][..], &length.to_le_bytes(), &head].concat(),
             tail,
             forwards: 0..0,
             is_urgent: false,
-            is_owed: false,
+            is_owed: kind == Kind::Piece,
         });
     }
 
@@ -184,26 +183,23 @@ impl Outbox {
         outcome: &Outcome,
         format: Format,
     ) {
-        let mut put = |kind, write: &dyn Fn(&mut Vec<u8>)| {
-            let parcel = self.put_in(to, false, kind, |out| {
-                out.extend_from_slice(&shard.0.to_le_bytes());
-                out.extend_from_slice(&id.to_le_bytes());
-                write(out);
-            });
-            parcel.is_owed |= outcome.is_ok();
-        };
+        let (shard, id) = (shard.0.to_le_bytes(), id.to_le_bytes());
         let size_bytes: usize = outcome.iter().flatten().map(Reply::size_bytes).sum();
         if size_bytes <= PARCEL_BYTES || format.lacks(Feature::LargeReplies) {
-            return put(Kind::Forwarded, &|out| outcome::encode(outcome, out));
+            let parcel = self.put_in(to, false, Kind::Forwarded, |out| {
+                out.extend_from_slice(&shard);
+                out.extend_from_slice(&id);
+                outcome::encode(outcome, out);
+            });
+            return parcel.is_owed |= outcome.is_ok();
         }
         let mut bytes = Vec::with_capacity(size_bytes);
         outcome::encode(outcome, &mut bytes);
-        for (number, piece) in bytes.chunks(PARCEL_BYTES).enumerate() {
-            put(Kind::Piece, &|out| {
-                out.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
-                out.extend_from_slice(&((number * PARCEL_BYTES) as u64).to_le_bytes());
-                out.extend_from_slice(piece);
-            });
+        let (total, bytes) = (bytes.len(), Bytes::from(bytes));
+        for start in (0..total).step_by(PARCEL_BYTES) {
+            let [of, at] = [total, start].map(|it| (it as u64).to_le_bytes());
+            let piece = bytes.slice(start..total.min(start + PARCEL_BYTES));
+            self.put_with_tail(to, Kind::Piece, &[&shard, &id, &of, &at], piece);
         }
     }
 
