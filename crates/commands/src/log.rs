@@ -204,7 +204,7 @@ pub fn decode<'a>(
 ///
 /// # Errors
 /// Those of [`decode`].
-#[inline]
+#[inline(always)]
 pub fn decode_logged<'a>(
     bytes: &mut &'a [u8],
     args: &mut Vec<&'a [u8]>,
@@ -246,7 +246,7 @@ pub(crate) fn called_by_id(id: CommandId) -> Option<&'static Command> {
         .or_else(|| Some(&crate::keysizes::KEYSIZES).filter(|sizes| sizes.id == id))
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn decode_with<'a>(
     bytes: &mut &'a [u8],
     args: &mut Vec<&'a [u8]>,

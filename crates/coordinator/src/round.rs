@@ -554,7 +554,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         None
     }
 
-    #[inline]
+    #[inline(always)]
     fn enter(&mut self, shard: ShardId) {
         if self.shards > 1 && !self.batch.has_part(shard) && !self.replicas.has_leader(shard) {
             self.stalled = Some(shard);
