@@ -11,8 +11,9 @@ use std::time::Duration;
 use mimalloc as _;
 use tokio::sync::mpsc;
 
+use crate::job_gate::Usage;
 use crate::mailbox::Message;
-use crate::store::Store;
+use crate::store::{Running, Store};
 use crate::transfers::Job;
 
 // SAFETY: this is the signature in `mimalloc.h`. The function has no preconditions and may be called on any thread.
@@ -30,6 +31,13 @@ const FULL_EVERY_IF_SHORT: Duration = Duration::from_millis(500);
 /// For this long after the data shrank, each tick collects, so that no single purge stalls a core.
 const FOLLOW_FOR: Duration = Duration::from_secs(10);
 
+/// Returns all free pages of the calling thread's heap.
+pub(crate) fn collect_all() {
+    mi_collect(true);
+    // The first pass only schedules the release of the pages that it frees.
+    mi_collect(true);
+}
+
 /// A request to one thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Purge {
@@ -41,10 +49,9 @@ pub(crate) struct Purge {
 impl Purge {
     /// Purges the heap of the calling thread.
     pub(crate) fn run(self) {
-        mi_collect(self.is_full);
-        if self.is_full {
-            // The first pass only schedules the release of the pages that it frees.
-            mi_collect(true);
+        match self.is_full {
+            true => collect_all(),
+            false => mi_collect(false),
         }
     }
 
@@ -98,6 +105,15 @@ impl Purger {
     }
 }
 
+impl Running {
+    pub(crate) fn usage(&self) -> Usage {
+        Usage {
+            resident_bytes: platform::Process::current().resident_bytes().unwrap_or(0),
+            data_bytes: self.memory.used_bytes() as u64,
+        }
+    }
+}
+
 impl Store {
     /// The number of deleted values that wait to be freed in the background, and the number that were.
     pub fn lazy_frees(&self) -> (usize, usize) {
@@ -127,6 +143,15 @@ impl Store {
             Purge::wait_for(|purge| running.log.purge_after_drops(purge)).await;
         }
         Purge::wait_for(|purge| self.send_purge(purge)).await;
+    }
+
+    /// Returns the resident memory, and starts a purge if requests have raised it near the process limit.
+    pub fn watch_memory(&self) -> u64 {
+        let usage = self.running().map(Running::usage).unwrap_or_default();
+        if self.running().is_some_and(|it| it.jobs.has_surge(usage)) {
+            self.begin_memory_purge();
+        }
+        usage.resident_bytes
     }
 
     /// Starts a purge without waiting for it.

@@ -269,8 +269,7 @@ impl Steering {
         let limit_bytes = MemoryLimit::detect(self.store.cores()).map(|limit| limit.bytes);
         let memory_bytes = memory();
         if let Some(running) = self.store.running() {
-            let free_bytes = limit_bytes.map(|limit| limit.saturating_sub(memory_bytes));
-            running.jobs.set_free_memory(free_bytes);
+            running.jobs.sample(limit_bytes, running.usage());
         }
         NodeStatus {
             epoch: 0,

@@ -73,19 +73,23 @@ pub(crate) fn start(running: &Arc<Running>, shard: usize, job: Job) {
     let running = Arc::clone(running);
     cell.worker.run(Box::new(move || {
         let cell = &running.cells[shard];
-        let done = running.jobs.run(|| match job {
-            Job::Read(reads) => reads.run(&keyspace),
-            job => {
-                let keyspace = Arc::get_mut(&mut keyspace).expect("it was withdrawn for this job");
-                cell.count_replay_cost(|| match job {
-                    Job::Apply(entry) => {
-                        let applying = entry.applying(cell.shard());
-                        running.crashes.around(&applying, || entry.run(keyspace))
-                    }
-                    trial => trial.run(keyspace),
-                })
-            }
-        });
+        let done = running.jobs.run(
+            || running.usage(),
+            || match job {
+                Job::Read(reads) => reads.run(&keyspace),
+                job => {
+                    let keyspace =
+                        Arc::get_mut(&mut keyspace).expect("it was withdrawn for this job");
+                    cell.count_replay_cost(|| match job {
+                        Job::Apply(entry) => {
+                            let applying = entry.applying(cell.shard());
+                            running.crashes.around(&applying, || entry.run(keyspace))
+                        }
+                        trial => trial.run(keyspace),
+                    })
+                }
+            },
+        );
         cell.end_job(done, keyspace);
         running.log.wake_shards();
     }));

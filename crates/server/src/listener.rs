@@ -42,6 +42,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// So often the node looks at its clients and takes figures that nobody has asked for.
 const LOOK_AFTER_EVERY: Duration = Duration::from_secs(1);
+/// Within so much of the process limit, the resident memory is read this often.
+const NEAR_LIMIT_BYTES: usize = 640 << 20;
+const NEAR_LIMIT_EVERY: Duration = Duration::from_millis(50);
 
 /// The connections that come to one core.
 #[derive(Debug)]
@@ -136,6 +139,7 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
     if index == 0 {
         tokio::task::spawn_local(follow_load(server.clone()));
         tokio::task::spawn_local(look_after(server.clone()));
+        tokio::task::spawn_local(follow_memory(server.clone()));
         tokio::task::spawn_local(crate::sentinel::run(Arc::clone(server.shared())));
         tokio::task::spawn_local(crate::acl::keep_in_touch(
             Rc::clone(&core),
@@ -182,5 +186,24 @@ async fn look_after(server: Server) {
     loop {
         tokio::time::sleep(LOOK_AFTER_EVERY).await;
         server.shared().look_after();
+    }
+}
+
+/// Fits the budget of clients to the resident memory. A few large requests can fill half of a small process within a second.
+async fn follow_memory(server: Server) {
+    let shared = server.shared();
+    loop {
+        let (resident, limit) = (
+            shared.store().watch_memory() as usize,
+            shared.config.process_bytes,
+        );
+        shared.clients.memory.note_resident(resident, limit);
+        let is_near = limit > 0 && resident + NEAR_LIMIT_BYTES > limit;
+        tokio::time::sleep(if is_near {
+            NEAR_LIMIT_EVERY
+        } else {
+            LOOK_AFTER_EVERY
+        })
+        .await;
     }
 }

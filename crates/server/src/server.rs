@@ -554,8 +554,6 @@ impl Shared {
         self.memory_used();
         self.rates();
         self.end_idle(self.about_now());
-        let resident = platform::Process::current().resident_bytes().unwrap_or(0);
-        (self.clients.memory).note_resident(resident as usize, self.config.process_bytes);
         self.limit_tracked_keys();
         self.follow_subscribers();
         messages::repeat(self);
