@@ -12,7 +12,7 @@ const JOB_BYTES: u64 = 256 << 20;
 /// With less free memory than this, memory is short.
 const SHORT_BYTES: u64 = JOB_BYTES + JOB_BYTES / 2;
 /// The memory of an older job counts as measured, so that an endless script does not stop the jobs of other shards.
-const MEASURED_AFTER: Duration = Duration::from_secs(3);
+const MEASURED_AFTER: Duration = Duration::from_secs(1);
 /// A surge is this much more resident memory beside the data than in one of the last [`SAMPLES`].
 const SURGE_BYTES: u64 = 48 << 20;
 const SAMPLES: usize = 5;
@@ -47,7 +47,8 @@ struct State {
     samples: VecDeque<Usage>,
     /// When each running job began.
     running: Vec<Instant>,
-    waiting: usize,
+    /// When each waiting job arrived. They start in this order.
+    waiting: VecDeque<Instant>,
 }
 
 impl State {
@@ -63,8 +64,9 @@ impl State {
     /// Whether a job that arrived at `since` may start.
     fn admits(&self, usage: Usage, since: Instant, now: Instant) -> bool {
         let is_new = |began: &&Instant| now.duration_since(**began) < MEASURED_AFTER;
-        let needed = JOB_BYTES * (self.running.iter().filter(is_new).count() as u64 + 1);
-        (self.running.is_empty() || self.has_free(usage, needed))
+        let new = self.running.iter().filter(is_new).count() as u64;
+        self.waiting.front().is_none_or(|first| *first == since)
+            && (new == 0 || self.has_free(usage, JOB_BYTES * (new + 1)))
             && (now >= since + SURGE_WAIT || !self.has_surge(usage))
     }
 }
@@ -94,18 +96,23 @@ impl JobGate {
     /// Blocks until a job may start, and runs it.
     pub(crate) fn run<T>(&self, measure: impl Fn() -> Usage, job: impl FnOnce() -> T) -> T {
         let since = Instant::now();
+        self.state().waiting.push_back(since);
         let began = loop {
             let (usage, now) = (measure(), Instant::now());
             let mut state = self.state();
             if state.admits(usage, since, now) {
+                state.waiting.pop_front();
                 state.running.push(now);
+                self.wake(&state);
                 break now;
             }
-            state.waiting += 1;
             let waited = self.changed.wait_timeout(state, MEASURE_EVERY);
-            waited.unwrap_or_else(PoisonError::into_inner).0.waiting -= 1;
-            // The requests to purge wait behind this job.
-            crate::purge::collect_all();
+            let (state, wait) = waited.unwrap_or_else(PoisonError::into_inner);
+            drop(state);
+            if wait.timed_out() {
+                // The requests to purge wait behind this job.
+                crate::purge::collect_all();
+            }
         };
 
         let result = job();
@@ -113,10 +120,14 @@ impl JobGate {
         let mut state = self.state();
         let own = state.running.iter().position(|other| *other == began);
         state.running.swap_remove(own.expect("the job was added"));
-        if state.waiting > 0 {
+        self.wake(&state);
+        result
+    }
+
+    fn wake(&self, state: &State) {
+        if !state.waiting.is_empty() {
             self.changed.notify_all();
         }
-        result
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -134,8 +145,7 @@ mod tests {
         let new = old + MEASURED_AFTER;
         for (free_jobs, running, admits) in [
             (Some(0), vec![], true),
-            (Some(0), vec![old], false),
-            (Some(1), vec![old], true),
+            (Some(0), vec![old], true),
             (Some(1), vec![new], false),
             (Some(2), vec![old, new], true),
             (None, vec![new, new], true),
@@ -169,5 +179,7 @@ mod tests {
         assert!(admits(usage(700, 400), SURGE_WAIT));
         (0..SAMPLES).for_each(|_| gate.sample(Some(1 << 30), usage(700, 400)));
         assert!(admits(usage(700, 400), Duration::ZERO), "it lasts");
+        gate.state().waiting.push_back(now + SURGE_WAIT);
+        assert!(!admits(usage(0, 0), SURGE_WAIT), "another is first");
     }
 }
