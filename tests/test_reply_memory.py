@@ -120,3 +120,17 @@ def test_many_scripts_with_large_replies_are_all_answered(make_node):
     with ThreadPoolExecutor(30) as pool:
         assert set(pool.map(run, range(30))) == {50}
     assert peak(node) < PROCESS_LIMIT
+
+
+@pytest.mark.parametrize("tag", ["{a}", "{b}"])
+def test_a_transaction_reads_what_it_then_deletes_while_the_node_has_the_memory(make_node, tag):
+    node = cap(make_node(cluster__shards=2)).start("--threads", "2")
+    guard(node)
+    with node.connect(timeout=60) as connection:
+        push = "local t = {} for i = 1, 5000 do t[i] = '1' end for i = 1, 500 do redis.call('rpush', KEYS[1], unpack(t)) end"
+        connection.call("EVAL", push, 1, "{a}list")
+        for call in ("MULTI",), ("LRANGE", "{a}list", 0, -1), ("DEL", "{a}list"), ("INCR", f"{tag}count"):
+            connection.call(*call)
+        elements, *others = connection.call("EXEC")
+        assert (elements == [b"1"] * 2_500_000, others) == (True, [1, 1])
+    assert peak(node) < PROCESS_LIMIT

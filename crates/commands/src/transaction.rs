@@ -67,7 +67,7 @@ pub struct ReadBudget {
     used_bytes: usize,
     /// The size of the replies and of the shard's data at the first read beyond `FREE_BYTES`.
     start: Option<(usize, usize)>,
-    /// The memory of the replies, with those to the entry's earlier requests: they all exist at once.
+    /// The memory of the replies.
     memory_bytes: usize,
 }
 
@@ -75,15 +75,7 @@ impl ReadBudget {
     /// Replies may take this much in any case.
     const FREE_BYTES: usize = 256 << 20;
 
-    /// The budget of a request whose entry has replies of that much memory already.
-    pub fn after(memory_bytes: usize) -> ReadBudget {
-        ReadBudget {
-            memory_bytes,
-            ..ReadBudget::default()
-        }
-    }
-
-    /// For [`ReadBudget::after`].
+    /// The memory of the replies so far.
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
@@ -96,7 +88,10 @@ impl ReadBudget {
 
     /// Whether the next read must return [`NOT_RUN`]. Replicas differ in it, so no write may depend on it.
     pub fn is_spent(&mut self, keyspace: &Keyspace) -> bool {
-        if transient::is_exhausted(keyspace, self.memory_bytes) {
+        if self.memory_bytes > transient::LEAST_BYTES
+            && keyspace.format().has(Feature::ResultBudgets)
+            && self.memory_bytes > transient::last_resort_bytes(keyspace)
+        {
             return true;
         }
         if self.used_bytes < Self::FREE_BYTES {
@@ -261,6 +256,12 @@ fn adds_something(keyspace: &Keyspace, mut commands: &[u8]) -> bool {
     false
 }
 
+fn has_write(mut commands: &[u8]) -> bool {
+    let mut args = Vec::new();
+    std::iter::from_fn(|| log::decode_listed(&mut commands, &mut args).ok())
+        .any(|(command, _)| command.handler.is_write())
+}
+
 fn exec(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Applied {
     run_all(keyspace, args, context, Some(&mut ReadBudget::default())).0
 }
@@ -319,9 +320,17 @@ pub fn run_all(
             seed,
             ..context
         };
-        let applied = apply_if_full(keyspace, command, &args, context, transient::read_limit);
+        let run = |keyspace: &mut Keyspace| {
+            apply_if_full(keyspace, command, &args, context, transient::read_limit)
+        };
+        let mut applied = run(keyspace);
         match budget {
-            Some(budget) => budget.spend(&applied.reply),
+            Some(budget) => {
+                if transient::is_refusal(&applied.reply) && has_write(commands) {
+                    applied = transient::read_again(keyspace, run);
+                }
+                budget.spend(&applied.reply);
+            }
             None => {
                 written += applied.reply.logged_bytes();
                 memory_bytes += applied.reply.memory_bytes();

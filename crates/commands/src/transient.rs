@@ -50,6 +50,24 @@ pub(crate) fn read_limit(keyspace: &Keyspace) -> usize {
     limit(keyspace).max(keyspace.data_bytes().saturating_add(LEAST_BYTES))
 }
 
+/// The memory for replies that a write may make irreplaceable: all that the node has. Replicas differ in it, so no write may depend on it.
+pub(crate) fn last_resort_bytes(keyspace: &Keyspace) -> usize {
+    let free = keyspace.memory_headroom().max(keyspace.free_memory());
+    free.saturating_add(LEAST_BYTES)
+}
+
+/// Runs a read of an entry again that was refused for its memory, with [`last_resort_bytes`]. A later write may remove what it reads.
+#[cold]
+pub fn read_again<R>(keyspace: &mut Keyspace, read: impl FnOnce(&mut Keyspace) -> R) -> R {
+    keyspace.with_headroom(last_resort_bytes(keyspace).saturating_mul(2), read)
+}
+
+/// Whether it is the reply to a read that needs more than its limit.
+#[inline]
+pub fn is_refusal(reply: &Reply<'_>) -> bool {
+    reply.is_error() && *reply == NO_MEMORY
+}
+
 /// A copy of the reply to a read, or `OOM`. A stored string can always be read.
 #[inline]
 pub fn own_read(keyspace: &Keyspace, command: &Command, reply: Reply<'_>) -> Reply<'static> {

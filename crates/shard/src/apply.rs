@@ -175,7 +175,7 @@ pub(crate) struct Batch {
     written_reply_bytes: usize,
     /// A script has halted for its trial. The later writes of clients halt too: one may be of its pipeline.
     has_slow_script: bool,
-    /// See [`ReadBudget::after`].
+    /// The memory of the replies to the reads of earlier requests. They all exist at once.
     read_reply_bytes: usize,
 }
 
@@ -328,7 +328,6 @@ impl Batch {
     ) -> Option<Vec<Reply<'static>>> {
         let mut answer = self.answer.take().unwrap_or_else(|| Answer {
             replies: Vec::with_capacity(commands.len()),
-            reads: ReadBudget::after(self.read_reply_bytes),
             ..Answer::default()
         });
         let _observing = commands.caller.scripts.as_ref().map(ScriptObserver::begin);
@@ -350,7 +349,11 @@ impl Batch {
                 Access::Read if full && !keeps_replies => continue,
                 Access::Read
                     if !is_pinned
-                        && (full || !transient::fits(keyspace, answer.reads.memory_bytes())) =>
+                        && (full
+                            || !transient::fits(
+                                keyspace,
+                                self.read_reply_bytes + answer.reads.memory_bytes(),
+                            )) =>
                 {
                     Some(Halt::Again.reply())
                 }
@@ -364,7 +367,15 @@ impl Batch {
                         }
                         let (now, random) = (keyspace.stamp(), self.header.seed);
                         let context = ReadContext { db, now, random };
-                        run(command, &args, keyspace, context, commands.no_touch)
+                        let read = |keyspace: &mut Keyspace| {
+                            run(command, &args, keyspace, context, commands.no_touch)
+                        };
+                        match read(keyspace) {
+                            reply if is_pinned && transient::is_refusal(&reply) => {
+                                transient::read_again(keyspace, read)
+                            }
+                            reply => reply,
+                        }
                     })
                 }
             };
@@ -383,7 +394,7 @@ impl Batch {
         if commands.caller.marks_writes.is_some() {
             keyspace.notice_client(0);
         }
-        self.read_reply_bytes = answer.reads.memory_bytes();
+        self.read_reply_bytes += answer.reads.memory_bytes();
         Some(answer.replies)
     }
 

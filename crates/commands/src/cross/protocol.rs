@@ -501,13 +501,14 @@ fn run(
                 keyspace.set_budget(budget);
             }
             let context = work::context(db, time, id.nonce, all.len());
-            all.push(run_within(
-                keyspace,
-                command,
-                args,
-                context,
-                transient::read_limit,
-            ));
+            let run = |keyspace: &mut Keyspace| {
+                run_within(keyspace, command, args, context, transient::read_limit)
+            };
+            let mut applied = run(keyspace);
+            if !command.handler.is_write() && transient::is_refusal(&applied.reply) {
+                applied = transient::read_again(keyspace, run);
+            }
+            all.push(applied);
         });
     });
     if keyspace.format().has(Feature::ResultBudgets) {

@@ -100,6 +100,15 @@ impl Keyspace {
         self.budget.hard_bytes.saturating_sub(used)
     }
 
+    /// Runs a read with that much [headroom](Keyspace::memory_headroom). Later commands find the budget as it was.
+    pub fn with_headroom<R>(&mut self, bytes: usize, read: impl FnOnce(&mut Keyspace) -> R) -> R {
+        let raised = self.data_bytes().saturating_add(bytes);
+        let hard_bytes = std::mem::replace(&mut self.budget.hard_bytes, raised);
+        let result = read(self);
+        self.budget.hard_bytes = hard_bytes;
+        result
+    }
+
     /// Prepares for a command that is expected to add `growth_bytes`: evicts as the budget requires, and decides
     /// [`Keyspace::is_full`] until the next call, so that a transaction or script sees one answer throughout.
     #[inline]

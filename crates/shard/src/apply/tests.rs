@@ -147,6 +147,47 @@ fn reads_before_a_write_stay_within_the_free_memory() {
 }
 
 #[test]
+fn the_large_reads_of_one_request_cost_the_next_one_nothing() {
+    for request in [pipeline, multi] {
+        let mut keyspace = Replicas::new(Format::V3, "set big BIG;set job small").leader;
+        keyspace.set_free_memory(0);
+        let (mut bytes, mut header) = (Vec::new(), BatchHeader::new(Timestamp::from_millis(1), 1));
+        header.budget.hard_bytes = keyspace.data_bytes() + MIB;
+        header.encode(&mut bytes);
+        let calls = [
+            "get big;".repeat(70) + "del other",
+            "get job;del job".into(),
+        ];
+        let requests = (0..)
+            .map(Ticket)
+            .zip(calls.map(|it| request(&it)))
+            .map(|(ticket, commands)| {
+                bytes.extend_from_slice(&commands.writes);
+                Request { ticket, commands }
+            })
+            .collect();
+        let (mut batch, mut effects) = (
+            Batch::begin(1, &bytes, requests, &mut keyspace),
+            Effects::default(),
+        );
+        batch
+            .run(
+                &bytes,
+                std::iter::empty(),
+                &mut { UNLIMITED },
+                &mut keyspace,
+                &mut effects,
+            )
+            .unwrap();
+        let mut replies = effects.responses.pop().unwrap().outcome.unwrap();
+        if let [Reply::Array(inner)] = &mut replies[..] {
+            replies = std::mem::take(inner);
+        }
+        assert_eq!(replies, [Reply::bulk(b"small"), Reply::ONE]);
+    }
+}
+
+#[test]
 fn a_read_after_a_refused_one_gets_its_own_reply() {
     let mut replicas = Replicas::new(Format::V3, &("rpush l BIG;".repeat(20) + "set a BIG"));
     replicas.leader.set_free_memory(0);
