@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base::{Format, ShardId};
 use commands::Reply;
+use commands::watch::{KILLED, KILLED_TRANSACTION};
 
 use super::replay::Executed;
 use super::{Invariant, Violation};
@@ -96,6 +97,12 @@ fn require(holds: bool, problem: &'static str) -> Result<(), &'static str> {
 }
 
 impl Observed<'_> {
+    /// That is an error of the step alone, like `WRONGTYPE`: it has no effect, and its pipeline goes on.
+    fn is_killed(&self) -> bool {
+        let mut replies = self.replies.iter();
+        replies.any(|(_, reply)| [KILLED, KILLED_TRANSACTION].contains(reply))
+    }
+
     fn has(&self, failure: Failure) -> bool {
         self.replies
             .iter()
@@ -164,12 +171,13 @@ impl Checker<'_> {
         require(!is_ghost, "was committed after its client had hung up")?;
         for (_, earlier) in self.steps.range((tag.0, 0)..tag) {
             require(
-                !earlier.has(Failure::Refused),
+                !earlier.has(Failure::Refused) || earlier.is_killed(),
                 "was committed behind a refusal",
             )?;
             // An EXEC across shards that fails for its WATCH leaves no trace.
-            let may_abort = earlier.step == Step::Watch
-                && (earlier.is_aborted() || earlier.acknowledged_at().is_none());
+            let may_abort = earlier.is_killed()
+                || earlier.step == Step::Watch
+                    && (earlier.is_aborted() || earlier.acknowledged_at().is_none());
             let is_missing =
                 earlier.step.writes_pair() && earlier.committed.is_empty() && !may_abort;
             // Format 1 keeps the order only within a shard.

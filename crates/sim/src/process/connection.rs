@@ -88,10 +88,13 @@ impl Connection {
                     self.submit(batch, local, now);
                     continue;
                 }
-                self.session.complete(batch).for_each(pool, |reply| {
-                    self.output
-                        .push(reply.expect("replies are small").clone().into_owned());
+                let rest = self.session.complete(batch).for_each(pool, |reply| {
+                    self.output.push(reply.expect("replies are small").clone());
                 });
+                if let Some(rest) = rest {
+                    self.submit(rest, local, now);
+                    continue;
+                }
             }
             let is_silent = self.taken == self.input.len();
             if local.scene.has(Planted::PipelineHole)
