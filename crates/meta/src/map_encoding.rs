@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::field::{
     self, DecodeError, Fields, put_list, put_record, put_text, put_u32, put_u64, put_value,
 };
-use base::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId, SlotMap, Timestamp};
+use base::{ClusterId, Feature, Incarnation, NodeId, ReplicaId, ShardId, SlotMap, Timestamp};
 
 use crate::zones::{put_zone, read_zone};
 use crate::{ClusterMap, NodeEntry, NodeState, Placement, Resizing, Role, SHARDS_MAX, Settings};
@@ -25,7 +25,7 @@ const WHAT: &str = "cluster map";
 /// settings:           record of version u64 and their bytes
 /// since 1.1:          time of the bootstrap in ms u64, 0 if unknown
 ///                     record, empty before the first resize: record of the slot map, state of resizes (`resize/encoding.rs`)
-///                     the format at the bootstrap u32; absent if that was before 3
+///                     the format at the bootstrap u32; 0 if that was before 3; absent while the cluster is
 /// ```
 impl ClusterMap {
     /// Appends the encoded form.
@@ -65,7 +65,7 @@ impl ClusterMap {
                     self.resizing.put(out);
                 }
             });
-            if self.first_format > 0 {
+            if self.format().has(Feature::FirstFormat) {
                 put_u32(out, self.first_format);
             }
         });
@@ -152,7 +152,7 @@ impl ClusterMap {
         if !fields.rest().is_empty() {
             map.read_resizes(&mut fields.record("resizes")?)?;
         }
-        if !fields.rest().is_empty() {
+        if map.format().has(Feature::FirstFormat) && !fields.rest().is_empty() {
             map.first_format = fields.u32("format at the bootstrap")?;
         }
         Ok((map, length))
