@@ -145,7 +145,12 @@ fn command_info_is_that_of_redis() {
         let theirs = theirs
             .unwrap_or_else(|| panic!("no reference has {name}"))
             .to_string();
-        let ours = without_notes(Value::Array(vec![info(&command.spec)])).to_string();
+        let mut ours = without_notes(Value::Array(vec![info(&command.spec)])).to_string();
+        // KILL has the option FORCE here, so its arity is "at least 2".
+        if let Some(kill) = ours.find(&format!("\"{name}|kill\"")) {
+            let rest = ours.split_off(kill);
+            ours += &rest.replacen("(integer) -2", "(integer) 2", 1);
+        }
         if let Some((ours, theirs)) = ours
             .lines()
             .zip(theirs.lines())
@@ -277,6 +282,10 @@ fn command_docs_are_those_of_redis() {
             our_outline(&spec.arguments()),
             all.iter().map(outline_of).collect::<Vec<_>>(),
         );
+        let ours = match name {
+            "script|kill" | "function|kill" => ours.replace("(pure-token FORCE optional  )", ""),
+            _ => ours,
+        };
         let has_all_tokens = tokens(&ours) == tokens(&theirs.concat());
         if !(has_all_tokens && (theirs.contains(&ours) || OTHER_OUTLINE.contains(&name))) {
             failures += &format!("{name}\n  ours   {ours}\n  theirs {theirs:?}\n");

@@ -223,8 +223,9 @@ fn large_replies_to_writes_go_in_pieces_that_no_queue_drops() {
     let messages = |format| {
         let mut outbox = Outbox::default();
         outbox.put_written(A, SHARD, 1, &large, format);
-        let message = |parcel: Parcel| {
+        let message = |mut parcel: Parcel| {
             assert!(parcel.is_owed);
+            parcel.join();
             let item = items(&parcel.payload).unwrap().next().unwrap().unwrap();
             item.for_shard(A).unwrap().unwrap().1
         };

@@ -175,7 +175,7 @@ pub(super) fn replica_id(at: At) -> ReplicaId {
 
 pub(super) fn turn_config(node: At) -> TurnConfig {
     TurnConfig {
-        slice_steps: 10_000,
+        slice_steps: commands::watch::SLICE_STEPS,
         shard: SHARD,
         node: node_id(node),
         patience: PATIENCE,
