@@ -85,7 +85,7 @@ pub(crate) fn check_protection(name: &str, value: &str, voters: usize) -> Result
     })
 }
 
-/// For `PICCOLO STATUS`: the stored values that [`check_protection`] would refuse.
+/// For `PICCOLO STATUS`: the stored values that `CONFIG SET` would refuse for a missing protection.
 pub fn protection_warnings(store: &runtime::Store, voters: usize) -> Vec<String> {
     // The voters are unknown until each shard's leader has reported.
     let voters = if voters == 0 { usize::MAX } else { voters };
