@@ -18,7 +18,6 @@ use commands::cross::{halts_local_read, runs_script};
 use commands::split::{self, Gather, Part, Route, Split};
 use commands::{Command, Handler, ReadContext, Reply, SHORT_BYTES, effort, hangs_on_clock};
 use keyspace::{Keyspace, Located, LogPosition, Lookups, Policy, Sought, Version};
-use shard::Response;
 
 use crate::host::join_all;
 use crate::read_index::{ReadHost, ReadIndex, ReadIndexes, within};
@@ -34,6 +33,8 @@ const SUSPENDED_BY_LEADER: Duration = Duration::from_secs(1);
 const CONFLICTS_MAX: u32 = 3;
 /// The most keys of one attempt in a cluster with several shards. All their writers wait while its views are open.
 const KEYS_MAX: usize = 4096;
+/// The most replies of one attempt at one shard. Further reads go to the leader, which limits them by its free memory.
+const REPLY_BYTES: usize = 64 << 20;
 
 /// The commands of a batch, and their replies so far.
 pub(crate) struct Reads<'b> {
@@ -339,7 +340,7 @@ impl LocalReads {
             no_touch: reads.no_touch,
             effort: 0,
             reply_room: match views.len() {
-                1 => Response::LIMIT_BYTES,
+                1 => REPLY_BYTES,
                 _ => SHORT_BYTES,
             },
         };
