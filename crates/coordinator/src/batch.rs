@@ -511,7 +511,11 @@ impl Batch {
 
     /// Shows the reply of each command, in their order, and empties the batch unless its pipeline has paused. Where the replies had
     /// become too large, the last one shown is `None`.
-    pub(crate) fn take_replies(&mut self, pool: &Pool, mut show: impl FnMut(Option<&Reply<'_>>)) {
+    pub(crate) fn take_replies(
+        &mut self,
+        pool: &Pool,
+        mut show: impl FnMut(Option<&mut Reply<'static>>),
+    ) {
         for part in &mut self.parts {
             part.commands.clear();
             Pool::give(&pool.commands, std::mem::take(&mut part.commands));
@@ -531,17 +535,17 @@ impl Batch {
         }
         let mut known = std::mem::take(&mut self.known).into_iter().peekable();
         let mut shown = 0;
-        let show = |reply: Option<&Reply<'_>>| {
-            while let Some((_, known)) = known.next_if(|(after, _)| *after <= shown) {
-                show(Some(&known));
+        let show = |reply: Option<&mut Reply<'static>>| {
+            while let Some((_, mut known)) = known.next_if(|(after, _)| *after <= shown) {
+                show(Some(&mut known));
             }
             shown += 1;
             // What comes after the last command is shown with it.
             show(reply);
             while shown == len
-                && let Some((_, known)) = known.next()
+                && let Some((_, mut known)) = known.next()
             {
-                show(Some(&known));
+                show(Some(&mut known));
             }
         };
         self.take_shard_replies(len, show);
@@ -550,7 +554,11 @@ impl Batch {
         }
     }
 
-    fn take_shard_replies(&mut self, len: usize, mut show: impl FnMut(Option<&Reply<'_>>)) {
+    fn take_shard_replies(
+        &mut self,
+        len: usize,
+        mut show: impl FnMut(Option<&mut Reply<'static>>),
+    ) {
         if !self.pipeline.is_empty() {
             self.pipeline.take_replies(show);
         } else if self.shards > 1 {
@@ -560,8 +568,8 @@ impl Batch {
                 Ok(replies) => {
                     let is_short = replies.len() < len;
                     // Each is freed before the next one is copied.
-                    for reply in replies.into_iter().take(len) {
-                        show(Some(&reply));
+                    for mut reply in replies.into_iter().take(len) {
+                        show(Some(&mut reply));
                         reply.discard();
                     }
                     if is_short {
@@ -569,14 +577,13 @@ impl Batch {
                     }
                 }
                 Err(refusal) => {
-                    let reply = refusals::reply(refusal);
-                    (0..len).for_each(|_| show(Some(&reply)));
+                    (0..len).for_each(|_| show(Some(&mut refusals::reply(refusal))));
                 }
             }
         }
     }
 
-    fn take_planned_replies(&mut self, mut show: impl FnMut(Option<&Reply<'_>>)) {
+    fn take_planned_replies(&mut self, mut show: impl FnMut(Option<&mut Reply<'static>>)) {
         let may_have_run = |part: &&Part| {
             !part
                 .outcome
@@ -601,7 +608,7 @@ impl Batch {
                     false => refusals::reply(refusal),
                 };
             let or_refusal = |reply: Result<_, _>| reply.unwrap_or_else(refused);
-            let reply = match planned {
+            let mut reply = match planned {
                 Planned::One(part) => next(&mut parts[usize::from(part)]).map(or_refusal),
                 Planned::Walk(part) => {
                     let part = &mut parts[usize::from(part)];
@@ -610,7 +617,7 @@ impl Batch {
                 }
                 Planned::Several(several) => several.gather(&mut parts).map(or_refusal),
             };
-            show(reply.as_ref());
+            show(reply.as_mut());
             if reply.is_none() {
                 break;
             }

@@ -125,13 +125,13 @@ pub struct Replies(Box<Batch>);
 
 impl Replies {
     /// Yields them in order. `None`, before format 3, means that they grew too large: all writes took effect, and the connection
-    /// must be closed.
+    /// must be closed. Each is dropped afterwards, so `visit` may take it apart.
     ///
     /// If a batch has paused because of the size of its replies, returns its other commands. Submit them once the replies are sent.
     pub fn for_each(
         mut self,
         pool: &Pool,
-        visit: impl FnMut(Option<&Reply<'_>>),
+        visit: impl FnMut(Option<&mut Reply<'static>>),
     ) -> Option<Box<Batch>> {
         self.0.take_replies(pool, visit);
         if !self.0.is_empty() {

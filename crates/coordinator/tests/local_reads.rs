@@ -152,7 +152,9 @@ impl Cluster {
             batch.await_read_indexes(self, &self.indexes).await;
         }
         let replies = Session::new(&USERS).complete(batch);
-        replies.for_each(&Pool::default(), |reply| shown.extend(reply.map(show)));
+        replies.for_each(&Pool::default(), |reply| {
+            shown.extend(reply.as_deref().map(show))
+        });
         shown.join(" ")
     }
 

@@ -120,8 +120,9 @@ impl Cluster {
                 assert_eq!(polled, Poll::Ready(()), "shards answer at once");
                 let mut bytes = 0;
                 rest = session.complete(batch).for_each(&pool, |reply| {
-                    bytes += reply.unwrap().size_bytes();
-                    replies.push(brief(reply.unwrap()));
+                    let reply = reply.unwrap();
+                    bytes += reply.size_bytes();
+                    replies.push(brief(reply));
                 });
                 self.held_bytes.set(bytes.max(self.held_bytes.get()));
             }

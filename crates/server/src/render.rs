@@ -18,6 +18,18 @@ pub(crate) fn render(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     }
 }
 
+/// The same, but frees each element of an array before it copies the next one, so that a large reply never exists twice.
+#[cold]
+pub(crate) fn render_freeing(reply: Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
+    let Reply::Array(replies) = reply else {
+        return render(&reply, protocol, out);
+    };
+    encode::array_header(out, replies.len());
+    for reply in replies {
+        render_freeing(reply, protocol, out);
+    }
+}
+
 #[inline(never)]
 fn render_other(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     match reply {

@@ -32,7 +32,7 @@ use crate::loading;
 use crate::monitors::Monitoring;
 use crate::pause::Paused;
 use crate::pubsub::{Publications, Query, Subscriptions};
-use crate::render::render;
+use crate::render::{render, render_freeing};
 use crate::server::{CoreServer, Shared};
 use crate::session_commands::{
     self, ClientsQuery, Configure, ReplicaWait, SentinelLookup, SessionCommand, Shutdown,
@@ -815,32 +815,39 @@ impl Session {
         let (mut seen, kept) = (std::mem::take(&mut self.seen), self.keeps_replies);
         self.keeps_replies |= batch.may_write();
         // A buffer that doubles as it fills would need three times their size.
-        if self.keeps_replies
-            && let bytes @ HELD_BYTES.. = batch.reply_bytes()
-        {
+        let bytes = if self.keeps_replies {
+            batch.reply_bytes()
+        } else {
+            0
+        };
+        let is_large = bytes >= HELD_BYTES;
+        if is_large {
             output.reserve_exact(bytes + FLUSH_BYTES);
         }
         let rest = self.state.complete(batch).for_each(&server.pool, |reply| {
-            let Some(mut reply) = reply else {
+            let Some(reply) = reply else {
                 return self.close_over_limit();
             };
             self.unanswered.note_reply(&mut seen, reply, &self.stats);
             let is_closing = self.closing.is_some();
-            let merged;
             if !calls.is_empty()
-                && let Reply::Array(replies) = reply.clone().into_owned()
+                && let Reply::Array(replies) = reply
             {
+                let replies = std::mem::take(replies);
                 let mut exec = self.run_calls(std::mem::take(&mut calls), replies, server);
                 if exec.asks_others() {
                     exec.is_silent = left_out > 0 || is_closing;
                     self.pending_exec = Some(Box::new(exec));
                     return;
                 }
-                merged = exec.into_reply();
-                reply = &merged;
+                *reply = exec.into_reply();
             }
             if left_out > 0 {
                 left_out -= 1;
+            } else if is_large && !is_closing && matches!(reply, Reply::Array(_)) {
+                if self.admit_output(output.len() + reply.size_bytes()) {
+                    render_freeing(std::mem::replace(reply, Reply::Null), self.protocol, output);
+                }
             } else if !is_closing {
                 self.reply(reply, output);
             }

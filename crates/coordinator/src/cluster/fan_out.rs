@@ -247,7 +247,7 @@ impl<N: Replicas + Host> Client<'_, N> {
         if let Some(mut batch) = round.finish(self.session) {
             batch.submit(self.node).await;
             self.session.complete(batch).for_each(self.pool, |it| {
-                reply = it.cloned().map(Reply::into_owned);
+                reply = it.map(|it| std::mem::replace(it, Reply::Null));
             });
         }
         match reply.unwrap_or(TOO_LARGE) {

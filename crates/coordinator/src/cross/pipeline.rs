@@ -192,11 +192,11 @@ impl Pipeline {
     }
 
     /// Shows each reply and keeps only the commands that wait in a pause; see [`Replies::for_each`](crate::Replies::for_each).
-    pub(crate) fn take_replies(&mut self, mut show: impl FnMut(Option<&Reply<'_>>)) {
+    pub(crate) fn take_replies(&mut self, mut show: impl FnMut(Option<&mut Reply<'static>>)) {
         let (done, missing) = (self.replies.len(), self.scopes.len() - self.replies.len());
         // Each is freed before the next one is copied.
-        for reply in std::mem::take(&mut self.replies) {
-            show(Some(&reply));
+        for mut reply in std::mem::take(&mut self.replies) {
+            show(Some(&mut reply));
             reply.discard();
         }
         if self.is_paused {
@@ -212,7 +212,9 @@ impl Pipeline {
         match self.refusal.take() {
             Some((refusal, count)) => {
                 let (own, behind) = (refusals::reply(refusal), refusals::behind(refusal));
-                (0..missing).for_each(|at| show(Some(if at < count { &own } else { &behind })));
+                (0..missing).for_each(|at| {
+                    show(Some(&mut if at < count { &own } else { &behind }.clone()))
+                });
             }
             None if missing > 0 => show(None),
             None => {}
