@@ -150,6 +150,8 @@ impl ReplicaLog {
 /// Sees everything.
 #[derive(Debug, Default)]
 pub struct Witness {
+    /// The steps of pipelines whose coordinator has learnt that they were killed.
+    pub killed: std::collections::BTreeSet<crate::pipeline::Tag>,
     logs: BTreeMap<ReplicaKey, ReplicaLog>,
     election: election_safety::ElectionSafety,
     matching: log_matching::LogMatching,
@@ -391,7 +393,7 @@ impl Witness {
         let mut executed = replay::replay(&self.machine, plan.shards, hash_seed)?.executed;
         executed.retain(|write| write.words[0] != replay::DECISION.as_bytes());
         acknowledged::check(history, &executed)?;
-        pipelines::check(plan, records, &executed)?;
+        pipelines::check(plan, records, &executed, &self.killed)?;
         queues::check(history, &executed, quiet)?;
         let mut finished = Finished::default();
         for key in history.keys() {

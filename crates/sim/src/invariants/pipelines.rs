@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use base::{Format, ShardId};
 use commands::Reply;
-use commands::watch::{KILLED, KILLED_TRANSACTION};
 
 use super::replay::Executed;
 use super::{Invariant, Violation};
@@ -26,6 +25,8 @@ struct Observed<'r> {
     replies: &'r [(Duration, Reply<'static>)],
     /// That of its last command.
     last: Option<&'r (Duration, Reply<'static>)>,
+    /// That is an error of the step alone, like `WRONGTYPE`: its pipeline goes on, even if the reply never arrives.
+    is_killed: bool,
     /// Its positions in the logs.
     committed: Vec<(ShardId, usize)>,
 }
@@ -46,6 +47,7 @@ pub(super) fn check(
     plan: &Plan,
     records: &[Record],
     executed: &[Executed],
+    killed: &BTreeSet<Tag>,
 ) -> Result<(), Violation> {
     let mut steps = BTreeMap::new();
     for (number, (pipeline, record)) in plan.pipelines.iter().zip(records).enumerate() {
@@ -59,6 +61,7 @@ pub(super) fn check(
                 pair,
                 replies,
                 last: replies.get(count - 1),
+                is_killed: killed.contains(&(number, index)),
                 committed: Vec::new(),
             };
             steps.insert((number, index), observed);
@@ -97,12 +100,6 @@ fn require(holds: bool, problem: &'static str) -> Result<(), &'static str> {
 }
 
 impl Observed<'_> {
-    /// That is an error of the step alone, like `WRONGTYPE`: it has no effect, and its pipeline goes on.
-    fn is_killed(&self) -> bool {
-        let mut replies = self.replies.iter();
-        replies.any(|(_, reply)| [KILLED, KILLED_TRANSACTION].contains(reply))
-    }
-
     fn has(&self, failure: Failure) -> bool {
         self.replies
             .iter()
@@ -171,11 +168,11 @@ impl Checker<'_> {
         require(!is_ghost, "was committed after its client had hung up")?;
         for (_, earlier) in self.steps.range((tag.0, 0)..tag) {
             require(
-                !earlier.has(Failure::Refused) || earlier.is_killed(),
+                !earlier.has(Failure::Refused) || earlier.is_killed,
                 "was committed behind a refusal",
             )?;
             // An EXEC across shards that fails for its WATCH leaves no trace.
-            let may_abort = earlier.is_killed()
+            let may_abort = earlier.is_killed
                 || earlier.step == Step::Watch
                     && (earlier.is_aborted() || earlier.acknowledged_at().is_none());
             let is_missing =

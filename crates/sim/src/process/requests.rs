@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::{Db, ShardId, Timestamp};
 use commands::Reply;
-use commands::watch::Question;
+use commands::watch::{KILLED, KILLED_TRANSACTION, Question};
 use coordinator::Recovery;
 use coordinator::libraries::Repair;
 use coordinator::read_index::ReadIndexes;
@@ -24,6 +24,7 @@ use crate::clock::MachineClock;
 use crate::fault::ProtocolStep;
 use crate::history::Outcome;
 use crate::op::{Answer, Failure, Op, Words, key_name};
+use crate::pipeline::find_tag;
 use crate::planted::Planted;
 use crate::scene::{Event, Scene};
 
@@ -228,6 +229,15 @@ impl Process {
 
     pub(super) fn respond(&mut self, mut response: Response, scene: &mut Scene) {
         self.on_response(&mut response, scene);
+        let mut replies = response.outcome.iter().flatten();
+        response.commands.for_each(|_, _, args| {
+            if replies
+                .next()
+                .is_some_and(|it| [KILLED, KILLED_TRANSACTION].contains(it))
+            {
+                (scene.witness.killed).extend(args.iter().find_map(|arg| find_tag(arg)));
+            }
+        });
         match &mut response.outcome {
             Err(Refusal::DiskFull | Refusal::Busy) => scene.note_no_room(),
             Err(refusal) if scene.has(Planted::UncertainToldAsRefused) => {
