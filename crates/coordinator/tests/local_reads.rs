@@ -153,7 +153,7 @@ impl Cluster {
         }
         let replies = Session::new(&USERS).complete(batch);
         replies.for_each(&Pool::default(), |reply| {
-            shown.extend(reply.as_deref().map(show))
+            shown.extend(reply.as_deref().map(show));
         });
         shown.join(" ")
     }

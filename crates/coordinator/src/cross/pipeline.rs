@@ -213,7 +213,7 @@ impl Pipeline {
             Some((refusal, count)) => {
                 let (own, behind) = (refusals::reply(refusal), refusals::behind(refusal));
                 (0..missing).for_each(|at| {
-                    show(Some(&mut if at < count { &own } else { &behind }.clone()))
+                    show(Some(&mut if at < count { &own } else { &behind }.clone()));
                 });
             }
             None if missing > 0 => show(None),
