@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base::{Format, ShardId};
 use commands::Reply;
+use commands::watch::KILLED;
 
 use super::replay::Executed;
 use super::{Invariant, Violation};
@@ -61,7 +62,9 @@ pub(super) fn check(
                 pair,
                 replies,
                 last: replies.get(count - 1),
-                is_killed: killed.contains(&(number, index)),
+                // A step that only reads has no tag.
+                is_killed: killed.contains(&(number, index))
+                    || replies.iter().any(|(_, it)| *it == KILLED),
                 committed: Vec::new(),
             };
             steps.insert((number, index), observed);
