@@ -56,10 +56,14 @@ pub(crate) fn last_resort_bytes(keyspace: &Keyspace) -> usize {
     free.saturating_add(LEAST_BYTES)
 }
 
-/// Runs a read of an entry again that was refused for its memory, with all that the node has. A later write may remove what it reads.
+/// Runs a read of an entry again that was refused for its memory, with half of the node's: the reply is copied once more. A later write may
+/// remove what it reads.
 #[cold]
 pub fn read_again<R>(keyspace: &mut Keyspace, read: impl FnOnce(&mut Keyspace) -> R) -> R {
-    keyspace.with_headroom(last_resort_bytes(keyspace).saturating_mul(2), read)
+    keyspace.with_headroom(
+        last_resort_bytes(keyspace).saturating_add(LEAST_BYTES),
+        read,
+    )
 }
 
 /// Whether it is the reply to a read that needs more than its limit.
