@@ -23,7 +23,7 @@ class Connection:
     def __init__(self, address, timeout=15.0):
         self.socket = socket.create_connection(address, timeout=timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.buffer = b""
+        self.buffer = bytearray()
 
     def __enter__(self):
         return self
@@ -76,19 +76,14 @@ class Connection:
     def line(self):
         while b"\r\n" not in self.buffer:
             self.fill()
-        line, self.buffer = self.buffer.split(b"\r\n", 1)
-        return line
+        return self.exactly(self.buffer.index(b"\r\n") + 2)[:-2]
 
     def exactly(self, length):
-        parts, missing = [self.buffer], length - len(self.buffer)
-        while missing > 0:
-            self.buffer = b""
+        while len(self.buffer) < length:
             self.fill()
-            parts.append(self.buffer)
-            missing -= len(self.buffer)
-        data = b"".join(parts)
-        self.buffer = data[length:]
-        return data[:length]
+        data = bytes(memoryview(self.buffer)[:length])
+        del self.buffer[:length]
+        return data
 
     def fill(self):
         try:
@@ -101,8 +96,7 @@ class Connection:
 
     def closed(self):
         """Reads whatever still comes, to the end: raises TimeoutError if the node does not close. Gives what came."""
-        received = self.buffer
-        self.buffer = b""
+        received = self.exactly(len(self.buffer))
         while True:
             try:
                 data = self.socket.recv(1 << 20)
