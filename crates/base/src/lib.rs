@@ -1,6 +1,7 @@
 //! The words that every crate shares: identities, slots, databases, time.
 //!
-//! Also the primitives whose output is part of the formats: the seeded RNG, varints and the field reader.
+//! Also the primitives whose output is part of the formats: the seeded RNG, varints and the field reader. And the
+//! [`spare`] memory of the process.
 
 mod double;
 pub mod field;
@@ -10,6 +11,7 @@ mod lineage;
 mod rng;
 mod slot;
 mod slot_map;
+pub mod spare;
 mod time;
 pub mod varint;
 

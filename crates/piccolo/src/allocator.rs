@@ -16,10 +16,14 @@ struct Allocator;
 
 /// Smaller blocks are frequent enough that reusing their pages pays. Batching alone never makes a log entry this large.
 const LARGE_BYTES: usize = 32 << 20;
+/// Blocks of this size count as large too while the process has less than [`SHORT_BYTES`] to spare. Elements of a reply are freed by another
+/// thread than their own, so the buffer that they are copied to cannot reuse their pages.
+const MEDIUM_BYTES: usize = 512 << 10;
+const SHORT_BYTES: usize = 320 << 20;
 /// A buffer that grows beyond this leaves no pages behind.
 const MOVED_BYTES: usize = 8 << 20;
 /// Pages are released in aligned units of this size, a multiple of all base page sizes.
-const UNIT_BYTES: usize = 2 << 20;
+const UNIT_BYTES: usize = 64 << 10;
 
 // SAFETY: all blocks are mimalloc's. Pages are released only from bytes whose content the caller has given up.
 unsafe impl GlobalAlloc for Allocator {
@@ -39,7 +43,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the caller owns the block, which has that layout, and gives it up.
         unsafe {
-            if layout.size() >= LARGE_BYTES {
+            if layout.size() >= MEDIUM_BYTES {
                 return free_large(block, layout);
             }
             MiMalloc.dealloc(block, layout);
@@ -66,7 +70,9 @@ unsafe impl GlobalAlloc for Allocator {
 unsafe fn free_large(block: *mut u8, layout: Layout) {
     // SAFETY: the caller owns the block and gives it up.
     unsafe {
-        release(block, layout.size());
+        if layout.size() >= LARGE_BYTES || !base::spare::covers(SHORT_BYTES) {
+            release(block, layout.size());
+        }
         MiMalloc.dealloc(block, layout);
     }
 }
@@ -85,12 +91,13 @@ unsafe fn move_large(old: *mut u8, layout: Layout, size: usize) -> *mut u8 {
             return new;
         }
         let kept = size.min(layout.size());
-        for start in (0..kept).step_by(4 * UNIT_BYTES) {
-            let end = kept.min(start + 4 * UNIT_BYTES);
+        for start in (0..kept).step_by(MOVED_BYTES) {
+            let end = kept.min(start + MOVED_BYTES);
             std::ptr::copy_nonoverlapping(old.add(start), new.add(start), end - start);
             release(old, end);
         }
-        free_large(old, layout);
+        release(old, layout.size());
+        MiMalloc.dealloc(old, layout);
         new
     }
 }

@@ -82,6 +82,11 @@ impl JobGate {
         state.limit_bytes = limit_bytes;
     }
 
+    /// The limit of the process, as of the last sample.
+    pub(crate) fn limit_bytes(&self) -> Option<u64> {
+        self.state().limit_bytes
+    }
+
     /// Whether the free memory did not cover a job with much to spare, at the last sample.
     pub(crate) fn is_memory_short(&self) -> bool {
         let state = self.state();

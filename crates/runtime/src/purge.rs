@@ -106,9 +106,14 @@ impl Purger {
 }
 
 impl Running {
+    /// Measures the process, also for [`base::spare`].
     pub(crate) fn usage(&self) -> Usage {
+        let resident_bytes = platform::Process::current().resident_bytes().unwrap_or(0);
+        if let Some(limit_bytes) = self.jobs.limit_bytes() {
+            base::spare::measured(resident_bytes as usize, limit_bytes as usize);
+        }
         Usage {
-            resident_bytes: platform::Process::current().resident_bytes().unwrap_or(0),
+            resident_bytes,
             data_bytes: self.memory.used_bytes() as u64,
         }
     }

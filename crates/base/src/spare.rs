@@ -1,0 +1,26 @@
+//! The memory that the process has left, as its driver measured it last.
+//!
+//! All shards and clients of a node draw on it at the same time, which no limit of one request can foresee. It differs between
+//! replicas, so nothing that changes data may depend on it. Without a driver that measures, as in the simulator, it is unlimited.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Smaller amounts are always granted, so that ordinary requests go on.
+const GRANTED_BYTES: usize = 4 << 20;
+
+/// A tenth of the limit, and at most this, is kept for work that cannot be refused.
+const KEPT_BYTES: usize = 128 << 20;
+
+static SPARE_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+/// Records a measurement.
+pub fn measured(resident_bytes: usize, limit_bytes: usize) {
+    let spare = limit_bytes.saturating_sub(resident_bytes + KEPT_BYTES.min(limit_bytes / 10));
+    SPARE_BYTES.store(spare, Ordering::Relaxed);
+}
+
+/// Whether the process can take this much more.
+#[inline]
+pub fn covers(bytes: usize) -> bool {
+    bytes <= GRANTED_BYTES || bytes <= SPARE_BYTES.load(Ordering::Relaxed)
+}
