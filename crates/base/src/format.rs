@@ -123,7 +123,7 @@ features! {
         ResultBudgets,
         /// A script gets a slice in the log, and can be killed.
         LongScripts,
-        /// The replies to forwarded writes travel in parts.
+        /// Large replies to forwarded requests travel in pieces.
         LargeReplies,
         /// Nodes tell each other of a SCAN on the cluster port.
         ScanAnnouncements,

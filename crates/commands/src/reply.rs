@@ -186,6 +186,22 @@ impl<'k> Reply<'k> {
         }
     }
 
+    /// Hands over the replies that it holds, in order; of pairs, the first and then the second.
+    pub fn into_each(self, mut take: impl FnMut(Reply<'k>)) {
+        match self {
+            Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
+                replies.into_iter().for_each(take);
+            }
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
+                for (first, second) in pairs {
+                    take(first);
+                    take(second);
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Whether it is a refusal.
     pub const fn is_error(&self) -> bool {
         matches!(self, Reply::Error(_))
@@ -197,12 +213,14 @@ impl<'k> Reply<'k> {
         self.into_owned_within(|| usize::MAX)
     }
 
-    /// The same, or `OOM` if it takes more memory than `limit`, which is asked only for a large reply.
+    /// The same, or `OOM` if it takes more memory than `limit`, which is asked only for a large reply. One string has no such limit.
     pub fn into_owned_within(self, limit: impl FnOnce() -> usize) -> Reply<'static> {
         match self.memory_bytes() {
             ..=crate::transient::LEAST_BYTES => self.owned(),
             _ if self.size_bytes() > Self::OWNED_BYTES_MAX => TOO_LONG,
-            bytes if bytes > limit() => crate::eviction::NO_MEMORY,
+            bytes if !matches!(self, Reply::Bulk(_)) && bytes > limit() => {
+                crate::eviction::NO_MEMORY
+            }
             _ => self.owned(),
         }
     }

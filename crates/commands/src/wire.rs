@@ -20,6 +20,7 @@
 //! changes its meaning, so a node that does not know one refuses the reply rather than misread it.
 
 use std::borrow::Cow;
+use std::vec;
 
 use base::field;
 use base::varint::{self, VarintError};
@@ -100,6 +101,58 @@ pub fn encode(reply: &Reply<'_>, out: &mut Vec<u8>) {
     encode_at(reply, MAX_DEPTH, out);
 }
 
+/// The size of a piece of [`encode_pieces`], unless one element makes it longer.
+const PIECE_BYTES: usize = 1 << 20;
+/// A piece may be cut at each multiple of this, because only the content of a string reaches that far.
+pub const CUT_BYTES: usize = 2 * PIECE_BYTES;
+
+/// Encodes replies in pieces, and frees each element once it is copied, so that a large reply never exists twice.
+///
+/// The number of replies comes first. A piece ends between two elements, except that a long string becomes a piece without a copy.
+pub fn encode_pieces(replies: Vec<Reply<'static>>) -> Vec<Vec<u8>> {
+    let mut pieces = vec![Vec::new()];
+    varint::put(&mut pieces[0], replies.len() as u64);
+    for reply in replies {
+        move_to_pieces(reply, MAX_DEPTH, &mut pieces);
+    }
+    pieces.retain(|piece| !piece.is_empty());
+    pieces
+}
+
+fn move_to_pieces(reply: Reply<'static>, levels: usize, pieces: &mut Vec<Vec<u8>>) {
+    if pieces.last().is_some_and(|last| last.len() >= PIECE_BYTES) {
+        pieces.push(Vec::new());
+    }
+    let out = pieces.last_mut().expect("there is a first piece");
+    match reply {
+        Reply::Bulk(Cow::Owned(bytes)) if bytes.len() >= PIECE_BYTES => {
+            out.push(kind::BULK);
+            varint::put(out, bytes.len() as u64);
+            pieces.push(bytes);
+        }
+        reply if levels > 1 && put_head(&reply, out) => {
+            reply.into_each(|element| move_to_pieces(element, levels - 1, pieces));
+        }
+        reply => encode_at(&reply, levels, out),
+    }
+}
+
+/// Appends the kind and the length of a reply that holds others. Returns false for any other.
+fn put_head(reply: &Reply<'_>, out: &mut Vec<u8>) -> bool {
+    let (kind, len) = match reply {
+        Reply::Array(replies) => (kind::ARRAY, replies.len()),
+        Reply::Set(replies) => (kind::SET, replies.len()),
+        Reply::Push(replies) => (kind::PUSH, replies.len()),
+        Reply::Map(pairs) => (kind::MAP, pairs.len()),
+        Reply::Pairs(pairs) => (kind::PAIRS, pairs.len()),
+        Reply::ByKey(pairs) => (kind::BY_KEY, pairs.len()),
+        _ => return false,
+    };
+    out.push(kind);
+    varint::put(out, len as u64);
+    true
+}
+
 fn encode_at(reply: &Reply<'_>, levels: usize, out: &mut Vec<u8>) {
     match reply {
         Reply::Ok => out.push(kind::OK),
@@ -143,21 +196,19 @@ fn encode_at(reply: &Reply<'_>, levels: usize, out: &mut Vec<u8>) {
             let refusal = format!("ERR the reply nests deeper than {MAX_DEPTH} levels");
             put_bytes(kind::ERROR, refusal.as_bytes(), out);
         }
-        Reply::Array(replies) => put_all(kind::ARRAY, replies, levels, out),
-        Reply::Set(replies) => put_all(kind::SET, replies, levels, out),
-        Reply::Push(replies) => put_all(kind::PUSH, replies, levels, out),
-        Reply::Map(pairs) => put_pairs(kind::MAP, pairs, levels, out),
-        Reply::Pairs(pairs) => put_pairs(kind::PAIRS, pairs, levels, out),
-        Reply::ByKey(pairs) => put_pairs(kind::BY_KEY, pairs, levels, out),
-    }
-}
-
-fn put_pairs(kind: u8, pairs: &[(Reply<'_>, Reply<'_>)], levels: usize, out: &mut Vec<u8>) {
-    out.push(kind);
-    varint::put(out, pairs.len() as u64);
-    for (key, value) in pairs {
-        encode_at(key, levels - 1, out);
-        encode_at(value, levels - 1, out);
+        Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
+            put_head(reply, out);
+            for reply in replies {
+                encode_at(reply, levels - 1, out);
+            }
+        }
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
+            put_head(reply, out);
+            for (key, value) in pairs {
+                encode_at(key, levels - 1, out);
+                encode_at(value, levels - 1, out);
+            }
+        }
     }
 }
 
@@ -167,35 +218,51 @@ fn put_bytes(kind: u8, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-fn put_all(kind: u8, replies: &[Reply<'_>], levels: usize, out: &mut Vec<u8>) {
-    out.push(kind);
-    varint::put(out, replies.len() as u64);
-    for reply in replies {
-        encode_at(reply, levels - 1, out);
-    }
-}
-
 /// Takes a reply from the front of `bytes`.
 ///
 /// # Errors
 /// When the bytes are not what [`encode`] writes; `bytes` is then of no use.
 pub fn decode(bytes: &mut &[u8]) -> Result<Reply<'static>, WireError> {
-    let mut decoder = Decoder {
-        bytes,
-        ahead: AHEAD,
-    };
+    let mut decoder = Decoder::new(bytes, Vec::new());
     let reply = decoder.reply(MAX_DEPTH)?;
-    *bytes = decoder.bytes;
+    *bytes = &bytes[decoder.at..];
     Ok(reply)
 }
 
+/// Reads what [`encode_pieces`] wrote, and frees each piece once it is read.
+///
+/// # Errors
+/// When the pieces are anything else.
+pub fn decode_pieces(pieces: Vec<Vec<u8>>) -> Result<Vec<Reply<'static>>, WireError> {
+    let mut decoder = Decoder::new(&[], pieces);
+    let replies = decoder.all(MAX_DEPTH, Decoder::reply)?;
+    match decoder.left_bytes() {
+        0 => Ok(replies),
+        _ => Err(WireError::Malformed),
+    }
+}
+
 struct Decoder<'a> {
-    bytes: &'a [u8],
+    piece: Cow<'a, [u8]>,
+    /// How much of it is read.
+    at: usize,
+    later: vec::IntoIter<Vec<u8>>,
+    later_bytes: usize,
     /// Memory may still be set aside for so many replies that are yet to be read.
     ahead: usize,
 }
 
 impl<'a> Decoder<'a> {
+    fn new(first: &'a [u8], later: Vec<Vec<u8>>) -> Decoder<'a> {
+        Decoder {
+            piece: Cow::Borrowed(first),
+            at: 0,
+            later_bytes: later.iter().map(Vec::len).sum(),
+            later: later.into_iter(),
+            ahead: AHEAD,
+        }
+    }
+
     fn reply(&mut self, levels: usize) -> Result<Reply<'static>, WireError> {
         let levels = levels - 1;
         let [kind] = self.take::<1>()?;
@@ -206,14 +273,14 @@ impl<'a> Decoder<'a> {
             kind::NULL_ARRAY => Reply::NullArray,
             kind::SIMPLE => {
                 let text = self.text()?;
-                match known_status(text) {
+                match known_status(&text) {
                     Some(status) => Reply::Simple(status),
                     None => Reply::status(text),
                 }
             }
             kind::ERROR => Reply::error(self.text()?),
             kind::INTEGER => {
-                let number = varint::take(&mut self.bytes)?;
+                let number = self.number()?;
                 Reply::Integer((number >> 1) as i64 ^ -((number & 1) as i64))
             }
             kind::DOUBLE => Reply::Double(f64::from_le_bytes(self.take()?)),
@@ -222,24 +289,24 @@ impl<'a> Decoder<'a> {
             kind::TRUE => Reply::Boolean(true),
             kind::BIG_NUMBER => {
                 let text = self.text()?;
-                let digits = text.strip_prefix('-').unwrap_or(text);
+                let digits = text.strip_prefix('-').unwrap_or(&text);
                 if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
                     return Err(WireError::Malformed);
                 }
-                Reply::BigNumber(text.to_owned())
+                Reply::BigNumber(text)
             }
             kind::LONG_DOUBLE => {
                 let text = self.text()?;
                 text.parse::<f64>().map_err(|_| WireError::Malformed)?;
-                Reply::LongDouble(text.to_owned())
+                Reply::LongDouble(text)
             }
-            kind::BULK => Reply::Bulk(Cow::Owned(self.slice()?.to_vec())),
+            kind::BULK => Reply::Bulk(Cow::Owned(self.string()?)),
             kind::VERBATIM => {
                 let format = self.take()?;
                 if !format.is_ascii() {
                     return Err(WireError::Malformed);
                 }
-                let text = self.text()?.to_owned();
+                let text = self.text()?;
                 Reply::Verbatim { format, text }
             }
             kind::ARRAY => Reply::Array(self.all(levels, Decoder::reply)?),
@@ -261,15 +328,12 @@ impl<'a> Decoder<'a> {
         levels: usize,
         one: impl Fn(&mut Decoder<'a>, usize) -> Result<T, WireError>,
     ) -> Result<Vec<T>, WireError> {
-        let count = varint::take(&mut self.bytes)?;
         // Each takes a byte at the least.
-        if count > self.bytes.len() as u64 {
-            return Err(WireError::Truncated);
-        }
+        let count = self.length()?;
         if levels == 0 {
             return Err(WireError::Depth);
         }
-        let ahead = (count as usize).min(self.ahead / 2);
+        let ahead = count.min(self.ahead / 2);
         self.ahead -= ahead;
         let mut all = Vec::with_capacity(ahead);
         for _ in 0..count {
@@ -278,16 +342,55 @@ impl<'a> Decoder<'a> {
         Ok(all)
     }
 
+    fn left_bytes(&self) -> usize {
+        self.piece.len() - self.at + self.later_bytes
+    }
+
+    /// Lets `read` take from the front of what is left of the piece, or of the next one.
+    #[inline]
+    fn read<'d, T>(&'d mut self, read: impl FnOnce(&mut &'d [u8]) -> T) -> T {
+        if self.at == self.piece.len()
+            && let Some(next) = self.later.next()
+        {
+            self.later_bytes -= next.len();
+            (self.piece, self.at) = (Cow::Owned(next), 0);
+        }
+        let mut rest = &self.piece[self.at..];
+        let taken = read(&mut rest);
+        self.at = self.piece.len() - rest.len();
+        taken
+    }
+
+    fn number(&mut self) -> Result<u64, WireError> {
+        Ok(self.read(varint::take)?)
+    }
+
+    /// A number that is no greater than that of the bytes behind it.
+    fn length(&mut self) -> Result<usize, WireError> {
+        let length = usize::try_from(self.number()?).ok();
+        let length = length.filter(|length| *length <= self.left_bytes());
+        length.ok_or(WireError::Truncated)
+    }
+
     fn take<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
-        field::take(&mut self.bytes).ok_or(WireError::Truncated)
+        self.read(field::take).ok_or(WireError::Truncated)
     }
 
-    fn slice(&mut self) -> Result<&'a [u8], WireError> {
-        Ok(varint::take_bytes(&mut self.bytes)?)
+    fn string(&mut self) -> Result<Vec<u8>, WireError> {
+        let length = self.length()?;
+        let mut string = Vec::with_capacity(length);
+        while string.len() < length {
+            self.read(|bytes| {
+                let (part, rest) = bytes.split_at(bytes.len().min(length - string.len()));
+                string.extend_from_slice(part);
+                *bytes = rest;
+            });
+        }
+        Ok(string)
     }
 
-    fn text(&mut self) -> Result<&'a str, WireError> {
-        std::str::from_utf8(self.slice()?).map_err(|_| WireError::Malformed)
+    fn text(&mut self) -> Result<String, WireError> {
+        String::from_utf8(self.string()?).map_err(|_| WireError::Malformed)
     }
 }
 

@@ -747,7 +747,7 @@ impl Turn {
                 if self.waits.has(response.ticket) {
                     self.tried(response, clock.now(outside).monotonic, out);
                 } else if is_guest(response.ticket) {
-                    self.answer_guest(&response, out);
+                    self.answer_guest(response, out);
                 } else {
                     self.answer(response, clock, outside, out);
                 }
@@ -799,25 +799,27 @@ impl Turn {
     }
 
     /// The replica is done with a request of another node.
-    fn answer_guest(&mut self, response: &Response, out: &mut Outputs) {
+    fn answer_guest(&mut self, response: Response, out: &mut Outputs) {
         if let Some((Origin { node, id }, scripts)) = self.guests.scripts(response.ticket) {
             for message in scripts.take(id) {
                 out.outbox.put_feed(node, self.config.shard, &message);
             }
         }
-        let Some(Origin { node, id }) = self.guests.leave(response.ticket) else {
+        let Some(origin) = self.guests.leave(response.ticket) else {
             return;
         };
-        let leader = self.leader();
-        let outcome = match &response.outcome {
+        let (shard, format) = (self.config.shard, self.routes.format);
+        let refusal = match response.outcome {
+            Ok(replies) => {
+                let is_owed = response.commands.has_writes();
+                return (out.outbox).put_replies(origin, shard, replies, is_owed, format);
+            }
             // What is known now may be more than what was known then.
-            Err(Refusal::NotLeader { .. }) => &Err(Refusal::NotLeader { leader }),
-            outcome => outcome,
+            Err(Refusal::NotLeader { .. }) => Refusal::NotLeader {
+                leader: self.leader(),
+            },
+            Err(refusal) => refusal,
         };
-        let shard = self.config.shard;
-        match response.commands.has_writes() {
-            true => (out.outbox).put_written(node, shard, id, outcome, self.routes.format),
-            false => out.outbox.put_forwarded(node, shard, id, outcome),
-        }
+        (out.outbox).put_forwarded(origin.node, shard, origin.id, &Err(refusal));
     }
 }

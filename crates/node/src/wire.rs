@@ -40,6 +40,7 @@ use thiserror::Error;
 
 pub use feed::{Feed, Heard, Topics};
 pub use outbox::{Outbox, Parcel};
+pub(crate) use outcome::Pieces;
 pub use outcome::{Outcome, Piece};
 pub use wait_news::WaitNews;
 

@@ -60,12 +60,39 @@ pub fn has_urgent_room(queued: usize, length: usize) -> bool {
 pub struct Payload {
     head: Vec<u8>,
     tail: Bytes,
+    /// See [`Payload::piece_of`].
+    whole_bytes: usize,
 }
 
 impl Payload {
     /// The peer receives `head` and `tail` as one payload.
     pub fn new(head: Vec<u8>, tail: Bytes) -> Payload {
-        Payload { head, tail }
+        Payload {
+            head,
+            tail,
+            whole_bytes: 0,
+        }
+    }
+
+    /// It is a piece of a message of that length. A queue admits it as it would the whole, and counts its share of the whole.
+    #[must_use]
+    pub fn piece_of(self, whole_bytes: usize) -> Payload {
+        Payload {
+            whole_bytes,
+            ..self
+        }
+    }
+
+    pub(crate) fn whole_bytes(&self) -> usize {
+        self.whole_bytes.max(self.len())
+    }
+
+    /// What it counts in a queue.
+    pub(crate) fn cost(&self) -> usize {
+        match (self.len(), self.whole_bytes) {
+            (len, whole) if len < whole => cost(len * cost(whole) / whole),
+            (len, _) => cost(len),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -125,6 +152,7 @@ struct Cutting {
     /// What is left of its head and its tail. No part spans both.
     rest: [Bytes; 2],
     length: usize,
+    cost: usize,
 }
 
 impl Outbox {
@@ -165,7 +193,7 @@ impl Outbox {
     fn frame_payloads(&mut self) {
         while self.total < AHEAD {
             if let Some(payload) = self.urgent.pop_front() {
-                self.frame_whole(Kind::URGENT, payload);
+                self.frame_whole(Kind::URGENT, payload.into());
                 continue;
             }
             if self.cutting.is_some() {
@@ -178,16 +206,18 @@ impl Outbox {
             if payload.len() > PART_SIZE {
                 self.cutting = Some(Cutting {
                     length: payload.len(),
+                    cost: payload.cost(),
                     rest: [payload.head.into(), payload.tail],
                 });
                 continue;
             }
-            self.frame_whole(Kind::PAYLOAD, payload.joined());
+            self.frame_whole(Kind::PAYLOAD, payload);
         }
     }
 
-    fn frame_whole(&mut self, kind: Kind, payload: Vec<u8>) {
-        self.framed_cost += cost(payload.len());
+    fn frame_whole(&mut self, kind: Kind, payload: Payload) {
+        self.framed_cost += payload.cost();
+        let payload = payload.joined();
         let header = frame::header(kind, &[payload.as_slice()]);
         if payload.len() <= COPIED {
             self.copy(&[&header, &payload]);
@@ -198,10 +228,10 @@ impl Outbox {
     }
 
     fn frame_part(&mut self) {
-        let Some(Cutting { rest, length }) = &mut self.cutting else {
+        let Some(Cutting { rest, length, cost }) = &mut self.cutting else {
             return;
         };
-        let (length, left) = (*length, rest[0].len() + rest[1].len());
+        let (length, cost, left) = (*length, *cost, rest[0].len() + rest[1].len());
         let piece = &mut rest[usize::from(rest[0].is_empty())];
         let part = piece.split_to(piece.len().min(PART_SIZE));
         if left == length {
@@ -211,7 +241,7 @@ impl Outbox {
             self.copy(&[&frame::header(Kind::NEXT_PART, &[&part])]);
         }
         if part.len() == left {
-            self.framed_cost += cost(length);
+            self.framed_cost += cost;
             self.cutting = None;
         }
         self.push(Chunk::Part(part));
@@ -483,6 +513,17 @@ mod tests {
         assert!(!has_room(SEND_QUEUE_LIMIT, 0));
         assert!(has_urgent_room(SEND_QUEUE_LIMIT, URGENT_LIMIT));
         assert!(!has_urgent_room(SEND_QUEUE_LIMIT + URGENT_ROOM, 0));
+    }
+
+    #[test]
+    fn the_pieces_of_a_long_message_leave_room_as_the_whole_would() {
+        let piece = Payload::from(vec![0; 1 << 20]).piece_of(200 << 20);
+        let queued = 200 * piece.cost();
+        assert!(has_room(queued, 1 << 20) && !has_room(queued, piece.whole_bytes()));
+        let (mut outbox, cost) = (Outbox::default(), piece.cost());
+        outbox.push_payload(piece);
+        frames(&mut outbox, 10_000);
+        assert_eq!(outbox.take_framed_cost(), cost);
     }
 
     #[test]

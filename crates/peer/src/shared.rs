@@ -271,12 +271,15 @@ impl Shared {
             true => outbox::has_urgent_room,
             false => outbox::has_room,
         };
-        if !is_owed && !has_room(mailbox.queued.load(Ordering::Relaxed), length) {
+        if !is_owed
+            && !has_room(
+                mailbox.queued.load(Ordering::Relaxed),
+                payload.whole_bytes(),
+            )
+        {
             return Err(SendError::QueueFull);
         }
-        mailbox
-            .queued
-            .fetch_add(outbox::cost(length), Ordering::Relaxed);
+        mailbox.queued.fetch_add(payload.cost(), Ordering::Relaxed);
         let mail = &mut mailbox.mail;
         let was_empty = mail.payloads.is_empty() && mail.urgent.is_empty();
         match is_urgent {

@@ -154,6 +154,7 @@ proptest! {
     fn random_bytes_are_refused_or_are_a_reply(
         bytes in proptest::collection::vec(prop_oneof![0..21_u8, any::<u8>()], 0..60),
     ) {
+        drop(decode_pieces(bytes.chunks(7).map(<[u8]>::to_vec).collect()));
         let mut rest = bytes.as_slice();
         if let Ok(reply) = decode(&mut rest) {
             // A refusal's line ends and an unknown status are read as something else.
@@ -175,4 +176,46 @@ fn has_nan(reply: &Reply<'_>) -> bool {
             .any(|(key, value)| has_nan(key) || has_nan(value)),
         _ => false,
     }
+}
+
+/// As they travel.
+fn cut(pieces: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let cut = pieces.iter().flat_map(|piece| piece.chunks(CUT_BYTES));
+    cut.map(<[u8]>::to_vec).collect()
+}
+
+#[test]
+fn large_replies_read_back_from_pieces_wherever_an_element_begins() {
+    let string = |bytes| Reply::Bulk(vec![7; bytes].into());
+    for before in PIECE_BYTES - 24..=PIECE_BYTES {
+        let replies = vec![
+            string(before),
+            Reply::Pairs(vec![(
+                Reply::Integer(i64::MIN),
+                Reply::status("x".repeat(2 * CUT_BYTES)),
+            )]),
+            Reply::Set(vec![
+                string(CUT_BYTES + 1),
+                Reply::Double(0.5),
+                nested(MAX_DEPTH - 2),
+            ]),
+        ];
+        let mut pieces = cut(&encode_pieces(replies.clone()));
+        assert!(decode_pieces(pieces.clone()) == Ok(replies), "{before}");
+        pieces.push(vec![kind::OK]);
+        assert_eq!(
+            decode_pieces(pieces.clone()).err(),
+            Some(WireError::Malformed)
+        );
+        pieces.truncate(pieces.len() - 2);
+        assert_eq!(decode_pieces(pieces).err(), Some(WireError::Truncated));
+    }
+}
+
+#[test]
+fn a_long_string_becomes_a_piece_without_a_copy() {
+    let string = vec![7; PIECE_BYTES];
+    let address = string.as_ptr();
+    let pieces = encode_pieces(vec![Reply::Array(vec![Reply::Bulk(string.into())])]);
+    assert_eq!(pieces[1].as_ptr(), address);
 }

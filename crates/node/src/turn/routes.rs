@@ -33,7 +33,7 @@ use shard::{Commands, Refusal, Request, Response, Ticket};
 pub(super) use self::parked::Leaving;
 use crate::turn::TurnConfig;
 use crate::turn::guests::is_guest;
-use crate::wire::{Kind, Outbox, Outcome, Piece};
+use crate::wire::{Kind, Outbox, Outcome, Piece, Pieces};
 
 /// So often a request is passed on between two ticks.
 const HOPS: u8 = 3;
@@ -112,7 +112,7 @@ struct Outstanding {
     /// The connection was lost meanwhile: no answer will come over it.
     is_cut_off: bool,
     /// The pieces of its answer that have come.
-    pieces: Vec<u8>,
+    pieces: Pieces,
 }
 
 impl Routes {
@@ -380,6 +380,15 @@ impl Routes {
     ) -> Option<Outcome> {
         let outstanding = self.outstanding.get_mut(&id).filter(|it| it.to == from)?;
         outstanding.sent = now;
+        // The replica here has computed the same replies, and one copy suffices.
+        if let Some(learnt) = &mut outstanding.learnt {
+            outstanding.pieces = Pieces::default();
+            return piece.is_last().then(|| Ok(std::mem::take(learnt)));
+        }
+        let has_writes = outstanding.waiting.request.commands.has_writes();
+        if !has_writes && !base::spare::covers(piece.needed_bytes()) {
+            return Some(Err(Refusal::Busy));
+        }
         piece.join(&mut outstanding.pieces)
     }
 
@@ -563,7 +572,7 @@ impl Routes {
             last_term,
             learnt: None,
             is_cut_off: false,
-            pieces: Vec::new(),
+            pieces: Pieces::default(),
         };
         self.outstanding.insert(id, outstanding);
     }

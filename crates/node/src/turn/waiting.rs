@@ -116,7 +116,7 @@ impl Turn {
         if is_guest(request.ticket) {
             let refusal = Refusal::NotLeader { leader: None };
             let response = super::routes::refused(request, refusal);
-            self.answer_guest(&response, out);
+            self.answer_guest(response, out);
         } else if is_idle {
             self.routes.wait_on(request);
         } else {
@@ -127,7 +127,7 @@ impl Turn {
     /// Answers whoever waits for it, here or elsewhere.
     pub(super) fn respond(&mut self, response: Response, out: &mut Outputs) {
         if is_guest(response.ticket) {
-            self.answer_guest(&response, out);
+            self.answer_guest(response, out);
         } else {
             self.routes.answered_here(response.ticket);
             out.responses.push(response);

@@ -5,6 +5,8 @@ use std::ops::Range;
 use base::{Feature, Format, NodeId, ShardId};
 use bytes::Bytes;
 use commands::Reply;
+use commands::wire::{CUT_BYTES, encode_pieces};
+use shard::Origin;
 
 use crate::wire::outcome;
 use crate::wire::{Feed, Kind, Outcome, VERSION, WaitNews};
@@ -12,6 +14,8 @@ use crate::wire::{Feed, Kind, Outcome, VERSION, WaitNews};
 /// A payload is begun anew once it is this large, so that replies that are large one by one do not
 /// grow over what a connection takes at once.
 const PARCEL_BYTES: usize = 64 << 20;
+/// Replies that take more memory than this travel in pieces.
+const WHOLE_BYTES: usize = 4 << 20;
 /// A payload begins with room for a few small items.
 const FIRST_BYTES: usize = 256;
 
@@ -38,6 +42,10 @@ pub struct Parcel {
     /// It has the replies to writes, which cannot be asked for again, so a full queue must not drop it. Each of the
     /// peer's clients waits for one such payload per shard at most.
     pub is_owed: bool,
+    /// It continues the reply in the payload before it, and is sent if and only if that one was.
+    pub continues: bool,
+    /// The length of the reply of which it is a piece, or 0. Queues count the pieces as one payload.
+    pub whole_bytes: usize,
 }
 
 impl Parcel {
@@ -113,17 +121,25 @@ impl Outbox {
         self.put_with_tail(to, Kind::Raft, &[&shard.0.to_le_bytes(), &message], tail);
     }
 
-    fn put_with_tail(&mut self, to: NodeId, kind: Kind, head: &[&[u8]], tail: Bytes) {
+    fn put_with_tail(
+        &mut self,
+        to: NodeId,
+        kind: Kind,
+        head: &[&[u8]],
+        tail: Bytes,
+    ) -> &mut Parcel {
         let head = head.concat();
         let length = u32::try_from(head.len() + tail.len()).expect("an item is below 4 GiB");
-        self.parcels.push(Parcel {
+        self.parcels.push_mut(Parcel {
             to,
             payload: [&[VERSION, kind as u8][..], &length.to_le_bytes(), &head].concat(),
             tail,
             forwards: 0..0,
             is_urgent: false,
-            is_owed: kind == Kind::Piece,
-        });
+            is_owed: false,
+            continues: false,
+            whole_bytes: 0,
+        })
     }
 
     /// Adds commands for the leader: of the kind [`Kind::Forward`] or [`Kind::ForwardAgain`]. Ids only ever grow.
@@ -166,40 +182,51 @@ impl Outbox {
     }
 
     /// Adds what became of a forward.
-    pub fn put_forwarded(&mut self, to: NodeId, shard: ShardId, id: u64, outcome: &Outcome) {
-        self.put(to, Kind::Forwarded, |out| {
-            out.extend_from_slice(&shard.0.to_le_bytes());
-            out.extend_from_slice(&id.to_le_bytes());
-            outcome::encode(outcome, out);
-        });
-    }
-
-    /// The same for a forward with writes. From format 3 on, large replies go in pieces, so that no size is too large.
-    pub(crate) fn put_written(
+    pub fn put_forwarded(
         &mut self,
         to: NodeId,
         shard: ShardId,
         id: u64,
         outcome: &Outcome,
+    ) -> &mut Parcel {
+        self.put_in(to, false, Kind::Forwarded, |out| {
+            out.extend_from_slice(&shard.0.to_le_bytes());
+            out.extend_from_slice(&id.to_le_bytes());
+            outcome::encode(outcome, out);
+        })
+    }
+
+    /// The same for the replies to a forward; see [`Parcel::is_owed`]. From format 3 on, large ones go in pieces, so that no size is
+    /// too large and neither node holds them twice.
+    pub(crate) fn put_replies(
+        &mut self,
+        Origin { node, id }: Origin,
+        shard: ShardId,
+        replies: Vec<Reply<'static>>,
+        is_owed: bool,
         format: Format,
     ) {
-        let (shard, id) = (shard.0.to_le_bytes(), id.to_le_bytes());
-        let size_bytes: usize = outcome.iter().flatten().map(Reply::size_bytes).sum();
-        if size_bytes <= PARCEL_BYTES || format.lacks(Feature::LargeReplies) {
-            let parcel = self.put_in(to, false, Kind::Forwarded, |out| {
-                out.extend_from_slice(&shard);
-                out.extend_from_slice(&id);
-                outcome::encode(outcome, out);
-            });
-            return parcel.is_owed |= outcome.is_ok();
+        let memory_bytes: usize = replies.iter().map(Reply::memory_bytes).sum();
+        if memory_bytes <= WHOLE_BYTES || format.lacks(Feature::LargeReplies) {
+            return self.put_forwarded(node, shard, id, &Ok(replies)).is_owed |= is_owed;
         }
-        let mut bytes = Vec::with_capacity(size_bytes);
-        outcome::encode(outcome, &mut bytes);
-        let (total, bytes) = (bytes.len(), Bytes::from(bytes));
-        for start in (0..total).step_by(PARCEL_BYTES) {
-            let [of, at] = [total, start].map(|it| (it as u64).to_le_bytes());
-            let piece = bytes.slice(start..total.min(start + PARCEL_BYTES));
-            self.put_with_tail(to, Kind::Piece, &[&shard, &id, &of, &at], piece);
+        let pieces = encode_pieces(replies);
+        let (total, mut offset) = (pieces.iter().map(Vec::len).sum(), 0);
+        for mut rest in pieces.into_iter().map(Bytes::from) {
+            while !rest.is_empty() {
+                let piece = rest.split_to(rest.len().min(CUT_BYTES));
+                let numbers = [total, offset, memory_bytes].map(|it| (it as u64).to_le_bytes());
+                let head = [
+                    &shard.0.to_le_bytes()[..],
+                    &id.to_le_bytes(),
+                    numbers.as_flattened(),
+                ];
+                let continues = offset > 0;
+                offset += piece.len();
+                let parcel = self.put_with_tail(node, Kind::Piece, &head, piece);
+                (parcel.is_owed, parcel.continues) = (is_owed || continues, continues);
+                parcel.whole_bytes = total;
+            }
         }
     }
 
@@ -232,6 +259,8 @@ impl Outbox {
                 forwards: 0..0,
                 is_urgent,
                 is_owed: false,
+                continues: false,
+                whole_bytes: 0,
             });
             self.parcels.len() - 1
         });

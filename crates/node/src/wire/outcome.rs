@@ -34,33 +34,56 @@ pub enum OutcomeError {
     Reply(#[from] commands::wire::WireError),
 }
 
-/// A part of an encoded outcome: the length of the whole and the offset of the part, u64 each, then its bytes.
+/// A piece of large replies, as [`commands::wire::encode_pieces`] writes them: the length of all pieces, the offset of this one and the
+/// memory of the replies, u64 each, then its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
     total: u64,
     offset: u64,
+    memory_bytes: u64,
     bytes: Vec<u8>,
 }
 
+/// The pieces that have arrived.
+#[derive(Debug, Default)]
+pub(crate) struct Pieces {
+    all: Vec<Vec<u8>>,
+    bytes: u64,
+}
+
 impl Piece {
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Piece, OutcomeError> {
-        let (total, rest) = bytes.split_first_chunk().ok_or(OutcomeError::Length)?;
-        let (offset, rest) = rest.split_first_chunk().ok_or(OutcomeError::Length)?;
+    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Piece, OutcomeError> {
+        let mut number = || {
+            let number = base::field::take(&mut bytes).map(u64::from_le_bytes);
+            number.ok_or(OutcomeError::Length)
+        };
         Ok(Piece {
-            total: u64::from_le_bytes(*total),
-            offset: u64::from_le_bytes(*offset),
-            bytes: rest.to_vec(),
+            total: number()?,
+            offset: number()?,
+            memory_bytes: number()?,
+            bytes: bytes.to_vec(),
         })
     }
 
-    /// Appends it to the earlier ones, and returns the outcome after the last. That is uncertain if one was lost or damaged.
-    pub(crate) fn join(self, earlier: &mut Vec<u8>) -> Option<Outcome> {
-        if self.offset != earlier.len() as u64 {
+    /// The memory that the replies need beyond that of the earlier pieces.
+    pub(crate) fn needed_bytes(&self) -> usize {
+        usize::try_from(self.memory_bytes.saturating_sub(self.offset)).unwrap_or(usize::MAX)
+    }
+
+    pub(crate) fn is_last(&self) -> bool {
+        self.offset.saturating_add(self.bytes.len() as u64) >= self.total
+    }
+
+    /// Adds it to the earlier ones, and returns the outcome after the last. That is uncertain if one was lost or damaged.
+    pub(crate) fn join(self, earlier: &mut Pieces) -> Option<Outcome> {
+        if self.offset != earlier.bytes {
             return Some(Err(Refusal::Uncertain));
         }
-        earlier.extend(self.bytes);
-        let is_last = earlier.len() as u64 >= self.total;
-        is_last.then(|| decode(&std::mem::take(earlier)).unwrap_or(Err(Refusal::Uncertain)))
+        let is_last = self.is_last();
+        earlier.bytes += self.bytes.len() as u64;
+        earlier.all.push(self.bytes);
+        let decoded = is_last.then(|| commands::wire::decode_pieces(std::mem::take(earlier).all));
+        decoded.map(|replies| replies.map_err(|_| Refusal::Uncertain))
     }
 }
 

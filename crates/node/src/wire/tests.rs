@@ -218,37 +218,42 @@ fn a_raft_message_with_a_tail_becomes_its_own_payload() {
 }
 
 #[test]
-fn large_replies_to_writes_go_in_pieces_that_no_queue_drops() {
-    let large = Ok(vec![Reply::Bulk(vec![7; 65 << 20].into()), Reply::ONE]);
-    let messages = |format| {
-        let mut outbox = Outbox::default();
-        outbox.put_written(A, SHARD, 1, &large, format);
-        let message = |mut parcel: Parcel| {
-            assert!(parcel.is_owed);
-            parcel.join();
-            let item = items(&parcel.payload).unwrap().next().unwrap().unwrap();
-            item.for_shard(A).unwrap().unwrap().1
-        };
-        outbox.drain().map(message).collect::<Vec<_>>()
+fn large_replies_go_in_pieces_of_which_a_queue_may_refuse_only_the_first_of_a_read() {
+    let large = vec![Reply::Bulk(vec![7; 5 << 20].into()), Reply::ONE];
+    let parcels = |format, is_owed| {
+        let (mut outbox, origin) = (Outbox::default(), shard::Origin { node: A, id: 1 });
+        outbox.put_replies(origin, SHARD, large.clone(), is_owed, format);
+        outbox.drain().collect::<Vec<_>>()
     };
-    assert!(matches!(
-        messages(base::Format::V2)[..],
-        [FromPeer::Forwarded { .. }]
-    ));
-    let Ok(
-        [
-            FromPeer::Piece { piece: first, .. },
-            FromPeer::Piece { piece: last, .. },
-        ],
-    ) = <[_; 2]>::try_from(messages(base::Format::V3))
-    else {
-        panic!("there are two pieces");
+    let message = |mut parcel: Parcel| {
+        parcel.join();
+        let item = items(&parcel.payload).unwrap().next().unwrap().unwrap();
+        item.for_shard(A).unwrap().unwrap().1
     };
-    let mut earlier = Vec::new();
-    assert_eq!(
-        last.clone().join(&mut earlier),
-        Some(Err(Refusal::Uncertain))
-    );
-    assert_eq!(first.join(&mut earlier), None);
-    assert!(last.join(&mut earlier) == Some(large));
+    for is_owed in [false, true] {
+        let [whole] = <[_; 1]>::try_from(parcels(base::Format::V2, is_owed)).unwrap();
+        assert_eq!(whole.is_owed, is_owed);
+        assert!(matches!(message(whole), FromPeer::Forwarded { .. }));
+
+        let mut pieces = Vec::new();
+        for (at, parcel) in parcels(base::Format::V3, is_owed).into_iter().enumerate() {
+            assert_eq!(
+                (parcel.is_owed, parcel.continues),
+                (is_owed || at > 0, at > 0)
+            );
+            let FromPeer::Piece { piece, .. } = message(parcel) else {
+                panic!("it is a piece");
+            };
+            pieces.push(piece);
+        }
+        let (last, mut earlier) = (pieces.pop().unwrap(), Pieces::default());
+        assert_eq!(
+            last.clone().join(&mut earlier),
+            Some(Err(Refusal::Uncertain))
+        );
+        for piece in pieces {
+            assert_eq!(piece.join(&mut earlier), None);
+        }
+        assert!(last.join(&mut earlier) == Some(Ok(large.clone())));
+    }
 }
