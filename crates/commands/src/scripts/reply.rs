@@ -225,15 +225,24 @@ fn of_table(
     {
         return verbatim_string(heap.bytes(format), heap.bytes(text));
     }
-    let mut one = |value| convert(heap, value, resp3, levels, left);
+    // Once the reply is too large, the other elements would only take memory.
+    let mut one = |value| (*left > 0).then(|| convert(heap, value, resp3, levels, left));
     if let Value::Table(map) = heap.get_field(table, "map") {
         let pairs = heap.pairs(map);
-        return Reply::Map(pairs.map(|(key, value)| (one(key), one(value))).collect());
+        return Reply::Map(
+            pairs
+                .map_while(|(key, value)| one(key).zip(one(value)))
+                .collect(),
+        );
     }
     if let Value::Table(set) = heap.get_field(table, "set") {
-        return Reply::Set(heap.pairs(set).map(|(member, _)| one(member)).collect());
+        return Reply::Set(
+            heap.pairs(set)
+                .map_while(|(member, _)| one(member))
+                .collect(),
+        );
     }
-    Reply::Array(heap.elements(table).map(one).collect())
+    Reply::Array(heap.elements(table).map_while(one).collect())
 }
 
 /// What is no number is text.
