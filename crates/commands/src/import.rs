@@ -21,7 +21,7 @@ use crate::argument::{SYNTAX, is, parse_integer};
 use crate::spec::{Categories, Flags, KeyFlags, Spec};
 use crate::split::{Gather, Part, Split};
 use crate::table::{apply_if_full, by_name_in};
-use crate::{Applied, Command, CommandId, Handler, Reply, WriteContext, cost, eviction, transient};
+use crate::{Applied, Command, CommandId, Handler, Reply, WriteContext, cost, eviction};
 
 /// Claims an import, or applies a batch.
 pub static IMPORT: Command = Command {
@@ -336,7 +336,7 @@ fn run(
     });
     let applied = keyspace.backdated(stamp, |keyspace| {
         let context = WriteContext { stamp, ..context };
-        apply_if_full(keyspace, command, &words, context, transient::limit)
+        apply_if_full(keyspace, command, &words, context)
     });
     for entry in keys.iter().filter_map(|key| keyspace.entry(db, key)) {
         entry.touch(context.stamp);

@@ -4,6 +4,7 @@ use base::{Db, Format, Timestamp};
 use keyspace::{Discarded, Keyspace, Lookups};
 
 use crate::database::SWAPDB_FORMAT1;
+use crate::transient;
 use crate::{Reply, Spec, eviction};
 
 /// A command's number in the log. It never changes and is never used again for another one.
@@ -155,14 +156,11 @@ pub fn apply(
 }
 
 /// The same inside a transaction or script that was admitted: only the hard ceiling of the budget refuses it.
-///
-/// `read_limit` bounds the reply if the command only reads.
 pub(crate) fn apply_if_full(
     keyspace: &mut Keyspace,
     command: &'static Command,
     args: &[&[u8]],
     context: WriteContext,
-    read_limit: fn(&Keyspace) -> usize,
 ) -> Applied {
     if eviction::exceeds_headroom(keyspace, command, context.db, args) {
         return Applied {
@@ -170,7 +168,7 @@ pub(crate) fn apply_if_full(
             discarded: None,
         };
     }
-    run_within(keyspace, command, args, context, read_limit)
+    run_within(keyspace, command, args, context, transient::limit)
 }
 
 /// Runs a command, whatever its predicted growth.

@@ -116,6 +116,10 @@ const FULL: Reply<'static> = Reply::refusal(
     "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
 );
 
+const TOO_LARGE: Reply<'static> = Reply::refusal(
+    "EXECABORT Transaction discarded because of: OOM the replies to the reads before its last write need more memory than is free; ask for less at once",
+);
+
 /// The command of that id, if it is one of these.
 pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
     [&WATCH, &EXEC].into_iter().find(|command| command.id == id)
@@ -320,9 +324,7 @@ pub fn run_all(
             seed,
             ..context
         };
-        let run = |keyspace: &mut Keyspace| {
-            apply_if_full(keyspace, command, &args, context, transient::read_limit)
-        };
+        let run = |keyspace: &mut Keyspace| apply_if_full(keyspace, command, &args, context);
         let mut applied = run(keyspace);
         match budget {
             Some(budget) => {
@@ -351,11 +353,15 @@ pub fn run_sliced(
     slice_steps: u64,
 ) -> (Applied, usize) {
     let (mut commands, mut call) = (args[2], Vec::new());
-    let (mut has_script, mut is_undoable) = (false, true);
+    let (mut has_script, mut is_undoable, mut has_read) = (false, true, false);
     while let Ok((command, _)) = log::decode_listed(&mut commands, &mut call) {
+        has_read |= !command.handler.is_write();
         has_script |= cost::is_script(command);
         // The undo log leaves out the script cache and the libraries.
         is_undoable &= command.spec.subcommands.is_empty() || command.spec.group != "scripting";
+    }
+    if has_read && !transient::pinned_reads_fit(keyspace, args[2], context.stamp) {
+        return (TOO_LARGE.into(), 0);
     }
     if slice_steps == 0 || !has_script {
         return run_all(keyspace, args, context, reads);

@@ -4,16 +4,21 @@
 //! predicts only what is cheap to know, so handlers check the rest here, before they copy or change anything. In an entry, the limits follow
 //! from its budget, which makes them the same on every replica, and part of format 3. Other reads go by the node's free memory.
 
-use base::Feature;
-use keyspace::{Budget, Element, Keyspace};
+use base::{Feature, Timestamp};
+use keyspace::{Budget, Element, Keyspace, NoTouch};
 
 use crate::eviction::NO_MEMORY;
-use crate::{Command, Reply};
+use crate::{Command, Handler, ReadContext, Reply, cross};
 
 /// A command may always take this much, so that reads and deletes work on a full node.
 pub(crate) const LEAST_BYTES: usize = 64 << 20;
 /// What an element of a result takes beside its bytes.
 pub(crate) const ELEMENT_BYTES: usize = 64;
+
+/// The reply to a read that the process has no [spare](base::spare) memory for.
+pub const SHORT_OF_MEMORY: Reply<'static> = Reply::refusal(
+    "OOM the node is near its memory limit, and cannot take a reply of this size now; retry with backoff, or ask for less at once",
+);
 
 /// Half of the free memory, because the result is copied once more: into the keyspace, a script's heap or a client's buffer.
 /// Outside an entry it is a third, because other reads run at the same time.
@@ -45,25 +50,64 @@ pub(crate) fn reply_limit(keyspace: &Keyspace) -> usize {
     limit(keyspace).min(Reply::OWNED_BYTES_MAX)
 }
 
-/// The limit of the reply to a read that a write may follow. It covers all data of the shard: the write may remove it.
-pub(crate) fn read_limit(keyspace: &Keyspace) -> usize {
-    limit(keyspace).max(keyspace.data_bytes().saturating_add(LEAST_BYTES))
-}
-
 /// The memory for replies that a write may make irreplaceable: all that the node has. Replicas differ in it, so no write may depend on it.
 pub(crate) fn last_resort_bytes(keyspace: &Keyspace) -> usize {
     let free = keyspace.memory_headroom().max(keyspace.free_memory());
     free.saturating_add(LEAST_BYTES)
 }
 
-/// Runs a read of an entry again that was refused for its memory, with half of the node's: the reply is copied once more. A later write may
-/// remove what it reads.
+/// Runs a read of an entry again that was refused for its memory, because a later write may remove what it reads. Its limit covers
+/// half of the node's free memory, or all data of the shard.
 #[cold]
 pub fn read_again<R>(keyspace: &mut Keyspace, read: impl FnOnce(&mut Keyspace) -> R) -> R {
-    keyspace.with_headroom(
-        last_resort_bytes(keyspace).saturating_add(LEAST_BYTES),
-        read,
-    )
+    let of_node = last_resort_bytes(keyspace).saturating_add(LEAST_BYTES);
+    let of_shard = 2 * (keyspace.data_bytes() + LEAST_BYTES);
+    keyspace.with_headroom(of_node.max(of_shard), read)
+}
+
+/// Whether the replies fit for those reads of a transaction that a write follows. Otherwise it must not run: the write may remove
+/// what a refused read was to return.
+///
+/// Every replica runs these reads on the state before the transaction, without copying their replies.
+pub(crate) fn pinned_reads_fit(
+    keyspace: &mut Keyspace,
+    mut commands: &[u8],
+    now: Timestamp,
+) -> bool {
+    let (mut args, mut reads, mut pinned) = (Vec::new(), Vec::new(), 0);
+    while let Some((command, db)) = cross::decode(&mut commands, &mut args) {
+        match command.handler {
+            Handler::Read(_)
+                if command.spec.keys.is_empty() || cross::runs_script(&command.spec) => {}
+            Handler::Read(read) => reads.push((read, db, args.clone())),
+            _ => pinned = reads.len(),
+        }
+    }
+    if pinned == 0 || keyspace.format().lacks(Feature::ResultBudgets) {
+        return true;
+    }
+    let (limit, _no_touch) = (
+        LEAST_BYTES + keyspace.memory_headroom() / 2,
+        NoTouch::begin(),
+    );
+    keyspace.with_headroom(limit.saturating_mul(2), |keyspace| {
+        let mut bytes = 0;
+        reads[..pinned].iter().all(|(read, db, args)| {
+            let reply = read(
+                keyspace,
+                args,
+                ReadContext {
+                    db: *db,
+                    now,
+                    random: 0,
+                },
+            );
+            let before = bytes;
+            bytes += reply.memory_bytes();
+            !is_refusal(&reply)
+                && (bytes <= limit || before <= limit && matches!(reply, Reply::Bulk(_)))
+        })
+    })
 }
 
 /// Whether it is the reply to a read that needs more than its limit.
@@ -72,15 +116,25 @@ pub fn is_refusal(reply: &Reply<'_>) -> bool {
     reply.is_error() && *reply == NO_MEMORY
 }
 
-/// A copy of the reply to a read, or `OOM`. A stored string can always be read.
+/// A copy of the reply to a read, or `OOM`. Unless a write follows it, the read also needs the memory that the process has left.
 #[inline]
-pub fn own_read(keyspace: &Keyspace, command: &Command, reply: Reply<'_>) -> Reply<'static> {
-    let is_string = matches!(reply, Reply::Bulk(_));
-    reply.into_owned_within(|| match crate::by_id(command.id) {
-        // Internal commands have limits of their own, and borrow nothing.
-        None => usize::MAX,
-        Some(_) if is_string || keyspace.is_applying() => read_limit(keyspace),
-        Some(_) => limit(keyspace),
+pub fn own_read(
+    keyspace: &Keyspace,
+    command: &Command,
+    reply: Reply<'_>,
+    is_pinned: bool,
+) -> Reply<'static> {
+    // Other internal commands have limits of their own, and their callers expect no refusal.
+    let is_of_client = || crate::by_id(command.id).is_some();
+    if !is_pinned
+        && !base::spare::covers(reply.memory_bytes())
+        && (is_of_client() || command.id == cross::step::STEP.id)
+    {
+        return SHORT_OF_MEMORY;
+    }
+    reply.into_owned_within(|| match is_of_client() {
+        true => limit(keyspace),
+        false => usize::MAX,
     })
 }
 

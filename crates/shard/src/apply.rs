@@ -368,7 +368,14 @@ impl Batch {
                         let (now, random) = (keyspace.stamp(), self.header.seed);
                         let context = ReadContext { db, now, random };
                         let read = |keyspace: &mut Keyspace| {
-                            run(command, &args, keyspace, context, commands.no_touch)
+                            run(
+                                command,
+                                &args,
+                                keyspace,
+                                context,
+                                commands.no_touch,
+                                is_pinned,
+                            )
                         };
                         match read(keyspace) {
                             reply if is_pinned && transient::is_refusal(&reply) => {
@@ -465,7 +472,12 @@ impl Batch {
             self.note_halt(&ran.0);
             ran
         } else {
-            let mut run = || apply(keyspace, command, args, context);
+            let mut run = || match reads {
+                None if cross::protocol::runs_work(command) => {
+                    cross::protocol::run_unread(keyspace, command, args[1])
+                }
+                _ => apply(keyspace, command, args, context),
+            };
             let applied = match cost::is_script(command) {
                 true => self.run_script(allowance, run)?,
                 false => run(),
@@ -608,6 +620,7 @@ pub(crate) fn read_all(
             keyspace,
             ReadContext { db, now, random },
             commands.no_touch,
+            false,
         );
         reply_bytes += reply.memory_bytes();
         replies.push(reply);
@@ -647,6 +660,7 @@ fn run(
     keyspace: &Keyspace,
     context: ReadContext,
     no_touch: bool,
+    is_pinned: bool,
 ) -> Reply<'static> {
     let Handler::Read(run) = command.handler else {
         unreachable!("only reads are put among the reads");
@@ -656,7 +670,7 @@ fn run(
     }
     let _no_touch = (no_touch && command.spec.name != "touch").then(NoTouch::begin);
     let before = Lookups::of_thread();
-    let reply = transient::own_read(keyspace, command, run(keyspace, args, context));
+    let reply = transient::own_read(keyspace, command, run(keyspace, args, context), is_pinned);
     keyspace.note_lookups(Lookups::of_thread().since(before));
     reply
 }

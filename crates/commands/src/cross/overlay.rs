@@ -132,7 +132,7 @@ impl<'k> Overlay<'k> {
         let scratch = self.scratch();
         let before = scratch.data_bytes();
         transient::grant(scratch, free);
-        let reply = run_within(scratch, command, args, context, transient::read_limit).reply;
+        let reply = run_within(scratch, command, args, context, transient::limit).reply;
         scratch.set_budget(Budget::UNLIMITED);
         if reply == NO_MEMORY {
             return Err(Stop::NoMemory);
@@ -339,7 +339,7 @@ fn read(
             random: context.seed,
         },
     )
-    .into_owned_within(|| transient::read_limit(keyspace))
+    .into_owned_within(|| transient::limit(keyspace))
 }
 
 pub(super) fn elements(reply: Reply<'static>) -> Vec<Reply<'static>> {

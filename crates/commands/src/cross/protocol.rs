@@ -23,8 +23,7 @@ use super::{Halt, Outcome, keys_of, owner};
 use crate::spec::{Flags, Spec};
 use crate::table::run_within;
 use crate::{
-    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction, growth,
-    transient,
+    Applied, Command, CommandId, Handler, ReadContext, Reply, eviction, growth, transient,
 };
 
 /// The most transactions that hold or await locks on one shard.
@@ -77,9 +76,19 @@ pub static PREPARE: Command = internal(
     Handler::Write(|keyspace, args, _| or_malformed(prepare(keyspace, args[1]))),
 );
 /// Takes a [`Proposal`] and returns a vote with the replies.
-pub static DECIDE: Command = internal(423, "decide", 2, Handler::Flush(decide));
+pub static DECIDE: Command = internal(
+    423,
+    "decide",
+    2,
+    Handler::Flush(|keyspace, args, _| decide(keyspace, args[1], true)),
+);
 /// Takes [`commit_argument`].
-pub static COMMIT: Command = internal(424, "commit", 2, Handler::Flush(commit));
+pub static COMMIT: Command = internal(
+    424,
+    "commit",
+    2,
+    Handler::Flush(|keyspace, args, _| commit(keyspace, args[1], true)),
+);
 /// Takes [`ids_argument`].
 pub static RELEASE: Command = internal(
     425,
@@ -289,7 +298,7 @@ impl Proposal {
     }
 
     /// Whether the work can be promised: from then on, no limit may refuse it. Returns its locks and the memory to reserve.
-    fn admit(&self, keyspace: &Keyspace) -> Result<(Claim, usize), Outcome> {
+    fn admit(&self, keyspace: &mut Keyspace) -> Result<(Claim, usize), Outcome> {
         if self.terms.has_locks && keyspace.locks().holder(self.terms.id).is_none() {
             return Err(Outcome::Expired);
         }
@@ -400,8 +409,22 @@ fn prepare(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Outcome> {
     Some(vote.unwrap_or_else(|vote| vote))
 }
 
-fn decide(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
-    let Some(proposal) = Proposal::decode(args[1]) else {
+/// Whether it is [`DECIDE`] or [`COMMIT`].
+#[inline]
+pub fn runs_work(command: &Command) -> bool {
+    command.id == DECIDE.id || command.id == COMMIT.id
+}
+
+/// Applies such a command on a replica where nobody awaits its replies, without the reads of the transaction.
+pub fn run_unread(keyspace: &mut Keyspace, command: &Command, argument: &[u8]) -> Applied {
+    match command.id == DECIDE.id {
+        true => decide(keyspace, argument, false),
+        false => commit(keyspace, argument, false),
+    }
+}
+
+fn decide(keyspace: &mut Keyspace, bytes: &[u8], reads: bool) -> Applied {
+    let Some(proposal) = Proposal::decode(bytes) else {
         return MALFORMED.into();
     };
     let terms = proposal.terms;
@@ -432,9 +455,13 @@ fn decide(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
         };
         keyspace.locks_mut().decisions.insert(terms.id, decision);
     }
-    run(keyspace, &proposal.work.ops, terms.id, time, |replies| {
-        Outcome::Yes(time, replies)
-    })
+    run(
+        keyspace,
+        &proposal.work.ops,
+        (terms.id, time),
+        reads,
+        |replies| Outcome::Yes(time, replies),
+    )
 }
 
 /// The argument of [`COMMIT`]: the id and the time.
@@ -444,8 +471,8 @@ pub fn commit_argument(id: TransactionId, time: Timestamp) -> Vec<u8> {
     out
 }
 
-fn commit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
-    let bytes = &mut { args[1] };
+fn commit(keyspace: &mut Keyspace, mut bytes: &[u8], reads: bool) -> Applied {
+    let bytes = &mut bytes;
     let Some((id, time)) = TransactionId::decode(bytes).zip(time(bytes)) else {
         return MALFORMED.into();
     };
@@ -453,7 +480,13 @@ fn commit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Applied {
         Some(holder) => {
             keyspace.catch_up(time);
             remove_expiring(keyspace, &holder.staged, &holder.claim, time);
-            run(keyspace, &holder.staged, id, time, Outcome::Applied)
+            run(
+                keyspace,
+                &holder.staged,
+                (id, time),
+                reads,
+                Outcome::Applied,
+            )
         }
         None => Outcome::Absent.reply().into(),
     }
@@ -482,18 +515,21 @@ fn remove_expiring(keyspace: &mut Keyspace, ops: &[u8], claim: &Claim, time: Tim
     }
 }
 
-/// Runs the commands of a transaction at its time.
+/// Runs the commands of a transaction at its time. Without `reads`, their replies are null.
 fn run(
     keyspace: &mut Keyspace,
     ops: &[u8],
-    id: TransactionId,
-    time: Timestamp,
+    (id, time): (TransactionId, Timestamp),
+    reads: bool,
     outcome: impl FnOnce(Vec<Reply<'static>>) -> Outcome,
 ) -> Applied {
     let mut all = crate::transaction::Collected::new(keyspace.format());
     let budget = *keyspace.budget();
     keyspace.at_time(time, |keyspace| {
         work::for_each(ops, |command, db, args| {
+            if !reads && !command.handler.is_write() {
+                return all.push(Reply::Null.into());
+            }
             if keyspace.format().has(Feature::ResultBudgets) && command.handler.is_write() {
                 keyspace
                     .set_budget(transient::at_commit(command, budget).unwrap_or(Budget::UNLIMITED));
@@ -502,7 +538,7 @@ fn run(
             }
             let context = work::context(db, time, id.nonce, all.len());
             let run = |keyspace: &mut Keyspace| {
-                run_within(keyspace, command, args, context, transient::read_limit)
+                run_within(keyspace, command, args, context, transient::limit)
             };
             let mut applied = run(keyspace);
             if !command.handler.is_write()

@@ -37,7 +37,7 @@ pub(super) fn limit(ops: &[u8]) -> usize {
 
 /// Refuses commands whose replies would exceed their [`limit`], and a stretch in which `maxmemory` may refuse a command.
 pub(super) fn admit(
-    keyspace: &Keyspace,
+    keyspace: &mut Keyspace,
     ops: &[u8],
     (time, seed): (Timestamp, u64),
     growth_bytes: usize,
@@ -56,7 +56,7 @@ pub(super) fn admit(
     work::for_each(ops, |command, db, args| {
         pops_fit &= transient::fits(keyspace, returned::by_pop(keyspace, command, db, args));
     });
-    if !pops_fit {
+    if !pops_fit || !transient::pinned_reads_fit(keyspace, ops, time) {
         return Err(eviction::NO_MEMORY);
     }
     if estimate(keyspace, ops) <= limit.min(transient::limit(keyspace)) {

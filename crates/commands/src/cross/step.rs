@@ -20,7 +20,9 @@ use crate::argument::owned;
 use crate::spec::{Flags, Spec};
 use crate::split::Split;
 use crate::work::Meter;
-use crate::{Command, CommandId, Handler, ReadContext, Reply, WriteContext, geo, scripts, wire};
+use crate::{
+    Command, CommandId, Handler, ReadContext, Reply, WriteContext, geo, scripts, transient, wire,
+};
 
 /// The limit of a transaction's commands, and of the replies that one command's speculation records.
 pub const BYTES_MAX: usize = 192 << 20;
@@ -516,14 +518,19 @@ impl Speculation<'_> {
     /// Runs the pending writes, and the reads too if there is a limit for their replies.
     fn catch_up(&mut self, reply_limit: Option<usize>) -> Result<Reply<'static>, Stop> {
         let (mut replies, mut bytes) = (Vec::new(), 0);
+        let mut memory_bytes = 0;
         while let Some(pending) = self.pending.pop_front() {
             if reply_limit.is_some_and(|limit| bytes > limit) {
                 return Err(Stop::TooLarge);
+            }
+            if !transient::fits(self.base, memory_bytes) {
+                return Err(Stop::NoMemory);
             }
             if reply_limit.is_some() || pending.command.handler.is_write() {
                 let reply = self.execute(pending.command, &pending.args(), pending.context)?;
                 if reply_limit.is_some() {
                     bytes += reply.size_bytes();
+                    memory_bytes += reply.memory_bytes();
                     replies.push(reply);
                 }
             }

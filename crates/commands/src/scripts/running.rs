@@ -318,8 +318,8 @@ impl<'k> Running<'k> {
     /// The memory that is free for the script.
     pub(super) fn headroom(&self) -> usize {
         match &self.access {
-            Access::Remote(keyspace, _) => keyspace.free_memory(),
             // Its tables are copied as they grow, and other shards may run such a script too.
+            Access::Remote(keyspace, _) => keyspace.free_memory() / 2,
             Access::Read(keyspace) => keyspace.free_memory() / 3,
             Access::Write(keyspace) => keyspace.memory_headroom(),
         }
@@ -415,8 +415,7 @@ impl<'k> Running<'k> {
         let context = self.context;
         self.reply = match &mut self.access {
             Access::Write(keyspace) => {
-                let Applied { reply, discarded } =
-                    apply_if_full(keyspace, command, args, context, transient::limit);
+                let Applied { reply, discarded } = apply_if_full(keyspace, command, args, context);
                 // Redis never refuses a script for memory after its first write, so no script expects to go on.
                 let is_refused =
                     self.has_written && reply.is_error() && reply == eviction::NO_MEMORY;
