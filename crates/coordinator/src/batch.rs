@@ -241,7 +241,7 @@ impl Batch {
     }
 
     /// The bytes that the commands take up.
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         self.size_bytes
     }
 

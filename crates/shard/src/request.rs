@@ -244,6 +244,11 @@ impl Commands {
         self.is_at_once |= std::mem::take(&mut self.waits);
     }
 
+    /// Frees the encoded writes, and uses `same`, which are equal.
+    pub fn share_writes(&mut self, same: Bytes) {
+        self.writes.share(same);
+    }
+
     /// Puts a write without arguments before the commands.
     pub fn prepend(&mut self, command: &Command) {
         let mut write = Vec::new();

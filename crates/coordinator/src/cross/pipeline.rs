@@ -8,6 +8,7 @@
 //! end has taken the replies and has the memory for more.
 
 use base::{Db, ShardId, SlotMap};
+use bytes::Bytes;
 use commands::cross::{self, Halt};
 use commands::split::{Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
@@ -24,6 +25,8 @@ const HALTS_MAX: u32 = 3;
 const REQUESTS_MAX: usize = 3;
 /// With replies of this size, the pipeline pauses.
 const PAUSE_BYTES: usize = 64 << 20;
+/// The request for a longer write shares its bytes with the pipeline.
+const SHARED_BYTES: usize = 1 << 20;
 
 /// How a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -227,7 +230,13 @@ impl Pipeline {
     }
 
     pub(crate) async fn run<H: Host>(&mut self, context: &mut Context<'_, H>) {
-        let calls: Vec<Call<'_>> = Call::all(&self.bytes).collect();
+        let bytes = Bytes::from(std::mem::take(&mut self.bytes));
+        self.run_calls(&bytes, context).await;
+        self.bytes = bytes.into();
+    }
+
+    async fn run_calls<H: Host>(&mut self, bytes: &Bytes, context: &mut Context<'_, H>) {
+        let calls: Vec<Call<'_>> = Call::all(bytes).collect();
         assert_eq!(
             calls.len(),
             self.scopes.len(),
@@ -238,6 +247,7 @@ impl Pipeline {
             Some(context.slots.epoch()).filter(|_| !std::mem::take(&mut self.is_paused));
         let (mut counted, mut reply_bytes) = (0, 0);
         let mut run = Run {
+            bytes,
             calls: &calls,
             scopes: &mut self.scopes,
             replies: &mut self.replies,
@@ -276,6 +286,8 @@ impl Pipeline {
 }
 
 struct Run<'r> {
+    /// The encoding of all calls.
+    bytes: &'r Bytes,
     calls: &'r [Call<'r>],
     scopes: &'r mut [Scope],
     replies: &'r mut Vec<Reply<'static>>,
@@ -415,6 +427,12 @@ impl Run<'_> {
         };
         if is_trial {
             commands.set_trial();
+        }
+        if let ([call], 0) = (calls, guards)
+            && call.bytes.len() > SHARED_BYTES
+            && is_write(call)
+        {
+            commands.share_writes(self.bytes.slice_ref(call.bytes));
         }
         let outcome = context.host.submit(shard, commands).await.outcome;
         let mut replies = outcome.map_err(|refusal| End::Refused(refusal, calls.len()))?;
