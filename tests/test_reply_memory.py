@@ -7,9 +7,9 @@ from contextlib import ExitStack
 import pytest
 
 from support.resp import ReplyError, command
-from support.sizes import FULL
 from support.waiting import wait_until
 from test_memory_limits import MIB, PROCESS_LIMIT, cap, guard, peak
+from test_verify import verify
 
 TINY = 20_000_000
 CALL = "return redis.call(unpack(ARGV))"
@@ -110,7 +110,6 @@ def test_a_script_cannot_multiply_one_string_through_the_arguments_of_a_call(mak
     assert peak(node) < PROCESS_LIMIT
 
 
-@pytest.mark.skipif(not FULL, reason="concurrent large replies can still exceed the limit; runs with --full")
 def test_many_scripts_with_large_replies_are_all_answered(make_node):
     node = cap(make_node()).start("--threads", "2")
     guard(node)
@@ -136,3 +135,79 @@ def test_a_transaction_reads_what_it_then_deletes_while_the_node_has_the_memory(
         elements, *others = connection.call("EXEC")
         assert (elements == [b"1"] * 2_500_000, others) == (True, [1, 1])
     assert peak(node) < PROCESS_LIMIT
+
+
+@pytest.mark.parametrize("tag", ["{a}", "{b}"])
+def test_a_transaction_whose_reads_do_not_fit_deletes_nothing(make_cluster, tag):
+    cluster = make_cluster(3, cluster__shards=2)
+    for node in cluster.nodes:
+        cap(node).spawn("--threads", "2")
+    node = cluster.wait_until_ok().nodes[0]
+    guard(node)
+    with node.connect(timeout=60) as connection:
+        connection.call("SETRANGE", "{a}big", MIB, "x")
+        # One read that is too large, and many that are so together.
+        for reads in [("MGET", *["{a}big"] * 900)], [("MGET", *["{a}big"] * 30)] * 30:
+            for call in ("MULTI",), ("INCR", f"{tag}count"), *reads, ("DEL", "{a}big"):
+                connection.call(*call)
+            with pytest.raises(ReplyError, match=r"^EXECABORT .*OOM "):
+                connection.call("EXEC")
+        assert connection.call("EXISTS", "{a}big", f"{tag}count") == 1
+    assert verify(node)[0] == 0
+
+
+def test_a_script_whose_reply_is_too_large_builds_no_more_of_it(make_node):
+    node = cap(make_node()).start("--threads", "2")
+    guard(node)
+    with node.connect(timeout=60) as connection, pytest.raises(ReplyError, match="reply"):
+        connection.call("EVAL", "local t = {} for i = 1, 2^23 do t[i] = 1 end return t", 0)
+    assert peak(node) < 400 * MIB
+
+
+def test_a_forwarded_reply_is_in_memory_once_on_each_node(make_cluster):
+    cluster = make_cluster(3, cluster__heartbeat_ms=500, cluster__election_ms=2500)
+    for node in cluster.nodes:
+        cap(node).spawn("--threads", "2")
+    leader = cluster.wait_until_ok().leader()
+    follower = cluster.others(leader)[0]
+    guard(leader)
+    with follower.connect(timeout=60) as connection:
+        connection.call("SETRANGE", "big", MIB - 1, "x")
+        before = [peak(node) for node in (leader, follower)]
+        for call in ("MULTI",), ("MGET", *["big"] * 120), ("INCR", "count"):
+            connection.call(*call)
+        values, count = connection.call("EXEC")
+    assert ([len(value) for value in values], count) == ([MIB] * 120, 1)
+    assert peak(leader) - before[0] < 180 * MIB
+    # Its own replica may compute the reply while the leader's arrives.
+    assert peak(follower) - before[1] < 280 * MIB
+
+
+def test_a_node_near_its_limit_refuses_large_reads_and_holds_large_writes_back(make_node):
+    node = cap(make_node()).start("--threads", "2")
+    client = node.client()
+    client.config_set("maxmemory", 450 * MIB)
+    spare = client.info("memory")["process_memory_limit"] * 9 // 10 - 12 * MIB
+    client.set("big", b"x" * MIB)
+    fillers = []
+    while node.memory < spare:
+        fillers.append(f"filler{len(fillers)}")
+        client.set(fillers[-1], b"x" * MIB)
+    large = ("MGET", *["big"] * 30)
+    with node.connect() as reader, node.connect(timeout=60) as writer, node.connect() as monitor:
+
+        def is_refused(*before):
+            reader.send(b"".join(command(*call) for call in (*before, large)))
+            return "near its memory limit" in str([reader.reply() for _ in (*before, large)][-1])[:200]
+
+        wait_until(is_refused, "the node has measured its memory")
+        assert is_refused(("INCR", "count"))
+        assert len(reader.call("GET", "big")) == MIB
+
+        monitor.call("MONITOR")
+        writer.send(command("SET", "held", b"x" * 16 * MIB))
+        assert monitor.reply().endswith('"SET" "held" "(truncated)"')
+        assert reader.call("EXISTS", "held") == 0
+        client.delete(*fillers)
+        assert writer.reply() == "OK"
+        wait_until(lambda: not is_refused(), "the memory is free again")

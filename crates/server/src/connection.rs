@@ -245,7 +245,7 @@ impl Serving<'_, '_, '_> {
                         batch.refuse_all(refusal);
                     } else if batch.may_write() {
                         self.client.account.set_awaits_write(true);
-                        if self.client.account.is_congested() {
+                        if Serving::must_hold_back(self.client, &batch) {
                             is_admitted = Box::pin(self.hold_back(&mut batch)).await;
                         }
                     }

@@ -17,8 +17,10 @@ use crate::server::Shared;
 
 /// Calls are broadcast for so many seconds after the last request.
 const REMOTE_SECONDS: u8 = 3;
-/// A longer line reaches other nodes without its last arguments: it shares their connections with the log.
+/// A longer line reaches other nodes without its last arguments: it shares their connections with the log. Near the memory
+/// limit, so it does the monitors of this node.
 const REMOTE_LINE_BYTES: usize = 64 << 10;
+const TRUNCATED: &str = " \"(truncated)\"\r\n";
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -94,8 +96,16 @@ impl Monitors {
             at.millis() % 1000,
             db.number()
         );
-        let mut fits = line.len();
+        // Quoting may turn a byte into four, and each monitor gets a copy.
+        let size_bytes: usize = args.iter().map(|arg| arg.len()).sum();
+        let is_whole = size_bytes <= REMOTE_LINE_BYTES
+            || base::spare::covers(4 * size_bytes * (1 + self.lock().len()));
+        let (mut fits, mut is_cut) = (line.len(), false);
         for arg in redacted(args) {
+            is_cut = !is_whole && line.len() + arg.len() > REMOTE_LINE_BYTES;
+            if is_cut {
+                break;
+            }
             line.push_str(" \"");
             quote(arg, &mut line);
             line.push('"');
@@ -104,11 +114,11 @@ impl Monitors {
             }
         }
         let is_long = fits < line.len();
-        line.push_str("\r\n");
+        line.push_str(if is_cut { TRUNCATED } else { "\r\n" });
         self.push(line.as_bytes(), limit_bytes);
         if let Some(store) = others.filter(|_| self.any_remote()) {
             if is_long {
-                line.replace_range(fits.., " \"(truncated)\"\r\n");
+                line.replace_range(fits.., TRUNCATED);
             }
             drop(store.ask_others(&Message::Call(line.as_bytes()).encode()));
         }

@@ -18,16 +18,39 @@ pub(crate) fn render(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     }
 }
 
-/// The same, but frees each element of an array before it copies the next one, so that a large reply never exists twice.
+/// The same, but frees each element before it copies the next one, so that a large reply never exists twice.
 #[cold]
 pub(crate) fn render_freeing(reply: Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
-    let Reply::Array(replies) = reply else {
+    let Some(nests_pairs) = render_header(&reply, protocol, out) else {
         return render(&reply, protocol, out);
     };
-    encode::array_header(out, replies.len());
-    for reply in replies {
-        render_freeing(reply, protocol, out);
+    let mut is_first = false;
+    reply.into_each(|element| {
+        is_first = !is_first;
+        if nests_pairs && is_first {
+            encode::array_header(out, 2);
+        }
+        render_freeing(element, protocol, out);
+    });
+}
+
+/// Appends the header of a reply that holds others, and returns whether each of its pairs is an array of its own.
+#[inline]
+fn render_header(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) -> Option<bool> {
+    match (reply, protocol) {
+        (Reply::Array(replies), _) => encode::array_header(out, replies.len()),
+        (Reply::Set(replies), _) => encode::set_header(out, protocol, replies.len()),
+        (Reply::Push(replies), _) => encode::push_header(out, protocol, replies.len()),
+        (Reply::Pairs(pairs), Protocol::Resp3) | (Reply::ByKey(pairs), Protocol::Resp2) => {
+            encode::array_header(out, pairs.len());
+            return Some(true);
+        }
+        (Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs), _) => {
+            encode::map_header(out, protocol, pairs.len());
+        }
+        _ => return None,
     }
+    Some(false)
 }
 
 #[inline(never)]
@@ -49,57 +72,48 @@ fn render_other(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
         Reply::Verbatim { format, text } => {
             encode::verbatim(out, protocol, *format, text.as_bytes());
         }
-        Reply::Array(replies) => {
-            encode::array_header(out, replies.len());
-            render_all(replies, protocol, out);
-        }
-        Reply::Set(replies) => {
-            encode::set_header(out, protocol, replies.len());
-            render_all(replies, protocol, out);
-        }
-        Reply::Push(replies) => {
-            encode::push_header(out, protocol, replies.len());
-            render_all(replies, protocol, out);
-        }
-        Reply::Map(pairs) => {
-            encode::map_header(out, protocol, pairs.len());
-            render_pairs(pairs, false, protocol, out);
-        }
-        Reply::Pairs(pairs) => {
-            let nested = protocol == Protocol::Resp3;
-            encode::array_header(out, if nested { pairs.len() } else { pairs.len() * 2 });
-            render_pairs(pairs, nested, protocol, out);
-        }
-        Reply::ByKey(pairs) => {
-            let nested = protocol == Protocol::Resp2;
-            if nested {
-                encode::array_header(out, pairs.len());
-            } else {
-                encode::map_header(out, protocol, pairs.len());
+        Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
+            render_header(reply, protocol, out);
+            for reply in replies {
+                render(reply, protocol, out);
             }
-            render_pairs(pairs, nested, protocol, out);
+        }
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
+            let nests_pairs = render_header(reply, protocol, out) == Some(true);
+            for (first, second) in pairs {
+                if nests_pairs {
+                    encode::array_header(out, 2);
+                }
+                render(first, protocol, out);
+                render(second, protocol, out);
+            }
         }
     }
 }
 
-/// The replies of pairs in turn, each pair in an array of its own if they are nested.
-fn render_pairs(
-    pairs: &[(Reply<'_>, Reply<'_>)],
-    nested: bool,
-    protocol: Protocol,
-    out: &mut Vec<u8>,
-) {
-    for (first, second) in pairs {
-        if nested {
-            encode::array_header(out, 2);
-        }
-        render(first, protocol, out);
-        render(second, protocol, out);
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn render_all(replies: &[Reply<'_>], protocol: Protocol, out: &mut Vec<u8>) {
-    for reply in replies {
-        render(reply, protocol, out);
+    #[test]
+    fn freeing_renders_the_same() {
+        let pairs = || {
+            vec![
+                (Reply::ONE, Reply::Set(vec![Reply::Null])),
+                (Reply::Ok, Reply::Double(0.5)),
+            ]
+        };
+        let reply = Reply::Array(vec![
+            Reply::Map(pairs()),
+            Reply::Pairs(pairs()),
+            Reply::ByKey(pairs()),
+            Reply::Push(vec![]),
+        ]);
+        for protocol in [Protocol::Resp2, Protocol::Resp3] {
+            let (mut kept, mut freed) = (Vec::new(), Vec::new());
+            render(&reply, protocol, &mut kept);
+            render_freeing(reply.clone(), protocol, &mut freed);
+            assert_eq!(freed, kept);
+        }
     }
 }

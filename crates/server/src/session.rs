@@ -791,7 +791,7 @@ impl Session {
     fn taken(&mut self, taken: Taken<'_>, output: &mut Vec<u8>) -> Outcome {
         match taken {
             Taken::Reply(reply) => {
-                self.reply(&reply, output);
+                self.reply_unless(&reply, output, |bytes| !base::spare::covers(bytes));
                 reply.discard();
                 Outcome::Replied
             }
@@ -814,14 +814,10 @@ impl Session {
         let mut calls = std::mem::take(&mut self.calls);
         let (mut seen, kept) = (std::mem::take(&mut self.seen), self.keeps_replies);
         self.keeps_replies |= batch.may_write();
-        // A buffer that doubles as it fills would need three times their size.
-        let bytes = if self.keeps_replies {
-            batch.reply_bytes()
-        } else {
-            0
-        };
+        let bytes = batch.reply_bytes();
         let is_large = bytes >= HELD_BYTES;
-        if is_large {
+        // A buffer that doubles as it fills would need three times their size.
+        if is_large && (self.keeps_replies || bytes <= self.shared.config.output_limit_bytes) {
             output.reserve_exact(bytes + FLUSH_BYTES);
         }
         let rest = self.state.complete(batch).for_each(&server.pool, |reply| {
@@ -844,7 +840,7 @@ impl Session {
             }
             if left_out > 0 {
                 left_out -= 1;
-            } else if is_large && !is_closing && matches!(reply, Reply::Array(_)) {
+            } else if is_large && !is_closing && !reply.is_error() {
                 if self.admit_output(output.len() + reply.size_bytes()) {
                     render_freeing(std::mem::replace(reply, Reply::Null), self.protocol, output);
                 }
@@ -924,14 +920,36 @@ impl Session {
 
     #[inline(always)]
     fn reply(&mut self, reply: &Reply<'_>, output: &mut Vec<u8>) {
+        self.reply_unless(reply, output, |_| false);
+    }
+
+    /// `lacks` tells whether the memory for a large reply is lacking. It must be one that can be asked for again.
+    #[inline(always)]
+    fn reply_unless(
+        &mut self,
+        reply: &Reply<'_>,
+        output: &mut Vec<u8>,
+        lacks: impl FnOnce(usize) -> bool,
+    ) {
         if let Reply::Error(text) = reply {
             self.stats.note_error(text);
             self.failed = true;
         }
         let bytes = output.len() + reply.size_bytes();
-        if bytes <= self.small_output_bytes || self.admit_output(bytes) {
-            render(reply, self.protocol, output);
+        if bytes > self.small_output_bytes {
+            if lacks(bytes - output.len()) && bytes <= self.shared.config.output_limit_bytes {
+                return self.refuse_for_memory(output);
+            }
+            if !self.admit_output(bytes) {
+                return;
+            }
         }
+        render(reply, self.protocol, output);
+    }
+
+    #[cold]
+    fn refuse_for_memory(&mut self, output: &mut Vec<u8>) {
+        self.reply(&commands::transient::SHORT_OF_MEMORY, output);
     }
 
     /// Whether the output may grow to that size. It counts towards the budget of all clients before it is written, so that others

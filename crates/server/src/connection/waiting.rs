@@ -65,19 +65,25 @@ impl Serving<'_, '_, '_> {
         submitted.await;
     }
 
-    /// Holds a batch with writes back while its replies could add to those that congest the node. Returns false if it has refused the
-    /// batch instead: the wait was too long, or the client has hung up and may have sent its writes again.
+    /// Whether a batch with writes must wait: the process lacks the memory for its copies in the log and in the keyspace, or its replies
+    /// could add to those that congest the node.
+    #[inline]
+    pub(super) fn must_hold_back(client: &Client, batch: &Batch) -> bool {
+        !base::spare::covers(2 * batch.size_bytes())
+            || client.account.is_congested() && batch.may_return_data()
+    }
+
+    /// Waits while [`Serving::must_hold_back`] says so. Returns false if it has refused the batch instead: the wait was too long, or
+    /// the client has hung up and may have sent its writes again.
     pub(super) async fn hold_back(&mut self, batch: &mut Batch) -> bool {
-        if !self.client.account.is_congested() || !batch.may_return_data() {
-            return true;
-        }
-        let account = &self.client.account;
+        let (client, held) = (self.client, &*batch);
         let relieved = tokio::time::timeout(HELD_BACK, async {
-            while account.is_congested() {
+            while Serving::must_hold_back(client, held) {
                 tokio::time::sleep(HANG_UP_POLL).await;
             }
         });
         let is_admitted = tokio::select! {
+            biased;
             relieved = relieved => relieved.is_ok(),
             () = self.hung_up() => false,
         };
