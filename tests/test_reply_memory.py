@@ -148,11 +148,19 @@ def test_a_transaction_whose_reads_do_not_fit_deletes_nothing(make_cluster, tag)
         connection.call("SETRANGE", "{a}big", MIB, "x")
         # One read that is too large, and many that are so together.
         for reads in [("MGET", *["{a}big"] * 900)], [("MGET", *["{a}big"] * 30)] * 30:
-            for call in ("MULTI",), ("INCR", f"{tag}count"), *reads, ("DEL", "{a}big"):
+            for call in ("MULTI",), *reads, ("DEL", "{a}big"), ("INCR", f"{tag}count"):
                 connection.call(*call)
             with pytest.raises(ReplyError, match=r"^EXECABORT .*OOM "):
                 connection.call("EXEC")
         assert connection.call("EXISTS", "{a}big", f"{tag}count") == 1
+
+        calls = ("RENAME", "{a}big", "{a}taken"), ("MGET", *["{a}taken"] * 900), ("DEL", "{a}taken")
+        calls = ("MULTI",), *calls, ("INCR", f"{tag}count"), ("EXEC",)
+        connection.send(b"".join(command(*call) for call in calls))
+        reply = [connection.reply() for _ in calls][-1]
+        if tag == "{a}":
+            assert [str(each)[:3] for each in reply] == ["OK", "OOM", "ERR", "ERR"]
+        assert connection.call("EXISTS", "{a}taken" if tag == "{a}" else "{a}big", f"{tag}count") == 1
     assert verify(node)[0] == 0
 
 
@@ -186,11 +194,11 @@ def test_a_forwarded_reply_is_in_memory_once_on_each_node(make_cluster):
 def test_a_node_near_its_limit_refuses_large_reads_and_holds_large_writes_back(make_node):
     node = cap(make_node()).start("--threads", "2")
     client = node.client()
-    client.config_set("maxmemory", 450 * MIB)
-    spare = client.info("memory")["process_memory_limit"] * 9 // 10 - 12 * MIB
+    client.config_set("maxmemory", 470 * MIB)
+    nearly_full = client.info("memory")["process_memory_limit"] - 40 * MIB
     client.set("big", b"x" * MIB)
     fillers = []
-    while node.memory < spare:
+    while node.memory < nearly_full:
         fillers.append(f"filler{len(fillers)}")
         client.set(fillers[-1], b"x" * MIB)
     large = ("MGET", *["big"] * 30)
@@ -202,7 +210,10 @@ def test_a_node_near_its_limit_refuses_large_reads_and_holds_large_writes_back(m
 
         wait_until(is_refused, "the node has measured its memory")
         assert is_refused(("INCR", "count"))
+        reader.send(command(*large) + command("DEL", "big"))
+        assert [str(reader.reply())[:8] for _ in range(2)] == ["TRYAGAIN"] * 2
         assert len(reader.call("GET", "big")) == MIB
+        assert reader.call("SET", "medium", b"x" * 3 * MIB) == "OK"
 
         monitor.call("MONITOR")
         writer.send(command("SET", "held", b"x" * 16 * MIB))

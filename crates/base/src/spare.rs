@@ -8,14 +8,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Smaller amounts are always granted, so that ordinary requests go on.
 const GRANTED_BYTES: usize = 4 << 20;
 
-/// A tenth of the limit, and at most this, is kept for work that cannot be refused.
+/// A tenth of the limit, and at most this or half of what is free, is kept for work that cannot be refused.
 const KEPT_BYTES: usize = 128 << 20;
 
 static SPARE_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// Records a measurement.
 pub fn measured(resident_bytes: usize, limit_bytes: usize) {
-    let spare = limit_bytes.saturating_sub(resident_bytes + KEPT_BYTES.min(limit_bytes / 10));
+    let free = limit_bytes.saturating_sub(resident_bytes);
+    // With a `maxmemory` near the limit, a node never has more.
+    let spare = free - KEPT_BYTES.min(limit_bytes / 10).min(free / 2);
     SPARE_BYTES.store(spare, Ordering::Relaxed);
 }
 

@@ -14,10 +14,10 @@
 //! replies grow too large, later commands fail instead.
 
 use base::{Db, Feature, Format, field, varint};
-use keyspace::{Discarded, Keyspace, Version};
+use keyspace::{Discarded, Keyspace, Lookups, Version};
 
 use crate::argument::Outcome;
-use crate::cross::Halt;
+use crate::cross::{self, Halt};
 use crate::log::{self, LogError};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{apply_if_full, reads};
@@ -59,7 +59,8 @@ pub const NOT_RUN: Reply<'static> = Reply::refusal(
     "ERR not executed: the replies to the commands before it are too large; ask for less at once",
 );
 
-/// The memory for the replies to those reads of a request that cannot be sent again: the ones in a transaction or before a write.
+/// The memory for the replies to those reads of a request that cannot be sent again: the ones at the end of a transaction, or before a
+/// write of a pipeline.
 ///
 /// The write may remove what the read returns. So a request can read all data of the shard, if the node has the memory.
 #[derive(Default)]
@@ -117,7 +118,7 @@ const FULL: Reply<'static> = Reply::refusal(
 );
 
 const TOO_LARGE: Reply<'static> = Reply::refusal(
-    "EXECABORT Transaction discarded because of: OOM the replies to the reads before its last write need more memory than is free; ask for less at once",
+    "EXECABORT Transaction discarded because of: OOM the replies to the reads before its first write need more memory than is free; ask for less at once",
 );
 
 /// The command of that id, if it is one of these.
@@ -260,10 +261,42 @@ fn adds_something(keyspace: &Keyspace, mut commands: &[u8]) -> bool {
     false
 }
 
-fn has_write(mut commands: &[u8]) -> bool {
-    let mut args = Vec::new();
-    std::iter::from_fn(|| log::decode_listed(&mut commands, &mut args).ok())
-        .any(|(command, _)| command.handler.is_write())
+/// The encoded length of the commands behind the last write; `None` without a write.
+fn bytes_behind_writes(mut commands: &[u8]) -> Option<usize> {
+    let (mut args, mut behind) = (Vec::new(), None);
+    while let Ok((command, _)) = log::decode_listed(&mut commands, &mut args) {
+        if command.handler.is_write() {
+            behind = Some(commands.len());
+        }
+    }
+    behind
+}
+
+/// Runs a read that a write follows, and returns its reply with the memory of that; `None` if it takes more than `limit`. The result is
+/// the same on all replicas, but only one that `needs_reply` copies it.
+fn run_pinned(
+    keyspace: &mut Keyspace,
+    read: impl FnOnce(&Keyspace) -> Reply<'_>,
+    limit: usize,
+    needs_reply: bool,
+) -> Option<(Reply<'static>, usize)> {
+    transient::within(keyspace, limit, |keyspace| {
+        let before = Lookups::of_thread();
+        let reply = read(keyspace);
+        let bytes = reply.memory_bytes();
+        if transient::is_too_large(&reply)
+            || reply.size_bytes() > Reply::OWNED_BYTES_MAX
+            || bytes > limit && !matches!(reply, Reply::Bulk(_))
+        {
+            return None;
+        }
+        if !needs_reply {
+            return Some((Reply::Null, bytes));
+        }
+        let reply = reply.into_owned();
+        keyspace.note_lookups_of_entry(Lookups::of_thread().since(before));
+        Some((reply, bytes))
+    })
 }
 
 fn exec(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Applied {
@@ -276,9 +309,10 @@ fn unfit(error: LogError) -> ! {
     panic!("a transaction of the log cannot be run: {error}")
 }
 
-/// Runs a call of [`EXEC`]. Also returns the memory of the replies to its writes, which is the same on all replicas.
+/// Runs a call of [`EXEC`]. Also returns the memory of the replies to its writes and to the reads before them, which is the same on all
+/// replicas. If such a read is too large, nothing behind it runs.
 ///
-/// Without a budget for `reads`, they are left out.
+/// Without a budget for `reads`, their replies are left out.
 pub fn run_all(
     keyspace: &mut Keyspace,
     args: &[&[u8]],
@@ -297,7 +331,9 @@ pub fn run_all(
     }
     let mut all = Collected::new(keyspace.format());
     let write_limit = REPLY_BYTES + commands.len() + keyspace.data_bytes();
-    let (mut written, mut memory_bytes) = (0, 0);
+    let (mut written, mut memory_bytes, mut behind_writes) = (0, 0, None);
+    let (mut has_written, mut has_lost_read) = (false, false);
+    let has_budgets = keyspace.format().has(Feature::ResultBudgets);
     // A call takes about so much of them.
     all.replies.reserve((commands.len() / 16).min(64));
     let mut seed = context.seed;
@@ -307,33 +343,69 @@ pub fn run_all(
             log::decode_listed(&mut commands, &mut args).unwrap_or_else(|error| unfit(error));
         // Not the step by which the commands of an entry differ, or some would draw the same chance.
         seed = seed.wrapping_add(0xd134_2543_de82_ef95);
-        let mut budget = match (command.handler.is_write(), reads.as_deref_mut()) {
-            (true, _) => None,
-            (false, None) => continue,
-            (false, budget) => budget,
-        };
-        let is_stopped = written > REPLY_BYTES && written + keyspace.data_bytes() > write_limit
-            || transient::is_exhausted(keyspace, memory_bytes);
-        let is_spent = budget.as_mut().is_some_and(|it| it.is_spent(keyspace));
-        if (is_stopped || is_spent) && keyspace.format().has(Feature::ResultBudgets) {
-            all.push(NOT_RUN.into());
-            continue;
-        }
         let context = WriteContext {
             db,
             seed,
             ..context
         };
-        let run = |keyspace: &mut Keyspace| apply_if_full(keyspace, command, &args, context);
-        let mut applied = run(keyspace);
-        match budget {
-            Some(budget) => {
-                if transient::is_refusal(&applied.reply) && has_write(commands) {
-                    applied = transient::read_again(keyspace, run);
-                }
-                budget.spend(&applied.reply);
+        // The limits of a read-only script, and the replies about the server, differ between replicas.
+        let pinned = match command.handler {
+            Handler::Read(read)
+                if has_budgets
+                    && !command.spec.keys.is_empty()
+                    && !cross::runs_script(&command.spec)
+                    && behind_writes
+                        .get_or_insert_with(|| bytes_behind_writes(commands))
+                        .is_some_and(|behind| behind < commands.len()) =>
+            {
+                Some(read)
             }
+            _ => None,
+        };
+        let mut budget = match (
+            command.handler.is_write() || pinned.is_some(),
+            reads.as_deref_mut(),
+        ) {
+            (true, _) => None,
+            (false, None) => continue,
+            (false, budget) => budget,
+        };
+        let is_stopped = has_lost_read
+            || written > REPLY_BYTES && written + keyspace.data_bytes() > write_limit
+            || transient::is_exhausted(keyspace, memory_bytes);
+        let is_spent = budget.as_mut().is_some_and(|it| it.is_spent(keyspace));
+        if (is_stopped || is_spent) && has_budgets {
+            if !has_written && command.handler.is_write() {
+                return (TOO_LARGE.into(), 0);
+            }
+            all.push(NOT_RUN.into());
+            continue;
+        }
+        if let Some(read) = pinned {
+            let context = ReadContext {
+                db,
+                now: context.stamp,
+                random: seed,
+            };
+            let limit = transient::transaction_limit(keyspace).saturating_sub(memory_bytes);
+            let ran = run_pinned(
+                keyspace,
+                |keyspace| read(keyspace, &args, context),
+                limit,
+                reads.is_some(),
+            );
+            has_lost_read = ran.is_none();
+            let (reply, bytes) = ran.unwrap_or((eviction::NO_MEMORY, 0));
+            memory_bytes += bytes;
+            reads.iter_mut().for_each(|budget| budget.spend(&reply));
+            all.push(reply.into());
+            continue;
+        }
+        let applied = apply_if_full(keyspace, command, &args, context);
+        match budget {
+            Some(budget) => budget.spend(&applied.reply),
             None => {
+                has_written = true;
                 written += applied.reply.logged_bytes();
                 memory_bytes += applied.reply.memory_bytes();
             }
@@ -353,15 +425,11 @@ pub fn run_sliced(
     slice_steps: u64,
 ) -> (Applied, usize) {
     let (mut commands, mut call) = (args[2], Vec::new());
-    let (mut has_script, mut is_undoable, mut has_read) = (false, true, false);
+    let (mut has_script, mut is_undoable) = (false, true);
     while let Ok((command, _)) = log::decode_listed(&mut commands, &mut call) {
-        has_read |= !command.handler.is_write();
         has_script |= cost::is_script(command);
         // The undo log leaves out the script cache and the libraries.
         is_undoable &= command.spec.subcommands.is_empty() || command.spec.group != "scripting";
-    }
-    if has_read && !transient::pinned_reads_fit(keyspace, args[2], context.stamp) {
-        return (TOO_LARGE.into(), 0);
     }
     if slice_steps == 0 || !has_script {
         return run_all(keyspace, args, context, reads);

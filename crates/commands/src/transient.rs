@@ -4,20 +4,21 @@
 //! predicts only what is cheap to know, so handlers check the rest here, before they copy or change anything. In an entry, the limits follow
 //! from its budget, which makes them the same on every replica, and part of format 3. Other reads go by the node's free memory.
 
-use base::{Feature, Timestamp};
-use keyspace::{Budget, Element, Keyspace, NoTouch};
+use base::Feature;
+use keyspace::{Budget, Element, Keyspace};
 
 use crate::eviction::NO_MEMORY;
-use crate::{Command, Handler, ReadContext, Reply, cross};
+use crate::reply::TOO_LONG;
+use crate::{Command, Reply, cross};
 
 /// A command may always take this much, so that reads and deletes work on a full node.
 pub(crate) const LEAST_BYTES: usize = 64 << 20;
 /// What an element of a result takes beside its bytes.
 pub(crate) const ELEMENT_BYTES: usize = 64;
 
-/// The reply to a read that the process has no [spare](base::spare) memory for.
+/// The reply to a read that the process has no [spare](base::spare) memory for. The rest of its pipeline must not run.
 pub const SHORT_OF_MEMORY: Reply<'static> = Reply::refusal(
-    "OOM the node is near its memory limit, and cannot take a reply of this size now; retry with backoff, or ask for less at once",
+    "TRYAGAIN the node is near its memory limit; nothing was done; retry with backoff, or ask for less at once",
 );
 
 /// Half of the free memory, because the result is copied once more: into the keyspace, a script's heap or a client's buffer.
@@ -56,58 +57,32 @@ pub(crate) fn last_resort_bytes(keyspace: &Keyspace) -> usize {
     free.saturating_add(LEAST_BYTES)
 }
 
-/// Runs a read of an entry again that was refused for its memory, because a later write may remove what it reads. Its limit covers
+/// Runs a read of a pipeline again that was refused for its memory, because a later write may remove what it reads. Its limit covers
 /// half of the node's free memory, or all data of the shard.
 #[cold]
 pub fn read_again<R>(keyspace: &mut Keyspace, read: impl FnOnce(&mut Keyspace) -> R) -> R {
-    let of_node = last_resort_bytes(keyspace).saturating_add(LEAST_BYTES);
-    let of_shard = 2 * (keyspace.data_bytes() + LEAST_BYTES);
-    keyspace.with_headroom(of_node.max(of_shard), read)
+    let of_node = last_resort_bytes(keyspace) / 2 + LEAST_BYTES / 2;
+    let of_shard = keyspace.data_bytes() + LEAST_BYTES;
+    within(keyspace, of_node.max(of_shard), read)
 }
 
-/// Whether the replies fit for those reads of a transaction that a write follows. Otherwise it must not run: the write may remove
-/// what a refused read was to return.
-///
-/// Every replica runs these reads on the state before the transaction, without copying their replies.
-pub(crate) fn pinned_reads_fit(
+/// The memory that the replies of a transaction may take, for its writes and for the reads before them.
+pub(crate) fn transaction_limit(keyspace: &Keyspace) -> usize {
+    keyspace.memory_headroom().saturating_add(LEAST_BYTES)
+}
+
+/// Runs `work` with a [`limit`] of that many bytes.
+pub(crate) fn within<R>(
     keyspace: &mut Keyspace,
-    mut commands: &[u8],
-    now: Timestamp,
-) -> bool {
-    let (mut args, mut reads, mut pinned) = (Vec::new(), Vec::new(), 0);
-    while let Some((command, db)) = cross::decode(&mut commands, &mut args) {
-        match command.handler {
-            Handler::Read(_)
-                if command.spec.keys.is_empty() || cross::runs_script(&command.spec) => {}
-            Handler::Read(read) => reads.push((read, db, args.clone())),
-            _ => pinned = reads.len(),
-        }
-    }
-    if pinned == 0 || keyspace.format().lacks(Feature::ResultBudgets) {
-        return true;
-    }
-    let (limit, _no_touch) = (
-        LEAST_BYTES + keyspace.memory_headroom() / 2,
-        NoTouch::begin(),
-    );
-    keyspace.with_headroom(limit.saturating_mul(2), |keyspace| {
-        let mut bytes = 0;
-        reads[..pinned].iter().all(|(read, db, args)| {
-            let reply = read(
-                keyspace,
-                args,
-                ReadContext {
-                    db: *db,
-                    now,
-                    random: 0,
-                },
-            );
-            let before = bytes;
-            bytes += reply.memory_bytes();
-            !is_refusal(&reply)
-                && (bytes <= limit || before <= limit && matches!(reply, Reply::Bulk(_)))
-        })
-    })
+    bytes: usize,
+    work: impl FnOnce(&mut Keyspace) -> R,
+) -> R {
+    keyspace.with_headroom(bytes.saturating_mul(2), work)
+}
+
+/// Whether a read got no reply because of its size. A write behind it must not run: it may remove what the read was to return.
+pub(crate) fn is_too_large(reply: &Reply<'_>) -> bool {
+    is_refusal(reply) || reply.is_error() && *reply == TOO_LONG
 }
 
 /// Whether it is the reply to a read that needs more than its limit.
@@ -116,17 +91,17 @@ pub fn is_refusal(reply: &Reply<'_>) -> bool {
     reply.is_error() && *reply == NO_MEMORY
 }
 
-/// A copy of the reply to a read, or `OOM`. Unless a write follows it, the read also needs the memory that the process has left.
+/// A copy of the reply to a read, or `OOM`. If it `can_wait`, it also needs spare memory, or gets [`SHORT_OF_MEMORY`].
 #[inline]
 pub fn own_read(
     keyspace: &Keyspace,
     command: &Command,
     reply: Reply<'_>,
-    is_pinned: bool,
+    can_wait: bool,
 ) -> Reply<'static> {
     // Other internal commands have limits of their own, and their callers expect no refusal.
     let is_of_client = || crate::by_id(command.id).is_some();
-    if !is_pinned
+    if can_wait
         && !base::spare::covers(reply.memory_bytes())
         && (is_of_client() || command.id == cross::step::STEP.id)
     {

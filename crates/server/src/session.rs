@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{Clock, Db, ShardId};
+use commands::transient::SHORT_OF_MEMORY;
 use commands::{Categories, Command, Flags, Handler, Reply, ScriptObserver, Spec};
 use coordinator::cluster::FanOut;
 use coordinator::message::{ClientAction, Message};
@@ -668,7 +669,14 @@ impl Session {
         } else if queued != self.state.queued() {
             self.queued.push(Some(counted), false);
         }
-        self.taken(taken, taking.output)
+        match taken {
+            Taken::Reply(reply) => {
+                self.reply_unless(&reply, taking.output, |bytes| !base::spare::covers(bytes));
+                reply.discard();
+                Outcome::Replied
+            }
+            taken => self.taken(taken, taking.output),
+        }
     }
 
     #[inline(never)]
@@ -791,7 +799,7 @@ impl Session {
     fn taken(&mut self, taken: Taken<'_>, output: &mut Vec<u8>) -> Outcome {
         match taken {
             Taken::Reply(reply) => {
-                self.reply_unless(&reply, output, |bytes| !base::spare::covers(bytes));
+                self.reply(&reply, output);
                 reply.discard();
                 Outcome::Replied
             }
@@ -949,7 +957,8 @@ impl Session {
 
     #[cold]
     fn refuse_for_memory(&mut self, output: &mut Vec<u8>) {
-        self.reply(&commands::transient::SHORT_OF_MEMORY, output);
+        self.state.fence.raise(SHORT_OF_MEMORY);
+        self.reply(&SHORT_OF_MEMORY, output);
     }
 
     /// Whether the output may grow to that size. It counts towards the budget of all clients before it is written, so that others

@@ -11,6 +11,7 @@ use base::{Db, Feature, ShardId, Timestamp};
 use commands::cross::{self, Guard, Halt};
 use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
+use commands::transient::SHORT_OF_MEMORY;
 use commands::{
     Applied, Command, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, WriteContext,
     apply, attempt_script, cost, eviction, transient, watch,
@@ -374,12 +375,15 @@ impl Batch {
                                 keyspace,
                                 context,
                                 commands.no_touch,
-                                is_pinned,
+                                !is_pinned && keeps_replies,
                             )
                         };
                         match read(keyspace) {
                             reply if is_pinned && transient::is_refusal(&reply) => {
                                 transient::read_again(keyspace, read)
+                            }
+                            reply if reply.is_error() && reply == SHORT_OF_MEMORY => {
+                                Halt::Again.reply()
                             }
                             reply => reply,
                         }
@@ -589,7 +593,7 @@ fn sought<'a, 'e>(command: &Command, db: Db, args: &'a [&'e [u8]]) -> Sought<'a,
 }
 
 /// The replies to a request that only reads; none if all that it may look at is more than `short_bytes`, from which
-/// it is taken otherwise. With [`UNLIMITED`] there are always replies.
+/// it is taken otherwise. With [`UNLIMITED`] there are always replies. Without spare memory, the only one is [`SHORT_OF_MEMORY`].
 pub(crate) fn read_all(
     commands: &Commands,
     keyspace: &Keyspace,
@@ -620,8 +624,11 @@ pub(crate) fn read_all(
             keyspace,
             ReadContext { db, now, random },
             commands.no_touch,
-            false,
+            true,
         );
+        if reply.is_error() && reply == SHORT_OF_MEMORY {
+            return Some(vec![reply]);
+        }
         reply_bytes += reply.memory_bytes();
         replies.push(reply);
     }
@@ -660,7 +667,7 @@ fn run(
     keyspace: &Keyspace,
     context: ReadContext,
     no_touch: bool,
-    is_pinned: bool,
+    can_wait: bool,
 ) -> Reply<'static> {
     let Handler::Read(run) = command.handler else {
         unreachable!("only reads are put among the reads");
@@ -670,7 +677,7 @@ fn run(
     }
     let _no_touch = (no_touch && command.spec.name != "touch").then(NoTouch::begin);
     let before = Lookups::of_thread();
-    let reply = transient::own_read(keyspace, command, run(keyspace, args, context), is_pinned);
+    let reply = transient::own_read(keyspace, command, run(keyspace, args, context), can_wait);
     keyspace.note_lookups(Lookups::of_thread().since(before));
     reply
 }

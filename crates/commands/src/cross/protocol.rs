@@ -541,11 +541,12 @@ fn run(
                 run_within(keyspace, command, args, context, transient::limit)
             };
             let mut applied = run(keyspace);
+            // The vote has admitted its reply.
             if !command.handler.is_write()
                 && transient::is_refusal(&applied.reply)
-                && writes_after(ops, all.len())
+                && work::writes_after(ops, all.len())
             {
-                applied = transient::read_again(keyspace, run);
+                applied = transient::within(keyspace, usize::MAX, run);
             }
             all.push(applied);
         });
@@ -554,16 +555,6 @@ fn run(
         keyspace.set_budget(budget);
     }
     all.finish(|replies| outcome(replies).reply())
-}
-
-/// Whether a write follows the command at that position.
-fn writes_after(ops: &[u8], position: usize) -> bool {
-    let (mut at, mut found) = (0, false);
-    work::for_each(ops, |command, _, _| {
-        found |= at > position && command.handler.is_write();
-        at += 1;
-    });
-    found
 }
 
 /// The argument of [`RELEASE`], [`RESOLVE`] and [`FORGET`].

@@ -56,12 +56,25 @@ pub(super) fn admit(
     work::for_each(ops, |command, db, args| {
         pops_fit &= transient::fits(keyspace, returned::by_pop(keyspace, command, db, args));
     });
-    if !pops_fit || !transient::pinned_reads_fit(keyspace, ops, time) {
+    if !pops_fit {
         return Err(eviction::NO_MEMORY);
     }
     if estimate(keyspace, ops) <= limit.min(transient::limit(keyspace)) {
         return Ok(());
     }
+    let memory_limit = transient::transaction_limit(keyspace);
+    transient::within(keyspace, memory_limit, |keyspace| {
+        rehearse(keyspace, ops, (time, seed), (limit, memory_limit))
+    })
+}
+
+/// Runs all but the last command on an overlay, and checks the size and the memory of their replies against these limits.
+fn rehearse(
+    keyspace: &Keyspace,
+    ops: &[u8],
+    (time, seed): (Timestamp, u64),
+    (limit, memory_limit): (usize, usize),
+) -> Result<(), Reply<'static>> {
     // Replicas differ in their free memory. The copies are no larger than the keys and their admitted growth.
     let (mut overlay, _no_touch) = (Overlay::new(keyspace, time, usize::MAX), NoTouch::begin());
     let (mut rest, mut args, mut bytes) = (ops, Vec::new(), 0);
@@ -70,6 +83,12 @@ pub(super) fn admit(
         && !rest.is_empty()
     {
         let reply = overlay.run(command, &args, work::context(db, time, seed, position));
+        if !command.handler.is_write()
+            && reply.as_ref().map_or(true, transient::is_too_large)
+            && work::writes_after(ops, position)
+        {
+            return Err(eviction::NO_MEMORY);
+        }
         if let Ok(reply) = reply {
             bytes += reply.logged_bytes();
             memory_bytes += reply.memory_bytes();
@@ -77,7 +96,7 @@ pub(super) fn admit(
         if bytes > limit {
             return Err(TOO_LARGE);
         }
-        if transient::is_exhausted(keyspace, memory_bytes) {
+        if memory_bytes > memory_limit {
             return Err(eviction::NO_MEMORY);
         }
         position += 1;

@@ -201,3 +201,13 @@ pub(super) fn context(db: Db, stamp: Timestamp, seed: u64, position: usize) -> W
     let seed = seed.wrapping_add((position as u64).wrapping_mul(0xd134_2543_de82_ef95));
     WriteContext { db, stamp, seed }
 }
+
+/// Whether a write follows the command at that position.
+pub(super) fn writes_after(ops: &[u8], position: usize) -> bool {
+    let (mut at, mut found) = (0, false);
+    for_each(ops, |command, _, _| {
+        found |= at > position && command.handler.is_write();
+        at += 1;
+    });
+    found
+}

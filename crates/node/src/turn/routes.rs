@@ -113,6 +113,8 @@ struct Outstanding {
     is_cut_off: bool,
     /// The pieces of its answer that have come.
     pieces: Pieces,
+    /// Whether `learnt` can stand for them, once that was looked at.
+    is_learnt_whole: Option<bool>,
 }
 
 impl Routes {
@@ -380,8 +382,12 @@ impl Routes {
     ) -> Option<Outcome> {
         let outstanding = self.outstanding.get_mut(&id).filter(|it| it.to == from)?;
         outstanding.sent = now;
-        // The replica here has computed the same replies, and one copy suffices.
-        if let Some(learnt) = &mut outstanding.learnt {
+        // The replica here has computed the replies too, and one copy suffices. But it may have lacked the memory for one of them.
+        if let Some(learnt) = &mut outstanding.learnt
+            && *outstanding
+                .is_learnt_whole
+                .get_or_insert_with(|| !has_error(learnt))
+        {
             outstanding.pieces = Pieces::default();
             return piece.is_last().then(|| Ok(std::mem::take(learnt)));
         }
@@ -573,6 +579,7 @@ impl Routes {
             learnt: None,
             is_cut_off: false,
             pieces: Pieces::default(),
+            is_learnt_whole: None,
         };
         self.outstanding.insert(id, outstanding);
     }
@@ -582,6 +589,14 @@ impl Routes {
 fn give_back(all: &mut VecDeque<Waiting>, waiting: Waiting) {
     let place = all.partition_point(|other| other.number < waiting.number);
     all.insert(place, waiting);
+}
+
+/// Whether one of the replies is an error, or one of those of a transaction.
+fn has_error(replies: &[Reply<'_>]) -> bool {
+    replies.iter().any(|reply| match reply {
+        Reply::Array(replies) => replies.iter().any(Reply::is_error),
+        reply => reply.is_error(),
+    })
 }
 
 /// Takes out what is known by that id at that node.

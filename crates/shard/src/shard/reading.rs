@@ -281,7 +281,14 @@ impl Shard {
 fn answered(request: Request, replies: Vec<commands::Reply<'static>>) -> Response {
     Response {
         ticket: request.ticket,
-        outcome: Ok(replies),
+        outcome: match &replies[..] {
+            [reply @ commands::Reply::Error(_)]
+                if *reply == commands::transient::SHORT_OF_MEMORY =>
+            {
+                Err(Refusal::Busy)
+            }
+            _ => Ok(replies),
+        },
         commands: request.commands,
     }
 }
