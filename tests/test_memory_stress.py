@@ -18,7 +18,8 @@ from support import disk
 from support.resp import Closed, Connection, ReplyError, command
 from support.sizes import FULL
 from support.waiting import wait_until
-from test_memory_limits import MIB, peak
+from test_memory_limits import MIB, cap, peak
+from test_memory_limits import PROCESS_LIMIT as RESIDENT_WITHIN_CAP
 
 SECONDS = float(os.environ.get("PICCOLO_STRESS_SECONDS", "600" if FULL else "0"))
 PROCESS_LIMIT = 1024 * MIB
@@ -274,17 +275,19 @@ class Stress:
 
 
 @pytest.mark.skipif(not SECONDS, reason="takes ten minutes; set PICCOLO_FULL or PICCOLO_STRESS_SECONDS")
-def test_capped_nodes_survive_large_requests_and_stalled_clients(make_cluster, bounded):
+@pytest.mark.parametrize("limit", [confine, cap])
+def test_capped_nodes_survive_large_requests_and_stalled_clients(make_cluster, bounded, limit):
     bounded(int(SECONDS) + 2 * RESTART_SECONDS + REPLY_SECONDS)
     seed = int(os.environ.get("PICCOLO_SEED", random.getrandbits(32)))
     print(f"PICCOLO_SEED={seed}")
     # The timeouts are raised as docs/limits.md asks for large values.
     cluster = make_cluster(3, cluster__shards=4, cluster__heartbeat_ms=300, cluster__election_ms=1500)
     for node in cluster.nodes:
-        confine(node).spawn("--threads", "2")
+        limit(node).spawn("--threads", "2")
     cluster.wait_until_ok()
     for node in cluster.nodes:
-        assert node.client().info("memory")["process_memory_limit"] == PROCESS_LIMIT
+        expected = PROCESS_LIMIT if limit is confine else RESIDENT_WITHIN_CAP
+        assert node.client().info("memory")["process_memory_limit"] == expected
 
     stress = Stress(cluster, seed)
     try:

@@ -3,16 +3,44 @@
 // An allocator has no safe form.
 #![allow(unsafe_code)]
 
-use std::alloc::{GlobalAlloc, Layout};
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use mimalloc::MiMalloc;
+use runtime::small_address_space;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
 /// mimalloc, except that the pages of a very large block return to the operating system as soon as it is freed or moved.
 /// mimalloc keeps them for a while, and so each buffer that a large value passes through would add to the peak.
+///
+/// A process with a small address space uses the system's allocator. mimalloc maps 32 MiB for each thread and rarely unmaps anything,
+/// so that 200 MiB in use can take up 1 GiB.
 struct Allocator;
+
+const UNDECIDED: u8 = 0;
+const MIMALLOC: u8 = 1;
+const SYSTEM: u8 = 2;
+/// The first allocation sets it, before a second thread exists.
+static CHOICE: AtomicU8 = AtomicU8::new(UNDECIDED);
+
+#[inline(always)]
+fn uses_system() -> bool {
+    #[cold]
+    fn decide() -> bool {
+        if CHOICE.load(Ordering::Relaxed) == UNDECIDED {
+            let choice = if small_address_space().is_some() {
+                SYSTEM
+            } else {
+                MIMALLOC
+            };
+            CHOICE.store(choice, Ordering::Relaxed);
+        }
+        CHOICE.load(Ordering::Relaxed) == SYSTEM
+    }
+    CHOICE.load(Ordering::Relaxed) != MIMALLOC && decide()
+}
 
 /// Smaller blocks are frequent enough that reusing their pages pays. Batching alone never makes a log entry this large.
 const LARGE_BYTES: usize = 32 << 20;
@@ -25,24 +53,37 @@ const MOVED_BYTES: usize = 8 << 20;
 /// Pages are released in aligned units of this size, a multiple of all base page sizes.
 const UNIT_BYTES: usize = 64 << 10;
 
-// SAFETY: all blocks are mimalloc's. Pages are released only from bytes whose content the caller has given up.
+// SAFETY: all blocks are of one allocator, since the choice never changes. Pages are released only from bytes whose content the caller has given up.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's contract is the same.
-        unsafe { MiMalloc.alloc(layout) }
+        unsafe {
+            match uses_system() {
+                true => System.alloc(layout),
+                false => MiMalloc.alloc(layout),
+            }
+        }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's contract is the same.
-        unsafe { MiMalloc.alloc_zeroed(layout) }
+        unsafe {
+            match uses_system() {
+                true => System.alloc_zeroed(layout),
+                false => MiMalloc.alloc_zeroed(layout),
+            }
+        }
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the caller owns the block, which has that layout, and gives it up.
         unsafe {
+            if uses_system() {
+                return System.dealloc(block, layout);
+            }
             if layout.size() >= MEDIUM_BYTES {
                 return free_large(block, layout);
             }
@@ -57,6 +98,7 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: the caller's contract is the same.
         unsafe {
             match layout.size() < MOVED_BYTES || may_stay() {
+                _ if uses_system() => System.realloc(block, layout, size),
                 true => MiMalloc.realloc(block, layout, size),
                 false => move_large(block, layout, size),
             }
@@ -121,17 +163,22 @@ unsafe fn release(block: *mut u8, bytes: usize) {
     }
 }
 
-/// Keeps glibc from reserving 64 MiB of address space per thread for its few allocations, which `RLIMIT_AS` would count.
+/// Keeps glibc from reserving 64 MiB of address space per thread, which `RLIMIT_AS` would count, and has it unmap larger blocks at once.
 /// To be called before any thread starts.
 pub(crate) fn configure() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
         use std::ffi::c_int;
+        const M_MMAP_THRESHOLD: c_int = -3;
         const M_ARENA_MAX: c_int = -8;
+        let arenas = small_address_space().map_or(1, |bytes| 1 + (bytes >> 31) as c_int);
         unsafe extern "C" {
             fn mallopt(parameter: c_int, value: c_int) -> c_int;
         }
-        // SAFETY: signature and constant are those of `malloc.h`, and no other thread allocates yet.
-        unsafe { mallopt(M_ARENA_MAX, 1) };
+        // SAFETY: signature and constants are those of `malloc.h`, and no other thread allocates yet.
+        unsafe {
+            mallopt(M_ARENA_MAX, arenas);
+            mallopt(M_MMAP_THRESHOLD, MEDIUM_BYTES as c_int);
+        }
     }
 }

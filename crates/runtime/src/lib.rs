@@ -53,7 +53,7 @@ pub use cell::ShardStatus;
 pub use clock::{SystemClock, ticks};
 pub use core::Core;
 pub use host::{recover_transactions, repair_libraries};
-pub use memory_limit::MemoryLimit;
+pub use memory_limit::{MemoryLimit, small_address_space};
 pub use meta::{ClusterMap, Founder};
 pub use metrics::{CrossShardStats, Histogram, METRICS, Metrics};
 pub use node::startup::{Dirs, OpenError as DataError};

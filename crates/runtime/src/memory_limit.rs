@@ -18,9 +18,7 @@ pub struct MemoryLimit {
 impl MemoryLimit {
     /// Reads the limits of a node with that many cores; they may change while it runs. `None` if the system reports none.
     pub fn detect(cores: usize) -> Option<MemoryLimit> {
-        let rlimits = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current);
-        let rlimit = rlimits.into_iter().flatten().min();
-        let rlimit = rlimit.map(|bytes| resident_within(bytes, cores));
+        let rlimit = address_limit_bytes().map(|bytes| resident_within(bytes, cores));
         let limits = [
             (platform::cgroup_limit_bytes(), "cgroup"),
             (rlimit, "rlimit"),
@@ -42,8 +40,18 @@ impl Store {
     }
 }
 
-/// The resident memory that fits into an address space. Each thread maps a stack and a 32 MiB allocator segment, and large
-/// values leave parts of their segments unused.
+/// The limit of the address space, if it is so low that the process uses the system's allocator. It does not allocate.
+pub fn small_address_space() -> Option<u64> {
+    address_limit_bytes().filter(|bytes| *bytes <= 16 << 30)
+}
+
+fn address_limit_bytes() -> Option<u64> {
+    let rlimits = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current);
+    rlimits.into_iter().flatten().min()
+}
+
+/// The resident memory that fits into an address space. Each thread maps a stack and a part of the heap, and growing
+/// buffers map more than they use.
 fn resident_within(address_bytes: u64, cores: usize) -> u64 {
     const THREAD_BYTES: u64 = 36 << 20;
     const OTHER_THREADS: u64 = 8;

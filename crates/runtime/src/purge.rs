@@ -16,10 +16,12 @@ use crate::mailbox::Message;
 use crate::store::{Running, Store};
 use crate::transfers::Job;
 
-// SAFETY: this is the signature in `mimalloc.h`. The function has no preconditions and may be called on any thread.
+// SAFETY: these are the signatures in `mimalloc.h` and `malloc.h`. The functions have no preconditions and may be called on any thread.
 #[allow(unsafe_code)]
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
 }
 
 /// Resident memory beyond the data, an eighth of it and this much is worth a purge.
@@ -36,6 +38,9 @@ pub(crate) fn collect_all() {
     mi_collect(true);
     // The first pass only schedules the release of the pages that it frees.
     mi_collect(true);
+    // With a small address space, the system's allocator has the data.
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    malloc_trim(0);
 }
 
 /// A request to one thread.

@@ -151,7 +151,10 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     fields.put("client_memory_used", shared.clients.memory.used_bytes());
     fields.put("client_memory_limit", shared.clients.memory.limit_bytes());
     fields.put("mem_cluster_links", 0);
-    fields.put("mem_allocator", "mimalloc");
+    fields.put(
+        "mem_allocator",
+        runtime::small_address_space().map_or("mimalloc", |_| "libc"),
+    );
     fields.put("active_defrag_running", 0);
     let (pending, freed) = shared.store().lazy_frees();
     fields.put("lazyfree_pending_objects", pending);
