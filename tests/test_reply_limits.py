@@ -109,3 +109,16 @@ def test_reads_get_the_values_that_a_later_command_deletes(make_node, is_transac
         else:
             replies = pipeline(connection, calls)
         assert [len(reply) if isinstance(reply, bytes) else reply for reply in replies] == [5 * MIB, 1] * 60
+
+
+@pytest.mark.parametrize(("size", "clients"), [(MIB // 2, 400), (8 * MIB, 24)])
+def test_concurrent_reads_through_a_follower_outlast_the_queue_between_the_nodes(make_cluster, size, clients):
+    cluster = make_cluster(3, cluster__heartbeat_ms=500, cluster__election_ms=3000).start()
+    follower = cluster.others(cluster.leader())[0]
+    follower.client().setrange("big", size - 1, "x")
+    with ExitStack() as stack:
+        readers = [stack.enter_context(follower.connect(timeout=60)) for _ in range(clients)]
+        for connection in readers:
+            connection.send(command("GET", "big"))
+        replies = (connection.reply() for connection in readers)
+        assert {len(reply) if isinstance(reply, bytes) else str(reply) for reply in replies} == {size}

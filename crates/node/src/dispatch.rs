@@ -133,11 +133,9 @@ pub struct Dispatched {
 
 /// Routes the outputs of a turn, except those for clients and work for other threads.
 pub fn outputs(driver: &mut impl Driver, shard: ShardId, out: &mut Outputs, last: &mut Dispatched) {
-    let mut is_sent = true;
     for parcel in out.outbox.drain() {
         let (to, forwards) = (parcel.to, parcel.forwards.clone());
-        is_sent = (is_sent || !parcel.continues) && driver.send(parcel);
-        if !is_sent && !forwards.is_empty() {
+        if !driver.send(parcel) && !forwards.is_empty() {
             driver.deliver(shard, FromPeer::Unsent { to, forwards });
         }
     }

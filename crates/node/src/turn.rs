@@ -61,6 +61,9 @@ pub use outside::{LogNumber, Outputs, Outside};
 use routes::Routes;
 use waits::Waits;
 
+/// With less spare memory than this, a full queue may drop the replies to forwarded reads.
+const QUEUED_REPLY_BYTES: usize = 64 << 20;
+
 /// What a turn is told when it is made.
 #[derive(Clone, Debug)]
 pub struct TurnConfig {
@@ -811,7 +814,9 @@ impl Turn {
         let (shard, format) = (self.config.shard, self.routes.format);
         let refusal = match response.outcome {
             Ok(replies) => {
-                let is_owed = response.commands.has_writes();
+                // A read can be sent again, but only after a timeout.
+                let is_owed =
+                    response.commands.has_writes() || base::spare::covers(QUEUED_REPLY_BYTES);
                 return (out.outbox).put_replies(origin, shard, replies, is_owed, format);
             }
             // What is known now may be more than what was known then.

@@ -60,8 +60,8 @@ pub fn has_urgent_room(queued: usize, length: usize) -> bool {
 pub struct Payload {
     head: Vec<u8>,
     tail: Bytes,
-    /// See [`Payload::piece_of`].
-    whole_bytes: usize,
+    /// Its sender bounds how many such there are, so it does not fill the queue for others.
+    pub(crate) is_owed: bool,
 }
 
 impl Payload {
@@ -70,29 +70,13 @@ impl Payload {
         Payload {
             head,
             tail,
-            whole_bytes: 0,
+            is_owed: false,
         }
-    }
-
-    /// It is a piece of a message of that length. A queue admits it as it would the whole, and counts its share of the whole.
-    #[must_use]
-    pub fn piece_of(self, whole_bytes: usize) -> Payload {
-        Payload {
-            whole_bytes,
-            ..self
-        }
-    }
-
-    pub(crate) fn whole_bytes(&self) -> usize {
-        self.whole_bytes.max(self.len())
     }
 
     /// What it counts in a queue.
     pub(crate) fn cost(&self) -> usize {
-        match (self.len(), self.whole_bytes) {
-            (len, whole) if len < whole => cost(len * cost(whole) / whole),
-            (len, _) => cost(len),
-        }
+        if self.is_owed { 0 } else { cost(self.len()) }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -513,17 +497,6 @@ mod tests {
         assert!(!has_room(SEND_QUEUE_LIMIT, 0));
         assert!(has_urgent_room(SEND_QUEUE_LIMIT, URGENT_LIMIT));
         assert!(!has_urgent_room(SEND_QUEUE_LIMIT + URGENT_ROOM, 0));
-    }
-
-    #[test]
-    fn the_pieces_of_a_long_message_leave_room_as_the_whole_would() {
-        let piece = Payload::from(vec![0; 1 << 20]).piece_of(200 << 20);
-        let queued = 200 * piece.cost();
-        assert!(has_room(queued, 1 << 20) && !has_room(queued, piece.whole_bytes()));
-        let (mut outbox, cost) = (Outbox::default(), piece.cost());
-        outbox.push_payload(piece);
-        frames(&mut outbox, 10_000);
-        assert_eq!(outbox.take_framed_cost(), cost);
     }
 
     #[test]

@@ -253,10 +253,11 @@ impl Shared {
     pub(crate) fn queue(
         &self,
         to: NodeId,
-        payload: outbox::Payload,
+        mut payload: outbox::Payload,
         is_urgent: bool,
         is_owed: bool,
     ) -> Result<(), SendError> {
+        payload.is_owed = is_owed;
         let length = payload.len();
         if length > SEND_LIMIT {
             return Err(SendError::TooLarge(length));
@@ -271,12 +272,7 @@ impl Shared {
             true => outbox::has_urgent_room,
             false => outbox::has_room,
         };
-        if !is_owed
-            && !has_room(
-                mailbox.queued.load(Ordering::Relaxed),
-                payload.whole_bytes(),
-            )
-        {
+        if !is_owed && !has_room(mailbox.queued.load(Ordering::Relaxed), length) {
             return Err(SendError::QueueFull);
         }
         mailbox.queued.fetch_add(payload.cost(), Ordering::Relaxed);

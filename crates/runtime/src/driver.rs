@@ -92,14 +92,10 @@ impl Driver for StoreDriver<'_> {
     fn send(&mut self, parcel: Parcel) -> bool {
         let sent = match self.store.traffic.peers.get() {
             Some(peers) if parcel.is_urgent => peers.send_urgent(parcel.to, parcel.payload),
-            Some(peers) => {
-                let payload =
-                    peer::Payload::new(parcel.payload, parcel.tail).piece_of(parcel.whole_bytes);
-                match parcel.is_owed {
-                    true => peers.send_owed(parcel.to, payload),
-                    false => peers.send(parcel.to, payload),
-                }
+            Some(peers) if parcel.is_owed => {
+                peers.send_owed(parcel.to, peer::Payload::new(parcel.payload, parcel.tail))
             }
+            Some(peers) => peers.send(parcel.to, peer::Payload::new(parcel.payload, parcel.tail)),
             None => Err(peer::SendError::NotConnected),
         };
         if let Err(error) = &sent {

@@ -380,8 +380,9 @@ impl Routes {
         piece: Piece,
         now: Duration,
     ) -> Option<Outcome> {
+        // Other answers may be queued behind it.
+        self.working(from, now);
         let outstanding = self.outstanding.get_mut(&id).filter(|it| it.to == from)?;
-        outstanding.sent = now;
         // The replica here has computed the replies too, and one copy suffices. But it may have lacked the memory for one of them.
         if let Some(learnt) = &mut outstanding.learnt
             && *outstanding

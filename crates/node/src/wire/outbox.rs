@@ -39,13 +39,8 @@ pub struct Parcel {
     pub forwards: Range<u64>,
     /// It should not wait behind others, and may overtake them.
     pub is_urgent: bool,
-    /// It has the replies to writes, which cannot be asked for again, so a full queue must not drop it. Each of the
-    /// peer's clients waits for one such payload per shard at most.
+    /// It has replies that a full queue must not drop. Each of the peer's clients waits for one per shard at most.
     pub is_owed: bool,
-    /// It continues the reply in the payload before it, and is sent if and only if that one was.
-    pub continues: bool,
-    /// The length of the reply of which it is a piece, or 0. Queues count the pieces as one payload.
-    pub whole_bytes: usize,
 }
 
 impl Parcel {
@@ -121,25 +116,17 @@ impl Outbox {
         self.put_with_tail(to, Kind::Raft, &[&shard.0.to_le_bytes(), &message], tail);
     }
 
-    fn put_with_tail(
-        &mut self,
-        to: NodeId,
-        kind: Kind,
-        head: &[&[u8]],
-        tail: Bytes,
-    ) -> &mut Parcel {
+    fn put_with_tail(&mut self, to: NodeId, kind: Kind, head: &[&[u8]], tail: Bytes) {
         let head = head.concat();
         let length = u32::try_from(head.len() + tail.len()).expect("an item is below 4 GiB");
-        self.parcels.push_mut(Parcel {
+        self.parcels.push(Parcel {
             to,
             payload: [&[VERSION, kind as u8][..], &length.to_le_bytes(), &head].concat(),
             tail,
             forwards: 0..0,
             is_urgent: false,
-            is_owed: false,
-            continues: false,
-            whole_bytes: 0,
-        })
+            is_owed: kind == Kind::Piece,
+        });
     }
 
     /// Adds commands for the leader: of the kind [`Kind::Forward`] or [`Kind::ForwardAgain`]. Ids only ever grow.
@@ -196,7 +183,7 @@ impl Outbox {
         })
     }
 
-    /// The same for the replies to a forward; see [`Parcel::is_owed`]. From format 3 on, large ones go in pieces, so that no size is
+    /// The same for the replies to a forward; see [`Parcel::is_owed`]. From format 3 on, large ones are owed and go in pieces, so that no size is
     /// too large and neither node holds them twice.
     pub(crate) fn put_replies(
         &mut self,
@@ -221,11 +208,8 @@ impl Outbox {
                     &id.to_le_bytes(),
                     numbers.as_flattened(),
                 ];
-                let continues = offset > 0;
                 offset += piece.len();
-                let parcel = self.put_with_tail(node, Kind::Piece, &head, piece);
-                (parcel.is_owed, parcel.continues) = (is_owed || continues, continues);
-                parcel.whole_bytes = total;
+                self.put_with_tail(node, Kind::Piece, &head, piece);
             }
         }
     }
@@ -259,8 +243,6 @@ impl Outbox {
                 forwards: 0..0,
                 is_urgent,
                 is_owed: false,
-                continues: false,
-                whole_bytes: 0,
             });
             self.parcels.len() - 1
         });

@@ -218,7 +218,7 @@ fn a_raft_message_with_a_tail_becomes_its_own_payload() {
 }
 
 #[test]
-fn large_replies_go_in_pieces_of_which_a_queue_may_refuse_only_the_first_of_a_read() {
+fn large_replies_go_in_pieces_that_no_queue_drops() {
     let large = vec![Reply::Bulk(vec![7; 5 << 20].into()), Reply::ONE];
     let parcels = |format, is_owed| {
         let (mut outbox, origin) = (Outbox::default(), shard::Origin { node: A, id: 1 });
@@ -236,11 +236,8 @@ fn large_replies_go_in_pieces_of_which_a_queue_may_refuse_only_the_first_of_a_re
         assert!(matches!(message(whole), FromPeer::Forwarded { .. }));
 
         let mut pieces = Vec::new();
-        for (at, parcel) in parcels(base::Format::V3, is_owed).into_iter().enumerate() {
-            assert_eq!(
-                (parcel.is_owed, parcel.continues),
-                (is_owed || at > 0, at > 0)
-            );
+        for parcel in parcels(base::Format::V3, is_owed) {
+            assert!(parcel.is_owed);
             let FromPeer::Piece { piece, .. } = message(parcel) else {
                 panic!("it is a piece");
             };
