@@ -222,3 +222,15 @@ def test_a_node_near_its_limit_refuses_large_reads_and_holds_large_writes_back(m
         client.delete(*fillers)
         assert writer.reply() == "OK"
         wait_until(lambda: not is_refused(), "the memory is free again")
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_pipeline_does_not_delete_what_it_could_not_read(make_node, shards):
+    node = cap(make_node(cluster__shards=shards)).start("--threads", "2")
+    guard(node)
+    with node.connect(timeout=60) as connection:
+        push = "local t = {} for i = 1, 5000 do t[i] = '1' end for i = 1, 600 do redis.call('rpush', KEYS[1], unpack(t)) end"
+        connection.call("EVAL", push, 1, "list")
+        connection.send(command("LRANGE", "list", 0, -1) + command("DEL", "list"))
+        assert [str(connection.reply())[:3] for _ in range(2)] == ["OOM", "TRY"]
+        assert connection.call("LLEN", "list") == 3_000_000

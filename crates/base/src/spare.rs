@@ -21,6 +21,11 @@ pub fn measured(resident_bytes: usize, limit_bytes: usize) {
     SPARE_BYTES.store(spare, Ordering::Relaxed);
 }
 
+/// The spare memory; `None` if it is not measured.
+pub fn bytes() -> Option<usize> {
+    Some(SPARE_BYTES.load(Ordering::Relaxed)).filter(|bytes| *bytes < usize::MAX)
+}
+
 /// Whether the process can take this much more.
 #[inline]
 pub fn covers(bytes: usize) -> bool {

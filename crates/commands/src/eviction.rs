@@ -46,7 +46,7 @@ pub const OOM: Reply<'static> =
 
 /// The refusal of a command for which a replica has too little memory, whatever `maxmemory` says.
 pub(crate) const NO_MEMORY: Reply<'static> = Reply::refusal(
-    "OOM command not allowed when it could exhaust the memory of a node. Delete keys or add memory; see memory_guard in INFO.",
+    "OOM command not allowed when it could exhaust the memory of a node. Ask for less at once, delete keys or add memory; see memory_guard in INFO.",
 );
 
 /// The refusal that names the limit which a full shard has reached.

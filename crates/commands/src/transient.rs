@@ -22,13 +22,18 @@ pub const SHORT_OF_MEMORY: Reply<'static> = Reply::refusal(
 );
 
 /// Half of the free memory, because the result is copied once more: into the keyspace, a script's heap or a client's buffer.
-/// Outside an entry it is a third, because other reads run at the same time.
+/// Outside an entry it is a third, or that of the process's spare memory, because other reads run at the same time.
 pub(crate) fn limit(keyspace: &Keyspace) -> usize {
     let half = keyspace.memory_headroom() / 2;
     LEAST_BYTES.max(match keyspace.format() {
         format if format.lacks(Feature::ResultBudgets) => usize::MAX,
         _ if keyspace.is_applying() => half,
-        _ => half.min(keyspace.free_memory() / 3),
+        _ => half.min(
+            keyspace
+                .free_memory()
+                .max(base::spare::bytes().unwrap_or(0))
+                / 3,
+        ),
     })
 }
 

@@ -227,6 +227,14 @@ impl Batch {
         refusals.min_by_key(|refusal| *refusal == Refusal::DiskFull)
     }
 
+    /// Whether a read got `OOM`, and no write has run since.
+    #[inline]
+    pub(crate) fn has_lost_read(&self) -> bool {
+        let reading = self.parts.iter().filter(|part| !part.commands.has_writes());
+        let mut replies = reading.flat_map(|part| &part.outcome).flatten();
+        self.pipeline.has_lost_read || replies.any(refusals::is_oom)
+    }
+
     /// The shard's reply to a batch of one command.
     pub(crate) fn only_reply(&mut self) -> Option<&mut Reply<'static>> {
         match self.parts.first_mut() {

@@ -104,6 +104,12 @@ pub(crate) const fn behind(refusal: Refusal) -> Reply<'static> {
     }
 }
 
+/// Whether it is an `OOM` error.
+#[inline]
+pub(crate) fn is_oom(reply: &Reply<'_>) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with("OOM "))
+}
+
 /// The refusal of a command that had no effect, whatever became of the request that was refused.
 pub(crate) const fn without_effect(refusal: Refusal) -> Refusal {
     match refusal {
@@ -133,6 +139,11 @@ pub(crate) fn reply_to_parts(refusals: &[Refusal], taken: bool) -> Result<Reply<
         _ => Ok(PARTLY),
     }
 }
+
+/// The reply to the commands behind a read that got `OOM`. One of them may remove what it was to return.
+pub(crate) const BEHIND_LOST_READ: Reply<'static> = text(
+    "TRYAGAIN an earlier read of the pipeline got OOM, so this command was not run; ask for less at once",
+);
 
 /// The reply while a script has run for longer than `busy-reply-threshold`.
 pub const BUSY: Reply<'static> = reply(Refusal::ScriptBusy);

@@ -8,7 +8,7 @@ use shard::{Caller, HangUp};
 
 use crate::acl::{Access, Users};
 use crate::transaction::{Transaction, Watch};
-use crate::{Batch, Fence, Pool};
+use crate::{Batch, Fence, Pool, refusals};
 
 /// One client connection.
 pub struct Session {
@@ -108,6 +108,8 @@ impl Session {
     pub fn complete(&mut self, mut batch: Box<Batch>) -> Replies {
         if let Some(refusal) = batch.refusal() {
             self.fence.raise_for(refusal, batch.len());
+        } else if batch.has_lost_read() {
+            self.fence.raise(refusals::BEHIND_LOST_READ);
         }
         self.written.extend(batch.shared.written.drain(..));
         if let Some(pending) = self.watch.pending.take()

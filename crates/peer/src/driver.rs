@@ -133,7 +133,7 @@ impl Peers {
         self.shared.send(to, payload, false)
     }
 
-    /// Does that even if the queue is full, for a payload that cannot be made again. The caller bounds how many there are.
+    /// Does that even if the queue is full, and without filling it, for a payload that must not be dropped. The caller bounds how many there are.
     ///
     /// # Errors
     /// [`SendError`], but not for a full queue; nothing was queued then.

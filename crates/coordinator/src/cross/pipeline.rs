@@ -123,6 +123,8 @@ pub(crate) struct Pipeline {
     refusal: Option<(Refusal, usize)>,
     /// It must run again for the commands that have no reply.
     pub(crate) is_paused: bool,
+    /// A read got `OOM`. The commands that were not sent by then are refused.
+    pub(crate) has_lost_read: bool,
     /// A write has met a full disk. Later ones are refused too, while reads go on.
     is_disk_full: bool,
     /// The commands before this one are not tried as one transaction again.
@@ -223,7 +225,7 @@ impl Pipeline {
             None => {}
         }
         self.scopes.clear();
-        self.slow_at = None;
+        (self.slow_at, self.has_lost_read) = (None, false);
         (self.has_writes, self.is_disk_full, self.apart_until) = (false, false, 0);
         self.bytes.clear();
         self.bytes.shrink_to(Pipeline::KEPT_BYTES);
@@ -256,8 +258,17 @@ impl Pipeline {
             is_disk_full: &mut self.is_disk_full,
             slow_at: &mut self.slow_at,
         };
-        while run.replies.len() < calls.len() {
-            let new = &run.replies[std::mem::replace(&mut counted, run.replies.len())..];
+        loop {
+            let from = std::mem::replace(&mut counted, run.replies.len());
+            let new = &run.replies[from..];
+            let is_lost = |(reply, call)| refusals::is_oom(reply) && !is_write(call);
+            if new.iter().zip(&calls[from..]).any(is_lost) {
+                self.has_lost_read = true;
+                return self.refuse_rest(refusals::BEHIND_LOST_READ);
+            }
+            if run.replies.len() >= calls.len() {
+                return;
+            }
             reply_bytes += new.iter().map(Reply::size_bytes).sum::<usize>();
             if reply_bytes > PAUSE_BYTES {
                 return self.is_paused = true;

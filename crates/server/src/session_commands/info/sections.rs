@@ -141,6 +141,9 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
         fields.put("process_memory_limit", limit.bytes);
         fields.put("process_memory_limit_source", limit.source);
     }
+    if let Some(bytes) = base::spare::bytes() {
+        fields.put("process_memory_spare", bytes);
+    }
     fields.put("mem_not_counted_for_evict", 0);
     fields.put("mem_replication_backlog", 0);
     fields.put("mem_total_replication_buffers", 0);
