@@ -9,6 +9,7 @@ import pytest
 from support.resp import ReplyError, command
 from support.waiting import wait_until
 from test_memory_limits import MIB, PROCESS_LIMIT, cap, guard, peak
+from test_memory_stress import confine
 from test_verify import verify
 
 TINY = 20_000_000
@@ -231,6 +232,24 @@ def test_a_pipeline_does_not_delete_what_it_could_not_read(make_node, shards):
     with node.connect(timeout=60) as connection:
         push = "local t = {} for i = 1, 5000 do t[i] = '1' end for i = 1, 600 do redis.call('rpush', KEYS[1], unpack(t)) end"
         connection.call("EVAL", push, 1, "list")
-        connection.send(command("LRANGE", "list", 0, -1) + command("DEL", "list"))
-        assert [str(connection.reply())[:3] for _ in range(2)] == ["OOM", "TRY"]
-        assert connection.call("LLEN", "list") == 3_000_000
+        connection.call("HSET", "hash", 1, 1)
+        for read in ("LRANGE", "list", 0, -1), ("HRANDFIELD", "hash", -(4 << 20), "WITHVALUES"):
+            connection.send(command(*read) + command("DEL", read[1]))
+            assert [str(connection.reply())[:3] for _ in range(2)] == ["OOM", "TRY"]
+        assert connection.call("EXISTS", "list", "hash") == 2
+
+
+@pytest.mark.parametrize("absent", ["{big}absent", "absent"])
+def test_a_full_node_hands_over_its_longest_string_in_a_transaction(make_cluster, absent):
+    cluster = make_cluster(3, cluster__shards=4, cluster__heartbeat_ms=500, cluster__election_ms=2500)
+    for node in cluster.nodes:
+        confine(node).spawn("--threads", "2")
+    node = cluster.wait_until_ok().nodes[0]
+    with node.connect(timeout=60) as connection:
+        connection.call("SETRANGE", "big", 110 * MIB - 1, "x")
+        for number in range(32):
+            connection.call("SETRANGE", number, 10 * MIB - 1, "x")
+        for call in ("MULTI",), ("GET", "big"), ("GET", absent), ("DEL", "big"):
+            connection.call(*call)
+        value, *others = connection.call("EXEC")
+    assert (len(value), others) == (110 * MIB, [None, 1])

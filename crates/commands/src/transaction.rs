@@ -272,12 +272,12 @@ fn bytes_behind_writes(mut commands: &[u8]) -> Option<usize> {
     behind
 }
 
-/// Runs a read that a write follows, and returns its reply with the memory of that; `None` if it takes more than `limit`. The result is
+/// Runs a read that a write follows, and returns its reply with the memory of that; `None` if it takes more than its limit. The result is
 /// the same on all replicas, but only one that `needs_reply` copies it.
 fn run_pinned(
     keyspace: &mut Keyspace,
     read: impl FnOnce(&Keyspace) -> Reply<'_>,
-    limit: usize,
+    (limit, string_limit): (usize, usize),
     needs_reply: bool,
 ) -> Option<(Reply<'static>, usize)> {
     transient::within(keyspace, limit, |keyspace| {
@@ -286,7 +286,12 @@ fn run_pinned(
         let bytes = reply.memory_bytes();
         if transient::is_too_large(&reply)
             || reply.size_bytes() > Reply::OWNED_BYTES_MAX
-            || bytes > limit && !matches!(reply, Reply::Bulk(_))
+            || bytes
+                > if let Reply::Bulk(_) = reply {
+                    string_limit
+                } else {
+                    limit
+                }
         {
             return None;
         }
@@ -333,6 +338,8 @@ pub fn run_all(
     let write_limit = REPLY_BYTES + commands.len() + keyspace.data_bytes();
     let (mut written, mut memory_bytes, mut behind_writes) = (0, 0, None);
     let (mut has_written, mut has_lost_read) = (false, false);
+    // One string can always be read, and does not count against the others.
+    let mut long_string_bytes = 0;
     let has_budgets = keyspace.format().has(Feature::ResultBudgets);
     // A call takes about so much of them.
     all.replies.reserve((commands.len() / 16).min(64));
@@ -348,15 +355,17 @@ pub fn run_all(
             seed,
             ..context
         };
+        let is_before_write = has_budgets
+            && !command.handler.is_write()
+            && behind_writes
+                .get_or_insert_with(|| bytes_behind_writes(commands))
+                .is_some_and(|behind| behind < commands.len());
         // The limits of a read-only script, and the replies about the server, differ between replicas.
         let pinned = match command.handler {
             Handler::Read(read)
-                if has_budgets
+                if is_before_write
                     && !command.spec.keys.is_empty()
-                    && !cross::runs_script(&command.spec)
-                    && behind_writes
-                        .get_or_insert_with(|| bytes_behind_writes(commands))
-                        .is_some_and(|behind| behind < commands.len()) =>
+                    && !cross::runs_script(&command.spec) =>
             {
                 Some(read)
             }
@@ -388,20 +397,35 @@ pub fn run_all(
                 random: seed,
             };
             let limit = transient::transaction_limit(keyspace).saturating_sub(memory_bytes);
+            let limits = (
+                limit,
+                if long_string_bytes == 0 {
+                    usize::MAX
+                } else {
+                    limit
+                },
+            );
             let ran = run_pinned(
                 keyspace,
                 |keyspace| read(keyspace, &args, context),
-                limit,
+                limits,
                 reads.is_some(),
             );
             has_lost_read = ran.is_none();
             let (reply, bytes) = ran.unwrap_or((eviction::NO_MEMORY, 0));
-            memory_bytes += bytes;
+            match bytes > limit {
+                true => long_string_bytes = bytes,
+                false => memory_bytes += bytes,
+            }
             reads.iter_mut().for_each(|budget| budget.spend(&reply));
             all.push(reply.into());
             continue;
         }
-        let applied = apply_if_full(keyspace, command, &args, context);
+        let run = |keyspace: &mut Keyspace| apply_if_full(keyspace, command, &args, context);
+        let mut applied = run(keyspace);
+        if is_before_write && transient::is_refusal(&applied.reply) {
+            applied = transient::read_again(keyspace, run);
+        }
         match budget {
             Some(budget) => budget.spend(&applied.reply),
             None => {
@@ -412,7 +436,7 @@ pub fn run_all(
         }
         all.push(applied);
     }
-    (all.finish(Reply::Array), memory_bytes)
+    (all.finish(Reply::Array), memory_bytes + long_string_bytes)
 }
 
 /// As [`run_all`], in an entry with a [slice](crate::watch::with_slice). If a script needs more than that, or a rollback of its own, the

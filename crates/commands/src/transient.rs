@@ -62,7 +62,7 @@ pub(crate) fn last_resort_bytes(keyspace: &Keyspace) -> usize {
     free.saturating_add(LEAST_BYTES)
 }
 
-/// Runs a read of a pipeline again that was refused for its memory, because a later write may remove what it reads. Its limit covers
+/// Runs a read of an entry again that was refused for its memory, because a later write may remove what it reads. Its limit covers
 /// half of the node's free memory, or all data of the shard.
 #[cold]
 pub fn read_again<R>(keyspace: &mut Keyspace, read: impl FnOnce(&mut Keyspace) -> R) -> R {
@@ -74,6 +74,11 @@ pub fn read_again<R>(keyspace: &mut Keyspace, read: impl FnOnce(&mut Keyspace) -
 /// The memory that the replies of a transaction may take, for its writes and for the reads before them.
 pub(crate) fn transaction_limit(keyspace: &Keyspace) -> usize {
     keyspace.memory_headroom().saturating_add(LEAST_BYTES)
+}
+
+/// The limit of a read that a transaction across shards was admitted with: it must succeed, unless that would end the process.
+pub(crate) fn admitted_limit(keyspace: &Keyspace) -> usize {
+    last_resort_bytes(keyspace).max(keyspace.data_bytes() + LEAST_BYTES)
 }
 
 /// Runs `work` with a [`limit`] of that many bytes.

@@ -227,12 +227,15 @@ impl Batch {
         refusals.min_by_key(|refusal| *refusal == Refusal::DiskFull)
     }
 
-    /// Whether a read got `OOM`, and no write has run since.
+    /// Whether a read got `OOM`. If so, the commands that wait in a pause are refused.
     #[inline]
-    pub(crate) fn has_lost_read(&self) -> bool {
-        let reading = self.parts.iter().filter(|part| !part.commands.has_writes());
-        let mut replies = reading.flat_map(|part| &part.outcome).flatten();
-        self.pipeline.has_lost_read || replies.any(refusals::is_oom)
+    pub(crate) fn stop_at_lost_read(&mut self) -> bool {
+        let has_lost = |part: &Part| {
+            let replies = part.outcome.as_deref().unwrap_or_default();
+            replies.iter().any(refusals::is_oom)
+                && part.has_lost_read(replies, self.needs_all_slots)
+        };
+        self.parts.iter().any(has_lost) || self.pipeline.stop_at_lost_read()
     }
 
     /// The shard's reply to a batch of one command.
@@ -673,6 +676,15 @@ impl Part {
             is_incomplete: false,
             outcome: Ok(Vec::new()),
         }
+    }
+
+    /// `has_belief`: its first command checks the slot map, and has no reply among these.
+    #[cold]
+    fn has_lost_read(&self, replies: &[Reply<'_>], has_belief: bool) -> bool {
+        let mut are_reads = Vec::new();
+        (self.commands).for_each(|command, _, _| are_reads.push(!command.handler.is_write()));
+        let mut all = are_reads.into_iter().skip(has_belief.into()).zip(replies);
+        all.any(|(is_read, reply)| is_read && refusals::is_oom(reply))
     }
 
     /// Puts ids in the place of each `$` of an XREAD that waits: it wants what comes after now, whoever leads later.

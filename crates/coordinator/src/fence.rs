@@ -67,6 +67,11 @@ impl Fence {
         self.set(reply, refusal == Refusal::DiskFull, commands > 1);
     }
 
+    /// A read in a batch of `commands` got `OOM`.
+    pub(crate) fn raise_for_lost_read(&mut self, commands: usize) {
+        self.set(refusals::BEHIND_LOST_READ, false, commands > 1);
+    }
+
     fn set(&mut self, reply: Reply<'static>, is_disk_full: bool, is_pipeline: bool) {
         match &mut self.0 {
             Some(raised) if is_disk_full || !raised.is_disk_full => raised.is_pipeline = true,

@@ -106,7 +106,7 @@ pub(crate) const fn behind(refusal: Refusal) -> Reply<'static> {
 
 /// Whether it is an `OOM` error.
 #[inline]
-pub(crate) fn is_oom(reply: &Reply<'_>) -> bool {
+pub fn is_oom(reply: &Reply<'_>) -> bool {
     matches!(reply, Reply::Error(text) if text.starts_with("OOM "))
 }
 
@@ -140,8 +140,8 @@ pub(crate) fn reply_to_parts(refusals: &[Refusal], taken: bool) -> Result<Reply<
     }
 }
 
-/// The reply to the commands behind a read that got `OOM`. One of them may remove what it was to return.
-pub(crate) const BEHIND_LOST_READ: Reply<'static> = text(
+/// The reply to the writes behind a read that got `OOM`. One of them may remove what it was to return.
+pub const BEHIND_LOST_READ: Reply<'static> = text(
     "TRYAGAIN an earlier read of the pipeline got OOM, so this command was not run; ask for less at once",
 );
 

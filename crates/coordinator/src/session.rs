@@ -8,7 +8,7 @@ use shard::{Caller, HangUp};
 
 use crate::acl::{Access, Users};
 use crate::transaction::{Transaction, Watch};
-use crate::{Batch, Fence, Pool, refusals};
+use crate::{Batch, Fence, Pool};
 
 /// One client connection.
 pub struct Session {
@@ -108,8 +108,8 @@ impl Session {
     pub fn complete(&mut self, mut batch: Box<Batch>) -> Replies {
         if let Some(refusal) = batch.refusal() {
             self.fence.raise_for(refusal, batch.len());
-        } else if batch.has_lost_read() {
-            self.fence.raise(refusals::BEHIND_LOST_READ);
+        } else if batch.stop_at_lost_read() {
+            self.fence.raise_for_lost_read(batch.len());
         }
         self.written.extend(batch.shared.written.drain(..));
         if let Some(pending) = self.watch.pending.take()

@@ -562,6 +562,7 @@ impl Turn {
                 }
             }
             FromPeer::Forwarded { from, id, outcome } => {
+                self.routes.note_answer(from, now);
                 self.receive_outcome((from, id), outcome, now, out);
             }
             FromPeer::Piece { from, id, piece } => {
@@ -825,6 +826,8 @@ impl Turn {
             },
             Err(refusal) => refusal,
         };
-        (out.outbox).put_forwarded(origin.node, shard, origin.id, &Err(refusal));
+        (out.outbox)
+            .put_forwarded(origin.node, shard, origin.id, &Err(refusal))
+            .is_owed = true;
     }
 }

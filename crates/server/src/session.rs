@@ -671,6 +671,9 @@ impl Session {
         }
         match taken {
             Taken::Reply(reply) => {
+                if refusals::is_oom(&reply) && !command.handler.is_write() {
+                    self.state.fence.raise(refusals::BEHIND_LOST_READ);
+                }
                 self.reply_unless(&reply, taking.output, |bytes| !base::spare::covers(bytes));
                 reply.discard();
                 Outcome::Replied

@@ -541,12 +541,12 @@ fn run(
                 run_within(keyspace, command, args, context, transient::limit)
             };
             let mut applied = run(keyspace);
-            // The vote has admitted its reply.
+            // The vote has admitted its reply, by an estimate or a rehearsal.
             if !command.handler.is_write()
                 && transient::is_refusal(&applied.reply)
                 && work::writes_after(ops, all.len())
             {
-                applied = transient::within(keyspace, usize::MAX, run);
+                applied = transient::within(keyspace, transient::admitted_limit(keyspace), run);
             }
             all.push(applied);
         });

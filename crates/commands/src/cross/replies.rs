@@ -78,7 +78,7 @@ fn rehearse(
     // Replicas differ in their free memory. The copies are no larger than the keys and their admitted growth.
     let (mut overlay, _no_touch) = (Overlay::new(keyspace, time, usize::MAX), NoTouch::begin());
     let (mut rest, mut args, mut bytes) = (ops, Vec::new(), 0);
-    let (mut position, mut memory_bytes) = (0, 0);
+    let (mut position, mut memory_bytes, mut has_long_string) = (0, 0, false);
     while let Some((command, db)) = decode(&mut rest, &mut args)
         && !rest.is_empty()
     {
@@ -91,7 +91,12 @@ fn rehearse(
         }
         if let Ok(reply) = reply {
             bytes += reply.logged_bytes();
-            memory_bytes += reply.memory_bytes();
+            // As on one shard, one string does not count.
+            let is_long = matches!(reply, Reply::Bulk(_))
+                && memory_bytes + reply.memory_bytes() > memory_limit;
+            if !is_long || std::mem::replace(&mut has_long_string, true) {
+                memory_bytes += reply.memory_bytes();
+            }
         }
         if bytes > limit {
             return Err(TOO_LARGE);
@@ -134,7 +139,10 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
                 && !matches!(spec.name, "restore" | "restore-asking" | "put" | "move")
                 && (matches!(spec.split, Split::ByKey(_)) || spec.key_positions(&args).count() < 2);
             let bytes = match stores_arguments {
-                true => args.iter().map(|arg| arg.len()).sum(),
+                true => args
+                    .iter()
+                    .map(|arg| arg.len() + transient::ELEMENT_BYTES)
+                    .sum(),
                 false => usize::MAX,
             };
             for key in spec.key_positions(&args) {

@@ -5,7 +5,7 @@
 //! if it fails without an effect, the commands run one by one.
 //!
 //! A pipeline pauses once its replies have grown large, or when those of other clients have halted its writes. It goes on when the front
-//! end has taken the replies and has the memory for more.
+//! end has taken the replies and has the memory for more. After a read that got `OOM`, it does not go on.
 
 use base::{Db, ShardId, SlotMap};
 use bytes::Bytes;
@@ -123,8 +123,6 @@ pub(crate) struct Pipeline {
     refusal: Option<(Refusal, usize)>,
     /// It must run again for the commands that have no reply.
     pub(crate) is_paused: bool,
-    /// A read got `OOM`. The commands that were not sent by then are refused.
-    pub(crate) has_lost_read: bool,
     /// A write has met a full disk. Later ones are refused too, while reads go on.
     is_disk_full: bool,
     /// The commands before this one are not tried as one transaction again.
@@ -186,6 +184,18 @@ impl Pipeline {
         self.is_paused = false;
     }
 
+    /// See [`Batch::stop_at_lost_read`](crate::Batch::stop_at_lost_read).
+    #[inline]
+    pub(crate) fn stop_at_lost_read(&mut self) -> bool {
+        let is_lost = self.replies.iter().any(refusals::is_oom)
+            && (self.replies.iter().zip(Call::all(&self.bytes)))
+                .any(|(reply, call)| is_lost_read((reply, &call)));
+        if is_lost && self.is_paused {
+            self.refuse_rest(refusals::BEHIND_LOST_READ);
+        }
+        is_lost
+    }
+
     /// Refuses the commands that have no reply, in place of running them.
     pub(crate) fn refuse_all(&mut self, refusal: Refusal) {
         (self.refusal, self.is_paused) = (Some((refusal, 1)), false);
@@ -225,7 +235,7 @@ impl Pipeline {
             None => {}
         }
         self.scopes.clear();
-        (self.slow_at, self.has_lost_read) = (None, false);
+        self.slow_at = None;
         (self.has_writes, self.is_disk_full, self.apart_until) = (false, false, 0);
         self.bytes.clear();
         self.bytes.shrink_to(Pipeline::KEPT_BYTES);
@@ -258,19 +268,11 @@ impl Pipeline {
             is_disk_full: &mut self.is_disk_full,
             slow_at: &mut self.slow_at,
         };
-        loop {
+        while run.replies.len() < calls.len() {
             let from = std::mem::replace(&mut counted, run.replies.len());
             let new = &run.replies[from..];
-            let is_lost = |(reply, call)| refusals::is_oom(reply) && !is_write(call);
-            if new.iter().zip(&calls[from..]).any(is_lost) {
-                self.has_lost_read = true;
-                return self.refuse_rest(refusals::BEHIND_LOST_READ);
-            }
-            if run.replies.len() >= calls.len() {
-                return;
-            }
             reply_bytes += new.iter().map(Reply::size_bytes).sum::<usize>();
-            if reply_bytes > PAUSE_BYTES {
+            if reply_bytes > PAUSE_BYTES || new.iter().zip(&calls[from..]).any(is_lost_read) {
                 return self.is_paused = true;
             }
             if epoch.replace(context.slots.epoch()) != epoch {
@@ -476,6 +478,10 @@ impl Run<'_> {
             None => Err(End::TooLarge),
         }
     }
+}
+
+fn is_lost_read((reply, call): (&Reply<'_>, &Call<'_>)) -> bool {
+    refusals::is_oom(reply) && !is_write(call)
 }
 
 fn is_write(call: &Call<'_>) -> bool {

@@ -75,6 +75,8 @@ pub(super) struct Routes {
     guess: usize,
     guesses_left: usize,
     probe: Option<u64>,
+    /// See [`Routes::note_answer`].
+    last_answer: Option<(NodeId, Duration)>,
     /// Something has changed that lets those that wait hope.
     is_due: bool,
     /// The term of the last entry that the replica here has applied.
@@ -141,6 +143,7 @@ impl Routes {
             guess: 0,
             guesses_left: 0,
             probe: None,
+            last_answer: None,
             is_due: false,
             applied_term: 0,
             taken_here: BTreeMap::new(),
@@ -372,6 +375,11 @@ impl Routes {
         self.is_due = true;
     }
 
+    /// From format 3 on, replies queue behind each other. Asking again while they arrive would only lengthen the queue.
+    pub(super) fn note_answer(&mut self, from: NodeId, now: Duration) {
+        self.last_answer = Some((from, now)).filter(|_| self.format.has(Feature::LargeReplies));
+    }
+
     /// A piece of an answer has come. Returns the answer after the last one.
     pub(super) fn join(
         &mut self,
@@ -380,9 +388,9 @@ impl Routes {
         piece: Piece,
         now: Duration,
     ) -> Option<Outcome> {
-        // Other answers may be queued behind it.
-        self.working(from, now);
+        self.note_answer(from, now);
         let outstanding = self.outstanding.get_mut(&id).filter(|it| it.to == from)?;
+        outstanding.sent = now;
         // The replica here has computed the replies too, and one copy suffices. But it may have lacked the memory for one of them.
         if let Some(learnt) = &mut outstanding.learnt
             && *outstanding
@@ -475,11 +483,18 @@ impl Routes {
         }
         self.is_due = true;
         let (silence, read_silence) = (self.silence, self.read_silence);
+        let answering = self
+            .last_answer
+            .filter(|(_, at)| now < *at + self.heartbeat)
+            .map(|(node, _)| node);
         let is_silent = |_: &u64, outstanding: &mut Outstanding| {
             let since = now.saturating_sub(outstanding.sent);
             match outstanding.may_write {
                 true => since >= silence,
-                false => since >= read_silence || outstanding.waiting.until <= now,
+                false => {
+                    since >= read_silence && Some(outstanding.to) != answering
+                        || outstanding.waiting.until <= now
+                }
             }
         };
         let silent: Vec<_> = self.outstanding.extract_if(.., is_silent).collect();

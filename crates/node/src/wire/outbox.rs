@@ -39,7 +39,7 @@ pub struct Parcel {
     pub forwards: Range<u64>,
     /// It should not wait behind others, and may overtake them.
     pub is_urgent: bool,
-    /// It has replies that a full queue must not drop. Each of the peer's clients waits for one per shard at most.
+    /// It has replies that a full queue must not drop. The peer's clients wait for them, which bounds their number.
     pub is_owed: bool,
 }
 
