@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key seconds [NX | XX | GT | LT]",
             ..SETTING
         },
-        handler: writes!(expire),
+        handler: writes!(set_expiry, Unit::Seconds, "expire"),
     },
     Command {
         id: CommandId(33),
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key milliseconds [NX | XX | GT | LT]",
             ..SETTING
         },
-        handler: writes!(pexpire),
+        handler: writes!(set_expiry, Unit::Millis, "pexpire"),
     },
     Command {
         id: CommandId(34),
@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key unix-time-seconds [NX | XX | GT | LT]",
             ..SETTING
         },
-        handler: writes!(expireat),
+        handler: writes!(set_expiry, Unit::UnixSeconds, "expireat"),
     },
     Command {
         id: CommandId(35),
@@ -74,7 +74,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key unix-time-milliseconds [NX | XX | GT | LT]",
             ..SETTING
         },
-        handler: writes!(pexpireat),
+        handler: writes!(set_expiry, Unit::UnixMillis, "pexpireat"),
     },
     Command {
         id: CommandId(36),
@@ -132,22 +132,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-fn expire(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    set_expiry(keyspace, args, Unit::Seconds, "expire", context)
-}
-
-fn pexpire(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    set_expiry(keyspace, args, Unit::Millis, "pexpire", context)
-}
-
-fn expireat(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    set_expiry(keyspace, args, Unit::UnixSeconds, "expireat", context)
-}
-
-fn pexpireat(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    set_expiry(keyspace, args, Unit::UnixMillis, "pexpireat", context)
-}
-
 /// Under which present expiry a new one is set.
 #[derive(Default)]
 struct Condition {
@@ -203,9 +187,9 @@ impl Condition {
 fn set_expiry(
     keyspace: &mut Keyspace,
     args: &[&[u8]],
+    context: WriteContext,
     unit: Unit,
     command: &str,
-    context: WriteContext,
 ) -> Outcome<'static> {
     let key = args[1];
     let condition = Condition::parse(&args[3..])?;

@@ -72,7 +72,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key [member [member ...]]",
             ..GEO
         },
-        handler: reads!(geopos),
+        handler: reads!(for_each, &Reply::NullArray, position_reply),
     },
 ];
 
@@ -167,10 +167,6 @@ fn geohash<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
     for_each(keyspace, args, context, &Reply::Null, |position| {
         owned(position.geohash())
     })
-}
-
-fn geopos<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    for_each(keyspace, args, context, &Reply::NullArray, position_reply)
 }
 
 /// A call of GEORADIUS or GEORADIUSBYMEMBER that names several destinations, with only the last one, which is the one that

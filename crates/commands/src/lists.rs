@@ -68,7 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pushes elements onto the head of a list.",
             ..PUSHING
         },
-        handler: writes!(lpush),
+        handler: writes!(push, End::Head, Absent::Make),
     },
     Command {
         id: CommandId(91),
@@ -77,7 +77,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pushes elements onto the tail of a list.",
             ..PUSHING
         },
-        handler: writes!(rpush),
+        handler: writes!(push, End::Tail, Absent::Make),
     },
     Command {
         id: CommandId(92),
@@ -87,7 +87,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pushes elements onto the head of an existing list.",
             ..PUSHING
         },
-        handler: writes!(lpushx),
+        handler: writes!(push, End::Head, Absent::Leave),
     },
     Command {
         id: CommandId(93),
@@ -97,7 +97,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pushes elements onto the tail of an existing list.",
             ..PUSHING
         },
-        handler: writes!(rpushx),
+        handler: writes!(push, End::Tail, Absent::Leave),
     },
     Command {
         id: CommandId(94),
@@ -106,7 +106,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pops elements from the head of a list.",
             ..POPPING
         },
-        handler: writes!(lpop),
+        handler: writes!(pop, End::Head, "lpop"),
     },
     Command {
         id: CommandId(95),
@@ -115,7 +115,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pops elements from the tail of a list.",
             ..POPPING
         },
-        handler: writes!(rpop),
+        handler: writes!(pop, End::Tail, "rpop"),
     },
     Command {
         id: CommandId(96),
@@ -256,22 +256,6 @@ fn push(
     Ok(len.unwrap_or(0).into())
 }
 
-fn lpush(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    push(keyspace, args, context, End::Head, Absent::Make)
-}
-
-fn rpush(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    push(keyspace, args, context, End::Tail, Absent::Make)
-}
-
-fn lpushx(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    push(keyspace, args, context, End::Head, Absent::Leave)
-}
-
-fn rpushx(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    push(keyspace, args, context, End::Tail, Absent::Leave)
-}
-
 /// Takes up to `count` elements from an end, outermost first. None if there is no list.
 fn pop_several(
     keyspace: &mut Keyspace,
@@ -361,14 +345,6 @@ fn pop(
             "ERR wrong number of arguments for '{name}' command"
         ))),
     }
-}
-
-fn lpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    pop(keyspace, args, context, End::Head, "lpop")
-}
-
-fn rpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    pop(keyspace, args, context, End::Tail, "rpop")
 }
 
 fn llen<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {

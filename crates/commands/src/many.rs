@@ -4,7 +4,7 @@ use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, SYNTAX, parse_integer, string_of};
 use crate::lifetime::SetOptions;
-use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::split::{Gather, Split};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
@@ -88,15 +88,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "msetex",
             arity: -4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec {
-                flags: KeyFlags::OW.with(KeyFlags::UPDATE),
-                begin: Begin::Index(1),
-                find: Find::KeyNum {
-                    number: 0,
-                    first: 1,
-                    step: 2,
-                },
-            }],
+            keys: &[KeySpec::counted(1, 2, KeyFlags::OW.with(KeyFlags::UPDATE))],
             since: "8.4.0",
             summary: "Sets several keys to strings with one TTL, optionally only if none or all of them exist.",
             complexity: "O(N), N being the number of keys",

@@ -33,7 +33,7 @@ use self::running::{Access, Caller, Limit, Running, TOO_MANY_MESSAGES};
 use self::watch::Watched;
 use crate::argument::{Outcome, integer, is, owned};
 use crate::cross::Halt;
-use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::split::{Gather, Split};
 use crate::table::writes;
 use crate::{
@@ -48,18 +48,6 @@ thread_local! {
     static INTERPRETER: RefCell<Interpreter> = RefCell::new(Interpreter::new());
 }
 
-const fn keys(flags: KeyFlags) -> KeySpec {
-    KeySpec {
-        flags,
-        begin: Begin::Index(2),
-        find: Find::KeyNum {
-            number: 0,
-            first: 1,
-            step: 1,
-        },
-    }
-}
-
 const EVAL: Spec = Spec {
     name: "eval",
     arity: -3,
@@ -67,7 +55,9 @@ const EVAL: Spec = Spec {
         .with(Flags::SKIP_MONITOR)
         .with(Flags::NO_MANDATORY_KEYS)
         .with(Flags::STALE),
-    keys: &[keys(
+    keys: &[KeySpec::counted(
+        2,
+        1,
         KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE),
     )],
     categories: Categories::SCRIPTING,
@@ -86,7 +76,7 @@ const EVAL_RO: Spec = Spec {
         .with(Flags::NO_MANDATORY_KEYS)
         .with(Flags::STALE)
         .with(Flags::READONLY),
-    keys: &[keys(KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::counted(2, 1, KeyFlags::RO.with(KeyFlags::ACCESS))],
     since: "7.0.0",
     summary: "Runs a read-only Lua script.",
     ..EVAL

@@ -16,7 +16,7 @@ use crate::chance::Picks;
 use crate::keys::delete;
 use crate::scan::{self, Options};
 use crate::score::{self, LexRange, ScoreRange};
-use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -25,19 +25,6 @@ const SORTED_SET: Spec = Spec {
     group: "sorted-set",
     ..Spec::EMPTY
 };
-
-/// Keys whose number stands at that index, before them.
-const fn numbered(index: u16, flags: KeyFlags) -> KeySpec {
-    KeySpec {
-        flags,
-        begin: Begin::Index(index),
-        find: Find::KeyNum {
-            number: 0,
-            first: 1,
-            step: 1,
-        },
-    }
-}
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
@@ -53,7 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
             ..SORTED_SET
         },
-        handler: writes!(zadd),
+        handler: writes!(add, false),
     },
     Command {
         id: CommandId(121),
@@ -71,7 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key increment member",
             ..SORTED_SET
         },
-        handler: writes!(zincrby),
+        handler: writes!(add, true),
     },
     Command {
         id: CommandId(122),
@@ -176,7 +163,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key member [WITHSCORE]",
             ..SORTED_SET
         },
-        handler: reads!(zrank),
+        handler: reads!(rank, false),
     },
     Command {
         id: CommandId(129),
@@ -191,7 +178,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key member [WITHSCORE]",
             ..SORTED_SET
         },
-        handler: reads!(zrevrank),
+        handler: reads!(rank, true),
     },
     Command {
         id: CommandId(143),
@@ -402,14 +389,6 @@ impl Adding {
     }
 }
 
-fn zadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    add(keyspace, args, context, false)
-}
-
-fn zincrby(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    add(keyspace, args, context, true)
-}
-
 fn add(
     keyspace: &mut Keyspace,
     args: &[&[u8]],
@@ -486,14 +465,6 @@ fn zlexcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -
             ranges::of_members(set, &range, keyspace.format()).len()
         })
         .into())
-}
-
-fn zrank<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    rank(keyspace, args, context, false)
-}
-
-fn zrevrank<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    rank(keyspace, args, context, true)
 }
 
 fn rank<'k>(

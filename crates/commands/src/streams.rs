@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             tips: &["nondeterministic_output"],
             ..STREAM
         },
-        handler: writes!(xadd),
+        handler: writes!(add, Sender::Client),
     },
     Command {
         id: CommandId(161),
@@ -71,7 +71,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key start-id end-id [COUNT count]",
             ..RANGE
         },
-        handler: reads!(xrange),
+        handler: reads!(range, false),
     },
     Command {
         id: CommandId(163),
@@ -81,7 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key end-id start-id [COUNT count]",
             ..RANGE
         },
-        handler: reads!(xrevrange),
+        handler: reads!(range, true),
     },
     Command {
         id: CommandId(164),
@@ -110,7 +110,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             tips: &["nondeterministic_output"],
             ..STREAM
         },
-        handler: writes!(xtrim),
+        handler: writes!(trim, Sender::Client),
     },
     Command {
         id: CommandId(174),
@@ -124,7 +124,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
             ..STREAM
         },
-        handler: writes!(xsetid),
+        handler: writes!(set_id, Sender::Client),
     },
 ];
 
@@ -183,10 +183,6 @@ enum Sender {
     Client,
     /// See [`replay`].
     Primary,
-}
-
-fn xadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    add(keyspace, args, context, Sender::Client)
 }
 
 fn add(
@@ -277,14 +273,6 @@ fn xlen<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
     Ok(stream.map_or(0, |stream| stream.len()).into())
 }
 
-fn xrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    range(keyspace, args, context, false)
-}
-
-fn xrevrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    range(keyspace, args, context, true)
-}
-
 fn range<'k>(
     keyspace: &'k Keyspace,
     args: &[&[u8]],
@@ -339,10 +327,6 @@ fn xdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     Ok(deleted.unwrap_or(0).into())
 }
 
-fn xtrim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    trim(keyspace, args, context, Sender::Client)
-}
-
 fn trim(
     keyspace: &mut Keyspace,
     args: &[&[u8]],
@@ -369,10 +353,6 @@ fn trim(
     })?;
     keyspace.notice(Class::Stream, "xtrim", context.db, args[1]);
     Ok(trimmed.unwrap_or(0).into())
-}
-
-fn xsetid(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    set_id(keyspace, args, context, Sender::Client)
 }
 
 fn set_id(

@@ -73,19 +73,20 @@ impl Handler {
 }
 
 /// Makes a [`Handler::Read`] of a function whose [`Outcome`](crate::argument::Outcome) may be a refusal.
+/// Further arguments are passed after the context, so that a family of commands shares one function.
 macro_rules! reads {
-    ($run:ident) => {
+    ($run:ident $(, $more:expr)*) => {
         $crate::Handler::Read(|keyspace, args, context| {
-            $run(keyspace, args, context).unwrap_or_else(|refusal| refusal)
+            $run(keyspace, args, context $(, $more)*).unwrap_or_else(|refusal| refusal)
         })
     };
 }
 
 /// Makes a [`Handler::Write`] in the same way.
 macro_rules! writes {
-    ($run:ident) => {
+    ($run:ident $(, $more:expr)*) => {
         $crate::Handler::Write(|keyspace, args, context| {
-            $run(keyspace, args, context).unwrap_or_else(|refusal| refusal)
+            $run(keyspace, args, context $(, $more)*).unwrap_or_else(|refusal| refusal)
         })
     };
 }

@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                      [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
             ..SEARCH
         },
-        handler: reads!(geosearch),
+        handler: reads!(read, Form::Options { stores: false }),
     },
     Command {
         id: CommandId(210),
@@ -81,7 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                      [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
             ..SEARCH
         },
-        handler: writes!(geosearchstore),
+        handler: writes!(write, Form::Options { stores: true }, "geosearchstore"),
     },
     Command {
         id: CommandId(211),
@@ -92,7 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                      [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
             ..RADIUS
         },
-        handler: writes!(georadius),
+        handler: writes!(write, Form::Around { stores: true }, "georadiusstore"),
     },
     Command {
         id: CommandId(212),
@@ -107,7 +107,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")),
             ..RADIUS
         },
-        handler: reads!(georadius_ro),
+        handler: reads!(read, Form::Around { stores: false }),
     },
     Command {
         id: CommandId(213),
@@ -128,7 +128,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             )),
             ..RADIUS
         },
-        handler: writes!(georadiusbymember),
+        handler: writes!(write, Form::AroundMember { stores: true }, "georadiusstore"),
     },
     Command {
         id: CommandId(214),
@@ -147,7 +147,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             )),
             ..RADIUS
         },
-        handler: reads!(georadiusbymember_ro),
+        handler: reads!(read, Form::AroundMember { stores: false }),
     },
 ];
 
@@ -573,48 +573,4 @@ fn write(
         &members,
         event,
     ))
-}
-
-fn geosearch<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    read(keyspace, args, context, Form::Options { stores: false })
-}
-
-fn georadius_ro<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    read(keyspace, args, context, Form::Around { stores: false })
-}
-
-fn georadiusbymember_ro<'k>(
-    keyspace: &'k Keyspace,
-    args: &[&[u8]],
-    context: ReadContext,
-) -> Outcome<'k> {
-    read(
-        keyspace,
-        args,
-        context,
-        Form::AroundMember { stores: false },
-    )
-}
-
-fn geosearchstore(
-    keyspace: &mut Keyspace,
-    args: &[&[u8]],
-    context: WriteContext,
-) -> Outcome<'static> {
-    let form = Form::Options { stores: true };
-    write(keyspace, args, context, form, "geosearchstore")
-}
-
-fn georadius(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    let form = Form::Around { stores: true };
-    write(keyspace, args, context, form, "georadiusstore")
-}
-
-fn georadiusbymember(
-    keyspace: &mut Keyspace,
-    args: &[&[u8]],
-    context: WriteContext,
-) -> Outcome<'static> {
-    let form = Form::AroundMember { stores: true };
-    write(keyspace, args, context, form, "georadiusstore")
 }

@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             ..EXPIRING
         },
-        handler: writes!(hexpire),
+        handler: writes!(expire, Unit::Seconds, "hexpire"),
     },
     Command {
         id: CommandId(321),
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             ..EXPIRING
         },
-        handler: writes!(hpexpire),
+        handler: writes!(expire, Unit::Millis, "hpexpire"),
     },
     Command {
         id: CommandId(322),
@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             ..EXPIRING
         },
-        handler: writes!(hexpireat),
+        handler: writes!(expire, Unit::UnixSeconds, "hexpireat"),
     },
     Command {
         id: CommandId(323),
@@ -74,7 +74,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             ..EXPIRING
         },
-        handler: writes!(hpexpireat),
+        handler: writes!(expire, Unit::UnixMillis, "hpexpireat"),
     },
     Command {
         id: CommandId(324),
@@ -103,7 +103,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the Unix times in seconds at which hash fields expire.",
             ..READING
         },
-        handler: reads!(hexpiretime),
+        handler: reads!(expiries, Timestamp::ZERO, 1000),
     },
     Command {
         id: CommandId(327),
@@ -112,7 +112,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the Unix times in milliseconds at which hash fields expire.",
             ..READING
         },
-        handler: reads!(hpexpiretime),
+        handler: reads!(expiries, Timestamp::ZERO, 1),
     },
     Command {
         id: CommandId(328),
@@ -244,28 +244,12 @@ fn find<'k>(hash: Option<Hash<'k>>, field: &[u8]) -> Found<'k> {
     hash?.get_with_expiry(field)
 }
 
-fn hexpire(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    expire(keyspace, args, Unit::Seconds, "hexpire", context)
-}
-
-fn hpexpire(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    expire(keyspace, args, Unit::Millis, "hpexpire", context)
-}
-
-fn hexpireat(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    expire(keyspace, args, Unit::UnixSeconds, "hexpireat", context)
-}
-
-fn hpexpireat(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    expire(keyspace, args, Unit::UnixMillis, "hpexpireat", context)
-}
-
 fn expire(
     keyspace: &mut Keyspace,
     args: &[&[u8]],
+    context: WriteContext,
     unit: Unit,
     command: &str,
-    context: WriteContext,
 ) -> Outcome<'static> {
     let key = args[1];
     // WRONGTYPE comes before errors in the arguments.
@@ -328,14 +312,6 @@ fn httl<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Out
 
 fn hpttl<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     expiries(keyspace, args, context, context.now, 1)
-}
-
-fn hexpiretime<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    expiries(keyspace, args, context, Timestamp::ZERO, 1000)
-}
-
-fn hpexpiretime<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    expiries(keyspace, args, context, Timestamp::ZERO, 1)
 }
 
 fn value_of(found: Found<'_>) -> Reply<'static> {

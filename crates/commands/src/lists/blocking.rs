@@ -9,7 +9,7 @@ use super::moving::{Taking, end, move_one};
 use super::{LIST, pop_one, popped_from};
 use crate::argument::{Outcome, owned};
 use crate::blocking::timeout;
-use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pops the head of the first non-empty list, blocking while all are empty.",
             ..POPPING
         },
-        handler: writes!(blpop),
+        handler: writes!(pop_first, End::Head),
     },
     Command {
         id: CommandId(251),
@@ -52,7 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
             ..POPPING
         },
-        handler: writes!(brpop),
+        handler: writes!(pop_first, End::Tail),
     },
     Command {
         id: CommandId(252),
@@ -86,15 +86,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -5,
             since: "7.0.0",
             flags: Flags::WRITE.with(Flags::BLOCKING),
-            keys: &[KeySpec {
-                flags: TAKEN,
-                begin: Begin::Index(2),
-                find: Find::KeyNum {
-                    number: 0,
-                    first: 1,
-                    step: 1,
-                },
-            }],
+            keys: &[KeySpec::counted(2, 1, TAKEN)],
             summary: "Pops elements from the first non-empty list, blocking while all are empty.",
             complexity: "O(N+M), N being the number of keys and M the number of elements popped",
             syntax: "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
@@ -121,14 +113,6 @@ fn pop_first(
         }
     }
     Ok(Reply::NullArray)
-}
-
-fn blpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    pop_first(keyspace, args, context, End::Head)
-}
-
-fn brpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    pop_first(keyspace, args, context, End::Tail)
 }
 
 /// The timeout of a BLMOVE or BRPOPLPUSH that is not refused.

@@ -4,7 +4,7 @@ use keyspace::{Absent, Class, End, Keyspace};
 
 use super::{LIST, pop_one, pop_several, popped_from, pushed};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
-use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -55,15 +55,11 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -4,
             since: "7.0.0",
             flags: Flags::WRITE,
-            keys: &[KeySpec {
-                flags: KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-                begin: Begin::Index(1),
-                find: Find::KeyNum {
-                    number: 0,
-                    first: 1,
-                    step: 1,
-                },
-            }],
+            keys: &[KeySpec::counted(
+                1,
+                1,
+                KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
+            )],
             summary: "Pops elements from the first non-empty list.",
             complexity: "O(N+M), N being the number of keys and M the number of elements popped",
             syntax: "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",

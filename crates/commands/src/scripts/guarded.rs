@@ -5,20 +5,13 @@
 //! those that the caller had when it called, and a call of one who may do everything takes no byte more.
 
 use super::running::Caller;
-use super::{EVAL, EVAL_RO, functions, keys};
+use super::{EVAL, EVAL_RO, functions};
 use crate::permission::Permission;
-use crate::spec::{Begin, KeySpec, Spec};
+use crate::spec::{KeySpec, Spec};
 use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, by_name};
 
 /// The arguments before the call.
 const BEFORE: usize = 2;
-
-const fn behind(keys: KeySpec) -> KeySpec {
-    KeySpec {
-        begin: Begin::Index(2 + BEFORE as u16),
-        ..keys
-    }
-}
 
 /// Runs a script as a write.
 static GUARDED: Command = Command {
@@ -26,7 +19,7 @@ static GUARDED: Command = Command {
     spec: Spec {
         name: "guarded",
         arity: EVAL.arity - BEFORE as i16,
-        keys: &[behind(keys(EVAL.keys[0].flags))],
+        keys: &[KeySpec::counted(2 + BEFORE as u16, 1, EVAL.keys[0].flags)],
         ..EVAL
     },
     handler: Handler::Flush(write),
@@ -38,7 +31,11 @@ static GUARDED_RO: Command = Command {
     spec: Spec {
         name: "guarded_ro",
         arity: EVAL_RO.arity - BEFORE as i16,
-        keys: &[behind(keys(EVAL_RO.keys[0].flags))],
+        keys: &[KeySpec::counted(
+            2 + BEFORE as u16,
+            1,
+            EVAL_RO.keys[0].flags,
+        )],
         ..EVAL_RO
     },
     handler: Handler::Read(read),

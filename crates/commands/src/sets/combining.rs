@@ -9,7 +9,7 @@ use keyspace::{Class, Element, Keyspace, Set};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, non_negative};
 use crate::keys::delete;
-use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -49,22 +49,14 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: EACH_SET,
             ..GIVING
         },
-        handler: reads!(sinter),
+        handler: reads!(give, intersection),
     },
     Command {
         id: CommandId(80),
         spec: Spec {
             name: "sintercard",
             arity: -3,
-            keys: &[KeySpec {
-                flags: READ,
-                begin: Begin::Index(1),
-                find: Find::KeyNum {
-                    number: 0,
-                    first: 1,
-                    step: 1,
-                },
-            }],
+            keys: &[KeySpec::counted(1, 1, READ)],
             since: "7.0.0",
             summary: "Returns the size of the intersection of the given sets.",
             complexity: EACH_SET,
@@ -82,7 +74,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: EACH_SET,
             ..STORING
         },
-        handler: writes!(sinterstore),
+        handler: writes!(store, "sinterstore", intersection),
     },
     Command {
         id: CommandId(82),
@@ -92,7 +84,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: ALL_MEMBERS,
             ..GIVING
         },
-        handler: reads!(sunion),
+        handler: reads!(give, union),
     },
     Command {
         id: CommandId(83),
@@ -102,7 +94,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: ALL_MEMBERS,
             ..STORING
         },
-        handler: writes!(sunionstore),
+        handler: writes!(store, "sunionstore", union),
     },
     Command {
         id: CommandId(84),
@@ -112,7 +104,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: ALL_MEMBERS,
             ..GIVING
         },
-        handler: reads!(sdiff),
+        handler: reads!(give, difference),
     },
     Command {
         id: CommandId(85),
@@ -122,7 +114,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: ALL_MEMBERS,
             ..STORING
         },
-        handler: writes!(sdiffstore),
+        handler: writes!(store, "sdiffstore", difference),
     },
 ];
 
@@ -274,30 +266,6 @@ fn store(
     });
     keyspace.notice(Class::Set, event, context.db, args[1]);
     Ok(members.len().into())
-}
-
-fn sinter<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    give(keyspace, args, context, intersection)
-}
-
-fn sunion<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    give(keyspace, args, context, union)
-}
-
-fn sdiff<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    give(keyspace, args, context, difference)
-}
-
-fn sinterstore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    store(keyspace, args, context, "sinterstore", intersection)
-}
-
-fn sunionstore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    store(keyspace, args, context, "sunionstore", union)
-}
-
-fn sdiffstore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    store(keyspace, args, context, "sdiffstore", difference)
 }
 
 fn sintercard<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use keyspace::Keyspace;
 
+use super::SORTED_SET;
 use super::popping::{End, Taking, pop};
-use super::{SORTED_SET, numbered};
 use crate::argument::{Outcome, owned};
 use crate::blocking::timeout;
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while all are empty.",
             ..POPPING
         },
-        handler: writes!(bzpopmin),
+        handler: writes!(pop_first, End::Min),
     },
     Command {
         id: CommandId(256),
@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while all are empty.",
             ..POPPING
         },
-        handler: writes!(bzpopmax),
+        handler: writes!(pop_first, End::Max),
     },
     Command {
         id: CommandId(257),
@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -5,
             since: "7.0.0",
             flags: Flags::WRITE.with(Flags::BLOCKING),
-            keys: &[numbered(2, TAKEN)],
+            keys: &[KeySpec::counted(2, 1, TAKEN)],
             summary: "Pops members from the first non-empty sorted set, blocking while all are empty.",
             complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
             syntax: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
@@ -78,14 +78,6 @@ fn pop_first(
         }
     }
     Ok(Reply::NullArray)
-}
-
-fn bzpopmin(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    pop_first(keyspace, args, context, End::Min)
-}
-
-fn bzpopmax(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    pop_first(keyspace, args, context, End::Max)
 }
 
 /// The number of keys and the timeout of a BZMPOP that is not refused.

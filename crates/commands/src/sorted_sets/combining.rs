@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::{Db, Feature, Timestamp};
 use keyspace::{Element, Keyspace, Kind, Set, SortedSet};
 
-use super::{SORTED_SET, Scores, into_owned, members_reply, numbered, store};
+use super::{SORTED_SET, Scores, into_owned, members_reply, store};
 use crate::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
 use crate::score;
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
@@ -19,19 +19,33 @@ const INTER: &str =
     "O(N*K + M log M), N being the size of the smallest of K sets and M the size of the result";
 const DIFFERENCE: &str = "O(N log N), N being the number of members of all sets";
 
+const READING: Spec = Spec {
+    arity: -3,
+    flags: Flags::READONLY,
+    keys: &[KeySpec::counted(1, 1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    ..SORTED_SET
+};
+
+const STORING: Spec = Spec {
+    arity: -4,
+    flags: Flags::WRITE.with(Flags::DENYOOM),
+    keys: &[
+        KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE)),
+        KeySpec::counted(2, 1, KeyFlags::RO.with(KeyFlags::ACCESS)),
+    ],
+    ..SORTED_SET
+};
+
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(145),
         spec: Spec {
             name: "zunion",
-            arity: -3,
-            flags: Flags::READONLY,
-            keys: &[numbered(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "6.2.0",
             summary: "Returns the union of sorted sets, combining their scores.",
             complexity: UNION,
             syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
-            ..SORTED_SET
+            ..READING
         },
         handler: reads!(zunion),
     },
@@ -39,17 +53,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(146),
         spec: Spec {
             name: "zunionstore",
-            arity: -4,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[
-                KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE)),
-                numbered(2, KeyFlags::RO.with(KeyFlags::ACCESS)),
-            ],
             since: "2.0.0",
             summary: "Stores the union of sorted sets, combining their scores.",
             complexity: UNION,
             syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
-            ..SORTED_SET
+            ..STORING
         },
         handler: writes!(zunionstore),
     },
@@ -57,14 +65,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(147),
         spec: Spec {
             name: "zinter",
-            arity: -3,
-            flags: Flags::READONLY,
-            keys: &[numbered(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "6.2.0",
             summary: "Returns the intersection of sorted sets, combining their scores.",
             complexity: INTER,
             syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
-            ..SORTED_SET
+            ..READING
         },
         handler: reads!(zinter),
     },
@@ -72,17 +77,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(148),
         spec: Spec {
             name: "zinterstore",
-            arity: -4,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[
-                KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE)),
-                numbered(2, KeyFlags::RO.with(KeyFlags::ACCESS)),
-            ],
             since: "2.0.0",
             summary: "Stores the intersection of sorted sets, combining their scores.",
             complexity: INTER,
             syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
-            ..SORTED_SET
+            ..STORING
         },
         handler: writes!(zinterstore),
     },
@@ -90,14 +89,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(149),
         spec: Spec {
             name: "zintercard",
-            arity: -3,
-            flags: Flags::READONLY,
-            keys: &[numbered(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "7.0.0",
             summary: "Returns the size of the intersection of the given sets.",
             complexity: INTER,
             syntax: "numkeys key [key ...] [LIMIT limit]",
-            ..SORTED_SET
+            ..READING
         },
         handler: reads!(zintercard),
     },
@@ -105,14 +101,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(150),
         spec: Spec {
             name: "zdiff",
-            arity: -3,
-            flags: Flags::READONLY,
-            keys: &[numbered(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "6.2.0",
             summary: "Returns the members of the first set that are in none of the others.",
             complexity: DIFFERENCE,
             syntax: "numkeys key [key ...] [WITHSCORES]",
-            ..SORTED_SET
+            ..READING
         },
         handler: reads!(zdiff),
     },
@@ -120,17 +113,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(151),
         spec: Spec {
             name: "zdiffstore",
-            arity: -4,
-            flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[
-                KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE)),
-                numbered(2, KeyFlags::RO.with(KeyFlags::ACCESS)),
-            ],
             since: "6.2.0",
             summary: "Stores the members of the first set that are in none of the others.",
             complexity: DIFFERENCE,
             syntax: "destination numkeys key [key ...]",
-            ..SORTED_SET
+            ..STORING
         },
         handler: writes!(zdiffstore),
     },

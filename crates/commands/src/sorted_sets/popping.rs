@@ -3,48 +3,43 @@
 use base::Db;
 use keyspace::{Absent, Class, Keyspace, SortedSet};
 
-use super::{SORTED_SET, into_owned, numbered};
+use super::{SORTED_SET, into_owned};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
 use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext, transient};
+
+const POPPING: Spec = Spec {
+    arity: -2,
+    flags: Flags::WRITE.with(Flags::FAST),
+    keys: &[KeySpec::one(
+        1,
+        KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
+    )],
+    since: "5.0.0",
+    complexity: "O(M log N), M being the number of members popped and N the size of the set",
+    syntax: "key [count]",
+    ..SORTED_SET
+};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(140),
         spec: Spec {
             name: "zpopmin",
-            arity: -2,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(
-                1,
-                KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-            )],
-            since: "5.0.0",
             summary: "Removes and returns members with the lowest scores.",
-            complexity: "O(M log N), M being the number of members popped and N the size of the set",
-            syntax: "key [count]",
-            ..SORTED_SET
+            ..POPPING
         },
-        handler: writes!(zpopmin),
+        handler: writes!(pop_one, End::Min),
     },
     Command {
         id: CommandId(141),
         spec: Spec {
             name: "zpopmax",
-            arity: -2,
-            flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(
-                1,
-                KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-            )],
-            since: "5.0.0",
             summary: "Removes and returns members with the highest scores.",
-            complexity: "O(M log N), M being the number of members popped and N the size of the set",
-            syntax: "key [count]",
-            ..SORTED_SET
+            ..POPPING
         },
-        handler: writes!(zpopmax),
+        handler: writes!(pop_one, End::Max),
     },
     Command {
         id: CommandId(142),
@@ -52,7 +47,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "zmpop",
             arity: -4,
             flags: Flags::WRITE,
-            keys: &[numbered(
+            keys: &[KeySpec::counted(
+                1,
                 1,
                 KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
             )],
@@ -113,14 +109,6 @@ pub(crate) fn pop(
 
 fn pair((member, score): (Vec<u8>, f64)) -> (Reply<'static>, Reply<'static>) {
     (owned(member), Reply::Double(score))
-}
-
-fn zpopmin(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    pop_one(keyspace, args, context, End::Min)
-}
-
-fn zpopmax(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    pop_one(keyspace, args, context, End::Max)
 }
 
 fn pop_one(

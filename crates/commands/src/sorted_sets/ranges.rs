@@ -15,21 +15,33 @@ use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient};
 const RANGE: &str =
     "O(log N + M), N being the size of the set and M the number of members in the range";
 
+const READING: Spec = Spec {
+    arity: -4,
+    flags: Flags::READONLY,
+    keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    complexity: RANGE,
+    ..SORTED_SET
+};
+
+const REMOVING: Spec = Spec {
+    arity: 4,
+    flags: Flags::WRITE,
+    keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
+    complexity: RANGE,
+    ..SORTED_SET
+};
+
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(130),
         spec: Spec {
             name: "zrange",
-            arity: -4,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "1.2.0",
             summary: "Returns a range of members by rank, score or lexicographic order.",
-            complexity: RANGE,
             syntax: "key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
-            ..SORTED_SET
+            ..READING
         },
-        handler: reads!(zrange),
+        handler: reads!(range, None, None),
     },
     Command {
         id: CommandId(131),
@@ -53,94 +65,70 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(132),
         spec: Spec {
             name: "zrangebyscore",
-            arity: -4,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "1.0.5",
             summary: "Returns the members with scores in a range.",
-            complexity: RANGE,
             syntax: "key min-score max-score [WITHSCORES] [LIMIT offset count]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
-            ..SORTED_SET
+            ..READING
         },
-        handler: reads!(zrangebyscore),
+        handler: reads!(range, Some(By::Score), Some(false)),
     },
     Command {
         id: CommandId(133),
         spec: Spec {
             name: "zrevrangebyscore",
-            arity: -4,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.2.0",
             summary: "Returns the members with scores in a range, the highest first.",
-            complexity: RANGE,
             syntax: "key max-score min-score [WITHSCORES] [LIMIT offset count]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
-            ..SORTED_SET
+            ..READING
         },
-        handler: reads!(zrevrangebyscore),
+        handler: reads!(range, Some(By::Score), Some(true)),
     },
     Command {
         id: CommandId(134),
         spec: Spec {
             name: "zrangebylex",
-            arity: -4,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.8.9",
             summary: "Returns the members in a lexicographic range; all scores must be equal.",
-            complexity: RANGE,
             syntax: "key min max [LIMIT offset count]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
-            ..SORTED_SET
+            ..READING
         },
-        handler: reads!(zrangebylex),
+        handler: reads!(range, Some(By::Name), Some(false)),
     },
     Command {
         id: CommandId(135),
         spec: Spec {
             name: "zrevrangebylex",
-            arity: -4,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.8.9",
             summary: "Returns the members in a lexicographic range, in descending order.",
-            complexity: RANGE,
             syntax: "key max min [LIMIT offset count]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
-            ..SORTED_SET
+            ..READING
         },
-        handler: reads!(zrevrangebylex),
+        handler: reads!(range, Some(By::Name), Some(true)),
     },
     Command {
         id: CommandId(136),
         spec: Spec {
             name: "zrevrange",
-            arity: -4,
-            flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "1.2.0",
             summary: "Returns a range of members by rank, the highest score first.",
-            complexity: RANGE,
             syntax: "key start stop [WITHSCORES]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` argument")),
-            ..SORTED_SET
+            ..READING
         },
-        handler: reads!(zrevrange),
+        handler: reads!(range, Some(By::Rank), Some(true)),
     },
     Command {
         id: CommandId(137),
         spec: Spec {
             name: "zremrangebyrank",
-            arity: 4,
-            flags: Flags::WRITE,
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
             since: "2.0.0",
             summary: "Removes a range of members by rank.",
-            complexity: RANGE,
             syntax: "key start stop",
-            ..SORTED_SET
+            ..REMOVING
         },
         handler: writes!(zremrangebyrank),
     },
@@ -148,14 +136,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(138),
         spec: Spec {
             name: "zremrangebyscore",
-            arity: 4,
-            flags: Flags::WRITE,
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
             since: "1.2.0",
             summary: "Removes the members with scores in a range.",
-            complexity: RANGE,
             syntax: "key min-score max-score",
-            ..SORTED_SET
+            ..REMOVING
         },
         handler: writes!(zremrangebyscore),
     },
@@ -163,14 +147,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         id: CommandId(139),
         spec: Spec {
             name: "zremrangebylex",
-            arity: 4,
-            flags: Flags::WRITE,
-            keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
             since: "2.8.9",
             summary: "Removes the members in a lexicographic range; all scores must be equal.",
-            complexity: RANGE,
             syntax: "key min max",
-            ..SORTED_SET
+            ..REMOVING
         },
         handler: writes!(zremrangebylex),
     },
@@ -379,34 +359,6 @@ pub(crate) fn asked_for(name: &str, args: &[&[u8]], keyspace: &Keyspace, db: Db)
     let query = Query::parse(&args[2..], by, is_reversed, false).ok()?;
     let set = keyspace.sorted_set_of(keyspace.entry(db, args[1])?)?;
     Some(query.ranks(set, keyspace.format()).len())
-}
-
-fn zrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    range(keyspace, args, context, None, None)
-}
-
-fn zrevrange<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    range(keyspace, args, context, Some(By::Rank), Some(true))
-}
-
-fn zrangebyscore<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    range(keyspace, args, context, Some(By::Score), Some(false))
-}
-
-fn zrevrangebyscore<'k>(
-    keyspace: &'k Keyspace,
-    args: &[&[u8]],
-    context: ReadContext,
-) -> Outcome<'k> {
-    range(keyspace, args, context, Some(By::Score), Some(true))
-}
-
-fn zrangebylex<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    range(keyspace, args, context, Some(By::Name), Some(false))
-}
-
-fn zrevrangebylex<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
-    range(keyspace, args, context, Some(By::Name), Some(true))
 }
 
 fn zrangestore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {

@@ -72,6 +72,20 @@ impl KeySpec {
         }
     }
 
+    /// Keys that follow their number, which stands at that index.
+    pub const fn counted(index: u16, step: u16, flags: KeyFlags) -> KeySpec {
+        let find = Find::KeyNum {
+            number: 0,
+            first: 1,
+            step,
+        };
+        KeySpec {
+            flags,
+            begin: Begin::Index(index),
+            find,
+        }
+    }
+
     /// Where the first key stands if there is one, as far as that does not hang on the arguments.
     pub(super) const fn first(&self) -> Option<usize> {
         match (self.begin, self.find) {
