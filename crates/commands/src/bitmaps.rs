@@ -11,7 +11,7 @@ use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
 use crate::keys::delete;
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec, Steps, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
@@ -36,6 +36,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::one(1, CHANGE)],
             summary: "Sets or clears one bit of a string, padding with zero bytes, and returns the old bit.",
             syntax: "key bit-offset bit",
+            cost: Cost::Padding,
+            steps: Steps::Padding,
             ..BITMAP
         },
         handler: writes!(setbit),
@@ -64,6 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Counts the bits that are set in the string at a key.",
             complexity: "O(N), N being the length of the range",
             syntax: "key [start [end [BYTE | BIT]]]",
+            reach: Reach::Span,
             ..BITMAP
         },
         handler: reads!(bitcount),
@@ -97,6 +100,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Combines strings bit by bit and stores the result.",
             complexity: "O(N), N being the total length of the strings",
             syntax: "<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]",
+            traits: Traits::COMPOUNDS,
             ..BITMAP
         },
         handler: writes!(bitop),

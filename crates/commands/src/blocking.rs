@@ -17,8 +17,8 @@ pub use self::probe::{Probe, READY, READY_IN_GROUP};
 use crate::streams::blocking::ends;
 use crate::table::reads;
 use crate::{
-    Categories, Command, CommandId, Flags, Handler, KeyFlags, KeySpec, Reply, Spec, WriteContext,
-    by_name, lists, score, sorted_sets, streams,
+    Categories, Command, CommandId, Cost, Flags, Handler, KeyFlags, KeySpec, Reply, Spec,
+    WriteContext, by_name, cost, lists, score, sorted_sets, streams,
 };
 
 /// Runs a call that has waited, of one key alone: its arguments are those of the call. If the key no longer holds what
@@ -31,6 +31,10 @@ pub static TAKE: Command = Command {
         flags: Flags::WRITE,
         // It may move an element to another list.
         categories: Categories::LIST,
+        cost: Cost::Of(|args, keyspace, db| {
+            let taken = by_name(args[1]).filter(|taken| taken.spec.arity_matches(args.len() - 1));
+            taken.map_or(0, |taken| cost::of_data(taken, &args[1..], keyspace, db))
+        }),
         ..Spec::EMPTY
     },
     handler: Handler::Write(take),

@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::argument::{Outcome, is, owned, string_of};
 use crate::keys::delete;
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
@@ -29,6 +29,7 @@ const DELEX: Spec = Spec {
     )],
     summary: "Removes a key if its string, or the digest of it, passes a comparison.",
     syntax: "key [IFEQ compared-value | IFNE compared-value | IFDEQ digest | IFDNE digest]",
+    cost: Cost::Freeing,
     ..COMPARED
 };
 

@@ -1,29 +1,31 @@
 //! Estimates how long a command takes to apply, so that a shard can hand slow ones to a worker.
 //!
 //! The unit is that of [`effort`]: a cost of [`SHORT_BYTES`](crate::SHORT_BYTES) takes milliseconds. Estimates choose
-//! the thread and never change a result, so they are not part of the format. A command without a rule of its own costs as
-//! much as rebuilding all of its keys.
+//! the thread and never change a result, so they are not part of the format. Each record names its [`Cost`].
 
 use base::Db;
-use keyspace::{Keyspace, NoTouch};
+use keyspace::Keyspace;
 
 use crate::argument::{is, parse_integer};
-use crate::sorted_sets::ranges::asked_for;
-use crate::streams::trimming;
-use crate::{Categories, Command, Flags, Handler, by_name, cross, effort, growth, log};
+use crate::split::Split;
+use crate::{Categories, Command, Cost, Flags, Handler, Traits, effort, growth, log};
 
 /// Looking up or storing one argument, beside its bytes.
 const ARGUMENT: usize = 32;
 /// Removing one element and putting it into the reply.
 const ELEMENT: usize = 128;
 /// Trimming one element from a list or stream, which frees whole nodes.
-const TRIMMED: usize = 2;
+pub(crate) const TRIMMED: usize = 2;
 /// A smaller key is not worth a closer estimate.
 const SMALL_BYTES: usize = 16 << 10;
 /// Building a collection takes this many times longer than reading it.
 const REBUILD: usize = 4;
 /// Freeing or scanning data is this many times faster than reading it into a reply.
-const FREE: usize = 8;
+pub(crate) const FREE: usize = 8;
+/// Compiling a byte of a script.
+pub(crate) const COMPILED: usize = 16;
+/// Loading a byte of a DUMP payload, which may be compressed.
+pub(crate) const LOADED: usize = 64;
 
 /// Whether the command runs a script that may write. [`attempt_script`](crate::attempt_script) bounds those.
 #[inline]
@@ -36,8 +38,8 @@ pub fn is_script(command: &Command) -> bool {
 #[inline]
 pub fn of(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
     let bytes: usize = args.iter().map(|arg| arg.len()).sum();
-    let data = match command.spec.name {
-        "set"
+    let data = match command.spec.cost {
+        Cost::Digesting
             if !args[3..]
                 .iter()
                 .any(|arg| is(arg, "ifdeq") || is(arg, "ifdne")) =>
@@ -49,7 +51,7 @@ pub fn of(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usi
     data.saturating_add(ARGUMENT * args.len() + bytes / 4)
 }
 
-fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+pub(crate) fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
     let spec = &command.spec;
     if !command.handler.is_write() {
         return effort(spec, args, keyspace, db);
@@ -71,71 +73,41 @@ fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> us
             .rposition(|arg| is(arg, "count"))
             .and_then(|at| args.get(at + 1))
     };
-    match spec.name {
-        "exec" => of_transaction(args[2], keyspace),
-        "piccolo|import" => crate::import::cost(args, keyspace),
-        "decide" | "commit" => cross::protocol::cost(command, args[1], keyspace).unwrap_or(0),
-        "slots-accept" | "slots-drop" => cross::handover::cost(command, args, keyspace),
-        "prepare" => cross::protocol::cost(command, args[1], keyspace)
-            .unwrap_or(0)
-            .max(args[1].len() * 4),
-        "lock" | "forget" => args[1].len() * 4,
-        "take" => by_name(args[1])
-            .filter(|taken| taken.spec.arity_matches(args.len() - 1))
-            .map_or(0, |taken| of_data(taken, &args[1..], keyspace, db)),
-        "function" | "pfselftest" => usize::MAX,
-        // The text may have to be compiled.
-        "eval" => args[1].len() * 16,
-        "script" => args.get(2).map_or(0, |text| text.len() * 16),
-        // The payload may be compressed.
-        "restore" | "restore-asking" | "put" => args[3].len() * 64,
-        "flushall" | "flushdb" => keyspace.memory_used() / FREE,
-        "setrange" | "setbit" | "bitfield" => growth::predict(keyspace, command, db, args),
-        "lpop" | "rpop" | "spop" | "zpopmin" | "zpopmax" => args.get(2).map_or(0, elements),
-        "lmpop" | "blmpop" | "zmpop" | "bzmpop" | "xautoclaim" => count().map_or(0, elements),
-        "xreadgroup" => count().map_or_else(|| size() / FREE, elements),
-        "set" | "del" | "delex" | "unlink" | "evict" | "getdel" | "getset" | "rename"
-        | "renamenx" | "move" | "lrem" | "linsert" | "xgroup" => size() / FREE,
-        "zremrangebyscore" | "zremrangebyrank" | "zremrangebylex" => match size() {
+    match spec.cost {
+        Cost::Arguments => 0,
+        Cost::Freeing | Cost::Renaming | Cost::Digesting => size() / FREE,
+        Cost::Padding => growth::predict(keyspace, command, db, args),
+        Cost::Popping => args.get(2).map_or(0, elements),
+        Cost::Counted => count().map_or(0, elements),
+        Cost::CountedOrAll => count().map_or_else(|| size() / FREE, elements),
+        Cost::Removing => match size() {
             size @ ..SMALL_BYTES => size / FREE,
-            _ => asked_for(spec.name, args, keyspace, db).unwrap_or(0) * ELEMENT,
+            _ => (spec.members)(args, keyspace, db).unwrap_or(0) * ELEMENT,
         },
-        "ltrim" => trimmed_from_list(args, keyspace, db).unwrap_or(0) * TRIMMED,
-        "xcfgset" => size() / FREE,
-        "xadd" | "xtrim" => trimming::estimate(args, keyspace, db).unwrap_or(0) * TRIMMED,
-        "setex" | "psetex" | "mset" | "msetnx" | "msetex" | "geoadd" | "lset" | "lmove"
-        | "blmove" | "rpoplpush" | "brpoplpush" | "blpop" | "brpop" => 0,
+        Cost::Of(estimate) => estimate(args, keyspace, db),
         // Each pattern looks up one key per element.
-        "sort" => size().saturating_mul(REBUILD * args.len()),
-        _ if spec.flags.contains(Flags::FAST) || is_script(command) => 0,
-        _ => size().saturating_mul(REBUILD),
+        Cost::ByFlags if spec.split == Split::ByPattern => {
+            size().saturating_mul(REBUILD * args.len())
+        }
+        Cost::ByFlags if spec.flags.contains(Flags::FAST) || is_script(command) => 0,
+        Cost::ByFlags => size().saturating_mul(REBUILD),
     }
 }
 
-fn trimmed_from_list(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
-    let _no_touch = NoTouch::begin();
-    let len = keyspace.list(db, args[1], keyspace.stamp()).ok()??.len() as i64;
-    let index = |arg| parse_integer(arg).map(|at| if at < 0 { at + len } else { at }.clamp(0, len));
-    let kept = (index(args[3])? - index(args[2])?).max(0);
-    Some((len - kept) as usize)
-}
-
 /// A transaction cannot be suspended, so it is estimated before its first command has run.
-fn of_transaction(mut commands: &[u8], keyspace: &Keyspace) -> usize {
+pub(crate) fn of_transaction(mut commands: &[u8], keyspace: &Keyspace) -> usize {
     let (mut args, mut total, mut renamed) = (Vec::new(), 0_usize, 0_usize);
     while let Ok((command, db)) = log::decode_listed(&mut commands, &mut args) {
         if is_script(command) {
             return usize::MAX;
         }
-        // Its sources may be the results of earlier commands.
-        let name = command.spec.name;
-        if name.ends_with("store") || matches!(name, "sort" | "copy" | "bitop" | "lcs") {
+        if command.spec.traits.contains(Traits::COMPOUNDS) {
             total = total
                 .saturating_mul(2)
                 .saturating_add(renamed.saturating_mul(FREE * REBUILD));
         }
         let cost = of(command, &args, keyspace, db);
-        if matches!(name, "rename" | "renamenx" | "move") {
+        if matches!(command.spec.cost, Cost::Renaming) {
             renamed = renamed.saturating_add(cost);
         }
         total = total.saturating_add(cost);
@@ -147,7 +119,7 @@ fn of_transaction(mut commands: &[u8], keyspace: &Keyspace) -> usize {
 mod tests {
     use super::*;
     use crate::transaction::EXEC;
-    use crate::{WriteContext, apply};
+    use crate::{WriteContext, apply, by_name};
 
     fn parse(call: &str) -> (&'static Command, Vec<&[u8]>) {
         let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();

@@ -6,7 +6,7 @@ use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, integer, owned, string_of};
 use crate::extended::Extended;
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec, Steps};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -76,6 +76,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.6.0",
             summary: "Adds an amount to the floating-point number at a key.",
             syntax: "key increment",
+            steps: Steps::Float,
             ..COUNTER
         },
         handler: writes!(incrbyfloat),

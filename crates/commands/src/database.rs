@@ -4,10 +4,10 @@ use keyspace::{Discarded, Keyspace};
 
 use crate::argument::{Outcome, SYNTAX, is, small_integer};
 use crate::keys::database;
-use crate::spec::{Categories, Flags, Spec};
+use crate::spec::{Categories, Cost, Flags, Spec, Steps};
 use crate::split::{Gather, Split};
 use crate::table::{reads, writes};
-use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext};
+use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, cost};
 
 const SERVER: Spec = Spec {
     categories: Categories::KEYSPACE,
@@ -23,6 +23,8 @@ const FLUSH: Spec = Spec {
     syntax: "[ASYNC | SYNC]",
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     split: Split::Everywhere(Gather::AllOk),
+    cost: Cost::Of(|_, keyspace, _| keyspace.memory_used() / cost::FREE),
+    steps: Steps::Fixed(500),
     ..SERVER
 };
 

@@ -10,9 +10,9 @@ use keyspace::{Class, Keyspace};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
 use crate::keys::delete;
 use crate::lifetime::{Unit, absolute, invalid_expire_time};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec, Steps, Traits};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, eviction, transient};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, cost, eviction, transient};
 
 const RESTORE: Spec = Spec {
     name: "restore",
@@ -25,6 +25,7 @@ const RESTORE: Spec = Spec {
     summary: "Creates a key from a DUMP payload of Piccolo, Redis or Valkey.",
     complexity: "O(N), N being the size of the value; O(N*log(N)) for sorted sets",
     syntax: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
+    cost: Cost::Of(|args, _, _| args[3].len() * cost::LOADED),
     ..Spec::EMPTY
 };
 
@@ -43,13 +44,18 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N), N being the size of the value",
             syntax: "key",
             tips: &["nondeterministic_output"],
+            steps: Steps::Copying,
             ..Spec::EMPTY
         },
         handler: reads!(dump),
     },
     Command {
         id: CommandId(271),
-        spec: RESTORE,
+        spec: Spec {
+            traits: Traits::COMPOUNDS,
+            steps: Steps::Restoring,
+            ..RESTORE
+        },
         handler: writes!(restore),
     },
     Command {

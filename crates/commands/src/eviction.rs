@@ -7,7 +7,7 @@
 use base::Db;
 use keyspace::{Budget, Keyspace};
 
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::{Command, CommandId, Handler, Reply, WriteContext, growth};
 
 /// Removes keys, but for those that are safe by now.
@@ -18,6 +18,7 @@ pub static EVICT: Command = Command {
         arity: -2,
         flags: Flags::WRITE,
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RM)],
+        cost: Cost::Freeing,
         ..Spec::EMPTY
     },
     handler: Handler::Write(evict),

@@ -12,7 +12,7 @@ use keyspace::{Entry, Keyspace, Kind};
 use script::Limits;
 
 use crate::argument::is;
-use crate::long::{SHORT_COUNT, is_bounded, members_looked_at};
+use crate::long::{SHORT_COUNT, is_bounded};
 use crate::spec::{Flags, Spec};
 use crate::{WriteContext, score};
 
@@ -162,9 +162,6 @@ const THOROUGH_WRITES: [&str; 13] = [
     "zunionstore",
 ];
 
-/// Writes that fill up to the place that a call names.
-pub(crate) const PADDING_WRITES: [&str; 3] = ["bitfield", "setbit", "setrange"];
-
 /// How much a command may look at, in steps: by the number of elements, which is the same on every replica.
 pub(crate) fn looked_at(
     spec: &Spec,
@@ -177,7 +174,7 @@ pub(crate) fn looked_at(
     if spec.flags.contains(Flags::FAST) && !THOROUGH_WRITES.contains(&spec.name) {
         return steps;
     }
-    if let Some(members) = members_looked_at(spec.name, args, keyspace, context.db) {
+    if let Some(members) = (spec.members)(args, keyspace, context.db) {
         return steps + members as u64 * ELEMENT_STEPS;
     }
     if spec.flags.contains(Flags::WRITE) && !THOROUGH_WRITES.contains(&spec.name) {
@@ -204,7 +201,7 @@ pub(crate) fn looked_at(
     if last_key == 0 {
         all = keyspace.len(context.db) as u64 * ELEMENT_STEPS;
     }
-    if is_bounded(spec.name, args, last_key) {
+    if is_bounded(spec.reach, args, last_key) {
         all = all.min(asked_for(spec.name, args));
     }
     steps + all

@@ -11,7 +11,7 @@ use self::cell::Position;
 use crate::argument::{Outcome, SYNTAX, is, owned};
 use crate::score;
 use crate::sorted_sets::Adding;
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
 
@@ -37,6 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::UPDATE))],
             summary: "Adds members to a geospatial index, or updates their coordinates.",
             syntax: "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
+            cost: Cost::Arguments,
             ..GEO
         },
         handler: writes!(geoadd),
@@ -48,6 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -4,
             summary: "Measures the distance between two geospatial members.",
             syntax: "key member1 member2 [M | KM | FT | MI]",
+            reach: Reach::Small,
             ..GEO
         },
         handler: reads!(geodist),
@@ -59,6 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -2,
             summary: "Returns the positions of members as geohashes.",
             syntax: "key [member [member ...]]",
+            reach: Reach::Small,
             ..GEO
         },
         handler: reads!(geohash),
@@ -70,6 +73,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -2,
             summary: "Returns the longitudes and latitudes of members.",
             syntax: "key [member [member ...]]",
+            reach: Reach::Small,
             ..GEO
         },
         handler: reads!(for_each, &Reply::NullArray, position_reply),

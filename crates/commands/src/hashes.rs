@@ -10,7 +10,7 @@ use crate::argument::{Outcome, integer, owned};
 use crate::chance::Picks;
 use crate::extended::Extended;
 use crate::scan::{self, Options};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Spec, Steps};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -210,6 +210,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "hincrbyfloat",
             since: "2.6.0",
             summary: "Adds an amount to the floating-point number in a hash field.",
+            steps: Steps::Float,
             ..COUNTING
         },
         handler: writes!(hincrbyfloat),
@@ -224,6 +225,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(1) per call, O(N) for a full scan, N being the number of fields",
             syntax: "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
             tips: &["nondeterministic_output"],
+            reach: Reach::Page,
             ..WHOLE
         },
         handler: reads!(hscan),
@@ -238,6 +240,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N), N being the number of fields returned",
             syntax: "key [count [WITHVALUES]]",
             tips: &["nondeterministic_output"],
+            reach: Reach::Sample,
             ..WHOLE
         },
         handler: reads!(hrandfield),

@@ -13,7 +13,7 @@ use keyspace::{Class, Expiry, Keyspace};
 
 use self::registers::{Corrupt, REGISTERS, Sketch, SketchMut, forget_count, raise_dense};
 use crate::argument::{Outcome, is, owned, string_of};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec, Steps};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
@@ -100,6 +100,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::ADMIN,
             summary: "Tests the HyperLogLog encodings and their accuracy.",
             complexity: "O(1)",
+            steps: Steps::Fixed(2_000_000),
             ..HYPERLOGLOG
         },
         handler: reads!(pfselftest),

@@ -18,7 +18,7 @@ use base::{Db, ShardId, Slot, SlotMap, Timestamp, varint};
 use keyspace::{Discarded, Import, Keyspace};
 
 use crate::argument::{SYNTAX, is, parse_integer};
-use crate::spec::{Categories, Flags, KeyFlags, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, Spec};
 use crate::split::{Gather, Part, Split};
 use crate::table::{apply_if_full, by_name_in};
 use crate::{Applied, Command, CommandId, Handler, Reply, WriteContext, cost, eviction};
@@ -31,6 +31,7 @@ pub static IMPORT: Command = Command {
         arity: -5,
         flags: Flags::WRITE,
         split: Split::ByCommand,
+        cost: Cost::Of(cost),
         ..Spec::EMPTY
     },
     handler: Handler::Flush(import),
@@ -149,7 +150,7 @@ pub(crate) fn growth(args: &[&[u8]]) -> usize {
 }
 
 /// See [`cost::of`].
-pub(crate) fn cost(args: &[&[u8]], keyspace: &Keyspace) -> usize {
+fn cost(args: &[&[u8]], keyspace: &Keyspace, _: Db) -> usize {
     let mut words = Vec::new();
     let cost = |encoded| match decode(encoded, &mut words).map(|db| (db, known(&words))) {
         Some((_, Some(command))) if cost::is_script(command) => usize::MAX,

@@ -4,7 +4,7 @@ use base::Db;
 use keyspace::{Class, Keyspace, Kind};
 
 use crate::argument::{NO_SUCH_KEY, Outcome, SAME_OBJECT, SYNTAX, is, small_integer};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec, Steps, Traits};
 use crate::split::{Gather, Split};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
@@ -40,6 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 KeyFlags::RM.with(KeyFlags::DELETE),
             )],
             summary: "Removes keys.",
+            cost: Cost::Freeing,
             ..COUNTING
         },
         handler: writes!(del),
@@ -57,6 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             )],
             since: "4.0.0",
             summary: "Removes keys, like DEL.",
+            cost: Cost::Freeing,
             ..COUNTING
         },
         handler: writes!(del),
@@ -112,6 +114,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             ],
             summary: "Renames a key, replacing any key with the new name.",
             syntax: "key newkey",
+            cost: Cost::Renaming,
+            steps: Steps::Moving(0),
             ..GENERIC
         },
         handler: writes!(rename),
@@ -131,6 +135,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             ],
             summary: "Renames a key unless the new name exists.",
             syntax: "key newkey",
+            cost: Cost::Renaming,
+            steps: Steps::Moving(0),
             ..GENERIC
         },
         handler: writes!(renamenx),
@@ -149,6 +155,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Copies a key with its expiry.",
             complexity: "O(N), N being the size of the value",
             syntax: "source destination [DB destination-db] [REPLACE]",
+            traits: Traits::COMPOUNDS,
+            steps: Steps::Copying,
             ..GENERIC
         },
         handler: writes!(copy),
@@ -165,6 +173,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             )],
             summary: "Moves a key to another database unless it exists there.",
             syntax: "key db",
+            cost: Cost::Renaming,
+            steps: Steps::Moving(1),
             ..GENERIC
         },
         handler: writes!(move_key),

@@ -3,7 +3,7 @@
 use keyspace::Keyspace;
 
 use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, owned, string_of};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Spec, Traits};
 use crate::table::reads;
 use crate::{Command, CommandId, ReadContext, Reply, work};
 
@@ -20,6 +20,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         summary: "Finds the longest common subsequence of two strings.",
         complexity: "O(N*M), N and M being the lengths of the strings",
         syntax: "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
+        traits: Traits::COMPOUNDS,
+        reach: Reach::Product,
         ..Spec::EMPTY
     },
     handler: reads!(lcs),

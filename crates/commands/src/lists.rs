@@ -5,15 +5,16 @@ pub(crate) mod moving;
 
 use std::ops::{ControlFlow, Range};
 
-use base::Feature;
-use keyspace::{Absent, Class, End, Keyspace, List};
+use base::{Db, Feature};
+use keyspace::{Absent, Class, End, Keyspace, List, NoTouch};
 
 use crate::argument::{
     NO_SUCH_KEY, Outcome, SYNTAX, integer, is, length, negatable, non_negative, owned,
+    parse_integer,
 };
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, cost, long, transient, work};
 
 const LIST: Spec = Spec {
     categories: Categories::LIST,
@@ -42,6 +43,7 @@ const POPPING: Spec = Spec {
     )],
     complexity: "O(N), N being the number of elements popped",
     syntax: "key [count]",
+    cost: Cost::Popping,
     ..LIST
 };
 
@@ -139,6 +141,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns a range of a list.",
             complexity: "O(S+N), S being the number of list nodes from the nearer end and N the length of the range",
             syntax: "key start stop",
+            reach: Reach::Span,
             ..GIVING
         },
         handler: reads!(lrange),
@@ -151,6 +154,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the element of a list at an index.",
             complexity: "O(N), N being the number of list nodes from the nearer end",
             syntax: "key index",
+            reach: Reach::Small,
             ..GIVING
         },
         handler: reads!(lindex),
@@ -165,6 +169,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Sets the element of a list at an index.",
             complexity: "O(N), N being the number of list nodes from the nearer end",
             syntax: "key index element",
+            cost: Cost::Arguments,
             ..LIST
         },
         handler: writes!(lset),
@@ -180,6 +185,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Inserts an element into a list next to a pivot element.",
             complexity: "O(N), N being the number of elements before the pivot",
             syntax: "key <BEFORE | AFTER> pivot element",
+            cost: Cost::Freeing,
             ..LIST
         },
         handler: writes!(linsert),
@@ -191,6 +197,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Removes occurrences of a value from a list.",
             complexity: "O(N), N being the length of the list",
             syntax: "key count element",
+            cost: Cost::Freeing,
             ..REMOVING
         },
         handler: writes!(lrem),
@@ -202,6 +209,9 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Keeps only a range of a list.",
             complexity: "O(N), N being the number of elements removed",
             syntax: "key start stop",
+            cost: Cost::Of(|args, keyspace, db| {
+                trimmed(args, keyspace, db).unwrap_or(0) * cost::TRIMMED
+            }),
             ..REMOVING
         },
         handler: writes!(ltrim),
@@ -215,6 +225,9 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the positions of a value in a list.",
             complexity: "O(N), N being the number of elements scanned",
             syntax: "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
+            reach: Reach::SmallIf(|args| {
+                long::value_of(args, 1, "maxlen").is_some_and(|at| long::is_few(args, at))
+            }),
             ..GIVING
         },
         handler: reads!(lpos),
@@ -499,6 +512,15 @@ fn lrem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     })?;
     keyspace.notice_change(Class::List, "lrem", context.db, args[1]);
     Ok(found.into())
+}
+
+/// How many elements an LTRIM would remove.
+fn trimmed(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
+    let _no_touch = NoTouch::begin();
+    let len = keyspace.list(db, args[1], keyspace.stamp()).ok()??.len() as i64;
+    let index = |arg| parse_integer(arg).map(|at| if at < 0 { at + len } else { at }.clamp(0, len));
+    let kept = (index(args[3])? - index(args[2])?).max(0);
+    Some((len - kept) as usize)
 }
 
 fn ltrim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {

@@ -8,9 +8,7 @@ use base::Db;
 use keyspace::Keyspace;
 
 use crate::argument::is;
-use crate::geo::search::candidates;
-use crate::sorted_sets::ranges::asked_for;
-use crate::{Categories, Flags, Spec};
+use crate::{Categories, Flags, Reach, Spec};
 
 /// What looks at no more than this is read within a few milliseconds.
 pub const SHORT_BYTES: usize = 4 << 20;
@@ -35,25 +33,24 @@ fn looked_at(spec: &Spec, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize 
     if spec.categories.contains(Categories::SCRIPTING) {
         return usize::MAX;
     }
-    if spec.name == "step" {
-        return crate::cross::step::effort(args[1], keyspace).unwrap_or(0);
+    if let Reach::Of(estimate) = spec.reach {
+        return estimate(args, keyspace, db);
     }
     let last_key = spec.key_positions(args).last().unwrap_or(0);
     // Most say so, and then no key is looked up for it.
-    if is_bounded(spec.name, args, last_key) {
+    if is_bounded(spec.reach, args, last_key) {
         return 0;
     }
     let keys = spec.key_positions(args);
     let entries = keys.filter_map(|key| keyspace.entry(db, args[key]));
     let sizes = entries.map(|entry| entry.memory_bytes());
-    let bytes = match spec.name {
+    let bytes = match spec.reach {
         _ if last_key == 0 => keyspace.memory_used(),
-        // It compares each byte of the one with each of the other.
-        "lcs" => sizes.fold(1, usize::saturating_mul),
+        Reach::Product => sizes.fold(1, usize::saturating_mul),
         _ => sizes.fold(0, usize::saturating_add),
     };
     let is_short = || {
-        let members = members_looked_at(spec.name, args, keyspace, db);
+        let members = (spec.members)(args, keyspace, db);
         members.is_some_and(|members| members as u64 <= SHORT_COUNT)
     };
     if bytes <= SMALL_BYTES || is_short() {
@@ -63,73 +60,47 @@ fn looked_at(spec: &Spec, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize 
     }
 }
 
-/// At how many members of a sorted set a range or a search of places looks; none if it is neither.
-pub(crate) fn members_looked_at(
-    name: &str,
-    args: &[&[u8]],
-    keyspace: &Keyspace,
-    db: Db,
-) -> Option<usize> {
-    let (name, args) = match name {
-        "zrangestore" => ("zrange", &args[1..]),
-        name => (name, args),
-    };
-    asked_for(name, args, keyspace, db).or_else(|| candidates(name, args, keyspace, db))
-}
-
-/// Whether the arguments say that it looks at a small part only. Format 1 charges scripts by this answer, so it must
-/// not change for the commands of that format.
-pub(crate) fn is_bounded(name: &str, args: &[&[u8]], last_key: usize) -> bool {
-    let number =
-        |at: usize| -> Option<i64> { std::str::from_utf8(args.get(at)?).ok()?.parse().ok() };
-    let is_small = |number: Option<i64>| number.is_some_and(|n| n.unsigned_abs() <= SHORT_COUNT);
-    // None at all stands for all of them.
-    let is_few = |number: Option<i64>| number != Some(0) && is_small(number);
-    let after = |word: &str| {
-        let mut options = args.iter().skip(last_key + 1);
-        options
-            .rposition(|arg| is(arg, word))
-            .map(|at| last_key + 1 + at)
-    };
-    match name {
-        "randomkey" | "object" | "memory" | "watch" | "lindex" | "geopos" | "geohash"
-        | "geodist" => true,
-        "hrandfield" | "srandmember" | "zrandmember" => args.len() == 2 || is_small(number(2)),
-        "scan" | "hscan" | "sscan" | "zscan" | "xrange" | "xrevrange" => match after("count") {
-            Some(at) => is_small(number(at + 1)),
-            // One id is one entry at the most.
-            None => name.ends_with("scan") || args[2] == args[3],
-        },
-        "lpos" => after("maxlen").is_some_and(|at| is_few(number(at + 1))),
-        // Its options stand before the keys.
-        "xread" => {
-            let keys = args.iter().position(|arg| is(arg, "streams")).unwrap_or(0);
-            let count = args[..keys].iter().position(|arg| is(arg, "count"));
-            count.is_some_and(|at| is_few(number(at + 1)))
-        }
-        "xpending" => args.len() == 3 || !is(args[3], "idle") && is_small(number(5)),
-        "xinfo" => args.len() < 6 || is_few(number(5)),
-        // Their limits are those of what they give, not of what they look at.
-        "sort" | "sort_ro" | "sintercard" | "zintercard" => false,
-        _ => match after("limit") {
-            Some(at) => is_small(number(at + 1)) && is_small(number(at + 2)),
-            None => {
-                let by_index = matches!(
-                    name,
-                    "lrange" | "zrevrange" | "getrange" | "substr" | "bitcount"
-                ) || name == "zrange"
-                    && !args
-                        .iter()
-                        .any(|arg| is(arg, "byscore") || is(arg, "bylex"));
-                by_index && is_short_span(number(2), number(3))
-            }
-        },
+/// Whether the arguments say that it looks at a small part only.
+pub(crate) fn is_bounded(reach: Reach, args: &[&[u8]], last_key: usize) -> bool {
+    match reach {
+        Reach::Limited | Reach::Product => is_limited(args, last_key).unwrap_or(false),
+        Reach::All | Reach::Of(_) => false,
+        Reach::Small => true,
+        Reach::Sample => args.len() == 2 || is_small(args, 2),
+        Reach::Page => value_of(args, last_key, "count").is_none_or(|at| is_small(args, at)),
+        Reach::Span => is_limited(args, last_key).unwrap_or_else(|| is_short_span(args)),
+        Reach::SmallIf(holds) => holds(args),
     }
 }
 
-/// Whether a range is short whatever the length of what it is taken from.
-fn is_short_span(first: Option<i64>, last: Option<i64>) -> bool {
-    match (first, last) {
+fn number(args: &[&[u8]], at: usize) -> Option<i64> {
+    std::str::from_utf8(args.get(at)?).ok()?.parse().ok()
+}
+
+/// Whether that argument is a small number.
+pub(crate) fn is_small(args: &[&[u8]], at: usize) -> bool {
+    number(args, at).is_some_and(|number| number.unsigned_abs() <= SHORT_COUNT)
+}
+
+/// The same for a count in which 0 stands for all.
+pub(crate) fn is_few(args: &[&[u8]], at: usize) -> bool {
+    number(args, at) != Some(0) && is_small(args, at)
+}
+
+/// The position after the last such option that follows the keys.
+pub(crate) fn value_of(args: &[&[u8]], last_key: usize, option: &str) -> Option<usize> {
+    let mut options = args.iter().skip(last_key + 1);
+    Some(last_key + 2 + options.rposition(|arg| is(arg, option))?)
+}
+
+/// Whether the call's `LIMIT offset count` is small, if it has one.
+pub(crate) fn is_limited(args: &[&[u8]], last_key: usize) -> Option<bool> {
+    value_of(args, last_key, "limit").map(|at| is_small(args, at) && is_small(args, at + 1))
+}
+
+/// Whether the range after the key is short whatever the length of what it is taken from.
+pub(crate) fn is_short_span(args: &[&[u8]]) -> bool {
+    match (number(args, 2), number(args, 3)) {
         (Some(first), Some(last)) if (first < 0) == (last < 0) => {
             first > last || first.abs_diff(last) < SHORT_COUNT
         }

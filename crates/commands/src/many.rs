@@ -4,7 +4,7 @@ use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, SYNTAX, parse_integer, string_of};
 use crate::lifetime::SetOptions;
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::split::{Gather, Split};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
@@ -58,6 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "request_policy:multi_shard",
                 "response_policy:all_succeeded",
             ],
+            cost: Cost::Arguments,
             ..MANY
         },
         handler: writes!(mset),
@@ -78,6 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Sets several keys to strings unless one of them exists.",
             complexity: "O(N), N being the number of keys",
             syntax: "key value [key value ...]",
+            cost: Cost::Arguments,
             ..MANY
         },
         handler: writes!(msetnx),
@@ -98,6 +100,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "request_policy:multi_shard",
                 "response_policy:all_succeeded",
             ],
+            cost: Cost::Arguments,
             ..MANY
         },
         handler: writes!(msetex),

@@ -4,7 +4,7 @@ use base::Feature;
 use keyspace::{Encoding, Entry, Eviction, Keyspace, Kind, Policy};
 
 use crate::argument::{Outcome, is, parse_integer};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Spec};
 use crate::table::reads;
 use crate::{Command, CommandId, ReadContext, Reply};
 
@@ -64,6 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
                 ..SUBCOMMAND
             },
         ],
+        reach: Reach::Small,
         ..Spec::EMPTY
     },
     handler: reads!(object),

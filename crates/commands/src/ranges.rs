@@ -3,7 +3,7 @@
 use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, STRING_BYTES_MAX, TOO_LONG, integer, string_of};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec, Steps};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
 
@@ -22,6 +22,7 @@ const GETRANGE: Spec = Spec {
     summary: "Returns a byte range of the string at a key.",
     complexity: "O(N), N being the length of the range",
     syntax: "key start end",
+    reach: Reach::Span,
     ..STRING
 };
 
@@ -82,6 +83,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Overwrites a byte range of a string, padding with zero bytes.",
             complexity: "O(N), N being the length of the value",
             syntax: "key offset value",
+            cost: Cost::Padding,
+            steps: Steps::Padding,
             ..STRING
         },
         handler: writes!(setrange),

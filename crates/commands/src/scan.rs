@@ -5,7 +5,7 @@ use keyspace::{Keyspace, Kind};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
 use crate::keys::kind_name;
-use crate::spec::{Categories, Flags, Spec};
+use crate::spec::{Categories, Flags, Reach, Spec};
 use crate::split::{Gather, Split};
 use crate::table::reads;
 use crate::{Command, CommandId, ReadContext, Reply, glob, transient, work};
@@ -34,6 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "response_policy:special",
             ],
             split: Split::ByCursor,
+            reach: Reach::Page,
             ..GENERIC
         },
         handler: reads!(scan),
@@ -66,6 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "nondeterministic_output",
             ],
             split: Split::Everywhere(Gather::AnyOne),
+            reach: Reach::Small,
             ..GENERIC
         },
         handler: reads!(randomkey),

@@ -33,11 +33,11 @@ use self::running::{Access, Caller, Limit, Running, TOO_MANY_MESSAGES};
 use self::watch::Watched;
 use crate::argument::{Outcome, integer, is, owned};
 use crate::cross::Halt;
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::split::{Gather, Split};
 use crate::table::writes;
 use crate::{
-    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, format1, help,
+    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, cost, format1, help,
 };
 
 /// A longer text is none: it is compiled at once, which takes time.
@@ -97,7 +97,10 @@ const EVERYWHERE: &[&str] = &["request_policy:all_nodes", "response_policy:all_s
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(230),
-        spec: EVAL,
+        spec: Spec {
+            cost: Cost::Of(|args, _, _| args[1].len() * cost::COMPILED),
+            ..EVAL
+        },
         handler: Handler::Flush(|keyspace, args, context| {
             eval(keyspace, args, context, Caller::UNBOUND)
         }),
@@ -206,6 +209,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     ..SUBCOMMAND
                 },
             ],
+            cost: Cost::Of(|args, _, _| args.get(2).map_or(0, |text| text.len() * cost::COMPILED)),
             ..SUBCOMMAND
         },
         handler: writes!(script),

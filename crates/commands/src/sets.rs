@@ -8,7 +8,7 @@ use keyspace::{Absent, Class, Keyspace, Set};
 use crate::argument::{Outcome, SYNTAX, length};
 use crate::chance::Picks;
 use crate::scan::{self, Options};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient};
 
@@ -126,6 +126,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N), N being the number of members removed",
             syntax: "key [count]",
             tips: &["nondeterministic_output"],
+            cost: Cost::Popping,
             ..SET
         },
         handler: writes!(spop),
@@ -139,6 +140,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N), N being the number of members returned",
             syntax: "key [count]",
             tips: &["nondeterministic_output"],
+            reach: Reach::Sample,
             ..GIVING
         },
         handler: reads!(srandmember),
@@ -172,6 +174,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(1) per call, O(N) for a full scan, N being the number of members",
             syntax: "key cursor [MATCH pattern] [COUNT count]",
             tips: &["nondeterministic_output"],
+            reach: Reach::Page,
             ..GIVING
         },
         handler: reads!(sscan),

@@ -15,7 +15,7 @@ use crate::keys::delete;
 use crate::reply::TOO_LONG;
 use crate::score;
 use crate::selection::sorted_part;
-use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Reach, Spec, Traits};
 use crate::split::Split;
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
@@ -44,6 +44,7 @@ const SORT_RO: Spec = Spec {
     complexity: "O(N+M*log(M)), N being the number of elements and M the number returned",
     syntax: "key [BY key-pattern] [LIMIT offset count] [GET key-pattern [GET key-pattern ...]] [ASC | DESC] [ALPHA]",
     split: Split::ByPattern,
+    reach: Reach::All,
     ..Spec::EMPTY
 };
 
@@ -66,6 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the elements of a list, set or sorted set, sorted, or stores them in a list.",
             syntax: "key [BY key-pattern] [LIMIT offset count] [GET key-pattern [GET key-pattern ...]] [ASC | DESC] [ALPHA] \
                      [STORE destination]",
+            traits: Traits::COMPOUNDS,
             ..SORT_RO
         },
         handler: writes!(sort),

@@ -16,7 +16,7 @@ use crate::chance::Picks;
 use crate::keys::delete;
 use crate::scan::{self, Options};
 use crate::score::{self, LexRange, ScoreRange};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -192,6 +192,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(M log N), M being the number of members returned and N the size of the set",
             syntax: "key [count [WITHSCORES]]",
             tips: &["nondeterministic_output"],
+            reach: Reach::Sample,
             ..SORTED_SET
         },
         handler: reads!(zrandmember),
@@ -208,6 +209,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(1) per call, O(N) for a full scan, N being the number of members",
             syntax: "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
             tips: &["nondeterministic_output"],
+            reach: Reach::Page,
             ..SORTED_SET
         },
         handler: reads!(zscan),

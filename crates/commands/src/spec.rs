@@ -2,6 +2,7 @@
 //! documentation share.
 
 mod arguments;
+mod facts;
 mod flags;
 mod keys;
 
@@ -9,7 +10,8 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 pub use arguments::{Argument, ArgumentKind};
-pub use flags::{Categories, Flags, KeyFlags};
+pub use facts::{Cost, Estimate, Reach, Steps};
+pub use flags::{Categories, Flags, KeyFlags, Traits};
 pub use keys::{Begin, Find, KeySpec};
 
 use crate::Reply;
@@ -17,7 +19,7 @@ use crate::argument::is;
 use crate::compared::Comparison;
 use crate::split::Split;
 
-/// A command or a subcommand as Redis 7 describes it.
+/// A command or a subcommand: how Redis describes it, and every fact by which other code treats it differently from the rest.
 ///
 /// Records are constants that end in `..Spec::EMPTY`.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +52,16 @@ pub struct Spec {
     pub tips: &'static [&'static str],
     /// What becomes of a call whose data lies in several shards.
     pub split: Split,
+    /// Facts that are either true or false.
+    pub traits: Traits,
+    /// How long it takes if it writes.
+    pub cost: Cost,
+    /// How much it looks at if it reads.
+    pub reach: Reach,
+    /// For a range or a search in a sorted set: how many members it visits, unless it is refused.
+    pub members: Estimate<Option<usize>>,
+    /// What a script pays for it.
+    pub steps: Steps,
     /// What a container holds; their names all start with its name and `|`.
     pub subcommands: &'static [Spec],
 }
@@ -82,6 +94,11 @@ impl Spec {
         deprecated: None,
         tips: &[],
         split: Split::Never,
+        traits: Traits::NONE,
+        cost: Cost::ByFlags,
+        reach: Reach::Limited,
+        members: |_, _, _| None,
+        steps: Steps::Fixed(0),
         subcommands: &[],
     };
 

@@ -19,9 +19,9 @@ use base::{Feature, Format, Timestamp};
 use keyspace::{Absent, Class, Group, Keyspace, StreamEntry, StreamId};
 
 use crate::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, long, transient};
 use idmp::IdmpOption;
 use ids::NewId;
 use trimming::Trimming;
@@ -45,6 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(1), and O(N) where N entries are trimmed",
             syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
             tips: &["nondeterministic_output"],
+            cost: Cost::Of(trimming::cost),
             ..STREAM
         },
         handler: writes!(add, Sender::Client),
@@ -108,6 +109,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N), N being the number of entries deleted; whole stream nodes are freed at once",
             syntax: "key <<MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]>",
             tips: &["nondeterministic_output"],
+            cost: Cost::Of(trimming::cost),
             ..STREAM
         },
         handler: writes!(trim, Sender::Client),
@@ -134,6 +136,11 @@ const RANGE: Spec = Spec {
     flags: Flags::READONLY,
     keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
     complexity: "O(N), N being the number of entries returned",
+    reach: Reach::SmallIf(|args| match long::value_of(args, 1, "count") {
+        Some(at) => long::is_small(args, at),
+        // One id is one entry at the most.
+        None => args[2] == args[3],
+    }),
     ..STREAM
 };
 

@@ -7,7 +7,7 @@ use crate::argument::{Outcome, owned, string_of};
 use crate::expiry;
 use crate::keys::delete;
 use crate::lifetime::{Lifetime, SetOptions, Unit, positive_expiry};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
 
@@ -46,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key value [NX | XX | IFEQ compared-value | IFNE compared-value | IFDEQ digest | IFDNE digest] \
                      [GET] [EX seconds | PX milliseconds | \
                      EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
+            cost: Cost::Digesting,
             ..STRING
         },
         handler: writes!(set),
@@ -75,6 +76,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.0.0",
             summary: "Sets a key to a string with a TTL in seconds.",
             syntax: "key seconds value",
+            cost: Cost::Arguments,
             ..STRING
         },
         handler: writes!(setex),
@@ -90,6 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.6.0",
             summary: "Sets a key to a string with a TTL in milliseconds.",
             syntax: "key milliseconds value",
+            cost: Cost::Arguments,
             ..STRING
         },
         handler: writes!(psetex),
@@ -122,6 +125,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "6.2.0",
             summary: "Returns the string at a key and removes the key.",
             syntax: "key",
+            cost: Cost::Freeing,
             ..STRING
         },
         handler: writes!(getdel),
@@ -136,6 +140,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Sets a key to a string and returns the old value.",
             syntax: "key value",
             deprecated: Some(("6.2.0", "`SET` with the `!GET` argument")),
+            cost: Cost::Freeing,
             ..STRING
         },
         handler: writes!(getset),

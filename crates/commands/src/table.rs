@@ -5,7 +5,7 @@ use keyspace::{Discarded, Keyspace, Lookups};
 
 use crate::database::SWAPDB_FORMAT1;
 use crate::transient;
-use crate::{Reply, Spec, eviction};
+use crate::{Cost, Estimate, Reply, Spec, eviction};
 
 /// A command's number in the log. It never changes and is never used again for another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,6 +24,12 @@ pub struct Command {
 }
 
 impl Command {
+    /// The same with a rule for its cost.
+    pub(crate) const fn costing(mut self, estimate: Estimate) -> Command {
+        self.spec.cost = Cost::Of(estimate);
+        self
+    }
+
     /// The first format that has it, which follows from its id.
     #[inline]
     pub const fn format(&self) -> Format {
@@ -91,7 +97,14 @@ macro_rules! writes {
     };
 }
 
-pub(crate) use {reads, writes};
+/// Makes an [`Estimate`] of a function that takes further arguments.
+macro_rules! estimates {
+    ($run:ident $(, $more:expr)*) => {
+        |args, keyspace, db| $run(args, keyspace, db $(, $more)*)
+    };
+}
+
+pub(crate) use {estimates, reads, writes};
 
 /// What a read knows beside its arguments.
 #[derive(Clone, Copy, Debug)]

@@ -19,7 +19,7 @@ use keyspace::{Discarded, Keyspace, Lookups, Version};
 use crate::argument::Outcome;
 use crate::cross::{self, Halt};
 use crate::log::{self, LogError};
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Reach, Spec};
 use crate::table::{apply_if_full, reads};
 use crate::{
     Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, cost, eviction,
@@ -34,6 +34,7 @@ pub static WATCH: Command = Command {
         arity: -2,
         flags: Flags::READONLY,
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
+        reach: Reach::Small,
         ..Spec::EMPTY
     },
     handler: reads!(watch),
@@ -46,6 +47,7 @@ pub static EXEC: Command = Command {
         name: "exec",
         arity: 3,
         flags: Flags::WRITE,
+        cost: Cost::Of(|args, keyspace, _| cost::of_transaction(args[2], keyspace)),
         ..Spec::EMPTY
     },
     handler: Handler::Flush(exec),

@@ -4,7 +4,7 @@ use keyspace::{Class, Keyspace};
 
 use super::{BITMAP, BITS_MAX, CHANGE, NO_OFFSET, READ};
 use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec, Steps};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
 
@@ -21,6 +21,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(1) for each operation",
             syntax: "key [<GET encoding bit-offset | [OVERFLOW <WRAP | SAT | FAIL>] \
                      <SET encoding bit-offset number | INCRBY encoding bit-offset increment>> ...]",
+            cost: Cost::Padding,
+            steps: Steps::Padding,
             ..BITMAP
         },
         handler: writes!(bitfield),

@@ -8,7 +8,7 @@ use keyspace::{Keyspace, Kind};
 
 use super::Wait;
 use crate::streams::blocking as streams;
-use crate::{Command, CommandId, Flags, Handler, Reply, Spec, WriteContext};
+use crate::{Command, CommandId, Cost, Flags, Handler, Reply, Spec, WriteContext};
 
 const FLAGS: Flags = Flags::WRITE.with(Flags::BLOCKING).with(Flags::FAST);
 
@@ -35,6 +35,7 @@ pub static READY_IN_GROUP: Command = Command {
         name: "xreadgroup",
         arity: -7,
         flags: FLAGS,
+        cost: Cost::CountedOrAll,
         ..Spec::EMPTY
     },
     handler: Handler::Write(ready_in_group),

@@ -48,6 +48,8 @@ pub const LACKS_MEMORY: Reply<'static> = Reply::refusal(
 const LEAST_HEADROOM_BYTES: usize = 1 << 20;
 /// A page up to this size may use that headroom, so that nearly empty slots always move.
 const SMALL_PAGE_BYTES: usize = 16 << 10;
+/// The [cost](crate::cost) of freeing one key.
+const FREED_KEY: usize = 128;
 
 /// Takes [`survey_argument`] and returns a [`Survey`].
 pub static SURVEY: Command = internal(
@@ -85,7 +87,8 @@ pub static ACCEPT: Command = internal(
     "slots-accept",
     5,
     Handler::Write(|keyspace, args, _| accept(keyspace, args).unwrap_or(MALFORMED)),
-);
+)
+.costing(|args, keyspace, _| (keyspace.staged_bytes() + args[3].len()).saturating_mul(4));
 /// Takes [`Batch::encode`]. Only [`LEAVE`] stages it.
 pub(super) static DROP: Command = internal(
     466,
@@ -98,7 +101,10 @@ pub(super) static DROP: Command = internal(
         }
         None => MALFORMED,
     }),
-);
+)
+.costing(|args, keyspace, _| {
+    Batch::decode(args[1]).map_or(0, |batch| keyspace.keys_in(batch.range) * FREED_KEY)
+});
 /// Takes a [`Survey::scripts`] and a byte. Returns the loaded scripts that this lacks, and unless the byte is 0 also those that
 /// came with a call: for each a byte that is 1 if it is loaded, its digest, and its text behind its length.
 pub static SCRIPTS: Command = internal(
@@ -404,16 +410,6 @@ fn keep_scripts(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Reply<'stat
         }
     }
     Some(Reply::Ok)
-}
-
-/// The estimated [`cost`](crate::cost) of a call of [`ACCEPT`] or [`DROP`].
-pub(crate) fn cost(command: &Command, args: &[&[u8]], keyspace: &Keyspace) -> usize {
-    /// Freeing one key.
-    const KEY: usize = 128;
-    match command.id == ACCEPT.id {
-        true => (keyspace.staged_bytes() + args[3].len()).saturating_mul(4),
-        false => Batch::decode(args[1]).map_or(0, |batch| keyspace.keys_in(batch.range) * KEY),
-    }
 }
 
 /// Whether the first of these encoded commands decides who owns slots or may get them; see [`NONCE_MARK`].

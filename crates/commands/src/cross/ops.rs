@@ -4,9 +4,10 @@ use base::{Db, Timestamp};
 use keyspace::{Class, Keyspace};
 
 use crate::argument::{owned, parse_integer};
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::{
-    Command, CommandId, Handler, Reply, WriteContext, by_name, dump, log, scripts, transaction,
+    Command, CommandId, Handler, Reply, WriteContext, by_name, cost, dump, log, scripts,
+    transaction,
 };
 
 /// Replaces a key. Its arguments are the key, its expiry in Unix ms or -1, a DUMP payload or nothing to remove the key, and
@@ -18,6 +19,7 @@ pub(super) static PUT: Command = Command {
         arity: -4,
         flags: Flags::WRITE.with(Flags::DENYOOM),
         keys: &[KeySpec::one(1, KeyFlags::OW)],
+        cost: Cost::Of(|args, _, _| args[3].len() * cost::LOADED),
         ..Spec::EMPTY
     },
     handler: Handler::Write(put),

@@ -54,7 +54,8 @@ pub static LOCK: Command = internal(
     "lock",
     2,
     Handler::Write(|keyspace, args, _| or_malformed(lock(keyspace, args[1]))),
-);
+)
+.costing(decoding);
 /// Takes [`ids_argument`] with one id, and returns a vote.
 pub static RENEW: Command = internal(
     441,
@@ -74,21 +75,24 @@ pub static PREPARE: Command = internal(
     "prepare",
     2,
     Handler::Write(|keyspace, args, _| or_malformed(prepare(keyspace, args[1]))),
-);
+)
+.costing(|args, keyspace, db| proposal_cost(args, keyspace, db).max(decoding(args, keyspace, db)));
 /// Takes a [`Proposal`] and returns a vote with the replies.
 pub static DECIDE: Command = internal(
     423,
     "decide",
     2,
     Handler::Flush(|keyspace, args, _| decide(keyspace, args[1], true)),
-);
+)
+.costing(proposal_cost);
 /// Takes [`commit_argument`].
 pub static COMMIT: Command = internal(
     424,
     "commit",
     2,
     Handler::Flush(|keyspace, args, _| commit(keyspace, args[1], true)),
-);
+)
+.costing(commit_cost);
 /// Takes [`ids_argument`].
 pub static RELEASE: Command = internal(
     425,
@@ -115,7 +119,8 @@ pub static FORGET: Command = internal(
         ids(args[1]).for_each(|id| drop(keyspace.locks_mut().decisions.remove(&id)));
         Reply::Ok
     }),
-);
+)
+.costing(decoding);
 /// Returns the transactions that are here. Its argument is empty or a [`writers_argument`].
 pub static HOLDING: Command = internal(
     428,
@@ -622,15 +627,19 @@ fn awaited(keyspace: &Keyspace, mut bytes: &[u8], context: ReadContext) -> Optio
     )
 }
 
-/// The estimated cost of the commands that a call of [`PREPARE`], [`DECIDE`] or [`COMMIT`] may run.
-pub(crate) fn cost(command: &Command, bytes: &[u8], keyspace: &Keyspace) -> Option<usize> {
-    Some(match command.id == COMMIT.id {
-        true => work::cost_of(
-            &keyspace.locks().holder(ids(bytes).next()?)?.staged,
-            keyspace,
-        ),
-        false => work::cost_of(proposed(bytes)?, keyspace),
-    })
+fn decoding(args: &[&[u8]], _: &Keyspace, _: Db) -> usize {
+    args[1].len() * 4
+}
+
+fn proposal_cost(args: &[&[u8]], keyspace: &Keyspace, _: Db) -> usize {
+    proposed(args[1]).map_or(0, |commands| work::cost_of(commands, keyspace))
+}
+
+fn commit_cost(args: &[&[u8]], keyspace: &Keyspace, _: Db) -> usize {
+    let holder = ids(args[1])
+        .next()
+        .and_then(|id| keyspace.locks().holder(id));
+    holder.map_or(0, |holder| work::cost_of(&holder.staged, keyspace))
 }
 
 /// Whether the call proposes a command that may add data.

@@ -17,7 +17,7 @@ use super::{
     spans_keyspace,
 };
 use crate::argument::owned;
-use crate::spec::{Flags, Spec};
+use crate::spec::{Flags, Reach, Spec};
 use crate::split::Split;
 use crate::work::Meter;
 use crate::{
@@ -46,6 +46,7 @@ pub static STEP: Command = Command {
         name: "step",
         arity: 2,
         flags: Flags::READONLY,
+        reach: Reach::Of(|args, keyspace, _| effort(args[1], keyspace).unwrap_or(0)),
         ..Spec::EMPTY
     },
     handler: Handler::Read(|keyspace, args, context| {
@@ -301,7 +302,7 @@ impl Progress {
 }
 
 /// The [`effort`](crate::effort) of a call of [`STEP`].
-pub(crate) fn effort(bytes: &[u8], keyspace: &Keyspace) -> Option<usize> {
+fn effort(bytes: &[u8], keyspace: &Keyspace) -> Option<usize> {
     let (step, mut args) = (Step::decode(bytes)?, Vec::new());
     let of_call = match decode(&mut { step.call }, &mut args) {
         None => 0,

@@ -9,8 +9,8 @@ use super::polygon::Polygon;
 use super::{GEO, READ, distance_reply, position, position_reply, unit};
 use crate::argument::{Outcome, SYNTAX, integer, is, small_integer};
 use crate::selection::sorted_part;
-use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec};
-use crate::table::{reads, writes};
+use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec, Traits};
+use crate::table::{estimates, reads, writes};
 use crate::{
     Command, CommandId, ReadContext, Reply, WriteContext, score, sorted_sets, transient, work,
 };
@@ -63,6 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                      <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | \
                      BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> \
                      [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+            members: estimates!(candidates, Form::Options { stores: false }),
             ..SEARCH
         },
         handler: reads!(read, Form::Options { stores: false }),
@@ -79,6 +80,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                      <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | \
                      BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> \
                      [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
+            traits: Traits::COMPOUNDS,
+            members: estimates!(candidates, Form::Options { stores: true }),
             ..SEARCH
         },
         handler: writes!(write, Form::Options { stores: true }, "geosearchstore"),
@@ -90,6 +93,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns or stores the members within a radius of a point.",
             syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
                      [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
+            members: estimates!(candidates, Form::Around { stores: true }),
             ..RADIUS
         },
         handler: writes!(write, Form::Around { stores: true }, "georadiusstore"),
@@ -105,6 +109,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
                      [COUNT count [ANY]] [ASC | DESC]",
             deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")),
+            members: estimates!(candidates, Form::Around { stores: false }),
             ..RADIUS
         },
         handler: reads!(read, Form::Around { stores: false }),
@@ -126,6 +131,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "6.2.0",
                 "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
             )),
+            members: estimates!(candidates, Form::AroundMember { stores: true }),
             ..RADIUS
         },
         handler: writes!(write, Form::AroundMember { stores: true }, "georadiusstore"),
@@ -145,6 +151,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "6.2.0",
                 "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments",
             )),
+            members: estimates!(candidates, Form::AroundMember { stores: false }),
             ..RADIUS
         },
         handler: reads!(read, Form::AroundMember { stores: false }),
@@ -414,17 +421,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// How many members a search looks at; none if it is no search, or would be refused.
-pub(crate) fn candidates(name: &str, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
-    let form = match name {
-        "geosearch" => Form::Options { stores: false },
-        "geosearchstore" => Form::Options { stores: true },
-        "georadius" => Form::Around { stores: true },
-        "georadius_ro" => Form::Around { stores: false },
-        "georadiusbymember" => Form::AroundMember { stores: true },
-        "georadiusbymember_ro" => Form::AroundMember { stores: false },
-        _ => return None,
-    };
+/// How many members a search looks at; none if it would be refused.
+fn candidates(args: &[&[u8]], keyspace: &Keyspace, db: Db, form: Form) -> Option<usize> {
     let set = keyspace.sorted_set_of(keyspace.entry(db, args[form.source()])?)?;
     let search = Search::parse(form, args, Some(set), keyspace.format()).ok()?;
     let area = search.area()?;

@@ -9,7 +9,7 @@ use super::moving::{Taking, end, move_one};
 use super::{LIST, pop_one, popped_from};
 use crate::argument::{Outcome, owned};
 use crate::blocking::timeout;
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -22,6 +22,7 @@ const POPPING: Spec = Spec {
     keys: &[KeySpec::range(1, -2, 1, TAKEN)],
     complexity: "O(N), N being the number of keys",
     syntax: "key [key ...] timeout",
+    cost: Cost::Arguments,
     ..LIST
 };
 
@@ -32,6 +33,7 @@ const MOVING: Spec = Spec {
         KeySpec::one(2, KeyFlags::RW.with(KeyFlags::INSERT)),
     ],
     complexity: "O(1)",
+    cost: Cost::Arguments,
     ..LIST
 };
 
@@ -90,6 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pops elements from the first non-empty list, blocking while all are empty.",
             complexity: "O(N+M), N being the number of keys and M the number of elements popped",
             syntax: "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
+            cost: Cost::Counted,
             ..LIST
         },
         handler: writes!(blmpop),

@@ -4,7 +4,7 @@ use keyspace::{Absent, Class, End, Keyspace};
 
 use super::{LIST, pop_one, pop_several, popped_from, pushed};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -19,6 +19,7 @@ const MOVING: Spec = Spec {
         KeySpec::one(2, KeyFlags::RW.with(KeyFlags::INSERT)),
     ],
     complexity: "O(1)",
+    cost: Cost::Arguments,
     ..LIST
 };
 
@@ -63,6 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pops elements from the first non-empty list.",
             complexity: "O(N+M), N being the number of keys and M the number of elements popped",
             syntax: "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
+            cost: Cost::Counted,
             ..LIST
         },
         handler: writes!(lmpop),

@@ -22,7 +22,7 @@ use super::{
 use crate::argument::{Outcome, is, owned, parse_integer};
 use crate::format1::SCRIPT_LIMITS;
 use crate::glob;
-use crate::spec::{Flags, Spec};
+use crate::spec::{Cost, Flags, Spec};
 use crate::split::{Gather, Split};
 use crate::table::writes;
 use crate::{
@@ -135,6 +135,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     ..LIBRARIES
                 },
             ],
+            cost: Cost::Of(|_, _, _| usize::MAX),
             ..LIBRARIES
         },
         handler: writes!(function),

@@ -6,10 +6,10 @@ use base::Feature;
 use keyspace::{Keyspace, Kind};
 
 use crate::eviction::NO_MEMORY;
-use crate::format1::{self, PADDING_WRITES};
+
 use crate::reply::TOO_LONG;
 use crate::work::{INSERT, Meter, VISIT};
-use crate::{Reply, Spec, WriteContext, transient};
+use crate::{Reply, Spec, Steps, WriteContext, format1, transient};
 
 /// Most arguments name an element to look up or to store.
 const ARGUMENT: u64 = 12;
@@ -35,21 +35,19 @@ impl Charge {
             format1::looked_at(spec, args, keyspace, context)
         } else {
             let of_arguments = args[1..].iter().map(|arg| ARGUMENT + arg.len() as u64 / 16);
-            let of_value = match spec.name {
-                "copy" | "dump" => value_steps(args[1], VISIT, keyspace, context),
+            let of_value = match spec.steps {
+                Steps::Fixed(steps) => steps,
+                Steps::Copying => value_steps(args[1], VISIT, keyspace, context),
                 // A string is stored with its key, so it moves. The parts of a collection are shared.
-                "rename" | "renamenx" => value_steps(args[1], 0, keyspace, context) / 4,
-                "move" => value_steps(args[1], 1, keyspace, context) / 4,
-                "incrbyfloat" | "hincrbyfloat" => {
-                    200 + format1::hidden(spec.name, args, keyspace, context)
+                Steps::Moving(per_element) => {
+                    value_steps(args[1], per_element, keyspace, context) / 4
                 }
-                "flushall" | "flushdb" => 500,
-                "pfselftest" => 2_000_000,
-                _ => 0,
+                Steps::Float => 200 + format1::hidden(spec.name, args, keyspace, context),
+                Steps::Padding | Steps::Restoring => 0,
             };
             of_arguments.sum::<u64>() + of_value
         };
-        let pads = PADDING_WRITES.contains(&spec.name);
+        let pads = matches!(spec.steps, Steps::Padding);
         Charge {
             steps,
             unpadded: pads.then(|| value_steps(args[1], 1, keyspace, context)),
@@ -72,9 +70,9 @@ impl Charge {
         if keyspace.format().lacks(Feature::ScriptLimits) {
             return self.steps + padding;
         }
-        let built = match (spec.name, reply) {
-            ("restore", Reply::Ok) => value_steps(args[1], INSERT, keyspace, context),
-            ("restore", _) => args[3].len() as u64,
+        let built = match (spec.steps, reply) {
+            (Steps::Restoring, Reply::Ok) => value_steps(args[1], INSERT, keyspace, context),
+            (Steps::Restoring, _) => args[3].len() as u64,
             (_, Reply::Error(_)) if *reply == TOO_LONG => Reply::OWNED_BYTES_MAX as u64 / 32,
             (_, Reply::Error(_))
                 if *reply == NO_MEMORY && keyspace.format().has(Feature::ResultBudgets) =>

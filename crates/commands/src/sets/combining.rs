@@ -9,7 +9,7 @@ use keyspace::{Class, Element, Keyspace, Set};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, non_negative};
 use crate::keys::delete;
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Flags, KeyFlags, KeySpec, Reach, Spec, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -32,6 +32,7 @@ const STORING: Spec = Spec {
         KeySpec::range(2, -1, 1, READ),
     ],
     syntax: "destination key [key ...]",
+    traits: Traits::COMPOUNDS,
     ..super::SET
 };
 
@@ -62,6 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: EACH_SET,
             syntax: "numkeys key [key ...] [LIMIT limit]",
             tips: &[],
+            reach: Reach::All,
             ..GIVING
         },
         handler: reads!(sintercard),

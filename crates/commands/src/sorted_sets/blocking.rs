@@ -9,7 +9,7 @@ use super::SORTED_SET;
 use super::popping::{End, Taking, pop};
 use crate::argument::{Outcome, owned};
 use crate::blocking::timeout;
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -55,6 +55,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pops members from the first non-empty sorted set, blocking while all are empty.",
             complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
             syntax: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
+            cost: Cost::Counted,
             ..SORTED_SET
         },
         handler: writes!(bzmpop),

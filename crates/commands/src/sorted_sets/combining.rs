@@ -10,7 +10,7 @@ use keyspace::{Element, Keyspace, Kind, Set, SortedSet};
 use super::{SORTED_SET, Scores, into_owned, members_reply, store};
 use crate::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
 use crate::score;
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Flags, KeyFlags, KeySpec, Reach, Spec, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -33,6 +33,7 @@ const STORING: Spec = Spec {
         KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE)),
         KeySpec::counted(2, 1, KeyFlags::RO.with(KeyFlags::ACCESS)),
     ],
+    traits: Traits::COMPOUNDS,
     ..SORTED_SET
 };
 
@@ -93,6 +94,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the size of the intersection of the given sets.",
             complexity: INTER,
             syntax: "numkeys key [key ...] [LIMIT limit]",
+            reach: Reach::All,
             ..READING
         },
         handler: reads!(zintercard),

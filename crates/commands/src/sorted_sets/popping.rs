@@ -5,7 +5,7 @@ use keyspace::{Absent, Class, Keyspace, SortedSet};
 
 use super::{SORTED_SET, into_owned};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext, transient};
 
@@ -19,6 +19,7 @@ const POPPING: Spec = Spec {
     since: "5.0.0",
     complexity: "O(M log N), M being the number of members popped and N the size of the set",
     syntax: "key [count]",
+    cost: Cost::Popping,
     ..SORTED_SET
 };
 
@@ -56,6 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Pops members from the first non-empty sorted set.",
             complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
             syntax: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
+            cost: Cost::Counted,
             ..SORTED_SET
         },
         handler: writes!(zmpop),

@@ -8,9 +8,9 @@ use keyspace::{Absent, Class, Element, Keyspace, SortedSet};
 use super::{SORTED_SET, into_owned, members_reply, store};
 use crate::argument::{Outcome, SYNTAX, integer, is};
 use crate::score::{LexRange, ScoreRange};
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
-use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Reach, Spec, Traits};
+use crate::table::{estimates, reads, writes};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, long, transient};
 
 const RANGE: &str =
     "O(log N + M), N being the size of the set and M the number of members in the range";
@@ -28,6 +28,7 @@ const REMOVING: Spec = Spec {
     flags: Flags::WRITE,
     keys: &[KeySpec::one(1, KeyFlags::RW.with(KeyFlags::DELETE))],
     complexity: RANGE,
+    cost: Cost::Removing,
     ..SORTED_SET
 };
 
@@ -39,6 +40,15 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "1.2.0",
             summary: "Returns a range of members by rank, score or lexicographic order.",
             syntax: "key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+            reach: Reach::SmallIf(|args| {
+                let by_rank = || {
+                    !args
+                        .iter()
+                        .any(|arg| is(arg, "byscore") || is(arg, "bylex"))
+                };
+                long::is_limited(args, 1).unwrap_or_else(|| by_rank() && long::is_short_span(args))
+            }),
+            members: estimates!(asked_for, None, None),
             ..READING
         },
         handler: reads!(range, None, None),
@@ -57,6 +67,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Stores a range of members by rank, score or lexicographic order.",
             complexity: RANGE,
             syntax: "destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
+            traits: Traits::COMPOUNDS,
+            members: |args, keyspace, db| asked_for(&args[1..], keyspace, db, None, None),
             ..SORTED_SET
         },
         handler: writes!(zrangestore),
@@ -69,6 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the members with scores in a range.",
             syntax: "key min-score max-score [WITHSCORES] [LIMIT offset count]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
+            members: estimates!(asked_for, Some(By::Score), Some(false)),
             ..READING
         },
         handler: reads!(range, Some(By::Score), Some(false)),
@@ -81,6 +94,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the members with scores in a range, the highest first.",
             syntax: "key max-score min-score [WITHSCORES] [LIMIT offset count]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
+            members: estimates!(asked_for, Some(By::Score), Some(true)),
             ..READING
         },
         handler: reads!(range, Some(By::Score), Some(true)),
@@ -93,6 +107,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the members in a lexicographic range; all scores must be equal.",
             syntax: "key min max [LIMIT offset count]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
+            members: estimates!(asked_for, Some(By::Name), Some(false)),
             ..READING
         },
         handler: reads!(range, Some(By::Name), Some(false)),
@@ -105,6 +120,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the members in a lexicographic range, in descending order.",
             syntax: "key max min [LIMIT offset count]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
+            members: estimates!(asked_for, Some(By::Name), Some(true)),
             ..READING
         },
         handler: reads!(range, Some(By::Name), Some(true)),
@@ -117,6 +133,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns a range of members by rank, the highest score first.",
             syntax: "key start stop [WITHSCORES]",
             deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` argument")),
+            reach: Reach::Span,
+            members: estimates!(asked_for, Some(By::Rank), Some(true)),
             ..READING
         },
         handler: reads!(range, Some(By::Rank), Some(true)),
@@ -128,6 +146,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.0.0",
             summary: "Removes a range of members by rank.",
             syntax: "key start stop",
+            members: estimates!(asked_for, Some(By::Rank), Some(false)),
             ..REMOVING
         },
         handler: writes!(zremrangebyrank),
@@ -139,6 +158,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "1.2.0",
             summary: "Removes the members with scores in a range.",
             syntax: "key min-score max-score",
+            members: estimates!(asked_for, Some(By::Score), Some(false)),
             ..REMOVING
         },
         handler: writes!(zremrangebyscore),
@@ -150,6 +170,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.8.9",
             summary: "Removes the members in a lexicographic range; all scores must be equal.",
             syntax: "key min max",
+            members: estimates!(asked_for, Some(By::Name), Some(false)),
             ..REMOVING
         },
         handler: writes!(zremrangebylex),
@@ -344,18 +365,14 @@ fn range<'k>(
     Ok(members_reply(members, query.with_scores))
 }
 
-/// How many members a call for a range would give, or remove; none if it is no such call, or would be refused.
-pub(crate) fn asked_for(name: &str, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
-    let (by, is_reversed) = match name {
-        "zrange" => (None, None),
-        "zrevrange" => (Some(By::Rank), Some(true)),
-        "zrangebyscore" | "zremrangebyscore" => (Some(By::Score), Some(false)),
-        "zrevrangebyscore" => (Some(By::Score), Some(true)),
-        "zrangebylex" | "zremrangebylex" => (Some(By::Name), Some(false)),
-        "zrevrangebylex" => (Some(By::Name), Some(true)),
-        "zremrangebyrank" => (Some(By::Rank), Some(false)),
-        _ => return None,
-    };
+/// How many members a call for a range would return or remove; none if it would be refused.
+fn asked_for(
+    args: &[&[u8]],
+    keyspace: &Keyspace,
+    db: Db,
+    by: Option<By>,
+    is_reversed: Option<bool>,
+) -> Option<usize> {
     let query = Query::parse(&args[2..], by, is_reversed, false).ok()?;
     let set = keyspace.sorted_set_of(keyspace.entry(db, args[1])?)?;
     Some(query.ranks(set, keyspace.format()).len())

@@ -164,3 +164,11 @@ bits! {
         VARIABLE_FLAGS = 10 "variable_flags",
     }
 }
+
+bits! {
+    /// Facts about a command that clients are not shown.
+    Traits {
+        /// In a transaction, its sources may be the results of earlier commands, which multiplies its cost.
+        COMPOUNDS = 0 "compounds",
+    }
+}

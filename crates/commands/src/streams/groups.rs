@@ -5,7 +5,7 @@ use keyspace::{Absent, Class, Keyspace, StreamId, StreamMut};
 
 use super::{STREAM, ids};
 use crate::argument::{Outcome, integer, is};
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec, lossy};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec, lossy};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext, help};
 
@@ -84,6 +84,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     ..STREAM
                 },
             ],
+            cost: Cost::Freeing,
             ..STREAM
         },
         handler: writes!(xgroup),

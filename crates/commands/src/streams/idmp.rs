@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{STREAM, ids};
 use crate::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is};
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext, work};
 
@@ -25,6 +25,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Sets how long and how many idempotent IDs a stream remembers for each producer.",
             complexity: "O(N), N being the number of idempotent IDs dropped",
             syntax: "key [IDMP-DURATION idmp-duration] [IDMP-MAXSIZE idmp-maxsize]",
+            cost: Cost::Freeing,
             ..STREAM
         },
         handler: writes!(xcfgset),

@@ -6,9 +6,9 @@ use keyspace::{Consumer, Group, Keyspace, Stream, StreamId};
 use super::groups::{no_group_of, wrong_subcommand};
 use super::{STREAM, entry_reply, ids, number};
 use crate::argument::{NO_SUCH_KEY, Outcome, integer, is};
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Flags, KeyFlags, KeySpec, Reach, Spec};
 use crate::table::reads;
-use crate::{Categories, Command, CommandId, ReadContext, Reply, help, transient, work};
+use crate::{Categories, Command, CommandId, ReadContext, Reply, help, long, transient, work};
 
 const SUBCOMMAND: Spec = Spec {
     flags: Flags::READONLY,
@@ -57,6 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
                 ..SUBCOMMAND
             },
         ],
+        reach: Reach::SmallIf(|args| args.len() < 6 || long::is_few(args, 5)),
         ..STREAM
     },
     handler: reads!(xinfo),

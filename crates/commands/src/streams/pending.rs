@@ -5,10 +5,10 @@ use keyspace::{Class, Group, Keyspace, Pending, StreamId, StreamMut};
 
 use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec, lossy};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Reach, Spec, lossy};
 use crate::table::{reads, writes};
 use crate::transient::Elements;
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, long, transient, work};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
@@ -22,6 +22,9 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N), N being the number of entries scanned; O(M) for the summary, M being the number of consumers",
             syntax: "key group [[IDLE milliseconds] start-id end-id count [consumer]]",
             tips: &["nondeterministic_output"],
+            reach: Reach::SmallIf(|args| {
+                args.len() == 3 || !is(args[3], "idle") && long::is_small(args, 5)
+            }),
             ..STREAM
         },
         handler: reads!(xpending),
@@ -53,6 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(1) if the count is small",
             syntax: "key group consumer min-idle-time start-id [COUNT count] [JUSTID]",
             tips: &["nondeterministic_output"],
+            cost: Cost::Counted,
             ..STREAM
         },
         handler: writes!(xautoclaim),

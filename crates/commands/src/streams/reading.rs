@@ -13,10 +13,10 @@ use keyspace::{Class, Group, Keyspace, Pending, Stream, StreamEntry, StreamId};
 use super::pending::idle;
 use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
-use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec, lossy};
+use crate::spec::{Begin, Cost, Find, Flags, KeyFlags, KeySpec, Reach, Spec, lossy};
 use crate::table::{reads, writes};
 use crate::transient::Elements;
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, long, transient, work};
 
 /// Keys after the word STREAMS, in the first half of what follows.
 const fn keys(from: i16) -> KeySpec {
@@ -42,6 +42,11 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the entries of several streams that come after the given ids.",
             complexity: "O(N) for each stream, N being the number of entries returned",
             syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
+            reach: Reach::SmallIf(|args| {
+                let keys = args.iter().position(|arg| is(arg, "streams")).unwrap_or(0);
+                let count = args[..keys].iter().position(|arg| is(arg, "count"));
+                count.is_some_and(|at| long::is_few(args, at + 1))
+            }),
             ..STREAM
         },
         handler: reads!(xread),
@@ -56,6 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Reads new or pending stream entries as a consumer of a group.",
             complexity: "O(N) for each stream, N being the number of entries returned",
             syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
+            cost: Cost::CountedOrAll,
             ..STREAM
         },
         handler: writes!(xreadgroup),

@@ -183,8 +183,13 @@ impl Cut {
     }
 }
 
+/// The [cost](crate::cost) of an XADD or XTRIM.
+pub(super) fn cost(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+    estimate(args, keyspace, db).unwrap_or(0) * crate::cost::TRIMMED
+}
+
 /// An upper bound on the work of trimming in an XADD or XTRIM, in entries of a plain trim. None if it does not trim.
-pub(crate) fn estimate(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
+fn estimate(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> Option<usize> {
     /// Removing entries one by one is this many times slower than freeing nodes, for each group.
     const ONE_BY_ONE: usize = 16;
     let (mut trimming, mut rest) = (Trimming::default(), &args[2..]);
