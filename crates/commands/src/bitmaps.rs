@@ -11,9 +11,9 @@ use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
 use crate::keys::delete;
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec, Steps, Traits};
+use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Spec, Steps, Traits};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, growth, work};
 
 const BITMAP: Spec = Spec {
     categories: Categories::BITMAP,
@@ -38,6 +38,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key bit-offset bit",
             cost: Cost::Padding,
             steps: Steps::Padding,
+            growth: Growth::Extend(|args, _| Some(growth::number(args[2])? / 8 + 1)),
             ..BITMAP
         },
         handler: writes!(setbit),
@@ -101,6 +102,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N), N being the total length of the strings",
             syntax: "<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]",
             traits: Traits::COMPOUNDS,
+            growth: Growth::Largest,
             ..BITMAP
         },
         handler: writes!(bitop),

@@ -6,7 +6,7 @@ use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, integer, owned, string_of};
 use crate::extended::Extended;
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec, Steps};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Returns, Spec, Steps};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -31,6 +31,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 2,
             summary: "Adds one to the integer at a key.",
             syntax: "key",
+            returns: Returns::Number,
             ..COUNTER
         },
         handler: writes!(incr),
@@ -42,6 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 2,
             summary: "Subtracts one from the integer at a key.",
             syntax: "key",
+            returns: Returns::Number,
             ..COUNTER
         },
         handler: writes!(decr),
@@ -53,6 +55,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 3,
             summary: "Adds an amount to the integer at a key.",
             syntax: "key increment",
+            returns: Returns::Number,
             ..COUNTER
         },
         handler: writes!(incrby),
@@ -64,6 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 3,
             summary: "Subtracts an amount from the integer at a key.",
             syntax: "key decrement",
+            returns: Returns::Number,
             ..COUNTER
         },
         handler: writes!(decrby),

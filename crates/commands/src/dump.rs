@@ -10,7 +10,7 @@ use keyspace::{Class, Keyspace};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
 use crate::keys::delete;
 use crate::lifetime::{Unit, absolute, invalid_expire_time};
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec, Steps, Traits};
+use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, KeySpec, Spec, Steps, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, cost, eviction, transient};
 
@@ -26,6 +26,8 @@ const RESTORE: Spec = Spec {
     complexity: "O(N), N being the size of the value; O(N*log(N)) for sorted sets",
     syntax: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
     cost: Cost::Of(|args, _, _| args[3].len() * cost::LOADED),
+    growth: Growth::Unknown,
+    traits: Traits::UNRESERVED,
     ..Spec::EMPTY
 };
 
@@ -52,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(271),
         spec: Spec {
-            traits: Traits::COMPOUNDS,
+            traits: RESTORE.traits.with(Traits::COMPOUNDS),
             steps: Steps::Restoring,
             ..RESTORE
         },

@@ -10,46 +10,22 @@ use base::Db;
 use keyspace::Keyspace;
 
 use crate::argument::{STRING_BYTES_MAX, is, parse_integer};
-use crate::bitmaps::fields;
-use crate::cross::protocol::{self, DECIDE, PREPARE};
-use crate::import::{self, IMPORT};
-use crate::transaction::EXEC;
-use crate::{Command, Flags, cross};
+use crate::{Command, Flags, Growth, cross};
 
-/// How the size of the destination follows from the arguments.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Rule {
-    Append,
-    SetRange,
-    SetBit,
-    BitField,
-    BitOp,
-    Copy,
-    Union,
-    Intersection,
-    Difference,
-}
-
+/// Whether the size of the destination follows from the arguments and the sizes of keys.
 #[inline]
-fn rule(command: &Command) -> Option<Rule> {
-    Some(match command.spec.name {
-        "append" => Rule::Append,
-        "setrange" => Rule::SetRange,
-        "setbit" => Rule::SetBit,
-        "bitfield" => Rule::BitField,
-        "bitop" => Rule::BitOp,
-        "copy" => Rule::Copy,
-        "sunionstore" | "zunionstore" => Rule::Union,
-        "sinterstore" | "zinterstore" => Rule::Intersection,
-        "sdiffstore" | "zdiffstore" => Rule::Difference,
-        _ => return None,
-    })
+fn has_rule(command: &Command) -> bool {
+    use Growth::{Copy, Difference, Extend, Intersection, Largest, Union};
+    matches!(
+        command.spec.growth,
+        Extend(_) | Largest | Copy | Union | Intersection | Difference
+    )
 }
 
 /// Whether [`predict`] can be other than 0 for this command.
 #[inline]
 pub fn is_predicted(command: &Command) -> bool {
-    [EXEC.id, IMPORT.id, PREPARE.id, DECIDE.id].contains(&command.id) || rule(command).is_some()
+    has_rule(command) || matches!(command.spec.growth, Growth::Of(_))
 }
 
 /// The bytes that a call is expected to add; `usize::MAX` if it would make a longer string than the budget allows.
@@ -63,18 +39,15 @@ pub fn predict(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -
 
 #[inline(never)]
 fn of_predicted(keyspace: &Keyspace, command: &Command, db: Db, args: &[&[u8]]) -> usize {
-    if command.id == EXEC.id {
-        return of_transaction(keyspace, args[2]);
+    match command.spec.growth {
+        Growth::Of(predict) => predict(args, keyspace),
+        _ => of_call(keyspace, &Sizes::new(), command, db, args).map_or(0, |(_, bytes)| bytes),
     }
-    if command.id == IMPORT.id {
-        return import::growth(args);
-    }
-    if command.id == PREPARE.id || command.id == DECIDE.id {
-        return protocol::proposed(args[1]).map_or(0, |commands| of_staged(keyspace, commands));
-    }
-    let growth =
-        rule(command).and_then(|rule| of_call(keyspace, &Sizes::new(), rule, command, db, args));
-    growth.map_or(0, |(_, bytes)| bytes)
+}
+
+/// An argument that is an offset or a count.
+pub(crate) fn number(arg: &[u8]) -> Option<usize> {
+    usize::try_from(parse_integer(arg)?).ok()
 }
 
 /// What a command may add by storing its arguments.
@@ -99,15 +72,6 @@ fn size_of_key(keyspace: &Keyspace, sizes: &Sizes<'_>, db: Db, key: &[u8]) -> us
     sizes.get(&(db, key)).copied().unwrap_or_else(stored)
 }
 
-/// For a command that stores a selection, the position of its source.
-fn selects_from(command: &Command) -> Option<usize> {
-    match command.spec.name {
-        "zrangestore" | "geosearchstore" => Some(2),
-        "sort" | "georadius" | "georadiusbymember" => Some(1),
-        _ => None,
-    }
-}
-
 /// The most that the staged commands of a transaction are expected to add at any point.
 ///
 /// Nothing may refuse them once they are prepared. So, unlike [`of_transaction`], this follows results that later commands
@@ -116,7 +80,7 @@ pub(crate) fn of_staged(keyspace: &Keyspace, commands: &[u8]) -> usize {
     let (mut rest, mut args, mut plain, mut amplifies) = (commands, Vec::new(), 0, false);
     while let Some((command, _)) = cross::decode(&mut rest, &mut args) {
         plain += of_arguments(command, &args);
-        amplifies |= rule(command).is_some() || selects_from(command).is_some();
+        amplifies |= has_rule(command) || matches!(command.spec.growth, Growth::Selection(_));
     }
     if !amplifies {
         return plain;
@@ -125,8 +89,8 @@ pub(crate) fn of_staged(keyspace: &Keyspace, commands: &[u8]) -> usize {
     while let Some((command, db)) = cross::decode(&mut rest, &mut args) {
         let size = |key: &[u8]| size_of_key(keyspace, &sizes, db, key);
         let mut keys = command.spec.key_positions(&args);
-        let (key, bytes) = match (command.spec.name, rule(command), selects_from(command)) {
-            ("del" | "unlink", ..) => {
+        let (key, bytes) = match command.spec.growth {
+            Growth::Delete => {
                 for key in keys.map(|key| args[key]) {
                     let freed = size_of_key(keyspace, &sizes, db, key);
                     sizes.insert((db, key), 0);
@@ -134,17 +98,17 @@ pub(crate) fn of_staged(keyspace: &Keyspace, commands: &[u8]) -> usize {
                 }
                 continue;
             }
-            ("rename" | "renamenx", ..) => {
+            Growth::Rename => {
                 let moved = size(args[1]).max(size(args[2]));
                 sizes.insert((db, args[1]), 0);
                 sizes.insert((db, args[2]), moved);
                 continue;
             }
-            (_, Some(rule), _) => match of_call(keyspace, &sizes, rule, command, db, &args) {
+            _ if has_rule(command) => match of_call(keyspace, &sizes, command, db, &args) {
                 Some(growth) => growth,
                 None => continue,
             },
-            (_, _, Some(source)) => match keys.filter(|key| *key != source).last() {
+            Growth::Selection(source) => match keys.filter(|key| *key != source).last() {
                 Some(key) => (
                     args[key],
                     size(args[source]).saturating_sub(size(args[key])),
@@ -168,12 +132,12 @@ pub(crate) fn of_staged(keyspace: &Keyspace, commands: &[u8]) -> usize {
 }
 
 /// The bytes that the commands of an EXEC are expected to add together.
-fn of_transaction(keyspace: &Keyspace, mut commands: &[u8]) -> usize {
+pub(crate) fn of_transaction(keyspace: &Keyspace, mut commands: &[u8]) -> usize {
     let (mut args, mut plain, mut by_key) = (Vec::new(), 0, BTreeMap::new());
     while let Some((command, db)) = cross::decode(&mut commands, &mut args) {
         plain += of_arguments(command, &args);
-        if let Some(rule) = rule(command)
-            && let Some((key, bytes)) = of_call(keyspace, &Sizes::new(), rule, command, db, &args)
+        if has_rule(command)
+            && let Some((key, bytes)) = of_call(keyspace, &Sizes::new(), command, db, &args)
         {
             let most = by_key.entry((db, key)).or_insert(0);
             *most = bytes.max(*most);
@@ -186,43 +150,39 @@ fn of_transaction(keyspace: &Keyspace, mut commands: &[u8]) -> usize {
 fn of_call<'a>(
     keyspace: &Keyspace,
     sizes: &Sizes<'_>,
-    rule: Rule,
+
     command: &Command,
     db: Db,
     args: &[&'a [u8]],
 ) -> Option<(&'a [u8], usize)> {
     let size = |key: &[u8]| size_of_key(keyspace, sizes, db, key);
-    let number = |arg| usize::try_from(parse_integer(arg)?).ok();
-    let extend = |end: &dyn Fn(usize) -> Option<usize>| {
+    let extend = |end: fn(&[&[u8]], usize) -> Option<usize>| {
         let entry = keyspace.entry(db, args[1]);
         let stored = || entry.map_or(Some(0), |entry| entry.string().map(<[u8]>::len));
         let len = sizes.get(&(db, args[1])).copied().or_else(stored)?;
-        let end = end(len).filter(|&end| end <= STRING_BYTES_MAX)?;
+        let end = end(args, len).filter(|&end| end <= STRING_BYTES_MAX)?;
         match end > len.max(keyspace.budget().string_bytes) {
             true => Some((args[1], usize::MAX)),
             false => Some((args[1], end.saturating_sub(len))),
         }
     };
     let sources = || {
-        let keys = match command.spec.name.starts_with('z') {
+        let keys = match command.spec.counts_keys() {
             true => args[3..].get(..number(args[2])?)?,
             false => &args[2..],
         };
         Some(keys.iter().map(|key| size(key)))
     };
     let replace = |key: &'a [u8], bytes: usize| Some((key, bytes.saturating_sub(size(key))));
-    match rule {
-        Rule::Append => extend(&|len| len.checked_add(args[2].len())),
-        Rule::SetRange if args[3].is_empty() => None,
-        Rule::SetRange => extend(&|_| number(args[2])?.checked_add(args[3].len())),
-        Rule::SetBit => extend(&|_| Some(number(args[2])? / 8 + 1)),
-        Rule::BitField => extend(&|_| fields::written_len(&args[2..])),
-        Rule::BitOp => replace(args[2], args[3..].iter().map(|key| size(key)).max()?),
-        Rule::Copy if args[3..].iter().any(|arg| is(arg, "DB")) => Some((args[2], size(args[1]))),
-        Rule::Copy => replace(args[2], size(args[1])),
-        Rule::Union => replace(args[1], sources()?.fold(0, usize::saturating_add)),
-        Rule::Intersection => replace(args[1], sources()?.min()?),
-        Rule::Difference => replace(args[1], sources()?.next()?),
+    match command.spec.growth {
+        Growth::Extend(end) => extend(end),
+        Growth::Largest => replace(args[2], args[3..].iter().map(|key| size(key)).max()?),
+        Growth::Copy if args[3..].iter().any(|arg| is(arg, "DB")) => Some((args[2], size(args[1]))),
+        Growth::Copy => replace(args[2], size(args[1])),
+        Growth::Union => replace(args[1], sources()?.fold(0, usize::saturating_add)),
+        Growth::Intersection => replace(args[1], sources()?.min()?),
+        Growth::Difference => replace(args[1], sources()?.next()?),
+        _ => None,
     }
 }
 

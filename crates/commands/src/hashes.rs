@@ -10,7 +10,7 @@ use crate::argument::{Outcome, integer, owned};
 use crate::chance::Picks;
 use crate::extended::Extended;
 use crate::scan::{self, Options};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Spec, Steps};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Returns, Spec, Steps};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -200,6 +200,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "hincrby",
             summary: "Adds an amount to the integer in a hash field.",
+            returns: Returns::Number,
             ..COUNTING
         },
         handler: writes!(hincrby),

@@ -18,7 +18,7 @@ use base::{Db, ShardId, Slot, SlotMap, Timestamp, varint};
 use keyspace::{Discarded, Import, Keyspace};
 
 use crate::argument::{SYNTAX, is, parse_integer};
-use crate::spec::{Categories, Cost, Flags, KeyFlags, Spec};
+use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, Spec};
 use crate::split::{Gather, Part, Split};
 use crate::table::{apply_if_full, by_name_in};
 use crate::{Applied, Command, CommandId, Handler, Reply, WriteContext, cost, eviction};
@@ -32,6 +32,7 @@ pub static IMPORT: Command = Command {
         flags: Flags::WRITE,
         split: Split::ByCommand,
         cost: Cost::Of(cost),
+        growth: Growth::Of(|args, _| commands(args).iter().map(|command| command.len()).sum()),
         ..Spec::EMPTY
     },
     handler: Handler::Flush(import),
@@ -142,11 +143,6 @@ fn key_groups(command: &Command) -> Option<usize> {
         "mset" | "msetnx" | "msetex" => Some(2),
         _ => None,
     }
-}
-
-/// The bytes that a batch is expected to add.
-pub(crate) fn growth(args: &[&[u8]]) -> usize {
-    commands(args).iter().map(|command| command.len()).sum()
 }
 
 /// See [`cost::of`].

@@ -4,7 +4,7 @@ use base::Db;
 use keyspace::{Class, Keyspace, Kind};
 
 use crate::argument::{NO_SUCH_KEY, Outcome, SAME_OBJECT, SYNTAX, is, small_integer};
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec, Steps, Traits};
+use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, KeySpec, Spec, Steps, Traits};
 use crate::split::{Gather, Split};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
@@ -41,6 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             )],
             summary: "Removes keys.",
             cost: Cost::Freeing,
+            growth: Growth::Delete,
             ..COUNTING
         },
         handler: writes!(del),
@@ -59,6 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "4.0.0",
             summary: "Removes keys, like DEL.",
             cost: Cost::Freeing,
+            growth: Growth::Delete,
             ..COUNTING
         },
         handler: writes!(del),
@@ -116,6 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key newkey",
             cost: Cost::Renaming,
             steps: Steps::Moving(0),
+            growth: Growth::Rename,
             ..GENERIC
         },
         handler: writes!(rename),
@@ -137,6 +140,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key newkey",
             cost: Cost::Renaming,
             steps: Steps::Moving(0),
+            growth: Growth::Rename,
             ..GENERIC
         },
         handler: writes!(renamenx),
@@ -157,6 +161,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "source destination [DB destination-db] [REPLACE]",
             traits: Traits::COMPOUNDS,
             steps: Steps::Copying,
+            growth: Growth::Copy,
             ..GENERIC
         },
         handler: writes!(copy),
@@ -175,6 +180,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key db",
             cost: Cost::Renaming,
             steps: Steps::Moving(1),
+            growth: Growth::Unknown,
             ..GENERIC
         },
         handler: writes!(move_key),

@@ -92,8 +92,8 @@ pub use scripts::observer::{Observing, ScriptEvent, ScriptObserver};
 pub use scripts::trace::Traced;
 pub use scripts::watch;
 pub use spec::{
-    Argument, ArgumentKind, Begin, Categories, Cost, Estimate, Find, Flags, KeyFlags, KeySpec,
-    Reach, Spec, Steps, Traits, unknown_command,
+    Argument, ArgumentKind, Begin, Categories, Cost, Estimate, Find, Flags, Growth, KeyFlags,
+    KeySpec, Reach, Returns, Spec, Steps, Traits, unknown_command,
 };
 pub use streams::replay::replayed;
 pub use table::{

@@ -12,7 +12,7 @@ use crate::argument::{
     NO_SUCH_KEY, Outcome, SYNTAX, integer, is, length, negatable, non_negative, owned,
     parse_integer,
 };
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Returns, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, cost, long, transient, work};
 
@@ -44,6 +44,7 @@ const POPPING: Spec = Spec {
     complexity: "O(N), N being the number of elements popped",
     syntax: "key [count]",
     cost: Cost::Popping,
+    returns: Returns::Popped,
     ..LIST
 };
 

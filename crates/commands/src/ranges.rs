@@ -3,9 +3,9 @@
 use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, STRING_BYTES_MAX, TOO_LONG, integer, string_of};
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec, Steps};
+use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Spec, Steps};
 use crate::table::{reads, writes};
-use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
+use crate::{Command, CommandId, ReadContext, Reply, WriteContext, growth};
 
 const STRING: Spec = Spec {
     categories: Categories::STRING,
@@ -38,6 +38,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Appends to the string at a key, creating it if needed.",
             complexity: "O(1) amortized, if the appended value is small",
             syntax: "key value",
+            growth: Growth::Extend(|args, len| len.checked_add(args[2].len())),
             ..STRING
         },
         handler: writes!(append),
@@ -85,6 +86,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key offset value",
             cost: Cost::Padding,
             steps: Steps::Padding,
+            growth: Growth::Extend(|args, _| match args[3].len() {
+                0 => None,
+                len => growth::number(args[2])?.checked_add(len),
+            }),
             ..STRING
         },
         handler: writes!(setrange),

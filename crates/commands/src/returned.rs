@@ -6,7 +6,7 @@ use base::Db;
 use keyspace::{Entry, Keyspace, View};
 
 use crate::argument::{is, parse_integer};
-use crate::spec::KeyFlags;
+use crate::spec::{KeyFlags, Returns};
 use crate::transaction::EXEC;
 use crate::transient::ELEMENT_BYTES;
 use crate::{Command, cross, log};
@@ -14,10 +14,10 @@ use crate::{Command, cross, log};
 /// Whether the reply to a call can hold stored data, or anything else that is far larger than its arguments.
 pub fn may_hold_data(command: &Command, args: &[&[u8]]) -> bool {
     let mut keys = command.spec.keys.iter();
-    match command.spec.name {
-        "set" => args[3..].iter().any(|arg| is(arg, "get")),
-        "incr" | "decr" | "incrby" | "decrby" | "hincrby" | "zincrby" => false,
-        "xclaim" | "xautoclaim" | "exec" => true,
+    match command.spec.returns {
+        Returns::StringIfAsked => returns_string(command, args),
+        Returns::Number => false,
+        Returns::Data => true,
         _ if !command.handler.is_write() || cross::runs_script(&command.spec) => true,
         _ => keys.any(|key| key.flags.contains(KeyFlags::ACCESS)),
     }
@@ -26,7 +26,8 @@ pub fn may_hold_data(command: &Command, args: &[&[u8]]) -> bool {
 /// Whether [`predict`] can be other than 0 for this call, unless it is a transaction.
 #[inline]
 pub fn is_predicted(command: &Command, args: &[&[u8]]) -> bool {
-    returns_string(command, args) || pop_count(command, args) > 1
+    command.spec.returns != Returns::ByKeys
+        && (returns_string(command, args) || pop_count(command, args) > 1)
 }
 
 /// The expected memory of the reply to a write that returns a string or pops several elements, or to a transaction of such.
@@ -73,19 +74,17 @@ pub(crate) fn of_elements(keyspace: &Keyspace, entry: Entry<'_>, count: usize) -
 
 #[inline]
 fn returns_string(command: &Command, args: &[&[u8]]) -> bool {
-    match command.spec.name {
-        "set" => may_hold_data(command, args),
-        name => matches!(name, "getdel" | "getex" | "getset"),
+    match command.spec.returns {
+        Returns::StringIfAsked => args[3..].iter().any(|arg| is(arg, "get")),
+        returns => returns == Returns::String,
     }
 }
 
 #[inline]
 fn pop_count(command: &Command, args: &[&[u8]]) -> usize {
-    let count = match (command.spec.name, args) {
-        ("lpop" | "rpop" | "spop" | "zpopmin" | "zpopmax", [_, _, count]) => count,
-        ("lmpop" | "blmpop" | "zmpop" | "bzmpop", [.., option, count]) if is(option, "count") => {
-            count
-        }
+    let count = match (command.spec.returns, args) {
+        (Returns::Popped, [_, _, count]) => count,
+        (Returns::Counted, [.., option, count]) if is(option, "count") => count,
         _ => return 0,
     };
     parse_integer(count).map_or(0, |count| usize::try_from(count).unwrap_or(0))

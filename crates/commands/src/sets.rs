@@ -8,7 +8,7 @@ use keyspace::{Absent, Class, Keyspace, Set};
 use crate::argument::{Outcome, SYNTAX, length};
 use crate::chance::Picks;
 use crate::scan::{self, Options};
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Returns, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient};
 
@@ -127,6 +127,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key [count]",
             tips: &["nondeterministic_output"],
             cost: Cost::Popping,
+            returns: Returns::Popped,
             ..SET
         },
         handler: writes!(spop),

@@ -15,7 +15,7 @@ use crate::keys::delete;
 use crate::reply::TOO_LONG;
 use crate::score;
 use crate::selection::sorted_part;
-use crate::spec::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Reach, Spec, Traits};
+use crate::spec::{Begin, Categories, Find, Flags, Growth, KeyFlags, KeySpec, Reach, Spec, Traits};
 use crate::split::Split;
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
@@ -67,7 +67,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the elements of a list, set or sorted set, sorted, or stores them in a list.",
             syntax: "key [BY key-pattern] [LIMIT offset count] [GET key-pattern [GET key-pattern ...]] [ASC | DESC] [ALPHA] \
                      [STORE destination]",
-            traits: Traits::COMPOUNDS,
+            traits: Traits::COMPOUNDS.with(Traits::UNRESERVED),
+            growth: Growth::Selection(1),
             ..SORT_RO
         },
         handler: writes!(sort),

@@ -16,7 +16,7 @@ use crate::chance::Picks;
 use crate::keys::delete;
 use crate::scan::{self, Options};
 use crate::score::{self, LexRange, ScoreRange};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Returns, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -56,6 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Adds to the score of a member.",
             complexity: "O(log N), N being the number of members",
             syntax: "key increment member",
+            returns: Returns::Number,
             ..SORTED_SET
         },
         handler: writes!(add, true),

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 pub use arguments::{Argument, ArgumentKind};
-pub use facts::{Cost, Estimate, Reach, Steps};
+pub use facts::{Cost, Estimate, Growth, Reach, Returns, Steps};
 pub use flags::{Categories, Flags, KeyFlags, Traits};
 pub use keys::{Begin, Find, KeySpec};
 
@@ -56,6 +56,10 @@ pub struct Spec {
     pub traits: Traits,
     /// How long it takes if it writes.
     pub cost: Cost,
+    /// How much data it adds.
+    pub growth: Growth,
+    /// What its reply holds if it writes.
+    pub returns: Returns,
     /// How much it looks at if it reads.
     pub reach: Reach,
     /// For a range or a search in a sorted set: how many members it visits, unless it is refused.
@@ -96,6 +100,8 @@ impl Spec {
         split: Split::Never,
         traits: Traits::NONE,
         cost: Cost::ByFlags,
+        growth: Growth::Arguments,
+        returns: Returns::ByKeys,
         reach: Reach::Limited,
         members: |_, _, _| None,
         steps: Steps::Fixed(0),
@@ -217,6 +223,11 @@ impl Spec {
     #[inline]
     pub fn likely_key(&self) -> Option<usize> {
         self.keys.first()?.first()
+    }
+
+    /// Whether an argument gives the number of its last keys.
+    pub(crate) fn counts_keys(&self) -> bool {
+        matches!(self.keys, [.., last] if matches!(last.find, Find::KeyNum { .. }))
     }
 
     /// Those of the keys to which the call may give something.

@@ -7,7 +7,7 @@ use crate::argument::{Outcome, owned, string_of};
 use crate::expiry;
 use crate::keys::delete;
 use crate::lifetime::{Lifetime, SetOptions, Unit, positive_expiry};
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Returns, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
 
@@ -47,6 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                      [GET] [EX seconds | PX milliseconds | \
                      EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
             cost: Cost::Digesting,
+            returns: Returns::StringIfAsked,
             ..STRING
         },
         handler: writes!(set),
@@ -108,6 +109,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the string at a key and updates its TTL.",
             syntax: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
                      PXAT unix-time-milliseconds | PERSIST]",
+            returns: Returns::String,
             ..STRING
         },
         handler: writes!(getex),
@@ -126,6 +128,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the string at a key and removes the key.",
             syntax: "key",
             cost: Cost::Freeing,
+            returns: Returns::String,
             ..STRING
         },
         handler: writes!(getdel),
@@ -141,6 +144,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key value",
             deprecated: Some(("6.2.0", "`SET` with the `!GET` argument")),
             cost: Cost::Freeing,
+            returns: Returns::String,
             ..STRING
         },
         handler: writes!(getset),

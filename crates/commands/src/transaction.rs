@@ -19,10 +19,10 @@ use keyspace::{Discarded, Keyspace, Lookups, Version};
 use crate::argument::Outcome;
 use crate::cross::{self, Halt};
 use crate::log::{self, LogError};
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Reach, Spec};
+use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Returns, Spec};
 use crate::table::{apply_if_full, reads};
 use crate::{
-    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, cost, eviction,
+    Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, cost, eviction, growth,
     scripts, transient,
 };
 
@@ -48,6 +48,8 @@ pub static EXEC: Command = Command {
         arity: 3,
         flags: Flags::WRITE,
         cost: Cost::Of(|args, keyspace, _| cost::of_transaction(args[2], keyspace)),
+        growth: Growth::Of(|args, keyspace| growth::of_transaction(keyspace, args[2])),
+        returns: Returns::Data,
         ..Spec::EMPTY
     },
     handler: Handler::Flush(exec),

@@ -9,7 +9,7 @@ use keyspace::{Budget, Element, Keyspace};
 
 use crate::eviction::NO_MEMORY;
 use crate::reply::TOO_LONG;
-use crate::{Command, Reply, cross};
+use crate::{Command, Reply, Traits, cross};
 
 /// A command may always take this much, so that reads and deletes work on a full node.
 pub(crate) const LEAST_BYTES: usize = 64 << 20;
@@ -218,13 +218,13 @@ impl<'k> Elements<'k> {
 /// A script may have seen the command's reply in advance. That run gets [`LEAST_BYTES`], so a command that succeeded then succeeds
 /// now, and one that stops at its limit stops at the same point.
 pub(crate) fn at_commit(command: &Command, entry: Budget) -> Option<Budget> {
-    match command.spec.name {
-        "sort" | "restore" | "restore-asking" | "hgetex" | "hgetdel" => Some(entry),
-        "xclaim" | "xautoclaim" | "xreadgroup" => Some(Budget {
+    let has = |one| command.spec.traits.contains(one);
+    match has(Traits::TRUNCATES) {
+        true => Some(Budget {
             hard_bytes: 0,
             ..entry
         }),
-        _ => None,
+        false => has(Traits::UNRESERVED).then_some(entry),
     }
 }
 

@@ -215,11 +215,7 @@ fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
 /// Whether the growth or the reply of a call is predicted.
 #[inline]
 fn may_amplify(command: &Command, args: &[&[u8]]) -> bool {
-    match command.spec.name {
-        "get" => false,
-        "set" if args.len() == 3 => false,
-        _ => growth::is_predicted(command) || returned::is_predicted(command, args),
-    }
+    growth::is_predicted(command) || returned::is_predicted(command, args)
 }
 
 impl Commands {

@@ -4,7 +4,7 @@ use keyspace::{Class, Keyspace};
 
 use super::{BITMAP, BITS_MAX, CHANGE, NO_OFFSET, READ};
 use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec, Steps};
+use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Spec, Steps};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
 
@@ -23,6 +23,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                      <SET encoding bit-offset number | INCRBY encoding bit-offset increment>> ...]",
             cost: Cost::Padding,
             steps: Steps::Padding,
+            growth: Growth::Extend(|args, _| written_len(&args[2..])),
             ..BITMAP
         },
         handler: writes!(bitfield),
@@ -183,7 +184,7 @@ fn last_written(operations: &[Operation]) -> Option<usize> {
 }
 
 /// The string length that these operations need; `None` if they are malformed or only read.
-pub(crate) fn written_len(operations: &[&[u8]]) -> Option<usize> {
+fn written_len(operations: &[&[u8]]) -> Option<usize> {
     Some(last_written(&parse(operations).ok()?)? + 1)
 }
 

@@ -20,7 +20,7 @@ use keyspace::{
 use super::handover::{ACCEPT, STAGE};
 use super::work::{self, Work};
 use super::{Halt, Outcome, keys_of, owner};
-use crate::spec::{Flags, Spec};
+use crate::spec::{Flags, Growth, Spec};
 use crate::table::run_within;
 use crate::{
     Applied, Command, CommandId, Handler, ReadContext, Reply, eviction, growth, transient,
@@ -48,6 +48,14 @@ pub(super) const fn internal(id: u16, name: &'static str, arity: i16, handler: H
     }
 }
 
+/// A command whose argument is a [`Proposal`] grows by the commands in that.
+const fn proposing(mut command: Command) -> Command {
+    command.spec.growth = Growth::Of(|args, keyspace| {
+        proposed(args[1]).map_or(0, |commands| growth::of_staged(keyspace, commands))
+    });
+    command
+}
+
 /// Takes [`lock_argument`] and returns a vote.
 pub static LOCK: Command = internal(
     421,
@@ -70,20 +78,20 @@ pub static RENEW: Command = internal(
     }),
 );
 /// Takes a [`Proposal`] and returns a vote. Its replies hold the shard's part of [`Terms::expires_at`], if it has one.
-pub static PREPARE: Command = internal(
+pub static PREPARE: Command = proposing(internal(
     422,
     "prepare",
     2,
     Handler::Write(|keyspace, args, _| or_malformed(prepare(keyspace, args[1]))),
-)
+))
 .costing(|args, keyspace, db| proposal_cost(args, keyspace, db).max(decoding(args, keyspace, db)));
 /// Takes a [`Proposal`] and returns a vote with the replies.
-pub static DECIDE: Command = internal(
+pub static DECIDE: Command = proposing(internal(
     423,
     "decide",
     2,
     Handler::Flush(|keyspace, args, _| decide(keyspace, args[1], true)),
-)
+))
 .costing(proposal_cost);
 /// Takes [`commit_argument`].
 pub static COMMIT: Command = internal(

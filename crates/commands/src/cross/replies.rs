@@ -13,7 +13,7 @@ use super::protocol::internal;
 use super::step::BYTES_MAX;
 use super::{decode, keys_of, spans_keyspace, work};
 use crate::split::Split;
-use crate::{Command, Handler, Reply, eviction, growth, returned, transient};
+use crate::{Command, Growth, Handler, Reach, Reply, eviction, growth, returned, transient};
 
 /// The first command on each shard of a transaction that stands for a stretch of a pipeline. It has no effect. Its argument is the
 /// limit of the shard's replies, as a little-endian u64.
@@ -116,7 +116,7 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
         && !ops.is_empty()
     {
         let spec = &command.spec;
-        let repeats = matches!(spec.name, "srandmember" | "hrandfield" | "zrandmember");
+        let repeats = matches!(spec.reach, Reach::Sample);
         if repeats && args.len() > 2 || spans_keyspace(spec) || spec.name == "function" {
             return usize::MAX;
         }
@@ -136,7 +136,7 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
         }
         if command.handler.is_write() {
             let stores_arguments = !growth::is_predicted(command)
-                && !matches!(spec.name, "restore" | "restore-asking" | "put" | "move")
+                && !matches!(spec.growth, Growth::Unknown)
                 && (matches!(spec.split, Split::ByKey(_)) || spec.key_positions(&args).count() < 2);
             let bytes = match stores_arguments {
                 true => args

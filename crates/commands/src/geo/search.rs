@@ -9,7 +9,7 @@ use super::polygon::Polygon;
 use super::{GEO, READ, distance_reply, position, position_reply, unit};
 use crate::argument::{Outcome, SYNTAX, integer, is, small_integer};
 use crate::selection::sorted_part;
-use crate::spec::{Begin, Find, Flags, KeyFlags, KeySpec, Spec, Traits};
+use crate::spec::{Begin, Find, Flags, Growth, KeyFlags, KeySpec, Spec, Traits};
 use crate::table::{estimates, reads, writes};
 use crate::{
     Command, CommandId, ReadContext, Reply, WriteContext, score, sorted_sets, transient, work,
@@ -82,6 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                      [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
             traits: Traits::COMPOUNDS,
             members: estimates!(candidates, Form::Options { stores: true }),
+            growth: Growth::Selection(2),
             ..SEARCH
         },
         handler: writes!(write, Form::Options { stores: true }, "geosearchstore"),
@@ -94,6 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
                      [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
             members: estimates!(candidates, Form::Around { stores: true }),
+            growth: Growth::Selection(1),
             ..RADIUS
         },
         handler: writes!(write, Form::Around { stores: true }, "georadiusstore"),
@@ -132,6 +134,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
             )),
             members: estimates!(candidates, Form::AroundMember { stores: true }),
+            growth: Growth::Selection(1),
             ..RADIUS
         },
         handler: writes!(write, Form::AroundMember { stores: true }, "georadiusstore"),

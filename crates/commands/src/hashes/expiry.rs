@@ -8,7 +8,7 @@ use super::{HASH, notice_pairs};
 use crate::argument::Outcome;
 use crate::lifetime::Unit;
 use crate::reply::TOO_LONG;
-use crate::spec::{Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Flags, KeyFlags, KeySpec, Spec, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -132,6 +132,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns fields of a hash, and optionally sets or clears their TTL.",
             syntax: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] \
                      FIELDS numfields field [field ...]",
+            traits: Traits::UNRESERVED,
             ..WRITING
         },
         handler: writes!(hgetex),
@@ -156,6 +157,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "8.0.0",
             keys: &[KeySpec::one(1, RETURNS.with(KeyFlags::DELETE))],
             summary: "Returns fields of a hash and removes them.",
+            traits: Traits::UNRESERVED,
             ..WRITING
         },
         handler: writes!(hgetdel),

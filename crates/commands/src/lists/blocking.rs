@@ -9,7 +9,7 @@ use super::moving::{Taking, end, move_one};
 use super::{LIST, pop_one, popped_from};
 use crate::argument::{Outcome, owned};
 use crate::blocking::timeout;
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -93,6 +93,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N+M), N being the number of keys and M the number of elements popped",
             syntax: "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
             cost: Cost::Counted,
+            returns: Returns::Counted,
             ..LIST
         },
         handler: writes!(blmpop),

@@ -4,7 +4,7 @@ use keyspace::{Absent, Class, End, Keyspace};
 
 use super::{LIST, pop_one, pop_several, popped_from, pushed};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -65,6 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N+M), N being the number of keys and M the number of elements popped",
             syntax: "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
             cost: Cost::Counted,
+            returns: Returns::Counted,
             ..LIST
         },
         handler: writes!(lmpop),

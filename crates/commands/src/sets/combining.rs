@@ -9,7 +9,7 @@ use keyspace::{Class, Element, Keyspace, Set};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, non_negative};
 use crate::keys::delete;
-use crate::spec::{Flags, KeyFlags, KeySpec, Reach, Spec, Traits};
+use crate::spec::{Flags, Growth, KeyFlags, KeySpec, Reach, Spec, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -74,6 +74,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "sinterstore",
             summary: "Stores the intersection of the given sets.",
             complexity: EACH_SET,
+            growth: Growth::Intersection,
             ..STORING
         },
         handler: writes!(store, "sinterstore", intersection),
@@ -94,6 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "sunionstore",
             summary: "Stores the union of the given sets.",
             complexity: ALL_MEMBERS,
+            growth: Growth::Union,
             ..STORING
         },
         handler: writes!(store, "sunionstore", union),
@@ -114,6 +116,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "sdiffstore",
             summary: "Stores the members of the first set that are in none of the others.",
             complexity: ALL_MEMBERS,
+            growth: Growth::Difference,
             ..STORING
         },
         handler: writes!(store, "sdiffstore", difference),

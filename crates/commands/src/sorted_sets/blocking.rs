@@ -9,7 +9,7 @@ use super::SORTED_SET;
 use super::popping::{End, Taking, pop};
 use crate::argument::{Outcome, owned};
 use crate::blocking::timeout;
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -56,6 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
             syntax: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
             cost: Cost::Counted,
+            returns: Returns::Counted,
             ..SORTED_SET
         },
         handler: writes!(bzmpop),

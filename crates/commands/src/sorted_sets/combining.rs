@@ -10,7 +10,7 @@ use keyspace::{Element, Keyspace, Kind, Set, SortedSet};
 use super::{SORTED_SET, Scores, into_owned, members_reply, store};
 use crate::argument::{Outcome, SYNTAX, WRONG_TYPE, integer, is};
 use crate::score;
-use crate::spec::{Flags, KeyFlags, KeySpec, Reach, Spec, Traits};
+use crate::spec::{Flags, Growth, KeyFlags, KeySpec, Reach, Spec, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -58,6 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Stores the union of sorted sets, combining their scores.",
             complexity: UNION,
             syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
+            growth: Growth::Union,
             ..STORING
         },
         handler: writes!(zunionstore),
@@ -82,6 +83,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Stores the intersection of sorted sets, combining their scores.",
             complexity: INTER,
             syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
+            growth: Growth::Intersection,
             ..STORING
         },
         handler: writes!(zinterstore),
@@ -119,6 +121,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Stores the members of the first set that are in none of the others.",
             complexity: DIFFERENCE,
             syntax: "destination numkeys key [key ...]",
+            growth: Growth::Difference,
             ..STORING
         },
         handler: writes!(zdiffstore),

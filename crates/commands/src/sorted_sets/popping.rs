@@ -5,7 +5,7 @@ use keyspace::{Absent, Class, Keyspace, SortedSet};
 
 use super::{SORTED_SET, into_owned};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext, transient};
 
@@ -20,6 +20,7 @@ const POPPING: Spec = Spec {
     complexity: "O(M log N), M being the number of members popped and N the size of the set",
     syntax: "key [count]",
     cost: Cost::Popping,
+    returns: Returns::Popped,
     ..SORTED_SET
 };
 
@@ -58,6 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
             syntax: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
             cost: Cost::Counted,
+            returns: Returns::Counted,
             ..SORTED_SET
         },
         handler: writes!(zmpop),

@@ -8,7 +8,7 @@ use keyspace::{Absent, Class, Element, Keyspace, SortedSet};
 use super::{SORTED_SET, into_owned, members_reply, store};
 use crate::argument::{Outcome, SYNTAX, integer, is};
 use crate::score::{LexRange, ScoreRange};
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Reach, Spec, Traits};
+use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Spec, Traits};
 use crate::table::{estimates, reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, long, transient};
 
@@ -69,6 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
             traits: Traits::COMPOUNDS,
             members: |args, keyspace, db| asked_for(&args[1..], keyspace, db, None, None),
+            growth: Growth::Selection(2),
             ..SORTED_SET
         },
         handler: writes!(zrangestore),

@@ -21,7 +21,7 @@ pub enum Cost {
     Renaming,
     /// It scans its key if an option after the value compares a digest.
     Digesting,
-    /// It fills as many bytes as [`crate::growth`] predicts.
+    /// It fills as many bytes as its [`Growth`] predicts.
     Padding,
     /// It takes as many elements as the argument after the key asks for.
     Popping,
@@ -74,4 +74,52 @@ pub enum Steps {
     Padding,
     /// For the value that it builds from a payload.
     Restoring,
+}
+
+/// How much data a write adds; see [`crate::growth`]. It is part of the format.
+#[derive(Clone, Copy, Debug)]
+pub enum Growth {
+    /// Its arguments if it is `denyoom`, and otherwise nothing.
+    Arguments,
+    /// It is admitted like that, but its key may get a far larger value.
+    Unknown,
+    /// It removes its keys.
+    Delete,
+    /// Its second key gets the value of the first, which goes.
+    Rename,
+    /// It may store a selection from the key at that position.
+    Selection(usize),
+    /// A string of the given length reaches at least the returned one; `None` if the call writes nothing.
+    Extend(fn(&[&[u8]], usize) -> Option<usize>),
+    /// The key at position 2 gets the size of the largest key after it.
+    Largest,
+    /// The key at position 2 gets the size of the first, in the database of a `DB` option.
+    Copy,
+    /// The first key gets the size of all the others.
+    Union,
+    /// The first key gets the size of the smallest of the others.
+    Intersection,
+    /// The first key gets the size of the second.
+    Difference,
+    /// That many bytes, for a command that holds other commands.
+    Of(fn(&[&[u8]], &Keyspace) -> usize),
+}
+
+/// What the reply to a write holds; see [`crate::returned`]. It is part of the format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Returns {
+    /// Stored data if a key has the flag `access`, or if it runs a script.
+    ByKeys,
+    /// A number, whatever the flags of its keys.
+    Number,
+    /// Stored data, whatever the flags of its keys.
+    Data,
+    /// The string at its key.
+    String,
+    /// The same if a `GET` option follows the value.
+    StringIfAsked,
+    /// As many elements as the argument after the key asks for.
+    Popped,
+    /// As many elements as a final `COUNT` option asks for.
+    Counted,
 }

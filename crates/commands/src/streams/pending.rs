@@ -5,7 +5,7 @@ use keyspace::{Class, Group, Keyspace, Pending, StreamId, StreamMut};
 
 use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Reach, Spec, lossy};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Reach, Returns, Spec, Traits, lossy};
 use crate::table::{reads, writes};
 use crate::transient::Elements;
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, long, transient, work};
@@ -40,6 +40,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(log N) for each id, N being the number of entries pending",
             syntax: "key group consumer min-idle-time id [id ...] [IDLE milliseconds] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID last-id]",
             tips: &["nondeterministic_output"],
+            returns: Returns::Data,
+            traits: Traits::TRUNCATES,
             ..STREAM
         },
         handler: writes!(xclaim),
@@ -57,6 +59,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key group consumer min-idle-time start-id [COUNT count] [JUSTID]",
             tips: &["nondeterministic_output"],
             cost: Cost::Counted,
+            returns: Returns::Data,
+            traits: Traits::TRUNCATES,
             ..STREAM
         },
         handler: writes!(xautoclaim),

@@ -13,7 +13,7 @@ use keyspace::{Class, Group, Keyspace, Pending, Stream, StreamEntry, StreamId};
 use super::pending::idle;
 use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
-use crate::spec::{Begin, Cost, Find, Flags, KeyFlags, KeySpec, Reach, Spec, lossy};
+use crate::spec::{Begin, Cost, Find, Flags, KeyFlags, KeySpec, Reach, Spec, Traits, lossy};
 use crate::table::{reads, writes};
 use crate::transient::Elements;
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, long, transient, work};
@@ -62,6 +62,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N) for each stream, N being the number of entries returned",
             syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
             cost: Cost::CountedOrAll,
+            traits: Traits::TRUNCATES,
             ..STREAM
         },
         handler: writes!(xreadgroup),
