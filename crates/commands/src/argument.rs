@@ -100,3 +100,9 @@ pub(crate) fn owned(bytes: impl Into<Vec<u8>>) -> Reply<'static> {
 
 /// What a handler comes to: both are replies, and `?` stops at a refusal.
 pub(crate) type Outcome<'k> = Result<Reply<'k>, Reply<'static>>;
+
+/// Whether one of the arguments is one of these words, in any case.
+pub(crate) fn has_any(args: &[&[u8]], words: &[&str]) -> bool {
+    args.iter()
+        .any(|arg| words.iter().any(|word| is(arg, word)))
+}

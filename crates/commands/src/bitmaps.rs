@@ -11,7 +11,9 @@ use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
 use crate::keys::delete;
-use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Spec, Steps, Traits};
+use crate::spec::{
+    Categories, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Shortcut, Spec, Steps, Traits,
+};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, growth, work};
 
@@ -39,6 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Padding,
             steps: Steps::Padding,
             growth: Growth::Extend(|args, _| Some(growth::number(args[2])? / 8 + 1)),
+            shortcut: Shortcut::SetBit,
             ..BITMAP
         },
         handler: writes!(setbit),
@@ -52,6 +55,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::one(1, READ)],
             summary: "Returns a bit of the string at a key.",
             syntax: "key bit-offset",
+            shortcut: Shortcut::GetBit,
             ..BITMAP
         },
         handler: reads!(getbit),

@@ -10,7 +10,7 @@ mod probe;
 use std::ops::Range;
 use std::time::Duration;
 
-use base::{Db, Format, Timestamp};
+use base::{Db, Timestamp};
 use keyspace::{Class, Classes, Keyspace, Kind};
 
 pub use self::probe::{Probe, READY, READY_IN_GROUP};
@@ -18,7 +18,7 @@ use crate::streams::blocking::ends;
 use crate::table::reads;
 use crate::{
     Categories, Command, CommandId, Cost, Flags, Handler, KeyFlags, KeySpec, Reply, Spec,
-    WriteContext, by_name, cost, lists, score, sorted_sets, streams,
+    WriteContext, by_name, cost, score, streams,
 };
 
 /// Runs a call that has waited, of one key alone: its arguments are those of the call. If the key no longer holds what
@@ -73,7 +73,8 @@ fn take(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply
         return Reply::Null;
     };
     let key = call[wait.keys.start];
-    if command.spec.name == "xreadgroup"
+    if wait.kind == Kind::Stream
+        && command.handler.is_write()
         && let Some(refusal) = streams::blocking::gone(keyspace, context.db, call, key)
     {
         return refusal;
@@ -100,36 +101,26 @@ impl Wait {
     /// How a call that [`Spec::check`](crate::Spec::check) has accepted waits; none if it does not, or if it is
     /// refused whatever its keys hold.
     pub fn of(command: &Command, args: &[&[u8]]) -> Option<Wait> {
-        if !command.spec.flags.contains(Flags::BLOCKING) {
-            return None;
-        }
-        let parsed = match command.spec.name {
-            "blpop" | "brpop" => first_keys(args, Kind::List),
-            "bzpopmin" | "bzpopmax" => first_keys(args, Kind::SortedSet),
-            "blmove" | "brpoplpush" => lists::blocking::check_move(args).map(|timeout| Wait {
-                kind: Kind::List,
-                keys: 1..2,
-                timeout,
-            }),
-            "xread" | "xreadgroup" => {
-                let checked =
-                    streams::blocking::check(args, command.handler.is_write(), Format::LATEST);
-                checked.map(|(keys, timeout)| Wait {
-                    kind: Kind::Stream,
-                    keys,
-                    timeout,
-                })
-            }
-            "ready" => Ok(Wait {
-                kind: *Kind::ALL.get(usize::from(*args[1].first()?))?,
-                keys: 2..args.len(),
-                timeout: None,
-            }),
-            "blmpop" => lists::blocking::check_pop(args).map(numbered(Kind::List)),
-            "bzmpop" => sorted_sets::blocking::check_pop(args).map(numbered(Kind::SortedSet)),
-            _ => return None,
-        };
-        parsed.ok()
+        (command.spec.waits)(args)
+    }
+
+    /// A wait for the keys that stand between the name and the timeout.
+    pub(crate) fn before_timeout(args: &[&[u8]], kind: Kind) -> Option<Wait> {
+        let last = args.len() - 1;
+        Some(Wait {
+            kind,
+            keys: 1..last,
+            timeout: timeout(args[last]).ok()?,
+        })
+    }
+
+    /// A wait for `count` keys that follow the timeout and their number.
+    pub(crate) fn after_timeout(args: &[&[u8]], kind: Kind, count: usize) -> Option<Wait> {
+        Some(Wait {
+            kind,
+            keys: 3..3 + count,
+            timeout: timeout(args[1]).ok()?,
+        })
     }
 
     /// The key at which the call would do something at once, be it to refuse what that holds.
@@ -230,7 +221,7 @@ impl Wait {
             narrowed.extend(same.map(|at| args[at + self.keys.len()]));
             return narrowed;
         }
-        if matches!(narrowed[0], b"blmpop" | b"bzmpop") {
+        if by_name(args[0]).is_some_and(|command| command.spec.counts_keys()) {
             narrowed[self.keys.start - 1] = b"1";
         }
         narrowed.push(key);
@@ -264,25 +255,6 @@ pub fn may_serve(spec: &Spec) -> bool {
 /// Whether that is the answer of one that found nothing.
 pub fn found_nothing(reply: &Reply<'_>) -> bool {
     matches!(reply, Reply::Null | Reply::NullArray)
-}
-
-/// All arguments but the last are keys.
-fn first_keys(args: &[&[u8]], kind: Kind) -> Result<Wait, Reply<'static>> {
-    let last = args.len() - 1;
-    Ok(Wait {
-        kind,
-        keys: 1..last,
-        timeout: timeout(args[last])?,
-    })
-}
-
-/// The third argument tells the number of keys that follow.
-fn numbered(kind: Kind) -> impl FnOnce((usize, Option<Duration>)) -> Wait {
-    move |(keys, timeout)| Wait {
-        kind,
-        keys: 3..3 + keys,
-        timeout,
-    }
 }
 
 /// Reads a timeout in seconds; 0 stands for none.

@@ -9,44 +9,35 @@ use base::{Db, Timestamp};
 use keyspace::Keyspace;
 
 use crate::split::Split;
-use crate::{Categories, Spec, sort};
+use crate::{Categories, Command, Traits, sort};
 
 /// Whether a read at `now` would tell of a key what no stamp has said yet. `args[0]` is the name.
 #[inline]
 pub fn hangs_on_clock(
-    spec: &Spec,
+    command: &Command,
     args: &[&[u8]],
     keyspace: &Keyspace,
     db: Db,
     now: Timestamp,
 ) -> bool {
-    !keyspace.is_settled(db, now) && looks_at_unsettled(spec, args, keyspace, db, now)
+    !keyspace.is_settled(db, now) && looks_at_unsettled(command, args, keyspace, db, now)
 }
 
 #[cold]
 fn looks_at_unsettled(
-    spec: &Spec,
+    command: &Command,
     args: &[&[u8]],
     keyspace: &Keyspace,
     db: Db,
     now: Timestamp,
 ) -> bool {
+    let spec = &command.spec;
     // These do not wait for other fields of the hash. Taking `FIELDS` and its count for fields does no harm.
-    if matches!(
-        spec.name,
-        "hget"
-            | "hmget"
-            | "hexists"
-            | "hstrlen"
-            | "httl"
-            | "hpttl"
-            | "hexpiretime"
-            | "hpexpiretime"
-    ) {
+    if spec.has(Traits::NAMED_FIELDS) {
         return !keyspace.are_fields_settled(db, args[1], &args[2..], now);
     }
     // Transactions across shards validate what they read.
-    if crate::cross::is_internal(spec) {
+    if crate::cross::by_id(command.id).is_some() {
         return false;
     }
     let mut keys = spec.key_positions(args).peekable();
@@ -77,7 +68,7 @@ mod tests {
         let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
         let command = by_name(args[0]).expect("the command is known");
         let now = Timestamp::from_millis(now);
-        hangs_on_clock(&command.spec, &args, keyspace, Db::default(), now)
+        hangs_on_clock(command, &args, keyspace, Db::default(), now)
     }
 
     #[test]

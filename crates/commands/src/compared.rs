@@ -30,6 +30,10 @@ const DELEX: Spec = Spec {
     summary: "Removes a key if its string, or the digest of it, passes a comparison.",
     syntax: "key [IFEQ compared-value | IFNE compared-value | IFDEQ digest | IFDNE digest]",
     cost: Cost::Freeing,
+    key_flags: Some(|args| match args {
+        [_, _, options @ ..] if compares(options) => KeyFlags::RW.with(KeyFlags::DELETE),
+        _ => KeyFlags::RM.with(KeyFlags::DELETE),
+    }),
     ..COMPARED
 };
 
@@ -155,4 +159,11 @@ fn delifeq(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     entry.touch(context.stamp);
     let passes = string_of(&entry)? == args[2];
     Ok((passes && delete(keyspace, context.db, args[1])).into())
+}
+
+/// Whether one of the options is a comparison.
+pub(crate) fn compares(options: &[&[u8]]) -> bool {
+    options
+        .iter()
+        .any(|option| Comparison::of_option(option).is_some())
 }

@@ -101,7 +101,7 @@ pub(crate) fn of_transaction(mut commands: &[u8], keyspace: &Keyspace) -> usize 
         if is_script(command) {
             return usize::MAX;
         }
-        if command.spec.traits.contains(Traits::COMPOUNDS) {
+        if command.spec.has(Traits::COMPOUNDS) {
             total = total
                 .saturating_mul(2)
                 .saturating_add(renamed.saturating_mul(FREE * REBUILD));

@@ -37,22 +37,17 @@ pub use scan::Scan;
 pub use work::Work;
 
 use crate::split::{self, Gather, Part, Route, Split};
-use crate::{Categories, Command, CommandId, Reply, Spec, geo, sort};
+use crate::{Categories, Command, CommandId, Flags, Reply, Role, Spec, Traits, geo, sort};
 
 /// Whether the call loads a script or looks for one.
 pub fn suffices_at_any_shard(spec: &Spec, args: &[&[u8]]) -> bool {
-    let called = args.get(1).and_then(|name| spec.subcommand(name));
-    called.is_some_and(|it| matches!(it.name, "script|load" | "script|exists"))
+    spec.called(args)
+        .is_some_and(|it| matches!(it.role, Role::LoadScript | Role::FindScripts))
 }
 
 /// The internal command of that id.
 pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
     internal().find(|command| command.id == id)
-}
-
-/// Whether it is the record of one of them.
-pub(crate) fn is_internal(spec: &Spec) -> bool {
-    internal().any(|command| command.spec.name == spec.name)
 }
 
 fn internal() -> impl Iterator<Item = &'static Command> {
@@ -67,14 +62,15 @@ pub fn runs_script(spec: &Spec) -> bool {
     spec.categories.contains(Categories::SCRIPTING) && spec.subcommands.is_empty()
 }
 
-/// For a call that runs a script: the name of its command, and its script, digest or function name.
-pub fn script_of<'a>(command: &Command, args: &[&'a [u8]]) -> Option<(&'a [u8], &'a [u8])> {
-    let call = if command.spec.name.starts_with("guarded") {
-        &args[2..]
-    } else {
-        args
-    };
-    runs_script(&command.spec).then(|| (call[0], call[1]))
+/// For a call that runs a script: the command that the client called, and its script, digest or function name.
+pub fn script_of<'a>(
+    command: &'static Command,
+    args: &[&'a [u8]],
+) -> Option<(&'static Command, &'a [u8])> {
+    match command.spec.role {
+        Role::Guarded => Some((crate::by_name(args[2])?, args[3])),
+        _ => runs_script(&command.spec).then(|| (command, args[1])),
+    }
 }
 
 /// Whether the digits are the SHA-1 digest of the script.
@@ -91,19 +87,21 @@ pub fn route<'a>(spec: &'static Spec, args: &'a [&'a [u8]], slots: &SlotMap) -> 
         return None;
     }
     match split::route(spec, args, slots) {
-        Route::Refused(_) if spec.name == "mset" && args.len() % 2 == 1 => {
-            Some(Route::Several(split::by_key(args, 2, slots), Gather::AllOk))
+        Route::Refused(_) if spec.has(Traits::SPLIT_IN_TRANSACTION) => {
+            let step = spec.keys[0].step();
+            let gather = match spec.flags.contains(Flags::WRITE) {
+                true => Gather::AllOk,
+                false => Gather::InOrder,
+            };
+            (args.len() - 1)
+                .is_multiple_of(step)
+                .then(|| Route::Several(split::by_key(args, step, slots), gather))
         }
-        Route::Refused(_) if spec.name == "watch" => Some(Route::Several(
-            split::by_key(args, 1, slots),
-            Gather::InOrder,
-        )),
         // EVAL caches a script at one shard, and EVALSHA finds it at any.
         Route::Several(parts, _)
-            if spec.name == "script"
-                && ["exists", "show"]
-                    .iter()
-                    .any(|name| crate::argument::is(args[1], name)) =>
+            if spec
+                .called(args)
+                .is_some_and(|it| matches!(it.role, Role::FindScripts | Role::ShowScript)) =>
         {
             Some(Route::Several(parts, Gather::Found))
         }

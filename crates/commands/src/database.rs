@@ -4,7 +4,7 @@ use keyspace::{Discarded, Keyspace};
 
 use crate::argument::{Outcome, SYNTAX, is, small_integer};
 use crate::keys::database;
-use crate::spec::{Categories, Cost, Flags, Spec, Steps};
+use crate::spec::{Categories, Cost, Flags, Role, Spec, Steps};
 use crate::split::{Gather, Split};
 use crate::table::{reads, writes};
 use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, cost};
@@ -39,6 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(1)",
             tips: &["request_policy:all_shards", "response_policy:agg_sum"],
             split: Split::Everywhere(Gather::Sum),
+            role: Role::CountKeys,
             ..SERVER
         },
         handler: reads!(dbsize),
@@ -49,6 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "flushdb",
             summary: "Removes all keys of the database.",
             complexity: "O(N), N being the number of keys in the database",
+            role: Role::FlushDb,
             ..FLUSH
         },
         handler: Handler::Flush(flushdb),
@@ -59,6 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "flushall",
             summary: "Removes all keys of all databases.",
             complexity: "O(N), N being the number of keys in all databases",
+            role: Role::FlushAll,
             ..FLUSH
         },
         handler: Handler::Flush(flushall),
@@ -82,6 +85,7 @@ const SWAPDB: Spec = Spec {
     summary: "Exchanges the contents of two databases.",
     complexity: "O(1), plus the number of blocked clients",
     syntax: "index1 index2",
+    role: Role::SwapDb,
     ..SERVER
 };
 

@@ -7,7 +7,7 @@ mod writing;
 use base::{Db, Feature, Timestamp};
 use keyspace::{Class, Keyspace};
 
-use crate::argument::{Outcome, SYNTAX, integer, is, owned};
+use crate::argument::{Outcome, SYNTAX, has_any, integer, is, owned};
 use crate::keys::delete;
 use crate::lifetime::{Unit, absolute, invalid_expire_time};
 use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, KeySpec, Spec, Steps, Traits};
@@ -28,6 +28,7 @@ const RESTORE: Spec = Spec {
     cost: Cost::Of(|args, _, _| args[3].len() * cost::LOADED),
     growth: Growth::Unknown,
     traits: Traits::UNRESERVED,
+    has_relative_ttl: |args| args[2] != b"0" && !has_any(&args[4..], &["absttl"]),
     ..Spec::EMPTY
 };
 

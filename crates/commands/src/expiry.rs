@@ -5,7 +5,7 @@ use keyspace::{Class, Keyspace};
 
 use crate::argument::{Outcome, integer, is};
 use crate::lifetime::{Unit, absolute, invalid_expire_time};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec, lossy};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Shortcut, Spec, Traits, lossy};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
 
@@ -13,6 +13,7 @@ const GENERIC: Spec = Spec {
     categories: Categories::KEYSPACE,
     group: "generic",
     complexity: "O(1)",
+    shortcut: Shortcut::IgnoresValue(|_| true),
     ..Spec::EMPTY
 };
 
@@ -39,6 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "1.0.0",
             summary: "Sets a key's TTL in seconds.",
             syntax: "key seconds [NX | XX | GT | LT]",
+            has_relative_ttl: |_| true,
             ..SETTING
         },
         handler: writes!(set_expiry, Unit::Seconds, "expire"),
@@ -50,6 +52,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.6.0",
             summary: "Sets a key's TTL in milliseconds.",
             syntax: "key milliseconds [NX | XX | GT | LT]",
+            has_relative_ttl: |_| true,
             ..SETTING
         },
         handler: writes!(set_expiry, Unit::Millis, "pexpire"),
@@ -83,6 +86,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "1.0.0",
             summary: "Returns a key's remaining TTL in seconds.",
             tips: &["nondeterministic_output"],
+            traits: Traits::SHOWS_TIME,
             ..TELLING
         },
         handler: reads!(ttl),
@@ -94,6 +98,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "2.6.0",
             summary: "Returns a key's remaining TTL in milliseconds.",
             tips: &["nondeterministic_output"],
+            traits: Traits::SHOWS_TIME,
             ..TELLING
         },
         handler: reads!(pttl),

@@ -11,7 +11,7 @@ use self::cell::Position;
 use crate::argument::{Outcome, SYNTAX, is, owned};
 use crate::score;
 use crate::sorted_sets::Adding;
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec};
+use crate::spec::{Begin, Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
 
@@ -177,11 +177,18 @@ fn geohash<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
 /// counts. The key specifications find only the first ones, as in Redis.
 #[inline]
 pub fn with_one_destination<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
-    let (start, mut options) = args.split_at(match spec.name {
-        "georadius" => 6,
-        "georadiusbymember" => 5,
-        _ => return None,
-    });
+    let [
+        _,
+        KeySpec {
+            begin: Begin::Keyword("STORE", from),
+            ..
+        },
+        _,
+    ] = spec.keys
+    else {
+        return None;
+    };
+    let (start, mut options) = args.split_at(*from as usize);
     let (mut call, mut destinations) = (start.to_vec(), Vec::new());
     while let [option, rest @ ..] = options {
         let is_store =

@@ -10,7 +10,7 @@ use crate::argument::{Outcome, integer, owned};
 use crate::chance::Picks;
 use crate::extended::Extended;
 use crate::scan::{self, Options};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Returns, Spec, Steps};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Returns, Spec, Steps, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
@@ -103,6 +103,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             summary: "Returns a field of a hash.",
             syntax: "key field",
+            traits: Traits::NAMED_FIELDS,
             ..TELLING
         },
         handler: reads!(hget),
@@ -116,6 +117,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns fields of a hash.",
             complexity: "O(N), N being the number of fields requested",
             syntax: "key field [field ...]",
+            traits: Traits::NAMED_FIELDS,
             ..TELLING
         },
         handler: reads!(hmget),
@@ -166,6 +168,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "3.2.0",
             summary: "Returns the length of a hash field's value.",
             syntax: "key field",
+            traits: Traits::NAMED_FIELDS,
             ..TELLING
         },
         handler: reads!(hstrlen),
@@ -177,6 +180,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 3,
             summary: "Checks whether a hash has a field.",
             syntax: "key field",
+            traits: Traits::NAMED_FIELDS,
             ..TELLING
         },
         handler: reads!(hexists),

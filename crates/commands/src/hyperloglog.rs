@@ -13,7 +13,7 @@ use keyspace::{Class, Expiry, Keyspace};
 
 use self::registers::{Corrupt, REGISTERS, Sketch, SketchMut, forget_count, raise_dense};
 use crate::argument::{Outcome, is, owned, string_of};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec, Steps};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Spec, Steps, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, work};
 
@@ -54,6 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Estimates the number of distinct elements in one or more HyperLogLogs.",
             complexity: "O(N), N being the number of keys",
             syntax: "key [key ...]",
+            traits: Traits::PAUSED_AS_WRITE,
             ..HYPERLOGLOG
         },
         handler: reads!(pfcount),

@@ -18,7 +18,7 @@ use base::{Db, ShardId, Slot, SlotMap, Timestamp, varint};
 use keyspace::{Discarded, Import, Keyspace};
 
 use crate::argument::{SYNTAX, is, parse_integer};
-use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, Spec};
+use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, Role, Spec, Traits};
 use crate::split::{Gather, Part, Split};
 use crate::table::{apply_if_full, by_name_in};
 use crate::{Applied, Command, CommandId, Handler, Reply, WriteContext, cost, eviction};
@@ -137,12 +137,8 @@ pub(crate) fn parts<'a>(args: &[&'a [u8]], slots: &SlotMap) -> Vec<Part<'a>> {
 
 /// For a command that treats its keys independently: how many words belong to each key.
 fn key_groups(command: &Command) -> Option<usize> {
-    match command.spec.name {
-        "del" | "unlink" => Some(1),
-        // Their conditions held on the source, so they hold for each part.
-        "mset" | "msetnx" | "msetex" => Some(2),
-        _ => None,
-    }
+    let spec = &command.spec;
+    spec.has(Traits::DIVISIBLE).then(|| spec.keys[0].step())
 }
 
 /// See [`cost::of`].
@@ -227,11 +223,12 @@ fn admit(keyspace: &Keyspace, args: &[&[u8]]) -> Result<Option<u64>, Reply<'stat
     let (mut words, mut wiped) = (Vec::new(), 0_u16);
     for encoded in commands(args) {
         let db = decode(encoded, &mut words).ok_or(SYNTAX)?;
-        if is(words[0], "flushdb") || is(words[0], "flushslots") {
+        let role = crate::by_name(words[0]).map_or(Role::Plain, |command| command.spec.role);
+        if role == Role::FlushDb || is(words[0], "flushslots") {
             wiped |= 1 << db.number();
-        } else if is(words[0], "flushall") {
+        } else if role == Role::FlushAll {
             wiped = u16::MAX;
-        } else if is(words[0], "swapdb") {
+        } else if role == Role::SwapDb {
             let dbs = words[1..].iter().filter_map(|word| number(word));
             wiped = dbs
                 .filter(|&db| db < 16)
@@ -305,7 +302,7 @@ fn run(
             let is_in_group = |back| others.binary_search(&(position - back)).is_ok();
             !(1..=group.min(position)).any(is_in_group)
         });
-        if command.spec.name == "msetex" {
+        if command.spec.counts_keys() {
             count = keys.len().to_string();
             words[1] = count.as_bytes();
         }
@@ -356,11 +353,11 @@ fn hide_older_keys(
     db: Db,
 ) -> Vec<(usize, Vec<u8>)> {
     let numbered = |word: &[u8]| Db::new(u8::try_from(parse_integer(word)?).ok()?).ok();
-    let elsewhere = match command.spec.name {
-        "move" => numbered(words[2]).map(|db| (1, db)),
-        "copy" => (words[3..].windows(2).rfind(|pair| is(pair[0], "db")))
+    let elsewhere = match command.spec.keys {
+        _ if !command.spec.has(Traits::OTHER_DB) => None,
+        [_] => numbered(words[2]).map(|db| (1, db)),
+        _ => (words[3..].windows(2).rfind(|pair| is(pair[0], "db")))
             .and_then(|pair| Some((2, numbered(pair[1])?))),
-        _ => None,
     };
     let mut hidden = Vec::new();
     for (position, flags) in command.spec.keys_of(words) {
@@ -386,16 +383,10 @@ fn hide_older_keys(
 
 /// Whether the command stores the current time or a TTL from now. Sources before Redis 7 send relative TTLs.
 fn reads_clock(command: &Command, words: &[&[u8]]) -> bool {
-    let has = |from: usize, option| words.iter().skip(from).any(|word| is(word, option));
-    match command.spec.name {
-        "expire" | "pexpire" | "setex" | "psetex" => true,
-        "set" => has(3, "ex") || has(3, "px"),
-        "restore" | "restore-asking" => words[2] != b"0" && !has(4, "absttl"),
-        _ => {
-            command.spec.group == "stream"
-                || command.spec.categories.contains(Categories::SCRIPTING)
-        }
-    }
+    let spec = &command.spec;
+    (spec.has_relative_ttl)(words)
+        || spec.group == "stream"
+        || spec.categories.contains(Categories::SCRIPTING)
 }
 
 /// Removes the keys of the slots whose bits are set, the lowest bit of the first byte being slot 0.

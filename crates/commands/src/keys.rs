@@ -4,7 +4,9 @@ use base::Db;
 use keyspace::{Class, Keyspace, Kind};
 
 use crate::argument::{NO_SUCH_KEY, Outcome, SAME_OBJECT, SYNTAX, is, small_integer};
-use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, KeySpec, Spec, Steps, Traits};
+use crate::spec::{
+    Categories, Cost, Flags, Growth, KeyFlags, KeySpec, Shortcut, Spec, Steps, Traits,
+};
 use crate::split::{Gather, Split};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
@@ -42,6 +44,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Removes keys.",
             cost: Cost::Freeing,
             growth: Growth::Delete,
+            shortcut: Shortcut::IgnoresValue(|_| true),
+            traits: Traits::DIVISIBLE,
             ..COUNTING
         },
         handler: writes!(del),
@@ -61,6 +65,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Removes keys, like DEL.",
             cost: Cost::Freeing,
             growth: Growth::Delete,
+            shortcut: Shortcut::IgnoresValue(|_| true),
+            traits: Traits::DIVISIBLE,
             ..COUNTING
         },
         handler: writes!(del),
@@ -72,6 +78,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             flags: Flags::READONLY.with(Flags::FAST),
             keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
             summary: "Counts how many of the keys exist.",
+            shortcut: Shortcut::IgnoresValue(|_| true),
             ..COUNTING
         },
         handler: reads!(exists),
@@ -84,6 +91,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
             since: "3.2.1",
             summary: "Marks keys as accessed and counts how many exist.",
+            traits: Traits::TOUCHES,
             ..COUNTING
         },
         handler: reads!(touch),
@@ -159,7 +167,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Copies a key with its expiry.",
             complexity: "O(N), N being the size of the value",
             syntax: "source destination [DB destination-db] [REPLACE]",
-            traits: Traits::COMPOUNDS,
+            traits: Traits::COMPOUNDS.with(Traits::OTHER_DB),
             steps: Steps::Copying,
             growth: Growth::Copy,
             ..GENERIC
@@ -181,6 +189,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Renaming,
             steps: Steps::Moving(1),
             growth: Growth::Unknown,
+            traits: Traits::OTHER_DB,
             ..GENERIC
         },
         handler: writes!(move_key),

@@ -93,7 +93,7 @@ pub use scripts::trace::Traced;
 pub use scripts::watch;
 pub use spec::{
     Argument, ArgumentKind, Begin, Categories, Cost, Estimate, Find, Flags, Growth, KeyFlags,
-    KeySpec, Reach, Returns, Spec, Steps, Traits, unknown_command,
+    KeySpec, Reach, Returns, Role, Shortcut, Spec, Steps, Traits, unknown_command,
 };
 pub use streams::replay::replayed;
 pub use table::{

@@ -12,7 +12,7 @@ use crate::argument::{
     NO_SUCH_KEY, Outcome, SYNTAX, integer, is, length, negatable, non_negative, owned,
     parse_integer,
 };
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Returns, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Returns, Shortcut, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, cost, long, transient, work};
 
@@ -69,6 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "lpush",
             summary: "Pushes elements onto the head of a list.",
+            shortcut: Shortcut::Push(End::Head),
             ..PUSHING
         },
         handler: writes!(push, End::Head, Absent::Make),
@@ -78,6 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "rpush",
             summary: "Pushes elements onto the tail of a list.",
+            shortcut: Shortcut::Push(End::Tail),
             ..PUSHING
         },
         handler: writes!(push, End::Tail, Absent::Make),
@@ -88,6 +90,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "lpushx",
             since: "2.2.0",
             summary: "Pushes elements onto the head of an existing list.",
+            shortcut: Shortcut::Push(End::Head),
             ..PUSHING
         },
         handler: writes!(push, End::Head, Absent::Leave),
@@ -98,6 +101,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "rpushx",
             since: "2.2.0",
             summary: "Pushes elements onto the tail of an existing list.",
+            shortcut: Shortcut::Push(End::Tail),
             ..PUSHING
         },
         handler: writes!(push, End::Tail, Absent::Leave),
@@ -107,6 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "lpop",
             summary: "Pops elements from the head of a list.",
+            shortcut: Shortcut::Pop(End::Head),
             ..POPPING
         },
         handler: writes!(pop, End::Head, "lpop"),
@@ -116,6 +121,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "rpop",
             summary: "Pops elements from the tail of a list.",
+            shortcut: Shortcut::Pop(End::Tail),
             ..POPPING
         },
         handler: writes!(pop, End::Tail, "rpop"),
@@ -130,6 +136,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Counts the elements of a list.",
             complexity: "O(1)",
             syntax: "key",
+            shortcut: Shortcut::ListLen,
             ..LIST
         },
         handler: reads!(llen),

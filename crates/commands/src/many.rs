@@ -4,7 +4,7 @@ use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, SYNTAX, parse_integer, string_of};
 use crate::lifetime::SetOptions;
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec, Traits};
 use crate::split::{Gather, Split};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
@@ -59,6 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "response_policy:all_succeeded",
             ],
             cost: Cost::Arguments,
+            traits: Traits::SPLIT_IN_TRANSACTION.with(Traits::DIVISIBLE),
             ..MANY
         },
         handler: writes!(mset),
@@ -80,6 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N), N being the number of keys",
             syntax: "key value [key value ...]",
             cost: Cost::Arguments,
+            traits: Traits::DIVISIBLE,
             ..MANY
         },
         handler: writes!(msetnx),
@@ -101,6 +103,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 "response_policy:all_succeeded",
             ],
             cost: Cost::Arguments,
+            traits: Traits::DIVISIBLE,
             ..MANY
         },
         handler: writes!(msetex),

@@ -4,7 +4,7 @@ use base::Feature;
 use keyspace::{Encoding, Entry, Eviction, Keyspace, Kind, Policy};
 
 use crate::argument::{Outcome, is, parse_integer};
-use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Spec};
+use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Role, Spec, Traits};
 use crate::table::reads;
 use crate::{Command, CommandId, ReadContext, Reply};
 
@@ -40,6 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
                 name: "object|freq",
                 since: "4.0.0",
                 summary: "Returns a key's LFU counter.",
+                traits: Traits::OF_ONE_REPLICA,
                 ..SUBCOMMAND
             },
             Spec {
@@ -56,6 +57,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             Spec {
                 name: "object|idletime",
                 summary: "Returns the seconds since a key was last accessed.",
+                traits: Traits::OF_ONE_REPLICA,
+                role: Role::IdleTime,
                 ..SUBCOMMAND
             },
             Spec {

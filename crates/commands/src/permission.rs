@@ -9,6 +9,7 @@ use base::varint;
 
 use crate::log::LogError;
 use crate::spec::{KeyFlags, Spec};
+use crate::split::Split;
 use crate::{glob, sort};
 
 /// Allows a call if all of it is allowed. A user may have several, and needs one that allows a call.
@@ -108,7 +109,7 @@ impl Permission {
             }
         }
         if !self.reads_all_keys()
-            && matches!(spec.name, "sort" | "sort_ro")
+            && spec.split == Split::ByPattern
             && let Some((option, _)) = sort::patterns(args).next()
         {
             return Err(Denied::Pattern(option));

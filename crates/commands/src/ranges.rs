@@ -3,7 +3,9 @@
 use keyspace::{Class, Expiry, Keyspace};
 
 use crate::argument::{Outcome, STRING_BYTES_MAX, TOO_LONG, integer, string_of};
-use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Spec, Steps};
+use crate::spec::{
+    Categories, Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Shortcut, Spec, Steps,
+};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, growth};
 
@@ -39,6 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(1) amortized, if the appended value is small",
             syntax: "key value",
             growth: Growth::Extend(|args, len| len.checked_add(args[2].len())),
+            shortcut: Shortcut::Append,
             ..STRING
         },
         handler: writes!(append),
@@ -54,6 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Returns the length of the string at a key.",
             complexity: "O(1)",
             syntax: "key",
+            shortcut: Shortcut::StringLen,
             ..STRING
         },
         handler: reads!(strlen),
@@ -90,6 +94,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 0 => None,
                 len => growth::number(args[2])?.checked_add(len),
             }),
+            shortcut: Shortcut::SetRange,
             ..STRING
         },
         handler: writes!(setrange),

@@ -5,7 +5,7 @@ use keyspace::{Keyspace, Kind};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
 use crate::keys::kind_name;
-use crate::spec::{Categories, Flags, Reach, Spec};
+use crate::spec::{Categories, Flags, Reach, Role, Spec};
 use crate::split::{Gather, Split};
 use crate::table::reads;
 use crate::{Command, CommandId, ReadContext, Reply, glob, transient, work};
@@ -35,6 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ],
             split: Split::ByCursor,
             reach: Reach::Page,
+            role: Role::ScanKeys,
             ..GENERIC
         },
         handler: reads!(scan),
@@ -50,6 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "pattern",
             tips: &["request_policy:all_shards", "nondeterministic_output_order"],
             split: Split::Everywhere(Gather::Append),
+            role: Role::ListKeys,
             ..GENERIC
         },
         handler: reads!(keys),
@@ -68,6 +70,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ],
             split: Split::Everywhere(Gather::AnyOne),
             reach: Reach::Small,
+            role: Role::PickKey,
             ..GENERIC
         },
         handler: reads!(randomkey),

@@ -33,7 +33,7 @@ use self::running::{Access, Caller, Limit, Running, TOO_MANY_MESSAGES};
 use self::watch::Watched;
 use crate::argument::{Outcome, integer, is, owned};
 use crate::cross::Halt;
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Role, Spec};
 use crate::split::{Gather, Split};
 use crate::table::writes;
 use crate::{
@@ -66,6 +66,7 @@ const EVAL: Spec = Spec {
     summary: "Runs a Lua script.",
     complexity: "Depends on the script",
     syntax: "script numkeys [key [key ...]] [arg [arg ...]]",
+    role: Role::Eval,
     ..Spec::EMPTY
 };
 
@@ -111,6 +112,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "evalsha",
             summary: "Runs a cached Lua script by its SHA-1 digest.",
             syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]",
+            role: Role::EvalSha,
             ..EVAL
         },
         handler: Handler::Flush(|keyspace, args, context| {
@@ -130,6 +132,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "evalsha_ro",
             summary: "Runs a cached read-only Lua script by its SHA-1 digest.",
             syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]",
+            role: Role::EvalSha,
             ..EVAL_RO
         },
         handler: Handler::Read(|keyspace, args, context| {
@@ -164,6 +167,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                         "request_policy:all_shards",
                         "response_policy:agg_logical_and",
                     ],
+                    role: Role::FindScripts,
                     ..SUBCOMMAND
                 },
                 Spec {
@@ -172,6 +176,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     complexity: "O(N), N being the number of scripts",
                     syntax: "[ASYNC | SYNC]",
                     tips: EVERYWHERE,
+                    role: Role::FlushScripts,
                     ..SUBCOMMAND
                 },
                 Spec {
@@ -188,6 +193,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     summary: "Ends a script that has run too long; with FORCE, also after writes.",
                     syntax: "[FORCE]",
                     tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
+                    role: Role::KillScript,
                     ..SUBCOMMAND
                 },
                 Spec {
@@ -198,6 +204,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     complexity: "O(N), N being the length of the script",
                     syntax: "script",
                     tips: EVERYWHERE,
+                    role: Role::LoadScript,
                     ..SUBCOMMAND
                 },
                 Spec {
@@ -206,10 +213,12 @@ pub(crate) const COMMANDS: &[Command] = &[
                     since: "8.0.0",
                     summary: "Returns the source of a cached script.",
                     syntax: "sha1",
+                    role: Role::ShowScript,
                     ..SUBCOMMAND
                 },
             ],
             cost: Cost::Of(|args, _, _| args.get(2).map_or(0, |text| text.len() * cost::COMPILED)),
+            role: Role::ScriptCache,
             ..SUBCOMMAND
         },
         handler: writes!(script),

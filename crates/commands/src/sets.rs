@@ -8,7 +8,7 @@ use keyspace::{Absent, Class, Keyspace, Set};
 use crate::argument::{Outcome, SYNTAX, length};
 use crate::chance::Picks;
 use crate::scan::{self, Options};
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Returns, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Returns, Role, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient};
 
@@ -161,6 +161,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             ],
             summary: "Moves a member from one set to another.",
             syntax: "source destination member",
+            role: Role::MoveMember,
             ..SET
         },
         handler: writes!(smove),

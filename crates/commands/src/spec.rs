@@ -10,13 +10,12 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 pub use arguments::{Argument, ArgumentKind};
-pub use facts::{Cost, Estimate, Growth, Reach, Returns, Steps};
+pub use facts::{Cost, Estimate, Growth, Reach, Returns, Role, Shortcut, Steps};
 pub use flags::{Categories, Flags, KeyFlags, Traits};
 pub use keys::{Begin, Find, KeySpec};
 
 use crate::Reply;
-use crate::argument::is;
-use crate::compared::Comparison;
+use crate::blocking::Wait;
 use crate::split::Split;
 
 /// A command or a subcommand: how Redis describes it, and every fact by which other code treats it differently from the rest.
@@ -54,6 +53,8 @@ pub struct Spec {
     pub split: Split,
     /// Facts that are either true or false.
     pub traits: Traits,
+    /// The code that acts for it beside its handler.
+    pub role: Role,
     /// How long it takes if it writes.
     pub cost: Cost,
     /// How much data it adds.
@@ -66,20 +67,16 @@ pub struct Spec {
     pub members: Estimate<Option<usize>>,
     /// What a script pays for it.
     pub steps: Steps,
+    /// What a call does with its keys, if that depends on its options.
+    pub key_flags: Option<fn(&[&[u8]]) -> KeyFlags>,
+    /// What a call waits for, if the command is `blocking`.
+    pub waits: fn(&[&[u8]]) -> Option<Wait>,
+    /// How it runs on a large value in a transaction across shards.
+    pub shortcut: Shortcut,
+    /// Whether a call sets a TTL relative to the current time.
+    pub has_relative_ttl: fn(&[&[u8]]) -> bool,
     /// What a container holds; their names all start with its name and `|`.
     pub subcommands: &'static [Spec],
-}
-
-/// Whether operations of BITFIELD change nothing.
-fn only_get(mut operations: &[&[u8]]) -> bool {
-    loop {
-        operations = match operations {
-            [] => return true,
-            [get, _, _, rest @ ..] if is(get, "get") => rest,
-            [overflow, _, rest @ ..] if is(overflow, "overflow") => rest,
-            _ => return false,
-        };
-    }
 }
 
 impl Spec {
@@ -99,12 +96,17 @@ impl Spec {
         tips: &[],
         split: Split::Never,
         traits: Traits::NONE,
+        role: Role::Plain,
         cost: Cost::ByFlags,
         growth: Growth::Arguments,
         returns: Returns::ByKeys,
         reach: Reach::Limited,
         members: |_, _, _| None,
         steps: Steps::Fixed(0),
+        key_flags: None,
+        waits: |_| None,
+        shortcut: Shortcut::None,
+        has_relative_ttl: |_| false,
         subcommands: &[],
     };
 
@@ -170,12 +172,7 @@ impl Spec {
     /// The indices of the keys among the arguments of a call that [`Spec::check`] accepted, in the
     /// order of [`Spec::keys`]. A malformed number of keys counts as none.
     pub fn key_positions<'a>(&self, args: &'a [&'a [u8]]) -> impl Iterator<Item = usize> + use<'a> {
-        let mut keys = self.keys;
-        if !self.subcommands.is_empty()
-            && let Some(spec) = args.get(1).and_then(|name| self.subcommand(name))
-        {
-            keys = spec.keys;
-        }
+        let keys = self.called(args).map_or(self.keys, |spec| spec.keys);
         keys.iter().flat_map(|spec| spec.positions(args))
     }
 
@@ -185,37 +182,24 @@ impl Spec {
         call: &'a [&'a [u8]],
     ) -> impl Iterator<Item = (usize, KeyFlags)> + 'a {
         self.keys.iter().flat_map(move |rule| {
-            let flags = self.flags_of(rule, call);
+            let flags = self.key_flags.map_or(rule.flags, |of| of(call));
             rule.positions(call).map(move |place| (place, flags))
         })
     }
 
-    /// What a call does with the keys of a rule, where that depends on its options.
-    fn flags_of(&self, rule: &KeySpec, call: &[&[u8]]) -> KeyFlags {
-        const CHANGE: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE);
-        let compares = |options: &[&[u8]]| {
-            options
-                .iter()
-                .any(|option| Comparison::of_option(option).is_some())
-        };
-        match (self.name, call) {
-            ("set", [_, _, _, options @ ..]) if options.iter().any(|option| is(option, "get")) => {
-                CHANGE
-            }
-            ("set", [_, _, _, options @ ..]) if compares(options) => {
-                KeyFlags::RW.with(KeyFlags::UPDATE)
-            }
-            ("delex", [_, _, options @ ..]) if compares(options) => {
-                KeyFlags::RW.with(KeyFlags::DELETE)
-            }
-            ("delex", _) => KeyFlags::RM.with(KeyFlags::DELETE),
-            ("set", _) => KeyFlags::OW.with(KeyFlags::UPDATE),
-            ("bitfield", [_, _, operations @ ..]) if only_get(operations) => {
-                KeyFlags::RO.with(KeyFlags::ACCESS)
-            }
-            ("bitfield", _) => CHANGE,
-            _ => rule.flags,
+    /// The record of the subcommand that a call names.
+    #[inline]
+    pub fn called(&self, args: &[&[u8]]) -> Option<&'static Spec> {
+        match self.subcommands {
+            [] => None,
+            _ => self.subcommand(args.get(1)?),
         }
+    }
+
+    /// Whether it has that trait.
+    #[inline]
+    pub const fn has(&self, one: Traits) -> bool {
+        self.traits.contains(one)
     }
 
     /// Where the first key stands if a call has one, as far as that does not hang on its arguments: enough for a hint, and

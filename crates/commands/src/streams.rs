@@ -19,7 +19,7 @@ use base::{Feature, Format, Timestamp};
 use keyspace::{Absent, Class, Group, Keyspace, StreamEntry, StreamId};
 
 use crate::argument::{NO_SUCH_KEY, Outcome, SYNTAX, integer, is};
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Reach, Spec, Traits};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, long, transient};
 use idmp::IdmpOption;
@@ -46,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
             tips: &["nondeterministic_output"],
             cost: Cost::Of(trimming::cost),
+            traits: Traits::ADDS_ONE,
             ..STREAM
         },
         handler: writes!(add, Sender::Client),

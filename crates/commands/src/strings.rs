@@ -3,11 +3,12 @@
 use base::Feature;
 use keyspace::{Class, Expiry, Keyspace};
 
-use crate::argument::{Outcome, owned, string_of};
+use crate::argument::{Outcome, has_any, owned, string_of};
+use crate::compared::compares;
 use crate::expiry;
 use crate::keys::delete;
 use crate::lifetime::{Lifetime, SetOptions, Unit, positive_expiry};
-use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Returns, Spec};
+use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Returns, Shortcut, Spec};
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
 
@@ -48,6 +49,11 @@ pub(crate) const COMMANDS: &[Command] = &[
                      EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
             cost: Cost::Digesting,
             returns: Returns::StringIfAsked,
+            key_flags: Some(flags_of_set),
+            shortcut: Shortcut::IgnoresValue(|args| {
+                !has_any(&args[3..], &["get"]) && !compares(&args[3..])
+            }),
+            has_relative_ttl: |args| has_any(&args[3..], &["ex", "px"]),
             ..STRING
         },
         handler: writes!(set),
@@ -78,6 +84,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Sets a key to a string with a TTL in seconds.",
             syntax: "key seconds value",
             cost: Cost::Arguments,
+            has_relative_ttl: |_| true,
             ..STRING
         },
         handler: writes!(setex),
@@ -94,6 +101,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Sets a key to a string with a TTL in milliseconds.",
             syntax: "key milliseconds value",
             cost: Cost::Arguments,
+            has_relative_ttl: |_| true,
             ..STRING
         },
         handler: writes!(psetex),
@@ -187,6 +195,14 @@ fn put(keyspace: &mut Keyspace, key: &[u8], value: &[u8], expiry: Expiry, contex
         if at <= context.stamp {
             keyspace.notice(Class::Expired, "expired", context.db, key);
         }
+    }
+}
+
+fn flags_of_set(args: &[&[u8]]) -> KeyFlags {
+    match args.get(3..).unwrap_or_default() {
+        options if has_any(options, &["get"]) => READ_WRITE,
+        options if compares(options) => KeyFlags::RW.with(KeyFlags::UPDATE),
+        _ => KeyFlags::OW.with(KeyFlags::UPDATE),
     }
 }
 

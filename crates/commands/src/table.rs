@@ -52,11 +52,9 @@ impl Command {
     /// The subcommand that `args` calls, if the command is older than it. All such are of format 2.
     #[inline]
     pub fn newer_subcommand(&self, args: &[&[u8]]) -> Option<&'static Spec> {
-        if self.spec.subcommands.is_empty() {
-            return None;
-        }
-        let called = self.spec.subcommand(args.get(1)?);
-        called.filter(|spec| crate::format1::lacks_subcommand(spec))
+        self.spec
+            .called(args)
+            .filter(|spec| crate::format1::lacks_subcommand(spec))
     }
 }
 

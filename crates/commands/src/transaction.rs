@@ -19,7 +19,7 @@ use keyspace::{Discarded, Keyspace, Lookups, Version};
 use crate::argument::Outcome;
 use crate::cross::{self, Halt};
 use crate::log::{self, LogError};
-use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Returns, Spec};
+use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Reach, Returns, Spec, Traits};
 use crate::table::{apply_if_full, reads};
 use crate::{
     Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, cost, eviction, growth,
@@ -35,6 +35,7 @@ pub static WATCH: Command = Command {
         flags: Flags::READONLY,
         keys: &[KeySpec::range(1, -1, 1, KeyFlags::RO)],
         reach: Reach::Small,
+        traits: Traits::SPLIT_IN_TRANSACTION,
         ..Spec::EMPTY
     },
     handler: reads!(watch),

@@ -218,13 +218,12 @@ impl<'k> Elements<'k> {
 /// A script may have seen the command's reply in advance. That run gets [`LEAST_BYTES`], so a command that succeeded then succeeds
 /// now, and one that stops at its limit stops at the same point.
 pub(crate) fn at_commit(command: &Command, entry: Budget) -> Option<Budget> {
-    let has = |one| command.spec.traits.contains(one);
-    match has(Traits::TRUNCATES) {
+    match command.spec.has(Traits::TRUNCATES) {
         true => Some(Budget {
             hard_bytes: 0,
             ..entry
         }),
-        false => has(Traits::UNRESERVED).then_some(entry),
+        false => command.spec.has(Traits::UNRESERVED).then_some(entry),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `OBJECT IDLETIME` of a key that followers may have read: the least idle time of all its replicas.
 
 use base::{Db, ShardId, Timestamp, varint};
-use commands::{Command, Reply};
+use commands::{Command, Reply, Role};
 use keyspace::{Keyspace, Version};
 
 use crate::message::Message;
@@ -16,8 +16,10 @@ pub(crate) struct IdleTime {
 impl IdleTime {
     #[inline]
     pub(crate) fn is_asked(command: &Command, args: &[&[u8]]) -> bool {
-        command.spec.name == "object"
-            && matches!(args, [_, name, _] if name.eq_ignore_ascii_case(b"idletime"))
+        command
+            .spec
+            .called(args)
+            .is_some_and(|it| it.role == Role::IdleTime && it.arity_matches(args.len()))
     }
 
     pub(crate) fn new(replicas: &impl Replicas, shard: ShardId, db: Db, key: &[u8]) -> IdleTime {

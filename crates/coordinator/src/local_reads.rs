@@ -458,7 +458,7 @@ impl Reader<'_> {
             .saturating_add(effort(&command.spec, args, keyspace, db));
         if spent > SHORT_BYTES
             || halts_local_read(keyspace, command, args, false)
-            || hangs_on_clock(&command.spec, args, keyspace, db, now)
+            || hangs_on_clock(command, args, keyspace, db, now)
         {
             return None;
         }

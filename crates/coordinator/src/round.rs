@@ -9,7 +9,6 @@ use std::rc::Rc;
 
 use base::{Db, Feature, Format, ShardId, SlotMap};
 use commands::blocking::Wait;
-use commands::cross;
 use commands::import::{IMPORT, IMPORTED};
 use commands::split::{self, Gather, Part, Route};
 use commands::transaction::{EXEC, WATCH};
@@ -17,6 +16,7 @@ use commands::watch::Question;
 use commands::{
     Command, Flags, Handler, ReadContext, Reply, SHORT_BYTES, Spec, effort, hangs_on_clock,
 };
+use commands::{Role, Traits, cross};
 use keyspace::{Keyspace, NoTouch};
 use shard::Refusal;
 
@@ -240,7 +240,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             Some(_) if self.spans && Wait::of(command, args).is_some() => {
                 cross::first_shard(&command.spec, args, &self.slots)
             }
-            Some(route) if self.spans && command.spec.name != "function" => {
+            Some(route) if self.spans && command.spec.role != Role::Libraries => {
                 return self.across_shards(session, &route, command, args);
             }
             Some(Route::Walk(shard)) => return self.scan(session, shard, command, args),
@@ -590,7 +590,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         command: &'static Command,
         args: &[&[u8]],
     ) -> Taken<'static> {
-        if command.spec.name == "function" && self.replicas.format().has(Feature::SharedLibraries) {
+        if command.spec.role == Role::Libraries
+            && self.replicas.format().has(Feature::SharedLibraries)
+        {
             let spec = command.spec.subcommand(args[1]);
             let changes = spec.is_some_and(|spec| spec.flags.contains(Flags::WRITE));
             return self.push(
@@ -744,7 +746,7 @@ fn add_effort(
     keyspace: &Keyspace,
     context: ReadContext,
 ) -> Option<usize> {
-    if !session.stale && hangs_on_clock(&command.spec, args, keyspace, context.db, context.now)
+    if !session.stale && hangs_on_clock(command, args, keyspace, context.db, context.now)
         || cross::halts_local_read(keyspace, command, args, session.stale)
     {
         return None;
@@ -755,7 +757,7 @@ fn add_effort(
 
 #[inline]
 pub(crate) fn no_touch(is_on: bool, command: &Command) -> Option<NoTouch> {
-    (is_on && command.spec.name != "touch").then(NoTouch::begin)
+    (is_on && !command.spec.has(Traits::TOUCHES)).then(NoTouch::begin)
 }
 
 #[inline]

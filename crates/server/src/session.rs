@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use base::{Clock, Db, ShardId};
 use commands::transient::SHORT_OF_MEMORY;
-use commands::{Categories, Command, Flags, Handler, Reply, ScriptObserver, Spec};
+use commands::{Categories, Command, Flags, Handler, Reply, Role, ScriptObserver, Spec};
 use coordinator::cluster::FanOut;
 use coordinator::message::{ClientAction, Message};
 use coordinator::{Batch, Hold, LocalCall, Round, Taken, refusals};
@@ -658,7 +658,7 @@ impl Session {
                 .as_ref()
                 .map(ScriptObserver::begin);
         } else if matches!(command.handler, Handler::Flush(_)) && queued.is_none() {
-            self.awaits_freeing |= matches!(command.spec.name, "flushall" | "flushdb")
+            self.awaits_freeing |= matches!(command.spec.role, Role::FlushAll | Role::FlushDb)
                 && args
                     .get(1)
                     .is_none_or(|mode| mode.eq_ignore_ascii_case(b"sync"));

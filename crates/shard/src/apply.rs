@@ -13,8 +13,8 @@ use commands::log::{BatchHeader, decode, decode_logged};
 use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
 use commands::transient::SHORT_OF_MEMORY;
 use commands::{
-    Applied, Command, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, WriteContext,
-    apply, attempt_script, cost, eviction, transient, watch,
+    Applied, Command, Handler, ReadContext, Reply, ScriptObserver, SuspendedScript, Traits,
+    WriteContext, apply, attempt_script, cost, eviction, transient, watch,
 };
 use keyspace::{
     ALL_CHANGED, Budget, Class, Classes, Keyspace, Located, Lookups, NoTouch, Notice, Sought,
@@ -654,7 +654,7 @@ pub(crate) fn hang_on_clock(commands: &Commands, keyspace: &Keyspace, now: Times
     let mut args = Vec::new();
     while !reads.is_empty() {
         let (command, db) = decode_read(&mut reads, &mut args);
-        if commands::hangs_on_clock(&command.spec, &args, keyspace, db, now) {
+        if commands::hangs_on_clock(command, &args, keyspace, db, now) {
             return true;
         }
     }
@@ -675,7 +675,7 @@ fn run(
     if let Some(halt) = cross::blocked(keyspace, command, args) {
         return halt;
     }
-    let _no_touch = (no_touch && command.spec.name != "touch").then(NoTouch::begin);
+    let _no_touch = (no_touch && !command.spec.has(Traits::TOUCHES)).then(NoTouch::begin);
     let before = Lookups::of_thread();
     let reply = transient::own_read(keyspace, command, run(keyspace, args, context), can_wait);
     keyspace.note_lookups(Lookups::of_thread().since(before));

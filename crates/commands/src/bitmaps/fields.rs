@@ -24,6 +24,12 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Padding,
             steps: Steps::Padding,
             growth: Growth::Extend(|args, _| written_len(&args[2..])),
+            key_flags: Some(|args| match args {
+                [_, _, operations @ ..] if only_get(operations) => {
+                    KeyFlags::RO.with(KeyFlags::ACCESS)
+                }
+                _ => KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE),
+            }),
             ..BITMAP
         },
         handler: writes!(bitfield),
@@ -304,4 +310,16 @@ fn bitfield_ro<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext)
     };
     let get = |operation: Operation| Reply::Integer(operation.field.get(string));
     Ok(Reply::Array(operations.into_iter().map(get).collect()))
+}
+
+/// Whether operations of BITFIELD change nothing.
+fn only_get(mut operations: &[&[u8]]) -> bool {
+    loop {
+        operations = match operations {
+            [] => return true,
+            [get, _, _, rest @ ..] if is(get, "get") => rest,
+            [overflow, _, rest @ ..] if is(overflow, "overflow") => rest,
+            _ => return false,
+        };
+    }
 }

@@ -20,6 +20,13 @@ pub static READY: Command = Command {
         name: "ready",
         arity: -3,
         flags: FLAGS,
+        waits: |args| {
+            Some(Wait {
+                kind: *Kind::ALL.get(usize::from(*args[1].first()?))?,
+                keys: 2..args.len(),
+                timeout: None,
+            })
+        },
         ..Spec::EMPTY
     },
     handler: Handler::Write(|keyspace, args, context| {
@@ -36,6 +43,7 @@ pub static READY_IN_GROUP: Command = Command {
         arity: -7,
         flags: FLAGS,
         cost: Cost::CountedOrAll,
+        waits: |args| streams::wait(args, true),
         ..Spec::EMPTY
     },
     handler: Handler::Write(ready_in_group),

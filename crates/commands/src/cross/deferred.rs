@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use base::Db;
-use keyspace::{Entry, Keyspace, Kind, List};
+use keyspace::{End, Entry, Keyspace, Kind, List};
 
 use super::step::Pending;
-use crate::argument::{STRING_BYTES_MAX, is, owned, parse_integer};
-use crate::{Reply, WriteContext};
+use crate::argument::{STRING_BYTES_MAX, owned, parse_integer};
+use crate::{Reply, Shortcut, WriteContext};
 
 /// A smaller value is copied at once.
 pub(super) const LARGE_BYTES: usize = 32 << 10;
@@ -39,21 +39,6 @@ struct Text<'k> {
     len: usize,
     /// The changed pages, by number.
     pages: BTreeMap<usize, Vec<u8>>,
-}
-
-/// Whether the call neither reads the value of its keys nor keeps any of it when it changes that.
-pub(super) fn ignores_value(name: &str, args: &[&[u8]]) -> bool {
-    let reads = |option: &&[u8]| {
-        ["get", "ifeq", "ifne", "ifdeq", "ifdne"]
-            .iter()
-            .any(|word| is(option, word))
-    };
-    match name {
-        "set" => !args[3..].iter().any(reads),
-        "put" | "del" | "unlink" | "exists" | "persist" | "ttl" | "pttl" => true,
-        "expire" | "pexpire" | "expireat" | "pexpireat" | "expiretime" | "pexpiretime" => true,
-        _ => false,
-    }
 }
 
 /// Whether a value is worth deferring. A hash is not, because it may expire with its fields.
@@ -101,22 +86,25 @@ impl<'k> Deferred<'k> {
     }
 
     /// Runs a call on the value; `None` if that takes the command's handler, as every error does.
-    pub(super) fn answer(&mut self, name: &str, args: &[&[u8]]) -> Option<Reply<'static>> {
+    pub(super) fn answer(&mut self, shortcut: Shortcut, args: &[&[u8]]) -> Option<Reply<'static>> {
         match &mut self.value {
-            Value::String(text) => text.answer(name, &args[2..]),
+            Value::String(text) => text.answer(shortcut, &args[2..]),
             Value::List(list, ends) => {
                 let kept = list.len() - ends[0].0 - ends[1].0;
                 let len = kept + ends[0].1.len() + ends[1].1.len();
-                let is_tail = name.starts_with('r');
+                let is_tail = matches!(
+                    shortcut,
+                    Shortcut::Push(End::Tail) | Shortcut::Pop(End::Tail)
+                );
                 let (popped, pushed) = &mut ends[usize::from(is_tail)];
-                match (name, &args[2..]) {
-                    ("llen", []) => Some(len.into()),
-                    ("lpush" | "rpush" | "lpushx" | "rpushx", elements) => {
+                match (shortcut, &args[2..]) {
+                    (Shortcut::ListLen, []) => Some(len.into()),
+                    (Shortcut::Push(_), elements) => {
                         pushed.extend(elements.iter().map(|element| element.to_vec()));
                         Some((len + elements.len()).into())
                     }
-                    ("lpop" | "rpop", []) if !pushed.is_empty() => pushed.pop().map(owned),
-                    ("lpop" | "rpop", []) if kept > 1 => {
+                    (Shortcut::Pop(_), []) if !pushed.is_empty() => pushed.pop().map(owned),
+                    (Shortcut::Pop(_), []) if kept > 1 => {
                         *popped += 1;
                         let index = if is_tail {
                             list.len() - *popped
@@ -134,19 +122,21 @@ impl<'k> Deferred<'k> {
 }
 
 impl Text<'_> {
-    fn answer(&mut self, name: &str, args: &[&[u8]]) -> Option<Reply<'static>> {
+    fn answer(&mut self, shortcut: Shortcut, args: &[&[u8]]) -> Option<Reply<'static>> {
         let number = |arg| usize::try_from(parse_integer(arg)?).ok();
         let bit = |arg| {
             number(arg)
                 .map(|at| (at / 8, 0x80_u8 >> (at % 8)))
                 .filter(|(at, _)| *at < STRING_BYTES_MAX)
         };
-        match (name, args) {
-            ("strlen", []) => {}
-            ("append", [tail]) => self.write(self.len, tail)?,
-            ("setrange", [at, bytes @ [_, ..]]) => self.write(number(at)?, bytes)?,
-            ("getbit", [at]) => return bit(at).map(|(at, bit)| (self.byte(at) & bit != 0).into()),
-            ("setbit", [at, value @ (b"0" | b"1")]) => {
+        match (shortcut, args) {
+            (Shortcut::StringLen, []) => {}
+            (Shortcut::Append, [tail]) => self.write(self.len, tail)?,
+            (Shortcut::SetRange, [at, bytes @ [_, ..]]) => self.write(number(at)?, bytes)?,
+            (Shortcut::GetBit, [at]) => {
+                return bit(at).map(|(at, bit)| (self.byte(at) & bit != 0).into());
+            }
+            (Shortcut::SetBit, [at, value @ (b"0" | b"1")]) => {
                 let (at, bit) = bit(at)?;
                 let byte = self.byte(at);
                 self.write(

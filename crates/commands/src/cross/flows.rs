@@ -14,7 +14,7 @@ use super::runs_script;
 use super::step::{Speculation, Stop};
 use crate::argument::{is, parse_integer};
 use crate::eviction::NO_MEMORY;
-use crate::spec::{Find, KeyFlags};
+use crate::spec::{KeyFlags, Reach, Role, Traits};
 use crate::split::Split;
 use crate::table::run_handler;
 use crate::{Command, Reply, WriteContext, by_name, growth, sort, transient};
@@ -31,14 +31,12 @@ struct Call<'c, 'k> {
 }
 
 /// The flows that do not copy whole values.
-fn special(name: &str) -> Option<fn(&mut Call<'_, '_>) -> Flow> {
-    Some(match name {
-        "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => |call| call.move_element(),
-        "smove" => |call| call.move_member(),
-        "blpop" | "brpop" | "lmpop" | "blmpop" | "bzpopmin" | "bzpopmax" | "zmpop" | "bzmpop" => {
-            |call| call.pop_first()
-        }
-        "xread" | "xreadgroup" => |call| call.read_streams(),
+fn special(role: Role) -> Option<fn(&mut Call<'_, '_>) -> Flow> {
+    Some(match role {
+        Role::MoveElement => |call| call.move_element(),
+        Role::MoveMember => |call| call.move_member(),
+        Role::PopFirst => |call| call.pop_first(),
+        Role::ReadStreams => |call| call.read_streams(),
         _ => return None,
     })
 }
@@ -58,7 +56,7 @@ pub(super) fn run(
         args,
         scratch,
     };
-    match special(command.spec.name) {
+    match special(command.spec.role) {
         Some(flow) => flow(&mut call),
         None => call.on_copies(),
     }
@@ -69,13 +67,13 @@ pub(super) fn effort(command: &Command, db: Db, args: &[&[u8]], keyspace: &Keysp
     let spec = &command.spec;
     if runs_script(spec)
         || matches!(spec.split, Split::ByPattern | Split::ByCursor)
-        || spec.name == "lcs"
+        || matches!(spec.reach, Reach::Product)
     {
         return usize::MAX;
     }
-    if special(spec.name).is_some()
+    if special(spec.role).is_some()
         && !args.iter().any(|arg| is(arg, "count"))
-        && !spec.name.starts_with('x')
+        && spec.role != Role::ReadStreams
     {
         return 0;
     }
@@ -134,9 +132,9 @@ impl Call<'_, '_> {
 
     fn move_element(&mut self) -> Flow {
         let (args, nothing) = (self.args, checked!(self.dry_run()));
-        let (from_left, to_left) = match self.command.spec.name.ends_with("lmove") {
-            true => (is(args[3], "left"), is(args[4], "left")),
-            false => (false, true),
+        let (from_left, to_left) = match args {
+            [_, _, _, from, to, ..] => (is(from, "left"), is(to, "left")),
+            _ => (false, true),
         };
         let Reply::Bulk(element) =
             checked!(self.ask(&[b"lindex", args[1], if from_left { b"0" } else { b"-1" }])?)
@@ -174,7 +172,7 @@ impl Call<'_, '_> {
                     &args[keys[0] + keys.len()..],
                 ]
                 .concat();
-                if matches!(spec.keys[0].find, Find::KeyNum { .. }) {
+                if spec.counts_keys() {
                     call[keys[0] - 1] = b"1";
                 }
                 return self.run.call(self.command, self.db, &call);
@@ -328,7 +326,7 @@ impl Call<'_, '_> {
         let options = self
             .args
             .get(3..)
-            .filter(|_| self.command.spec.name == "copy")?;
+            .filter(|_| self.command.spec.has(Traits::OTHER_DB))?;
         let number = options.windows(2).rfind(|pair| is(pair[0], "db"))?[1];
         Db::new(parse_integer(number)?.try_into().ok()?).ok()
     }

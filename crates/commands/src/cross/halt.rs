@@ -6,7 +6,7 @@ use keyspace::{Holder, Keyspace, Locks, Mode, TransactionId};
 use super::{EXPECT, Halt, owner, runs_script, work};
 use crate::blocking::{ENDS, TAKE};
 use crate::import::IMPORT;
-use crate::spec::{Flags, Spec};
+use crate::spec::{Flags, Role, Spec, Traits};
 use crate::split::Split;
 use crate::transaction::{self, EXEC, WATCH};
 use crate::{Command, CommandId, Handler, Reply, by_name, eviction, log, sort};
@@ -31,7 +31,7 @@ pub(crate) fn keys_of<'a>(
     db: Db,
     args: &'a [&'a [u8]],
 ) -> impl Iterator<Item = (Db, &'a [u8])> + use<'a> {
-    let names_database = matches!(spec.name, "copy" | "move");
+    let names_database = spec.has(Traits::OTHER_DB);
     let dbs = move || Db::all().filter(move |other| names_database || *other == db);
     spec.key_positions(args)
         .flat_map(move |key| dbs().map(move |db| (db, args[key])))
@@ -62,7 +62,7 @@ pub(crate) fn blocker(
     {
         return locks.blocker(None, mode);
     }
-    if !spec.subcommands.is_empty() && matches!(spec.name, "function" | "script") {
+    if matches!(spec.role, Role::Libraries | Role::ScriptCache) {
         return blocker_of_scripts(locks, spec, args)
             .filter(|_| keyspace.format().has(Feature::WaitForCommit));
     }
@@ -81,7 +81,7 @@ pub(crate) fn blocker(
 
 /// For FUNCTION and SCRIPT, which name no key.
 fn blocker_of_scripts(locks: &Locks, spec: &Spec, args: &[&[u8]]) -> Option<TransactionId> {
-    if spec.name == "function" {
+    if spec.role == Role::Libraries {
         // A transaction that uses the libraries locks all keys of shard 0, so any one key stands for them.
         let mode = match spec.subcommand(args[1])?.flags.contains(Flags::WRITE) {
             true => Mode::Exclusive,
@@ -92,7 +92,7 @@ fn blocker_of_scripts(locks: &Locks, spec: &Spec, args: &[&[u8]]) -> Option<Tran
     let uses_cache = |holder: &&Holder| {
         let mut found = false;
         work::for_each(&holder.staged, |command, _, _| {
-            found |= command.spec.name == spec.name;
+            found |= command.spec.role == Role::ScriptCache;
         });
         found
     };

@@ -4,7 +4,7 @@ use base::{Db, Timestamp};
 use keyspace::{Class, Keyspace};
 
 use crate::argument::{owned, parse_integer};
-use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Spec};
+use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Shortcut, Spec};
 use crate::{
     Command, CommandId, Handler, Reply, WriteContext, by_name, cost, dump, log, scripts,
     transaction,
@@ -21,6 +21,7 @@ pub(super) static PUT: Command = Command {
         keys: &[KeySpec::one(1, KeyFlags::OW)],
         cost: Cost::Of(|args, _, _| args[3].len() * cost::LOADED),
         growth: Growth::Unknown,
+        shortcut: Shortcut::IgnoresValue(|_| true),
         ..Spec::EMPTY
     },
     handler: Handler::Write(put),

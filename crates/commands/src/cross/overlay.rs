@@ -12,7 +12,9 @@ use crate::argument::parse_integer;
 use crate::eviction::NO_MEMORY;
 use crate::scan::parse_cursor;
 use crate::table::run_within;
-use crate::{Command, Handler, ReadContext, Reply, WriteContext, growth, transient};
+use crate::{
+    Command, Handler, ReadContext, Reply, Role, Shortcut, WriteContext, growth, transient,
+};
 
 /// Runs commands without changing the shard.
 pub(super) struct Overlay<'k> {
@@ -77,7 +79,9 @@ impl<'k> Overlay<'k> {
         context: WriteContext,
     ) -> Result<Reply<'static>, Stop> {
         let (db, spec) = (context.db, &command.spec);
-        if spans_keyspace(spec) && !matches!(spec.name, "dbsize" | "keys" | "randomkey") {
+        if spans_keyspace(spec)
+            && !matches!(spec.role, Role::CountKeys | Role::ListKeys | Role::PickKey)
+        {
             while let Some((key, value)) = self.deferred.pop_first() {
                 self.copy_deferred(&key, value)?;
             }
@@ -107,10 +111,10 @@ impl<'k> Overlay<'k> {
             }
         }
         let reply = self.run_on_scratch(command, args, context)?;
-        match (spec.name, &reply) {
-            ("flushall", Reply::Ok) => self.under.fill(None),
-            ("flushdb", Reply::Ok) => self.under[usize::from(db.number())] = None,
-            ("swapdb", Reply::Ok) => drop(self.swap(args[1], args[2])),
+        match (spec.role, &reply) {
+            (Role::FlushAll, Reply::Ok) => self.under.fill(None),
+            (Role::FlushDb, Reply::Ok) => self.under[usize::from(db.number())] = None,
+            (Role::SwapDb, Reply::Ok) => drop(self.swap(args[1], args[2])),
             _ => {}
         }
         Ok(reply)
@@ -192,15 +196,15 @@ impl<'k> Overlay<'k> {
         args: &[&[u8]],
         context: WriteContext,
     ) -> Result<Option<Reply<'static>>, Stop> {
-        let name = command.spec.name;
+        let shortcut = command.spec.shortcut;
         let reply = match large.first().and_then(|key| self.deferred.get_mut(key)) {
             None => return Ok(None),
-            Some(_) if deferred::ignores_value(name, args) => {
+            Some(_) if matches!(shortcut, Shortcut::IgnoresValue(holds) if holds(args)) => {
                 self.run_on_scratch(command, args, context)?
             }
             Some(value) => {
                 let before = value.size_bytes();
-                let Some(reply) = value.answer(name, args) else {
+                let Some(reply) = value.answer(shortcut, args) else {
                     return Ok(None);
                 };
                 self.bytes += value.size_bytes() - before;
@@ -270,8 +274,8 @@ impl<'k> Overlay<'k> {
             keys.extend(copies);
             keys
         };
-        match (command.spec.name, of_base(command, args)) {
-            ("dbsize", Reply::Integer(len)) => {
+        match (command.spec.role, of_base(command, args)) {
+            (Role::CountKeys, Reply::Integer(len)) => {
                 let is_hidden = |(of, key): &&(Db, Vec<u8>)| {
                     *of == db && self.base.get(under, key, Timestamp::ZERO).is_some()
                 };
@@ -280,11 +284,11 @@ impl<'k> Overlay<'k> {
                         + scratch.len(db) as i64,
                 )
             }
-            ("keys", Reply::Array(keys)) => Reply::Array(merged(
+            (Role::ListKeys, Reply::Array(keys)) => Reply::Array(merged(
                 keys,
                 elements(read(scratch, command, args, context)),
             )),
-            ("scan", Reply::Array(mut page)) => {
+            (Role::ScanKeys, Reply::Array(mut page)) => {
                 // The copies come with the last page of their range of slots.
                 let slot = parse_cursor(args[1]).and_then(Keyspace::slot_of_cursor);
                 let range = self
@@ -308,7 +312,7 @@ impl<'k> Overlay<'k> {
                 page.push(Reply::Array(keys));
                 Reply::Array(page)
             }
-            ("randomkey", key) if key == Reply::Null || !is_visible(&key) => {
+            (Role::PickKey, key) if key == Reply::Null || !is_visible(&key) => {
                 let all = crate::by_name(b"keys").expect("KEYS is a command");
                 let mut keys = elements(self.read_all(all, &[b"keys", b"*"], context));
                 match keys.len() {

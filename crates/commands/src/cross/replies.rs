@@ -13,7 +13,7 @@ use super::protocol::internal;
 use super::step::BYTES_MAX;
 use super::{decode, keys_of, spans_keyspace, work};
 use crate::split::Split;
-use crate::{Command, Growth, Handler, Reach, Reply, eviction, growth, returned, transient};
+use crate::{Command, Growth, Handler, Reach, Reply, Role, eviction, growth, returned, transient};
 
 /// The first command on each shard of a transaction that stands for a stretch of a pipeline. It has no effect. Its argument is the
 /// limit of the shard's replies, as a little-endian u64.
@@ -117,7 +117,7 @@ fn estimate(keyspace: &Keyspace, mut ops: &[u8]) -> usize {
     {
         let spec = &command.spec;
         let repeats = matches!(spec.reach, Reach::Sample);
-        if repeats && args.len() > 2 || spans_keyspace(spec) || spec.name == "function" {
+        if repeats && args.len() > 2 || spans_keyspace(spec) || spec.role == Role::Libraries {
             return usize::MAX;
         }
         if returned::may_hold_data(command, &args) {

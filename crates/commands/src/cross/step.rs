@@ -17,7 +17,7 @@ use super::{
     spans_keyspace,
 };
 use crate::argument::owned;
-use crate::spec::{Flags, Reach, Spec};
+use crate::spec::{Flags, Reach, Role, Spec};
 use crate::split::Split;
 use crate::work::Meter;
 use crate::{
@@ -381,7 +381,7 @@ impl Speculation<'_> {
     pub(crate) fn follows_script_command(&self) -> bool {
         self.pending
             .iter()
-            .any(|pending| pending.command.spec.name == "script")
+            .any(|pending| pending.command.spec.role == Role::ScriptCache)
     }
 
     /// It grows with every call that is not answered from the record.

@@ -82,6 +82,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "httl",
             tips: &["nondeterministic_output"],
             summary: "Returns the remaining TTL of hash fields in seconds.",
+            traits: Traits::NAMED_FIELDS.with(Traits::SHOWS_TIME),
             ..READING
         },
         handler: reads!(httl),
@@ -92,6 +93,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "hpttl",
             tips: &["nondeterministic_output"],
             summary: "Returns the remaining TTL of hash fields in milliseconds.",
+            traits: Traits::NAMED_FIELDS.with(Traits::SHOWS_TIME),
             ..READING
         },
         handler: reads!(hpttl),
@@ -101,6 +103,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "hexpiretime",
             summary: "Returns the Unix times in seconds at which hash fields expire.",
+            traits: Traits::NAMED_FIELDS,
             ..READING
         },
         handler: reads!(expiries, Timestamp::ZERO, 1000),
@@ -110,6 +113,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "hpexpiretime",
             summary: "Returns the Unix times in milliseconds at which hash fields expire.",
+            traits: Traits::NAMED_FIELDS,
             ..READING
         },
         handler: reads!(expiries, Timestamp::ZERO, 1),

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use keyspace::{Class, End, Keyspace};
+use keyspace::{Class, End, Keyspace, Kind};
 
 use super::moving::{Taking, end, move_one};
 use super::{LIST, pop_one, popped_from};
 use crate::argument::{Outcome, owned};
-use crate::blocking::timeout;
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Spec};
+use crate::blocking::{Wait, timeout};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Role, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -23,6 +23,8 @@ const POPPING: Spec = Spec {
     complexity: "O(N), N being the number of keys",
     syntax: "key [key ...] timeout",
     cost: Cost::Arguments,
+    role: Role::PopFirst,
+    waits: |args| Wait::before_timeout(args, Kind::List),
     ..LIST
 };
 
@@ -34,6 +36,14 @@ const MOVING: Spec = Spec {
     ],
     complexity: "O(1)",
     cost: Cost::Arguments,
+    role: Role::MoveElement,
+    waits: |args| {
+        Some(Wait {
+            kind: Kind::List,
+            keys: 1..2,
+            timeout: check_move(args).ok()?,
+        })
+    },
     ..LIST
 };
 
@@ -94,6 +104,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
             cost: Cost::Counted,
             returns: Returns::Counted,
+            role: Role::PopFirst,
+            waits: |args| {
+                Wait::after_timeout(args, Kind::List, Taking::parse(&args[2..]).ok()?.keys.len())
+            },
             ..LIST
         },
         handler: writes!(blmpop),
@@ -120,7 +134,7 @@ fn pop_first(
 }
 
 /// The timeout of a BLMOVE or BRPOPLPUSH that is not refused.
-pub(crate) fn check_move(args: &[&[u8]]) -> Result<Option<Duration>, Reply<'static>> {
+fn check_move(args: &[&[u8]]) -> Result<Option<Duration>, Reply<'static>> {
     if let [_, _, _, from, to, _] = args {
         end(from)?;
         end(to)?;
@@ -139,13 +153,8 @@ fn brpoplpush(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
     move_one(keyspace, [args[1], args[2]], context, End::Tail, End::Head)
 }
 
-/// The number of keys and the timeout of a BLMPOP that is not refused.
-pub(crate) fn check_pop(args: &[&[u8]]) -> Result<(usize, Option<Duration>), Reply<'static>> {
-    let taking = Taking::parse(&args[2..])?;
-    Ok((taking.keys.len(), timeout(args[1])?))
-}
-
 fn blmpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    check_pop(args)?;
-    Taking::parse(&args[2..])?.run(keyspace, context)
+    let taking = Taking::parse(&args[2..])?;
+    timeout(args[1])?;
+    taking.run(keyspace, context)
 }

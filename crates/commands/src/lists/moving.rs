@@ -4,7 +4,7 @@ use keyspace::{Absent, Class, End, Keyspace};
 
 use super::{LIST, pop_one, pop_several, popped_from, pushed};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Role, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -20,6 +20,7 @@ const MOVING: Spec = Spec {
     ],
     complexity: "O(1)",
     cost: Cost::Arguments,
+    role: Role::MoveElement,
     ..LIST
 };
 
@@ -66,6 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
             cost: Cost::Counted,
             returns: Returns::Counted,
+            role: Role::PopFirst,
             ..LIST
         },
         handler: writes!(lmpop),

@@ -22,7 +22,7 @@ use super::{
 use crate::argument::{Outcome, is, owned, parse_integer};
 use crate::format1::SCRIPT_LIMITS;
 use crate::glob;
-use crate::spec::{Cost, Flags, Spec};
+use crate::spec::{Cost, Flags, Role, Spec};
 use crate::split::{Gather, Split};
 use crate::table::writes;
 use crate::{
@@ -35,6 +35,7 @@ const FCALL: Spec = Spec {
     summary: "Calls a function.",
     complexity: "Depends on the function",
     syntax: "function numkeys [key [key ...]] [arg [arg ...]]",
+    role: Role::Fcall,
     ..EVAL
 };
 
@@ -73,6 +74,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     arity: 2,
                     summary: "Serializes all libraries for FUNCTION RESTORE.",
                     complexity: "O(N), N being the number of libraries",
+                    role: Role::ReadLibraries,
                     ..LIBRARIES
                 },
                 Spec {
@@ -95,6 +97,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     summary: "Ends a function that has run too long; with FORCE, also after writes.",
                     syntax: "[FORCE]",
                     tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
+                    role: Role::KillFunction,
                     ..LIBRARIES
                 },
                 Spec {
@@ -103,6 +106,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     complexity: "O(N), N being the number of functions",
                     syntax: "[LIBRARYNAME library-name-pattern] [WITHCODE]",
                     tips: &["nondeterministic_output_order"],
+                    role: Role::ReadLibraries,
                     ..LIBRARIES
                 },
                 Spec {
@@ -132,10 +136,12 @@ pub(crate) const COMMANDS: &[Command] = &[
                         "request_policy:all_shards",
                         "response_policy:special",
                     ],
+                    role: Role::FunctionStats,
                     ..LIBRARIES
                 },
             ],
             cost: Cost::Of(|_, _, _| usize::MAX),
+            role: Role::Libraries,
             ..LIBRARIES
         },
         handler: writes!(function),
@@ -155,6 +161,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             summary: "Calls a read-only function.",
             complexity: "Depends on the function",
             syntax: "function numkeys [key [key ...]] [arg [arg ...]]",
+            role: Role::Fcall,
             ..EVAL_RO
         },
         handler: Handler::Read(|keyspace, args, context| {

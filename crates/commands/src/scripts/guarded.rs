@@ -7,7 +7,7 @@
 use super::running::Caller;
 use super::{EVAL, EVAL_RO, functions};
 use crate::permission::Permission;
-use crate::spec::{KeySpec, Spec};
+use crate::spec::{KeySpec, Role, Spec};
 use crate::{Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, by_name};
 
 /// The arguments before the call.
@@ -20,6 +20,7 @@ static GUARDED: Command = Command {
         name: "guarded",
         arity: EVAL.arity - BEFORE as i16,
         keys: &[KeySpec::counted(2 + BEFORE as u16, 1, EVAL.keys[0].flags)],
+        role: Role::Guarded,
         ..EVAL
     },
     handler: Handler::Flush(write),
@@ -36,6 +37,7 @@ static GUARDED_RO: Command = Command {
             1,
             EVAL_RO.keys[0].flags,
         )],
+        role: Role::Guarded,
         ..EVAL_RO
     },
     handler: Handler::Read(read),
@@ -51,11 +53,12 @@ pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
 /// The command for calls of that one by callers whom rules hold back, if it runs scripts. Its arguments are its name, the
 /// permissions, and the call.
 pub fn guard_of(command: &Command) -> Option<&'static Command> {
-    match command.spec.name {
-        "eval" | "evalsha" | "fcall" => Some(&GUARDED),
-        "eval_ro" | "evalsha_ro" | "fcall_ro" => Some(&GUARDED_RO),
-        _ => None,
-    }
+    let guard = if command.handler.is_write() {
+        &GUARDED
+    } else {
+        &GUARDED_RO
+    };
+    matches!(command.spec.role, Role::Eval | Role::EvalSha | Role::Fcall).then_some(guard)
 }
 
 pub(super) const MALFORMED: Reply<'static> =
@@ -64,8 +67,7 @@ pub(super) const MALFORMED: Reply<'static> =
 /// A call of a script with what its caller may do.
 pub(super) struct Guarded<'c, 'a> {
     pub(super) permissions: Vec<Permission>,
-    /// In its usual form.
-    pub(super) name: &'static str,
+    pub(super) role: Role,
     pub(super) call: &'c [&'a [u8]],
 }
 
@@ -81,7 +83,7 @@ pub(super) fn opened<'c, 'a>(args: &'c [&'a [u8]], guard: &Command) -> Option<Gu
     }
     Some(Guarded {
         permissions,
-        name: command.spec.name,
+        role: command.spec.role,
         call,
     })
 }
@@ -92,9 +94,9 @@ fn write(keyspace: &mut keyspace::Keyspace, args: &[&[u8]], context: WriteContex
     };
     let caller = Caller::with(&guarded.permissions);
     let call = guarded.call;
-    match guarded.name {
-        "eval" => super::eval(keyspace, call, context, caller),
-        "evalsha" => super::evalsha(keyspace, call, context, caller),
+    match guarded.role {
+        Role::Eval => super::eval(keyspace, call, context, caller),
+        Role::EvalSha => super::evalsha(keyspace, call, context, caller),
         _ => functions::fcall(keyspace, call, context, caller),
     }
 }
@@ -105,9 +107,9 @@ fn read<'k>(keyspace: &'k keyspace::Keyspace, args: &[&[u8]], context: ReadConte
     };
     let caller = Caller::with(&guarded.permissions);
     let call = guarded.call;
-    let outcome = match guarded.name {
-        "eval_ro" => super::eval_ro(keyspace, call, context, caller),
-        "evalsha_ro" => super::evalsha_ro(keyspace, call, context, caller),
+    let outcome = match guarded.role {
+        Role::Eval => super::eval_ro(keyspace, call, context, caller),
+        Role::EvalSha => super::evalsha_ro(keyspace, call, context, caller),
         _ => functions::fcall_ro(keyspace, call, context, caller),
     };
     outcome.unwrap_or_else(|refusal| refusal)

@@ -16,7 +16,7 @@ use crate::argument::{STRING_BYTES_MAX, is};
 use crate::cross::{self, Halt};
 use crate::permission::{self, Denied, Permission};
 use crate::sort;
-use crate::spec::{Flags, Spec};
+use crate::spec::{Flags, Spec, Traits};
 use crate::split::{self, Split};
 use crate::streams::blocking::is_refused_in_script;
 use crate::table::{apply_if_full, by_name_in};
@@ -375,9 +375,7 @@ impl<'k> Running<'k> {
             *steps = self.halt.as_ref().map_or(*steps, |_| u64::MAX);
             return Err(refusal);
         }
-        if matches!(self.access, Access::Write(_))
-            && matches!(spec.name, "object|idletime" | "object|freq")
-        {
+        if matches!(self.access, Access::Write(_)) && spec.has(Traits::OF_ONE_REPLICA) {
             return Err(OF_EACH_NODE.into());
         }
         if self.flags.no_writes && command.handler.is_write() {

@@ -11,7 +11,7 @@ use super::trace::Trace;
 use super::{NOT_FOR_READS, Run, cached, check, functions, guarded, run_script, sha1, split_args};
 use crate::cross::step::{Speculation, Stop};
 use crate::cross::{self, CACHE, PUBLISH};
-use crate::{Command, Flags, Reply, WriteContext};
+use crate::{Command, Flags, Reply, Role, WriteContext};
 
 /// Runs the next step of a call of EVAL, FCALL or one of their variants.
 pub(crate) fn speculate(
@@ -30,25 +30,25 @@ pub(crate) fn speculate(
     );
     let first = cross::first_shard(&command.spec, args, run.slots);
     let opened = guarded::opened(args, command);
-    let (name, args, caller) = match &opened {
+    let (role, args, caller) = match &opened {
         Some(guarded) => (
-            guarded.name,
+            guarded.role,
             guarded.call,
             Caller::with(&guarded.permissions),
         ),
-        None if guarded::guard_of(command).is_some() => (command.spec.name, args, Caller::UNBOUND),
+        None if guarded::guard_of(command).is_some() => (command.spec.role, args, Caller::UNBOUND),
         None => return Ok(guarded::MALFORMED),
     };
-    let is_read = name.ends_with("_ro");
-    let text = match name {
-        "evalsha" | "evalsha_ro" if run.script.is_empty() => {
+    let is_read = !command.handler.is_write();
+    let text = match role {
+        Role::EvalSha if run.script.is_empty() => {
             run.found_script = cached(base, args[1]).ok_or(Stop::NoScript)?.to_vec();
             run.found_script.clone()
         }
-        "evalsha" | "evalsha_ro" => run.script.to_vec(),
+        Role::EvalSha => run.script.to_vec(),
         _ => args[1].to_vec(),
     };
-    let is_function = name.starts_with("fcall");
+    let is_function = role == Role::Fcall;
     // Later calls look for the script at the shard of their first key. The first step runs there.
     let is_new = !is_function
         && !is_read

@@ -9,7 +9,7 @@ use script::Interrupt;
 
 use super::functions::RunningFunction;
 use crate::argument::is;
-use crate::spec::{Flags, Spec};
+use crate::spec::{Flags, Role, Spec};
 use crate::{Command, CommandId, Handler, Reply};
 
 /// The steps that a script gets in the log before it must run as a trial: about 0.1 s.
@@ -57,7 +57,7 @@ pub(crate) fn is_interrupted(reply: &Reply<'_>) -> bool {
 pub(super) fn has_newer_option(spec: &Spec, args: &[&[u8]], format: Format) -> bool {
     format.lacks(Feature::LongScripts)
         && args.len() > 2
-        && matches!(spec.name, "script|kill" | "function|kill")
+        && matches!(spec.role, Role::KillScript | Role::KillFunction)
 }
 
 /// What a client asks about a running script.
@@ -89,11 +89,11 @@ pub static ASK: Command = Command {
 impl Question {
     /// The question that a client's call of valid arity asks, or the error for its options.
     pub fn of(spec: &Spec, args: &[&[u8]]) -> Option<Result<Question, Reply<'static>>> {
-        let called = spec.subcommand(args.get(1)?)?;
-        let of_function = match called.name {
-            "function|stats" => return Some(Ok(Question::Stats)),
-            "function|kill" => true,
-            "script|kill" => false,
+        let called = spec.called(args)?;
+        let of_function = match called.role {
+            Role::FunctionStats => return Some(Ok(Question::Stats)),
+            Role::KillFunction => true,
+            Role::KillScript => false,
             _ => return None,
         };
         let force = args.len() > 2;

@@ -1,15 +1,13 @@
 //! Commands that wait for a sorted set: BZPOPMIN, BZPOPMAX, BZMPOP. What runs here is what they do at once; how they
 //! wait is told in [`crate::blocking`].
 
-use std::time::Duration;
-
-use keyspace::Keyspace;
+use keyspace::{Keyspace, Kind};
 
 use super::SORTED_SET;
 use super::popping::{End, Taking, pop};
 use crate::argument::{Outcome, owned};
-use crate::blocking::timeout;
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Spec};
+use crate::blocking::{Wait, timeout};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Role, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
@@ -22,6 +20,8 @@ const POPPING: Spec = Spec {
     keys: &[KeySpec::range(1, -2, 1, TAKEN)],
     complexity: "O(log N), N being the number of members of the set",
     syntax: "key [key ...] timeout",
+    role: Role::PopFirst,
+    waits: |args| Wait::before_timeout(args, Kind::SortedSet),
     ..SORTED_SET
 };
 
@@ -57,6 +57,14 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
             cost: Cost::Counted,
             returns: Returns::Counted,
+            role: Role::PopFirst,
+            waits: |args| {
+                Wait::after_timeout(
+                    args,
+                    Kind::SortedSet,
+                    Taking::parse(&args[2..]).ok()?.keys.len(),
+                )
+            },
             ..SORTED_SET
         },
         handler: writes!(bzmpop),
@@ -82,13 +90,8 @@ fn pop_first(
     Ok(Reply::NullArray)
 }
 
-/// The number of keys and the timeout of a BZMPOP that is not refused.
-pub(crate) fn check_pop(args: &[&[u8]]) -> Result<(usize, Option<Duration>), Reply<'static>> {
-    let taking = Taking::parse(&args[2..])?;
-    Ok((taking.keys.len(), timeout(args[1])?))
-}
-
 fn bzmpop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    check_pop(args)?;
-    Taking::parse(&args[2..])?.run(keyspace, context)
+    let taking = Taking::parse(&args[2..])?;
+    timeout(args[1])?;
+    taking.run(keyspace, context)
 }

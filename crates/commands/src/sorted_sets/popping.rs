@@ -5,7 +5,7 @@ use keyspace::{Absent, Class, Keyspace, SortedSet};
 
 use super::{SORTED_SET, into_owned};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
-use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Spec};
+use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Role, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext, transient};
 
@@ -60,6 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
             cost: Cost::Counted,
             returns: Returns::Counted,
+            role: Role::PopFirst,
             ..SORTED_SET
         },
         handler: writes!(zmpop),

@@ -3,7 +3,7 @@
 //! The first variant of each enum is the default, which suits a command that touches a few elements of its keys.
 
 use base::Db;
-use keyspace::Keyspace;
+use keyspace::{End, Keyspace};
 
 /// A figure for a call of valid arity, from the keyspace as it is. `args[0]` is the name.
 pub type Estimate<T = usize> = fn(&[&[u8]], &Keyspace, Db) -> T;
@@ -122,4 +122,88 @@ pub enum Returns {
     Popped,
     /// As many elements as a final `COUNT` option asks for.
     Counted,
+}
+
+/// Selects the code that acts for a command beside its handler: across shards, for scripts, or in a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// None. Across shards, its handler runs on copies of its keys.
+    Plain,
+    /// It moves an element from one list to another.
+    MoveElement,
+    /// It moves a member from one set to another.
+    MoveMember,
+    /// It pops from the first of its keys that exists.
+    PopFirst,
+    /// It reads several streams, in a group if it writes.
+    ReadStreams,
+    /// It counts the keys of a database.
+    CountKeys,
+    /// It lists them.
+    ListKeys,
+    /// It lists a page of them.
+    ScanKeys,
+    /// It picks one of them.
+    PickKey,
+    /// It empties a database.
+    FlushDb,
+    /// It empties all databases.
+    FlushAll,
+    /// It exchanges two databases.
+    SwapDb,
+    /// It runs the script in its first argument.
+    Eval,
+    /// It runs the cached script with that digest.
+    EvalSha,
+    /// It calls the function of that name.
+    Fcall,
+    /// It holds a caller's permissions and a call with one of the three roles above.
+    Guarded,
+    /// Its subcommands manage the script cache.
+    ScriptCache,
+    /// It caches a script.
+    LoadScript,
+    /// It checks for cached scripts.
+    FindScripts,
+    /// It returns a cached script.
+    ShowScript,
+    /// It empties the script cache.
+    FlushScripts,
+    /// It ends a running script.
+    KillScript,
+    /// Its subcommands manage function libraries.
+    Libraries,
+    /// It reads the libraries.
+    ReadLibraries,
+    /// It reports on them and on a running function.
+    FunctionStats,
+    /// It ends a running function.
+    KillFunction,
+    /// It returns the time since any replica used a key.
+    IdleTime,
+}
+
+/// How a transaction across shards runs a call on a large value without copying that.
+#[derive(Clone, Copy, Debug)]
+pub enum Shortcut {
+    /// It cannot.
+    None,
+    /// The call neither reads the value nor keeps any of it when it changes that, if this holds for the arguments.
+    IgnoresValue(fn(&[&[u8]]) -> bool),
+    /// As LLEN.
+    ListLen,
+    /// As a push at that end.
+    Push(End),
+    /// As a pop from that end.
+    Pop(End),
+    /// As STRLEN.
+    StringLen,
+    /// As APPEND.
+    Append,
+    /// As SETRANGE.
+    SetRange,
+    /// As GETBIT.
+    GetBit,
+    /// As SETBIT.
+    SetBit,
 }

@@ -174,5 +174,23 @@ bits! {
         UNRESERVED = 1 "unreserved",
         /// It returns less when its reply reaches the limit, so that commit must give it the limit that its first run had.
         TRUNCATES = 2 "truncates",
+        /// It may use its keys in another database, which a `DB` option names, or else the argument after its only key.
+        OTHER_DB = 3 "other_db",
+        /// It treats its keys independently once its condition has held, so an import may give each shard its own.
+        DIVISIBLE = 4 "divisible",
+        /// Across shards, a transaction gives each shard its own keys.
+        SPLIT_IN_TRANSACTION = 5 "split_in_transaction",
+        /// It reads only the hash fields that its arguments name.
+        NAMED_FIELDS = 6 "named_fields",
+        /// Its reply depends on the time at which it runs.
+        SHOWS_TIME = 7 "shows_time",
+        /// Its reply differs between replicas, so a script that may write cannot call it.
+        OF_ONE_REPLICA = 8 "of_one_replica",
+        /// It counts as a use of its keys even under `CLIENT NO-TOUCH`.
+        TOUCHES = 9 "touches",
+        /// It adds one element, however many arguments it has.
+        ADDS_ONE = 10 "adds_one",
+        /// `CLIENT PAUSE WRITE` holds it back, although it lacks the flag `write`.
+        PAUSED_AS_WRITE = 11 "paused_as_write",
     }
 }

@@ -95,6 +95,14 @@ impl KeySpec {
         }
     }
 
+    /// The distance from key to key.
+    pub(crate) fn step(&self) -> usize {
+        match self.find {
+            Find::Range { step, .. } | Find::KeyNum { step, .. } => step.into(),
+            Find::Unknown => 1,
+        }
+    }
+
     /// The indices of the keys.
     pub(super) fn positions(&self, args: &[&[u8]]) -> impl Iterator<Item = usize> + use<> {
         let (first, count, step) = self.locate(args).unwrap_or((0, 0, 1));

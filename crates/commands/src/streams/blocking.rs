@@ -4,16 +4,27 @@ use std::ops::Range;
 use std::time::Duration;
 
 use base::{Db, Feature, Format, Timestamp};
-use keyspace::{Keyspace, StreamId};
+use keyspace::{Keyspace, Kind, StreamId};
 
 use super::ids;
 use super::pending::idle;
 use super::reading::{Reading, claimable, no_group};
 use crate::argument::{Outcome, SYNTAX, owned};
-use crate::{ReadContext, Reply, Spec};
+use crate::blocking::Wait;
+use crate::{Flags, ReadContext, Reply, Role, Spec, by_name};
 
 /// A blocking read that finds nothing is written to the log only if its consumer was last seen this many ms ago.
 const SEEN_PRECISION_MS: u64 = 100;
+
+/// The [`Spec::waits`] of XREAD and XREADGROUP.
+pub(crate) fn wait(args: &[&[u8]], in_group: bool) -> Option<Wait> {
+    let (keys, timeout) = check(args, in_group, Format::LATEST).ok()?;
+    Some(Wait {
+        kind: Kind::Stream,
+        keys,
+        timeout,
+    })
+}
 
 /// What such a call waits for: where its keys are among the arguments, and for how long. It is refused here if it asks
 /// for what is there already, or does not wait.
@@ -48,7 +59,7 @@ pub(crate) fn check(
 /// Whether a call that waits has something to tell of one of its streams: entries, or that it reads in vain. It is run
 /// as long as that is so, and must find something then: entries that were deleted are no news.
 pub(crate) fn has_news(keyspace: &Keyspace, db: Db, args: &[&[u8]], key: &[u8]) -> bool {
-    let in_group = args[0] == b"xreadgroup";
+    let in_group = by_name(args[0]).is_some_and(|command| command.handler.is_write());
     let Ok(reading) = Reading::parse(&args[1..], in_group, keyspace.format()) else {
         return true;
     };
@@ -71,8 +82,8 @@ pub(crate) fn has_news(keyspace: &Keyspace, db: Db, args: &[&[u8]], key: &[u8]) 
 /// Whether a script may not make this call. From format 2 on, `BLOCK` in a script returns at once.
 pub(crate) fn is_refused_in_script(spec: &Spec, args: &[&[u8]], format: Format) -> bool {
     format.lacks(Feature::CorrectedStreams)
-        && matches!(spec.name, "xread" | "xreadgroup")
-        && check(args, spec.name == "xreadgroup", format).is_ok()
+        && spec.role == Role::ReadStreams
+        && check(args, spec.flags.contains(Flags::WRITE), format).is_ok()
 }
 
 /// Whether an XREADGROUP must run once before it waits: to claim entries, to create or refresh its consumer, or to be

@@ -6,7 +6,7 @@ use keyspace::{Consumer, Group, Keyspace, Stream, StreamId};
 use super::groups::{no_group_of, wrong_subcommand};
 use super::{STREAM, entry_reply, ids, number};
 use crate::argument::{NO_SUCH_KEY, Outcome, integer, is};
-use crate::spec::{Flags, KeyFlags, KeySpec, Reach, Spec};
+use crate::spec::{Flags, KeyFlags, KeySpec, Reach, Spec, Traits};
 use crate::table::reads;
 use crate::{Categories, Command, CommandId, ReadContext, Reply, help, long, transient, work};
 
@@ -58,6 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             },
         ],
         reach: Reach::SmallIf(|args| args.len() < 6 || long::is_few(args, 5)),
+        traits: Traits::SHOWS_TIME,
         ..STREAM
     },
     handler: reads!(xinfo),

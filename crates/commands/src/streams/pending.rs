@@ -25,6 +25,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             reach: Reach::SmallIf(|args| {
                 args.len() == 3 || !is(args[3], "idle") && long::is_small(args, 5)
             }),
+            traits: Traits::SHOWS_TIME,
             ..STREAM
         },
         handler: reads!(xpending),

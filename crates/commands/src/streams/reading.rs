@@ -13,7 +13,7 @@ use keyspace::{Class, Group, Keyspace, Pending, Stream, StreamEntry, StreamId};
 use super::pending::idle;
 use super::{STREAM, assign, delivered_again, entry_reply, ids, number};
 use crate::argument::{Outcome, SYNTAX, integer, is, owned, parse_integer};
-use crate::spec::{Begin, Cost, Find, Flags, KeyFlags, KeySpec, Reach, Spec, Traits, lossy};
+use crate::spec::{Begin, Cost, Find, Flags, KeyFlags, KeySpec, Reach, Role, Spec, Traits, lossy};
 use crate::table::{reads, writes};
 use crate::transient::Elements;
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, long, transient, work};
@@ -47,6 +47,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                 let count = args[..keys].iter().position(|arg| is(arg, "count"));
                 count.is_some_and(|at| long::is_few(args, at + 1))
             }),
+            role: Role::ReadStreams,
+            waits: |args| super::blocking::wait(args, false),
             ..STREAM
         },
         handler: reads!(xread),
@@ -63,6 +65,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
             cost: Cost::CountedOrAll,
             traits: Traits::TRUNCATES,
+            role: Role::ReadStreams,
+            waits: |args| super::blocking::wait(args, true),
             ..STREAM
         },
         handler: writes!(xreadgroup),

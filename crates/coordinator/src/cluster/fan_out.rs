@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::{Feature, ShardId, Slot};
 use commands::split::Split;
-use commands::{Command, Flags, Reply, by_name, libraries};
+use commands::{Command, Flags, Reply, Role, by_name, libraries};
 use keyspace::Keyspace;
 use shard::Commands;
 
@@ -51,13 +51,15 @@ impl FanOut {
         args: &[&[u8]],
         topology: &Topology,
     ) -> Option<FanOut> {
-        let kind = match command.spec.name {
+        let kind = match command.spec.role {
             _ if !topology.is_up() => return None,
-            "dbsize" | "keys" | "randomkey" if topology.primaries().count() > 1 => {
+            Role::CountKeys | Role::ListKeys | Role::PickKey
+                if topology.primaries().count() > 1 =>
+            {
                 Kind::Shards(command, topology.own_shards().into_iter().collect())
             }
-            "scan" => Kind::Scan(number(args[1])?, topology.share.clone()),
-            "function" if (command.spec.subcommand(args[1])?.flags).contains(Flags::WRITE) => {
+            Role::ScanKeys => Kind::Scan(number(args[1])?, topology.share.clone()),
+            Role::Libraries if (command.spec.subcommand(args[1])?.flags).contains(Flags::WRITE) => {
                 Kind::Libraries
             }
             _ => return None,

@@ -2,9 +2,9 @@
 //! imports, and reads of `READONLY` connections.
 
 use base::{Db, ShardId};
-use commands::Reply;
 use commands::cross::{self, EXPECT, Halt, Scan};
 use commands::split::{Gather, Route, Split};
+use commands::{Reply, Role};
 use shard::{Commands, Refusal};
 
 use super::{Call, Context, unlocked};
@@ -31,7 +31,7 @@ pub(super) async fn run<H: Host>(
     context: &mut Context<'_, H>,
     call: &Call<'_>,
 ) -> Result<Reply<'static>, Refusal> {
-    if call.command.spec.name == "keys" && !context.client().stale {
+    if call.command.spec.role == Role::ListKeys && !context.client().stale {
         return super::cut::read(context, call, Gather::Append).await;
     }
     if call.command.spec.split == Split::ByCursor {
@@ -73,7 +73,7 @@ pub(super) async fn run<H: Host>(
             let is_one_moment = replies.len() == 1 || context.client().stale;
             let reply = cross::merge(gather, replies, context.rng.draw());
             // Null says that the database is empty, but a key may have gone to a shard that had answered already.
-            if reply == Reply::Null && call.command.spec.name == "randomkey" && !is_one_moment {
+            if reply == Reply::Null && call.command.spec.role == Role::PickKey && !is_one_moment {
                 return Box::pin(super::cut::read(context, call, Gather::AnyOne)).await;
             }
             return Ok(reply);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use commands::cross::{self, Halt};
 use commands::split::{Route, Split};
 use commands::transaction::{self, EXEC, WATCH};
-use commands::{Command, Flags, Reply, growth, returned};
+use commands::{Command, Flags, Reply, Role, growth, returned};
 use shard::{Commands, HangUp, Refusal};
 
 use super::plan::Failure;
@@ -54,7 +54,7 @@ impl Scope {
         }
         match cross::route(spec, args, slots) {
             _ if spec.split == Split::ByCommand => Scope::Each,
-            _ if spec.name == "function"
+            _ if spec.role == Role::Libraries
                 && (spec.subcommand(args[1])).is_some_and(|it| it.flags.contains(Flags::WRITE)) =>
             {
                 Scope::Libraries

@@ -8,7 +8,7 @@ use commands::cross::step::{BYTES_MAX, Progress, STEP, Step, Stop};
 use commands::cross::{self, Halt, SOURCE, STRETCH, Work};
 use commands::libraries::ADVANCE;
 use commands::split::Gather;
-use commands::{Command, Flags, Reply, by_name, transaction};
+use commands::{Command, Flags, Reply, Role, Traits, by_name, transaction};
 use shard::Refusal;
 
 use super::{Call, Context, request, send, send_all};
@@ -139,14 +139,10 @@ impl Plan {
         let mut known_bytes = 0;
         for call in calls {
             let spec = &call.command.spec;
-            self.shows_time |= !context.is_stretch
-                && matches!(
-                    spec.name,
-                    "ttl" | "pttl" | "httl" | "hpttl" | "xinfo" | "xpending"
-                );
-            match (call.args.get(1)).and_then(|name| spec.subcommand(name)) {
+            self.shows_time |= !context.is_stretch && spec.has(Traits::SHOWS_TIME);
+            match spec.called(&call.args) {
                 Some(sub)
-                    if spec.name == "function"
+                    if spec.role == Role::Libraries
                         && (self.changes_libraries || sub.flags.contains(Flags::WRITE)) =>
                 {
                     self.use_libraries(call, &ADVANCE);
@@ -154,20 +150,17 @@ impl Plan {
                     continue;
                 }
                 // Libraries have no lock of their own. A read of all keys waits for a transaction that changes them.
-                Some(sub)
-                    if matches!(
-                        sub.name,
-                        "function|list" | "function|dump" | "function|stats"
-                    ) =>
-                {
+                Some(sub) if matches!(sub.role, Role::ReadLibraries | Role::FunctionStats) => {
                     self.use_libraries(call, by_name(b"dbsize").expect("DBSIZE is a command"));
                     continue;
                 }
                 None if self.changes_libraries && calls_function(call) => {
                     return Err(Failure::Error(CALL_AFTER_CHANGE));
                 }
-                Some(sub) if sub.name == "script|load" => self.scripts.push(call.args[2].to_vec()),
-                Some(sub) if sub.name == "script|flush" && is_flush_mode(&call.args[2..]) => {
+                Some(sub) if sub.role == Role::LoadScript => {
+                    self.scripts.push(call.args[2].to_vec())
+                }
+                Some(sub) if sub.role == Role::FlushScripts && is_flush_mode(&call.args[2..]) => {
                     self.scripts.clear();
                     self.has_flushed_scripts = true;
                 }
@@ -267,11 +260,12 @@ impl Plan {
     ) -> Result<Reply<'static>, Failure> {
         let mut shard = cross::first_shard(&call.command.spec, &call.args, &context.slots);
         let (mut record, mut script) = (Vec::new(), Vec::new());
-        let (name, named) = cross::script_of(call.command, &call.args).unwrap_or_default();
-        if name.eq_ignore_ascii_case(b"eval") {
+        let (called, named) =
+            cross::script_of(call.command, &call.args).unwrap_or((call.command, b""));
+        if called.spec.role == Role::Eval && called.handler.is_write() {
             self.scripts.push(named.to_vec());
         }
-        if self.has_flushed_scripts && name.to_ascii_lowercase().starts_with(b"evalsha") {
+        if self.has_flushed_scripts && called.spec.role == Role::EvalSha {
             match self
                 .scripts
                 .iter()
@@ -409,7 +403,7 @@ fn first_work<H>(context: &Context<'_, H>) -> Work {
 
 fn calls_function(call: &Call<'_>) -> bool {
     cross::script_of(call.command, &call.args)
-        .is_some_and(|(name, _)| name.to_ascii_lowercase().starts_with(b"fcall"))
+        .is_some_and(|(called, _)| called.spec.role == Role::Fcall)
 }
 
 /// Whether SCRIPT FLUSH accepts these options.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use commands::{Categories, Flags, Spec};
+use commands::{Categories, Flags, Role, Spec, Traits};
 use coordinator::Batch;
 use resp::{Parser, Protocol};
 
@@ -230,10 +230,11 @@ impl Session {
     /// Whether the command has to wait.
     #[cold]
     pub(super) fn waits_for(&self, pause: Paused, args: &[&[u8]]) -> bool {
-        let writes = |spec: &Spec, args: &[&[u8]]| match spec.name {
-            "eval" | "evalsha" | "fcall" => !self.declares_no_writes(spec, args),
-            "pfcount" | "publish" | "spublish" => true,
-            _ => spec.flags.contains(Flags::WRITE),
+        let writes = |spec: &Spec, args: &[&[u8]]| match spec.role {
+            Role::Eval | Role::EvalSha | Role::Fcall => {
+                !spec.flags.contains(Flags::READONLY) && !self.declares_no_writes(spec, args)
+            }
+            _ => spec.flags.contains(Flags::WRITE) || spec.has(Traits::PAUSED_AS_WRITE),
         };
         match called(args) {
             // A Sentinel is not the server that was paused.
@@ -251,7 +252,7 @@ impl Session {
         let store = self.shared.store();
         (0..store.shards())
             .filter_map(|shard| store.read_for_status(shard))
-            .any(|keyspace| commands::declares_no_writes(&keyspace, spec.name, args))
+            .any(|keyspace| commands::declares_no_writes(&keyspace, spec.role, args))
     }
 }
 

@@ -1,6 +1,6 @@
 //! SUBSCRIBE and PUBLISH and their kin.
 
-use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Spec};
+use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Spec, Traits};
 
 use super::argument::{bulk, word};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
@@ -117,6 +117,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Sends a message to a channel's subscribers on all nodes.",
             complexity: "O(N+M), N being the number of subscribers and M the number of subscribed patterns",
             syntax: "channel message",
+            traits: Traits::PAUSED_AS_WRITE,
             ..PUBSUB
         },
         run: |session, args, _| session.publish(false, args),
@@ -131,6 +132,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Sends a message to a shard channel's subscribers on all nodes.",
             complexity: "O(N), N being the number of subscribers",
             syntax: "shardchannel message",
+            traits: Traits::PAUSED_AS_WRITE,
             ..PUBSUB
         },
         run: |session, args, _| session.publish(true, args),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use commands::blocking::TAKE;
+use commands::{Command, Traits};
 use keyspace::Kind;
 use shard::Request;
 
@@ -26,11 +27,13 @@ impl Waits {
                         } else {
                             args
                         };
-                        let spec = commands::by_name(call[0]).map(|command| &command.spec);
-                        for key in spec.into_iter().flat_map(|spec| spec.given_positions(call)) {
-                            let most = match call[0] {
-                                b"xadd" => 1,
-                                _ => call.len().saturating_sub(key + 1).max(1),
+                        let Some(Command { spec, .. }) = commands::by_name(call[0]) else {
+                            return;
+                        };
+                        for key in spec.given_positions(call) {
+                            let most = match spec.has(Traits::ADDS_ONE) {
+                                true => 1,
+                                false => call.len().saturating_sub(key + 1).max(1),
                             };
                             self.riders(&(db, call[key].to_vec()), most, &mut riders);
                         }
