@@ -25,6 +25,7 @@ const FLUSH: Spec = Spec {
     split: Split::Everywhere(Gather::AllOk),
     cost: Cost::Of(|_, keyspace, _| keyspace.memory_used() / cost::FREE),
     steps: Steps::Fixed(500),
+    is_audited: Some(|_| true),
     ..SERVER
 };
 
@@ -86,6 +87,7 @@ const SWAPDB: Spec = Spec {
     complexity: "O(1), plus the number of blocked clients",
     syntax: "index1 index2",
     role: Role::SwapDb,
+    is_audited: Some(|_| true),
     ..SERVER
 };
 

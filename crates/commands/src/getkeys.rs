@@ -1,7 +1,7 @@
 //! COMMAND GETKEYS and COMMAND GETKEYSANDFLAGS.
 
 use crate::argument::{is, owned, parse_integer};
-use crate::{Begin, Find, Flags, KeyFlags, KeySpec, Reply, Spec};
+use crate::{Begin, Find, Flags, KeyFlags, KeySpec, Reply, Role, Spec};
 
 /// The keys of a call of `command`, and if wanted what the call does with each.
 pub fn keys(command: Option<&'static Spec>, call: &[&[u8]], with_flags: bool) -> Reply<'static> {
@@ -18,8 +18,8 @@ pub fn keys(command: Option<&'static Spec>, call: &[&[u8]], with_flags: bool) ->
     if !spec.arity_matches(call.len()) {
         return Reply::refusal("ERR Invalid number of arguments specified for command");
     }
-    let keys: Vec<(usize, KeyFlags)> = match spec.name {
-        "migrate" => of_migrate(call)
+    let keys: Vec<(usize, KeyFlags)> = match spec.role {
+        Role::Migrate => of_migrate(call)
             .map(|at| (at, spec.keys[0].flags))
             .collect(),
         _ if spec.keys.iter().any(|rule| has_bad_count(rule, call)) => Vec::new(),

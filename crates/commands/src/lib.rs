@@ -92,8 +92,8 @@ pub use scripts::observer::{Observing, ScriptEvent, ScriptObserver};
 pub use scripts::trace::Traced;
 pub use scripts::watch;
 pub use spec::{
-    Argument, ArgumentKind, Begin, Categories, Cost, Estimate, Find, Flags, Growth, KeyFlags,
-    KeySpec, Reach, Returns, Role, Shortcut, Spec, Steps, Traits, unknown_command,
+    Argument, ArgumentKind, Begin, ByCall, Categories, Cost, Estimate, Find, Flags, Growth,
+    KeyFlags, KeySpec, Reach, Returns, Role, Shortcut, Spec, Steps, Traits, unknown_command,
 };
 pub use streams::replay::replayed;
 pub use table::{

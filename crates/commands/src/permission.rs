@@ -8,7 +8,7 @@
 use base::varint;
 
 use crate::log::LogError;
-use crate::spec::{KeyFlags, Spec};
+use crate::spec::{KeyFlags, Role, Spec};
 use crate::split::Split;
 use crate::{glob, sort};
 
@@ -227,10 +227,10 @@ impl KeyPattern {
 
 /// The places of the channels that a call names, if it is one that needs to be allowed to use them, and whether they are patterns.
 fn channels_of(spec: &Spec, call: &[&[u8]]) -> Option<(std::ops::Range<usize>, bool)> {
-    match spec.name {
-        "publish" | "spublish" => Some((1..2, false)),
-        "subscribe" | "ssubscribe" => Some((1..call.len(), false)),
-        "psubscribe" => Some((1..call.len(), true)),
+    match spec.role {
+        Role::Publish => Some((1..2, false)),
+        Role::Subscribe => Some((1..call.len(), false)),
+        Role::SubscribePatterns => Some((1..call.len(), true)),
         _ => None,
     }
 }

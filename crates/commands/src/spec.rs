@@ -10,13 +10,13 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 pub use arguments::{Argument, ArgumentKind};
-pub use facts::{Cost, Estimate, Growth, Reach, Returns, Role, Shortcut, Steps};
+pub use facts::{ByCall, Cost, Estimate, Growth, Reach, Returns, Role, Shortcut, Steps};
 pub use flags::{Categories, Flags, KeyFlags, Traits};
 pub use keys::{Begin, Find, KeySpec};
 
-use crate::Reply;
 use crate::blocking::Wait;
 use crate::split::Split;
+use crate::{Command, Reply};
 
 /// A command or a subcommand: how Redis describes it, and every fact by which other code treats it differently from the rest.
 ///
@@ -68,13 +68,17 @@ pub struct Spec {
     /// What a script pays for it.
     pub steps: Steps,
     /// What a call does with its keys, if that depends on its options.
-    pub key_flags: Option<fn(&[&[u8]]) -> KeyFlags>,
+    pub key_flags: Option<ByCall<KeyFlags>>,
     /// What a call waits for, if the command is `blocking`.
-    pub waits: fn(&[&[u8]]) -> Option<Wait>,
+    pub waits: ByCall<Option<Wait>>,
     /// How it runs on a large value in a transaction across shards.
     pub shortcut: Shortcut,
     /// Whether a call sets a TTL relative to the current time.
-    pub has_relative_ttl: fn(&[&[u8]]) -> bool,
+    pub has_relative_ttl: ByCall<bool>,
+    /// Whether a call enters the audit log, if that does not follow from its flags and traits.
+    pub is_audited: Option<ByCall<bool>>,
+    /// For a command of the connection: the data command that answers this call in its place.
+    pub on_data: ByCall<Option<&'static Command>>,
     /// What a container holds; their names all start with its name and `|`.
     pub subcommands: &'static [Spec],
 }
@@ -107,6 +111,8 @@ impl Spec {
         waits: |_| None,
         shortcut: Shortcut::None,
         has_relative_ttl: |_| false,
+        is_audited: None,
+        on_data: |_| None,
         subcommands: &[],
     };
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use commands::{Categories, Flags, Spec};
+use commands::{Categories, Flags, Role, Spec, Traits};
 use tracing::{debug, info, warn};
 
 use crate::redacted::{REDACTED, redacted};
@@ -60,25 +60,9 @@ pub(crate) fn may_concern(spec: &Spec) -> bool {
 
 /// Leaves out what only reports, because monitoring calls that all the time.
 fn is_action(spec: &Spec, args: &[&[u8]]) -> bool {
-    match spec.name {
-        "flushall" | "flushdb" | "swapdb" | "latency|reset" | "slowlog|reset" => true,
-        // The batches that follow a claim hold data.
-        "piccolo|import" => args
-            .get(3)
-            .is_some_and(|arg| arg.eq_ignore_ascii_case(b"claim")),
-        "acl|log" => args
-            .get(2)
-            .is_some_and(|arg| arg.eq_ignore_ascii_case(b"reset")),
-        "acl|dryrun" | "acl|getuser" | "acl|list" | "acl|users" | "client|list"
-        | "client|no-evict" | "config|get" | "lastsave" | "module|list" | "piccolo|health"
-        | "piccolo|imported" | "piccolo|status" | "piccolo|verify" | "replconf" | "role" => false,
-        name if ["latency", "sentinel", "slowlog"]
-            .iter()
-            .any(|prefix| name.starts_with(prefix)) =>
-        {
-            false
-        }
-        _ => spec.flags.contains(Flags::ADMIN),
+    match spec.is_audited {
+        Some(is_audited) => is_audited(args),
+        None => spec.flags.contains(Flags::ADMIN) && !spec.has(Traits::REPORTS),
     }
 }
 
@@ -103,7 +87,7 @@ impl Audit {
             return;
         }
         let (user, command) = (word(user.as_bytes()), line(spec, args));
-        if spec.name.starts_with("piccolo|")
+        if spec.has(Traits::OF_CLUSTER)
             && self.is_repeated(&(user.clone(), address.ip(), command.clone()))
         {
             return;
@@ -142,14 +126,14 @@ impl Audit {
 fn line(spec: &Spec, args: &[&[u8]]) -> String {
     let shown = redacted(args)
         .enumerate()
-        .map(|(place, arg)| match (spec.name, place) {
-            ("acl|setuser", 2) if !args[2].iter().any(|byte| b"<>#! \t\r\n".contains(byte)) => {
+        .map(|(place, arg)| match (spec.role, place) {
+            (Role::SetUser, 2) if !args[2].iter().any(|byte| b"<>#! \t\r\n".contains(byte)) => {
                 args[2]
             }
             // An audit log must name the users that were deleted.
-            ("acl|deluser", 2..) => args[place],
+            (Role::DeleteUsers, 2..) => args[place],
             // After a misspelled name or a missing value, any word may be a password.
-            ("config|set", 2..)
+            (Role::SetConfig, 2..)
                 if !args[2..=place]
                     .iter()
                     .step_by(2)

@@ -6,8 +6,10 @@
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use commands::Reply;
+use commands::{Reply, Traits};
 use tokio::sync::Notify;
+
+use crate::session_commands;
 
 /// Client libraries know the first word, and try again.
 pub(crate) const LOADING: Reply<'static> = Reply::Error(Cow::Borrowed(
@@ -42,47 +44,14 @@ impl Loading {
     }
 }
 
-/// Whether a command runs during the load: it needs neither data nor other nodes.
-pub(crate) fn allows(full_name: &str) -> bool {
-    let (name, _) = full_name.split_once('|').unwrap_or((full_name, ""));
-    name.ends_with("subscribe")
-        || full_name == "config|get"
-        || matches!(
-            name,
-            "auth"
-                | "client"
-                | "command"
-                | "discard"
-                | "echo"
-                | "exec"
-                | "hello"
-                | "info"
-                | "lastsave"
-                | "latency"
-                | "monitor"
-                | "multi"
-                | "quit"
-                | "readonly"
-                | "readwrite"
-                | "reset"
-                | "role"
-                | "select"
-                | "sentinel"
-                | "shutdown"
-                | "slowlog"
-                | "time"
-                | "unwatch"
-        )
-}
-
-/// Whether a call waits for the end of the load. Redis accepts these while loading, so libraries send them early and expect
-/// no refusal, but here they need the cluster.
+/// Whether a call waits for the end of the load.
 #[cold]
 pub(crate) fn delays(args: &[&[u8]]) -> bool {
-    let is = |at: usize, word: &str| {
-        args.get(at)
-            .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
-    };
-    let delayed = ["acl", "publish", "pubsub", "spublish", "watch"];
-    delayed.iter().any(|name| is(0, name)) || is(0, "config") && !is(1, "get")
+    let command = args
+        .first()
+        .and_then(|name| session_commands::by_name(name));
+    command.is_some_and(|command| {
+        let called = command.spec.called(args).unwrap_or(&command.spec);
+        command.spec.has(Traits::AWAITS_LOAD) && !called.has(Traits::RUNS_WHILE_LOADING)
+    })
 }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use base::{Clock, Db, ShardId};
 use commands::transient::SHORT_OF_MEMORY;
-use commands::{Categories, Command, Flags, Handler, Reply, Role, ScriptObserver, Spec};
+use commands::{Categories, Command, Flags, Handler, Reply, Role, ScriptObserver, Spec, Traits};
 use coordinator::cluster::FanOut;
 use coordinator::message::{ClientAction, Message};
 use coordinator::{Batch, Hold, LocalCall, Round, Taken, refusals};
@@ -567,7 +567,7 @@ impl Session {
         if self.silence == Silence::Next {
             self.silence = Silence::None;
         }
-        if !self.publications.is_empty() && !session_commands::publishes(args[0]) {
+        if !self.publications.is_empty() && session_commands::role_of(args[0]) != Role::Publish {
             return Outcome::Later;
         }
         let Some(command) = command else {
@@ -619,7 +619,7 @@ impl Session {
             true => self.check_on_sentinel_port(spec, args)?,
             false => self.state.access.check(spec, args)?,
         }
-        if self.is_loading && !loading::allows(spec.name) {
+        if self.is_loading && !spec.has(Traits::RUNS_WHILE_LOADING) {
             self.state.fence.raise(loading::LOADING);
             return Err(loading::LOADING);
         }
@@ -690,27 +690,22 @@ impl Session {
             }
             return self.refuse(commands::unknown_command(args), taking);
         };
-        let (name, queueing) = (command.spec.name, self.in_transaction());
+        let (role, queueing) = (command.spec.role, self.in_transaction());
         let spec = match self.check(&command.spec, args, taking) {
             Ok(spec) => spec,
-            Err(refusal) if queueing && name == "exec" => {
+            Err(refusal) if queueing && role == Role::Exec => {
                 self.discard();
                 return self.refuse(refusals::exec_aborted(&refusal), taking);
             }
             Err(refusal) => return self.refuse(refusal, taking),
         };
-        if let Some(data) = session_commands::on_data(command, args)
+        if let Some(data) = (command.spec.on_data)(args)
             && !self.is_on_sentinel_port()
         {
             return self.take_data(data, Counted::of(spec), args, taking);
         }
-        if queueing
-            && !matches!(
-                name,
-                "multi" | "exec" | "discard" | "watch" | "quit" | "reset"
-            )
-        {
-            return self.queue_call(name, spec, args, taking);
+        if queueing && !spec.has(Traits::NOT_QUEUED) {
+            return self.queue_call(spec, args, taking);
         }
         if self.state.fence.is_raised()
             && session_commands::changes_cluster(spec)
@@ -719,11 +714,11 @@ impl Session {
             return self.refuse(refusal, taking);
         }
         taking.current = Some(Counted::of(spec));
-        let taken = match name {
-            "exec" => return self.exec(taking),
-            "multi" => taking.round.multi(&mut self.state),
-            "watch" => taking.round.watch(&mut self.state, args),
-            _ if taking.round.has_batch() && session_commands::is_independent(command) => {
+        let taken = match role {
+            Role::Exec => return self.exec(taking),
+            Role::Multi => taking.round.multi(&mut self.state),
+            Role::Watch => taking.round.watch(&mut self.state, args),
+            _ if taking.round.has_batch() && spec.has(Traits::INDEPENDENT) => {
                 taking.round.reply((command.run)(self, args, taking.server))
             }
             _ if taking.round.settle() => return self.run(command, spec, args, taking),

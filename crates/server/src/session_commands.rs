@@ -31,7 +31,7 @@ mod transactions;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use commands::{Command, Flags, Reply, Spec};
+use commands::{Flags, Reply, Role, Spec, Traits};
 
 use crate::server::{CoreServer, Shared};
 use crate::session::Session;
@@ -116,34 +116,17 @@ pub(crate) fn all() -> impl Iterator<Item = &'static SessionCommand> {
     SUBJECTS.iter().copied().flatten()
 }
 
-/// What a call of a session's command asks the shard of its key for, if that is all that there is to it.
-pub(crate) fn on_data(command: &SessionCommand, args: &[&[u8]]) -> Option<&'static Command> {
-    match (command.spec.name, args) {
-        ("memory", [_, name, ..]) if argument::is(name, "usage") => Some(&commands::memory::USAGE),
-        ("info", [_, name]) if argument::is(name, "keysizes") => {
-            Some(&commands::keysizes::KEYSIZES)
-        }
-        ("piccolo", _) => piccolo::on_data(args),
-        _ => None,
-    }
-}
-
-/// Whether it neither sees nor changes what becomes of the commands before it: then the writes around it share an entry.
-pub(crate) fn is_independent(command: &SessionCommand) -> bool {
-    matches!(command.spec.name, "select" | "ping" | "echo")
-}
-
 /// Whether it is a write in the sense of [`coordinator::Fence`].
 pub(crate) fn changes_cluster(spec: &Spec) -> bool {
-    publishes(spec.name.as_bytes())
-        || matches!(spec.name, "config|set" | "acl|setuser" | "acl|deluser")
+    matches!(
+        spec.role,
+        Role::Publish | Role::SetConfig | Role::SetUser | Role::DeleteUsers
+    )
 }
 
-/// Whether that command publishes something.
-pub(crate) fn publishes(name: &[u8]) -> bool {
-    [&b"publish"[..], b"spublish"]
-        .iter()
-        .any(|word| name.eq_ignore_ascii_case(word))
+/// The role of the command of that name.
+pub(crate) fn role_of(name: &[u8]) -> Role {
+    by_name(name).map_or(Role::Plain, |command| command.spec.role)
 }
 
 /// Whether this is the first line or a header of an HTTP request. A web page can make a browser send
@@ -156,11 +139,20 @@ pub(crate) fn is_http(name: &[u8]) -> bool {
 
 /// The records of what a container holds, for [`Spec::subcommands`].
 const fn specs<const COUNT: usize>(subcommands: &[SessionCommand]) -> [Spec; COUNT] {
+    specs_with(subcommands, Traits::NONE)
+}
+
+/// The same with traits that all of them have.
+const fn specs_with<const COUNT: usize>(
+    subcommands: &[SessionCommand],
+    shared: Traits,
+) -> [Spec; COUNT] {
     assert!(subcommands.len() == COUNT);
     let mut specs = [Spec::EMPTY; COUNT];
     let mut index = 0;
     while index < COUNT {
         specs[index] = subcommands[index].spec;
+        specs[index].traits = specs[index].traits.with(shared);
         index += 1;
     }
     specs

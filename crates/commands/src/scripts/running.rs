@@ -16,7 +16,7 @@ use crate::argument::{STRING_BYTES_MAX, is};
 use crate::cross::{self, Halt};
 use crate::permission::{self, Denied, Permission};
 use crate::sort;
-use crate::spec::{Flags, Spec, Traits};
+use crate::spec::{Flags, Role, Spec, Traits};
 use crate::split::{self, Split};
 use crate::streams::blocking::is_refused_in_script;
 use crate::table::{apply_if_full, by_name_in};
@@ -133,13 +133,18 @@ const fn refused(name: &'static str) -> Spec {
     }
 }
 
+/// The role decides which arguments the permission check takes for channels.
+const fn as_role(role: Role, spec: Spec) -> Spec {
+    Spec { role, ..spec }
+}
+
 /// Commands of the connection: those that make sense in a script, and those of which scripts may have none.
 static OF_CONNECTION: &[Spec] = &[
     own("echo", 2),
     own("ping", -1),
-    own("publish", 3),
+    as_role(Role::Publish, own("publish", 3)),
     own("select", 2),
-    own("spublish", 3),
+    as_role(Role::Publish, own("spublish", 3)),
     own("time", 1),
     refused("acl"),
     refused("asking"),
@@ -163,7 +168,7 @@ static OF_CONNECTION: &[Spec] = &[
     refused("module"),
     refused("monitor"),
     refused("multi"),
-    refused("psubscribe"),
+    as_role(Role::SubscribePatterns, refused("psubscribe")),
     refused("psync"),
     refused("pubsub"),
     refused("punsubscribe"),
@@ -178,8 +183,8 @@ static OF_CONNECTION: &[Spec] = &[
     refused("shutdown"),
     refused("slaveof"),
     refused("slowlog"),
-    refused("ssubscribe"),
-    refused("subscribe"),
+    as_role(Role::Subscribe, refused("ssubscribe")),
+    as_role(Role::Subscribe, refused("subscribe")),
     refused("sunsubscribe"),
     refused("sync"),
     refused("unsubscribe"),

@@ -5,7 +5,10 @@
 use base::Db;
 use keyspace::{End, Keyspace};
 
-/// A figure for a call of valid arity, from the keyspace as it is. `args[0]` is the name.
+/// A fact that follows from the arguments of a call. `args[0]` is the name.
+pub type ByCall<T> = fn(&[&[u8]]) -> T;
+
+/// A number for a call of valid arity, from the keyspace as it is. `args[0]` is the name.
 pub type Estimate<T = usize> = fn(&[&[u8]], &Keyspace, Db) -> T;
 
 /// How long a write takes beside its arguments; see [`crate::cost`]. It never changes a result.
@@ -54,7 +57,7 @@ pub enum Reach {
     /// The range between the two indices after the key.
     Span,
     /// A small part if this holds for the arguments.
-    SmallIf(fn(&[&[u8]]) -> bool),
+    SmallIf(ByCall<bool>),
     /// That many bytes.
     Of(Estimate),
 }
@@ -181,6 +184,36 @@ pub enum Role {
     KillFunction,
     /// It returns the time since any replica used a key.
     IdleTime,
+    /// It opens a transaction.
+    Multi,
+    /// It runs the open transaction.
+    Exec,
+    /// It drops the open transaction.
+    Discard,
+    /// It watches keys for the next transaction.
+    Watch,
+    /// It selects a database.
+    Select,
+    /// It decides whether the keys of the next command are tracked.
+    Caching,
+    /// It publishes to the channel in its first argument.
+    Publish,
+    /// Its arguments are channels to subscribe to.
+    Subscribe,
+    /// Its arguments are patterns to subscribe to.
+    SubscribePatterns,
+    /// Its arguments are channels or patterns to unsubscribe from.
+    Unsubscribe,
+    /// Its keys stand as those of MIGRATE.
+    Migrate,
+    /// It changes the cluster's settings.
+    SetConfig,
+    /// It changes a user.
+    SetUser,
+    /// It deletes users.
+    DeleteUsers,
+    /// It starts a backup.
+    Export,
 }
 
 /// How a transaction across shards runs a call on a large value without copying that.
@@ -189,7 +222,7 @@ pub enum Shortcut {
     /// It cannot.
     None,
     /// The call neither reads the value nor keeps any of it when it changes that, if this holds for the arguments.
-    IgnoresValue(fn(&[&[u8]]) -> bool),
+    IgnoresValue(ByCall<bool>),
     /// As LLEN.
     ListLen,
     /// As a push at that end.

@@ -192,5 +192,23 @@ bits! {
         ADDS_ONE = 10 "adds_one",
         /// `CLIENT PAUSE WRITE` holds it back, although it lacks the flag `write`.
         PAUSED_AS_WRITE = 11 "paused_as_write",
+        /// It runs while the data is being loaded: it needs neither data nor other nodes.
+        RUNS_WHILE_LOADING = 12 "runs_while_loading",
+        /// Otherwise it waits for the end of the load. Redis accepts it then, so libraries send it early and expect no refusal.
+        AWAITS_LOAD = 13 "awaits_load",
+        /// A subscribed client may use it in RESP2.
+        FOR_SUBSCRIBERS = 14 "for_subscribers",
+        /// The Sentinel port allows it.
+        ON_SENTINEL_PORT = 15 "on_sentinel_port",
+        /// It runs at once inside `MULTI`.
+        NOT_QUEUED = 16 "not_queued",
+        /// It neither sees nor changes the outcome of earlier commands, so the writes around it share an entry.
+        INDEPENDENT = 17 "independent",
+        /// `CLIENT CACHING` skips it and holds for the command after it.
+        KEEPS_CACHING = 18 "keeps_caching",
+        /// It only reports, so the audit log leaves it out although it is `admin`.
+        REPORTS = 19 "reports",
+        /// It administers the cluster: `MULTI` refuses it, and the audit log skips the repeats of a tool that polls.
+        OF_CLUSTER = 20 "of_cluster",
     }
 }

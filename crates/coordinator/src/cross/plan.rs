@@ -158,7 +158,7 @@ impl Plan {
                     return Err(Failure::Error(CALL_AFTER_CHANGE));
                 }
                 Some(sub) if sub.role == Role::LoadScript => {
-                    self.scripts.push(call.args[2].to_vec())
+                    self.scripts.push(call.args[2].to_vec());
                 }
                 Some(sub) if sub.role == Role::FlushScripts && is_flush_mode(&call.args[2..]) => {
                     self.scripts.clear();

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use commands::Role;
 use coordinator::acl::{User, Users};
 
 use crate::clients::{Client, Clients};
@@ -101,7 +102,8 @@ fn receives_too_much(client: &Client, old: &User, user: &User) -> bool {
         spec.is_some_and(|spec| user.check(spec, args).is_ok())
     };
     let is_tracking = client.redirect() >= 0;
-    let is_exporting = client.described().last_command == "sync";
+    let is_exporting =
+        session_commands::role_of(client.described().last_command.as_bytes()) == Role::Export;
     client.monitors() && !may_run(&[b"monitor"])
         || is_exporting && !may_run(&[b"sync"])
         || is_tracking && !(may_run(&[b"client", b"tracking", b"on"]) && user.reads_keys_of(old))

@@ -1,6 +1,6 @@
 //! What a session that listens or publishes does apart from others.
 
-use commands::{Reply, Spec};
+use commands::{Reply, Spec, Traits};
 use resp::Protocol;
 
 use super::Session;
@@ -61,7 +61,7 @@ impl Session {
     /// Refuses what one who listens may not use.
     #[inline]
     pub(super) fn check_listening(&self, spec: &Spec) -> Result<(), Reply<'static>> {
-        if self.listens_only() && !is_for_listeners(spec) {
+        if self.listens_only() && !spec.has(Traits::FOR_SUBSCRIBERS) {
             return Err(not_for_listeners(spec));
         }
         Ok(())
@@ -79,22 +79,6 @@ impl Session {
             pubsub.publish_unasked(&publications, server.core.store()),
         ))
     }
-}
-
-/// Whether one who listens may use it in RESP2.
-fn is_for_listeners(spec: &Spec) -> bool {
-    matches!(
-        spec.name,
-        "subscribe"
-            | "unsubscribe"
-            | "psubscribe"
-            | "punsubscribe"
-            | "ssubscribe"
-            | "sunsubscribe"
-            | "ping"
-            | "quit"
-            | "reset"
-    )
 }
 
 fn not_for_listeners(spec: &Spec) -> Reply<'static> {

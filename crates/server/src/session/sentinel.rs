@@ -1,7 +1,7 @@
 //! Sessions on the Sentinel port, and those of clients that found this node by Sentinel discovery.
 
 use base::Clock;
-use commands::{Reply, Spec};
+use commands::{Reply, Role, Spec, Traits};
 use runtime::SystemClock;
 
 use super::Session;
@@ -87,21 +87,19 @@ impl Session {
         spec: &Spec,
         args: &[&[u8]],
     ) -> Result<(), Reply<'static>> {
-        match spec.name {
-            "subscribe" | "psubscribe"
+        match spec.role {
+            _ if !spec.has(Traits::ON_SENTINEL_PORT) => Err(Reply::error(format_args!(
+                "ERR unknown command '{}' on the Sentinel port; send it to the client port",
+                spec.name
+            ))),
+            Role::Subscribe | Role::SubscribePatterns
                 if self.subscriptions.count(Kind::Channel) + args.len() - 1 > SUBSCRIPTIONS_MAX =>
             {
                 Err(Reply::error(format_args!(
                     "ERR the Sentinel port allows at most {SUBSCRIPTIONS_MAX} subscriptions per connection"
                 )))
             }
-            "auth" | "client|getname" | "client|id" | "client|setinfo" | "client|setname"
-            | "hello" | "info" | "ping" | "psubscribe" | "punsubscribe" | "quit" | "role"
-            | "subscribe" | "unsubscribe" => Ok(()),
-            name if name.starts_with("sentinel|") => Ok(()),
-            name => Err(Reply::error(format_args!(
-                "ERR unknown command '{name}' on the Sentinel port; send it to the client port"
-            ))),
+            _ => Ok(()),
         }
     }
 }

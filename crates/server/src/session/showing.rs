@@ -35,8 +35,8 @@ impl Session {
         while let Ok(Some(length)) = parser.parse(input, &limits, &mut args) {
             let is_alone = |spec: &Spec| {
                 let command = session_commands::by_name(args[0]);
-                let runs_here = command
-                    .is_some_and(|command| session_commands::on_data(command, &args).is_none());
+                let runs_here =
+                    command.is_some_and(|command| (command.spec.on_data)(&args).is_none());
                 at_once && runs_here && !spec.flags.contains(Flags::FAST)
             };
             if !args.is_empty()
@@ -68,7 +68,7 @@ impl Session {
             && took.as_micros() >= slower_than as u128
             && most > 0
             // Of a transaction it is not known how long each of its commands took.
-            && (!spec.flags.contains(Flags::SKIP_SLOWLOG) || spec.name == "exec")
+            && (!spec.flags.contains(Flags::SKIP_SLOWLOG) || spec.role == Role::Exec)
         {
             let call = SlowCall {
                 id: 0,
@@ -187,13 +187,13 @@ impl Session {
         };
         let notes = tracked.notes();
         // It holds for one command, or for one transaction.
-        let spares_it = spec.name.starts_with("client|") || spec.name == "multi";
-        let is_over = !in_transaction || matches!(spec.name, "exec" | "discard");
+        let spares_it = spec.has(Traits::KEEPS_CACHING);
+        let is_over = !in_transaction || matches!(spec.role, Role::Exec | Role::Discard);
         if !spares_it && is_over {
             tracked.caching = false;
         }
         // It runs at its place, but what comes behind it is noted before that.
-        if in_transaction && spec.name == "client|caching" {
+        if in_transaction && spec.role == Role::Caching {
             tracked.caching |= tracked.takes_caching(args[2]);
         }
         let keys = || spec.keys_of(args).map(|(place, _)| args[place]);
@@ -240,7 +240,7 @@ impl Session {
             // A Sentinel is not the server that was paused.
             _ if self.is_on_sentinel_port() => false,
             _ if pause == Paused::All => true,
-            Some(spec) if spec.name == "exec" => self.state.any_queued(writes),
+            Some(spec) if spec.role == Role::Exec => self.state.any_queued(writes),
             // Queueing changes nothing yet.
             Some(spec) => !self.in_transaction() && writes(spec, args),
             None => false,

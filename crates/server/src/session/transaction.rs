@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use commands::{Flags, Reply, Spec};
+use commands::{Flags, Reply, Role, Spec, Traits};
 use coordinator::{LocalCall, Taken};
 
 use super::{Asked, Outcome, Session, Taking};
@@ -66,15 +66,13 @@ impl Session {
         self.queued.clear();
     }
 
-    /// `name` is that of the command, also if `spec` is a subcommand.
     pub(super) fn queue_call(
         &mut self,
-        name: &str,
         spec: &'static Spec,
         args: &[&[u8]],
         taking: &mut Taking<'_>,
     ) -> Outcome {
-        if name == "piccolo" || spec.flags.contains(Flags::NO_MULTI) {
+        if spec.has(Traits::OF_CLUSTER) || spec.flags.contains(Flags::NO_MULTI) {
             return self.refuse(
                 Reply::error("ERR Command not allowed inside a transaction"),
                 taking,
@@ -83,7 +81,9 @@ impl Session {
         if let Some(refusal) = self.refusal_to_queue(spec, args) {
             return self.refuse(refusal, taking);
         }
-        let selects = (name == "select").then(|| selected(args[1]).ok()).flatten();
+        let selects = (spec.role == Role::Select)
+            .then(|| selected(args[1]).ok())
+            .flatten();
         let taken = taking
             .round
             .queue_local(&mut self.state, spec, args, selects);
@@ -154,7 +154,10 @@ impl Session {
             }
             // The array has room for one reply to a command. Further confirmations of subscriptions follow it.
             self.heard_after.append(&mut self.heard_before);
-            if spec.name.ends_with("subscribe") {
+            if matches!(
+                spec.role,
+                Role::Subscribe | Role::SubscribePatterns | Role::Unsubscribe
+            ) {
                 self.several.push(reply);
                 reply = self.several.remove(0);
             }

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use base::Feature;
 use commands::permission::Denied;
-use commands::{Categories, Flags, Reply, Spec};
+use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 use coordinator::acl::{DEFAULT, Selector, User, setting_of};
 use coordinator::settings::UserChange;
 
@@ -47,6 +47,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         summary: "Manages users and their permissions.",
         complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
+        traits: Traits::AWAITS_LOAD,
         ..Spec::EMPTY
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
@@ -69,6 +70,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -3,
             summary: "Removes users and disconnects their clients.",
             syntax: "username [username ...]",
+            role: Role::DeleteUsers,
             ..SUBCOMMAND
         },
         run: delete,
@@ -80,6 +82,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             since: "7.0.0",
             summary: "Checks whether a user may run a command, without running it.",
             syntax: "username command [arg [arg ...]]",
+            traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
         run: dry_run,
@@ -100,6 +103,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: 3,
             summary: "Returns a user's permissions.",
             syntax: "username",
+            traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
         run: get,
@@ -116,6 +120,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "acl|list",
             summary: "Lists all users with their rules.",
+            traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
         run: |session, _, _| {
@@ -141,6 +146,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -2,
             summary: "Returns or clears this node's log of denied requests.",
             syntax: "[count | RESET]",
+            is_audited: Some(|args| args.get(2).is_some_and(|arg| is(arg, "reset"))),
             ..SUBCOMMAND
         },
         run: log,
@@ -159,6 +165,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -3,
             summary: "Creates a user or changes its permissions, on all nodes.",
             syntax: "username [rule [rule ...]]",
+            role: Role::SetUser,
             ..SUBCOMMAND
         },
         run: set,
@@ -167,6 +174,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "acl|users",
             summary: "Lists the names of all users.",
+            traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
         run: |session, _, _| {

@@ -1,6 +1,6 @@
 //! HELLO and AUTH.
 
-use commands::{Categories, Flags, Reply, Spec};
+use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::acl::DEFAULT;
 use resp::Protocol;
 
@@ -34,6 +34,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Selects the protocol version, and optionally authenticates and names the connection.",
             complexity: "O(1)",
             syntax: "[protover [AUTH username password] [SETNAME clientname]]",
+            traits: Traits::RUNS_WHILE_LOADING.with(Traits::ON_SENTINEL_PORT),
             ..HANDSHAKE
         },
         run: hello,
@@ -46,6 +47,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Authenticates the connection.",
             complexity: "O(N), N being the length of the password",
             syntax: "[username] password",
+            traits: Traits::RUNS_WHILE_LOADING.with(Traits::ON_SENTINEL_PORT),
             ..HANDSHAKE
         },
         run: auth,

@@ -10,12 +10,12 @@ pub(crate) use query::{ClientsQuery, answer_clients};
 pub(crate) use tracking::Tracked;
 
 use base::Timestamp;
-use commands::{Categories, Flags, Reply, Spec};
+use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 use coordinator::message::{ClientAction, Message};
 use coordinator::pause::{Mode, Pauses};
 
 use super::argument::{SYNTAX, bulk, is, on_off, parse_integer, refusal, shown};
-use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use super::{HELP, SessionCommand, help, run_subcommand, specs_with};
 use crate::server::CoreServer;
 use crate::session::{Asked, Session, Silence};
 
@@ -54,7 +54,10 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         since: "2.4.0",
         summary: "Inspects and manages client connections.",
         complexity: "Depends on the subcommand",
-        subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
+        subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(
+            SUBCOMMANDS,
+            Traits::RUNS_WHILE_LOADING.with(Traits::KEEPS_CACHING),
+        ),
         ..Spec::EMPTY
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
@@ -68,6 +71,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             since: "6.0.0",
             summary: "Turns tracking on or off for the keys that the next command reads.",
             syntax: "YES | NO",
+            role: Role::Caching,
             ..SUBCOMMAND
         },
         run: tracking::caching,
@@ -92,6 +96,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "client|getname",
             since: "2.6.9",
             summary: "Returns this connection's name.",
+            traits: Traits::ON_SENTINEL_PORT,
             ..SUBCOMMAND
         },
         run: get_name,
@@ -119,6 +124,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             name: "client|id",
             since: "5.0.0",
             summary: "Returns this connection's ID.",
+            traits: Traits::ON_SENTINEL_PORT,
             ..SUBCOMMAND
         },
         run: id,
@@ -174,6 +180,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             complexity: "O(N), N being the number of connections",
             syntax: filters!(),
             tips: &["nondeterministic_output"],
+            traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
         run: query::list,
@@ -186,6 +193,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             since: "7.0.0",
             summary: "Exempts the connection from `maxmemory-clients`.",
             syntax: "ON | OFF",
+            traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
         run: no_evict,
@@ -232,6 +240,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Records the name or version of the client library.",
             syntax: "LIB-NAME name | LIB-VER version",
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+            traits: Traits::ON_SENTINEL_PORT,
             ..SUBCOMMAND
         },
         run: set_info,
@@ -243,6 +252,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             since: "2.6.9",
             summary: "Names this connection.",
             syntax: "name",
+            traits: Traits::ON_SENTINEL_PORT,
             ..SUBCOMMAND
         },
         run: set_name,

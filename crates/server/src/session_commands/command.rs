@@ -2,10 +2,10 @@
 
 mod describe;
 
-use commands::{Categories, Flags, Reply, Spec, getkeys, glob};
+use commands::{Categories, Flags, Reply, Spec, Traits, getkeys, glob};
 
 use super::argument::{SYNTAX, bulk, is};
-use super::{HELP, SessionCommand, all, help, run_subcommand, specs};
+use super::{HELP, SessionCommand, all, help, run_subcommand, specs_with};
 use crate::server::CoreServer;
 use crate::session::Session;
 
@@ -27,7 +27,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         since: "2.8.13",
         summary: "Returns the arity, flags and key positions of every command.",
         tips: ANY_ORDER,
-        subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
+        subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS, Traits::RUNS_WHILE_LOADING),
+        traits: Traits::RUNS_WHILE_LOADING,
         ..SUBCOMMAND
     },
     run: |session, args, server| match args {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use base::Feature;
-use commands::{Flags, Reply, Spec, format1, glob};
+use commands::{Flags, Reply, Role, Spec, Traits, format1, glob};
 use coordinator::settings::{Changes, UserChange, change};
 use coordinator::{Replicas, refusals};
 use runtime::Core;
@@ -39,6 +39,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         summary: "Reads and changes settings.",
         complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
+        traits: Traits::AWAITS_LOAD,
         ..Spec::EMPTY
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
@@ -52,6 +53,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Returns the settings whose names match any of the patterns.",
             complexity: "O(N), N being the number of settings",
             syntax: "parameter [parameter ...]",
+            traits: Traits::RUNS_WHILE_LOADING.with(Traits::REPORTS),
             ..SUBCOMMAND
         },
         run: get,
@@ -92,6 +94,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Changes settings atomically for the whole cluster.",
             complexity: "O(N), N being the number of settings given",
             syntax: "parameter value [parameter value ...]",
+            role: Role::SetConfig,
             ..SUBCOMMAND
         },
         run: set,

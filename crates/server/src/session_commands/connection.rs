@@ -1,7 +1,7 @@
 //! Commands about the connection itself: PING, ECHO, SELECT, QUIT, RESET.
 
 use base::Db;
-use commands::{Categories, Flags, Reply, Spec};
+use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, bulk, parse_integer, refusal};
@@ -33,6 +33,9 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Returns PONG, or the given message.",
             syntax: "[message]",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+            traits: Traits::FOR_SUBSCRIBERS
+                .with(Traits::ON_SENTINEL_PORT)
+                .with(Traits::INDEPENDENT),
             ..CONNECTION
         },
         run: ping,
@@ -44,6 +47,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
             summary: "Returns its argument.",
             syntax: "message",
+            traits: Traits::RUNS_WHILE_LOADING.with(Traits::INDEPENDENT),
             ..CONNECTION
         },
         run: echo,
@@ -55,6 +59,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
             summary: "Selects the database for this connection.",
             syntax: "index",
+            role: Role::Select,
+            traits: Traits::RUNS_WHILE_LOADING.with(Traits::INDEPENDENT),
             ..CONNECTION
         },
         run: select,
@@ -65,6 +71,10 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: -1,
             flags: UNGUARDED,
             summary: "Closes this connection.",
+            traits: Traits::RUNS_WHILE_LOADING
+                .with(Traits::FOR_SUBSCRIBERS)
+                .with(Traits::ON_SENTINEL_PORT)
+                .with(Traits::NOT_QUEUED),
             ..CONNECTION
         },
         run: quit,
@@ -76,6 +86,9 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             flags: UNGUARDED,
             since: "6.2.0",
             summary: "Resets this connection to its initial state.",
+            traits: Traits::RUNS_WHILE_LOADING
+                .with(Traits::FOR_SUBSCRIBERS)
+                .with(Traits::NOT_QUEUED),
             ..CONNECTION
         },
         run: reset,

@@ -7,7 +7,8 @@ mod cluster;
 mod sections;
 mod sentinel;
 
-use commands::{Categories, Flags, Reply, Spec};
+use commands::keysizes::KEYSIZES;
+use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::cluster::Topology;
 
 use super::SessionCommand;
@@ -31,6 +32,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
             "request_policy:all_shards",
             "response_policy:special",
         ],
+        traits: Traits::RUNS_WHILE_LOADING.with(Traits::ON_SENTINEL_PORT),
+        on_data: |args| matches!(args, [_, name] if is(name, "keysizes")).then_some(&KEYSIZES),
         ..Spec::EMPTY
     },
     run: info,

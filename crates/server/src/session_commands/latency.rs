@@ -1,9 +1,9 @@
 //! LATENCY: when something took long, and how long commands take.
 
-use commands::{Flags, Reply, Spec};
+use commands::{Flags, Reply, Spec, Traits};
 
 use super::argument::{is, word};
-use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use super::{HELP, SessionCommand, help, run_subcommand, specs_with};
 use crate::latency::Event;
 use crate::server::CoreServer;
 use crate::session::Session;
@@ -31,7 +31,10 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         since: "2.8.13",
         summary: "Reports latency spikes and command latencies.",
         complexity: "Depends on the subcommand",
-        subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
+        subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(
+            SUBCOMMANDS,
+            Traits::RUNS_WHILE_LOADING.with(Traits::REPORTS),
+        ),
         ..Spec::EMPTY
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
@@ -115,6 +118,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Clears the samples of the given events, or of all events.",
             syntax: "[event [event ...]]",
             tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
+            is_audited: Some(|_| true),
             ..SUBCOMMAND
         },
         run: |session, args, _| session.shared.latency.reset(&args[2..]).into(),

@@ -2,7 +2,7 @@
 
 use commands::{Flags, KeyFlags, KeySpec, Reply, Spec};
 
-use super::argument::word;
+use super::argument::{is, word};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
 use crate::server::CoreServer;
 use crate::session::{Asked, Session};
@@ -24,6 +24,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         summary: "Reports memory usage.",
         complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
+        on_data: |args| is(args.get(1)?, "usage").then_some(&commands::memory::USAGE),
         ..Spec::EMPTY
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),

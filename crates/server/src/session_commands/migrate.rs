@@ -1,6 +1,6 @@
 //! MIGRATE, which is refused.
 
-use commands::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Spec};
+use commands::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Role, Spec};
 
 use super::SessionCommand;
 use super::argument::refusal;
@@ -31,6 +31,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         complexity: "O(1)",
         syntax: "host port key | \"\" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key [key ...]]",
         tips: &["nondeterministic_output"],
+        role: Role::Migrate,
         ..Spec::EMPTY
     },
     run: |_, _, _| {

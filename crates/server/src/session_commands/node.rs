@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use commands::{Flags, Reply, Spec};
+use commands::{Flags, Reply, Spec, Traits};
 
 use super::SessionCommand;
 use super::argument::bulk;
@@ -24,6 +24,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             since: "1.0.0",
             summary: "Streams every command that clients send to any node.",
             complexity: "O(1) for each call",
+            traits: Traits::RUNS_WHILE_LOADING,
             ..Spec::EMPTY
         },
         run: monitor,
@@ -54,6 +55,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Returns this node's Unix time as seconds and microseconds.",
             complexity: "O(1)",
             tips: &["nondeterministic_output"],
+            traits: Traits::RUNS_WHILE_LOADING,
             ..Spec::EMPTY
         },
         run: time,

@@ -1,6 +1,6 @@
 //! Commands for Redis's own replication and modules. A node replicates by itself, so most are refused with the reason.
 
-use commands::{Categories, Flags, Reply, Spec};
+use commands::{Categories, Flags, Reply, Spec, Traits};
 
 use super::argument::{is, refusal};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
@@ -30,6 +30,9 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             categories: Categories::ADMIN.with(Categories::DANGEROUS),
             since: "2.8.12",
             summary: "Reports the role master with no replicas: every node accepts writes.",
+            traits: Traits::RUNS_WHILE_LOADING
+                .with(Traits::ON_SENTINEL_PORT)
+                .with(Traits::REPORTS),
             ..ADMINISTRATION
         },
         run: super::sentinel::role,
@@ -105,6 +108,7 @@ const MODULE: &[SessionCommand] = &[
             since: "4.0.0",
             summary: "Returns an empty list.",
             tips: &["nondeterministic_output_order"],
+            traits: Traits::REPORTS,
             ..ADMINISTRATION
         },
         run: |_, _, _| Reply::Array(Vec::new()),

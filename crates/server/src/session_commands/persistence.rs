@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use commands::{Categories, Flags, Reply, Spec};
+use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::refusals;
 use runtime::{SaveScope, Store};
 use rustix::process::{Signal, getpid, kill_process};
@@ -74,6 +74,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Returns the Unix time of this node's last successful save, or of its start.",
             complexity: "O(1)",
             tips: &["nondeterministic_output"],
+            traits: Traits::RUNS_WHILE_LOADING.with(Traits::REPORTS),
             ..SAVING
         },
         run: |session, _, _| {
@@ -93,6 +94,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             flags: SAVING.flags.with(Flags::NO_MULTI).with(Flags::ALLOW_BUSY),
             summary: "Stops this node after it has handed over its leaderships; with SAVE, after a snapshot.",
             syntax: "[NOSAVE | SAVE] [NOW] [FORCE] [FAILOVER] [ABORT]",
+            traits: Traits::RUNS_WHILE_LOADING,
             ..SAVING
         },
         run: shutdown,

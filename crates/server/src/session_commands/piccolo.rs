@@ -1,9 +1,9 @@
 //! PICCOLO: what an administrator asks of the cluster. It is carried out by the owner of the node.
 
-use commands::{Categories, Flags, Reply, Spec};
+use commands::{Categories, Flags, Reply, Spec, Traits};
 
 use super::argument::{SYNTAX, is, refusal};
-use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use super::{HELP, SessionCommand, help, run_subcommand, specs_with};
 use crate::admin::AdminRequest;
 use crate::server::CoreServer;
 use crate::session::{Asked, Session};
@@ -29,14 +29,15 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         since: "7.2.0",
         summary: "Inspects and manages the cluster.",
         complexity: "Depends on the subcommand",
-        subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
+        subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS, Traits::OF_CLUSTER),
+        on_data,
         ..Spec::EMPTY
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
 }];
 
 /// The subcommand, if it is one that the shards run.
-pub(super) fn on_data(args: &[&[u8]]) -> Option<&'static commands::Command> {
+fn on_data(args: &[&[u8]]) -> Option<&'static commands::Command> {
     match args.get(1)? {
         name if is(name, "import") => Some(&commands::import::IMPORT),
         name if is(name, "imported") => Some(&commands::import::IMPORTED),
@@ -55,6 +56,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             categories: Categories::CONNECTION,
             summary: "Returns OK if this node has caught up and can serve.",
             complexity: "O(1)",
+            traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
         run: |session, _, _| match session.shared.readiness() {
@@ -78,6 +80,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Applies a batch of another server's writes; used by `piccolo import`.",
             complexity: "Depends on the commands in the batch",
             syntax: "name operation token [argument [argument ...]]",
+            // The batches that follow a claim hold data.
+            is_audited: Some(|args| args.get(3).is_some_and(|arg| is(arg, "claim"))),
             ..SUBCOMMAND
         },
         run: |_, _, _| unreachable!("the shards run it"),
@@ -89,6 +93,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             flags: Flags::ADMIN.with(Flags::NOSCRIPT),
             summary: "Returns each shard's position in an import; used by `piccolo import`.",
             syntax: "name",
+            traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
         run: |_, _, _| unreachable!("the shards run it"),
@@ -127,6 +132,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "piccolo|status",
             summary: "Returns the status of nodes and shards as JSON.",
+            traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
         run: |session, _, _| ask(session, AdminRequest::Status),
@@ -137,6 +143,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             arity: -2,
             summary: "Starts a consistency check of all shards, or returns its progress, as JSON.",
             syntax: "[index [index ...]]",
+            traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
         run: verify,

@@ -1,6 +1,6 @@
 //! SUBSCRIBE and PUBLISH and their kin.
 
-use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Spec, Traits};
+use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Role, Spec, Traits};
 
 use super::argument::{bulk, word};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
@@ -27,6 +27,8 @@ const PUBLISHING: Flags = Flags::PUBSUB
     .with(Flags::STALE)
     .with(Flags::FAST);
 
+const SUBSCRIBING: Traits = Traits::RUNS_WHILE_LOADING.with(Traits::FOR_SUBSCRIBERS);
+
 const SUBCOMMAND: Spec = Spec {
     flags: Flags::PUBSUB.with(Flags::LOADING).with(Flags::STALE),
     since: "2.8.0",
@@ -44,6 +46,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Subscribes to channels.",
             complexity: PER_NAME,
             syntax: "channel [channel ...]",
+            role: Role::Subscribe,
+            traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
             ..PUBSUB
         },
         run: |session, args, _| subscribe(session, Kind::Channel, &args[1..]),
@@ -55,6 +59,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Unsubscribes from the given channels, or from all.",
             complexity: PER_NAME,
             syntax: "[channel [channel ...]]",
+            role: Role::Unsubscribe,
+            traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
             ..PUBSUB
         },
         run: |session, args, _| unsubscribe(session, Kind::Channel, &args[1..]),
@@ -67,6 +73,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Subscribes to channel patterns.",
             complexity: PER_NAME,
             syntax: "pattern [pattern ...]",
+            role: Role::SubscribePatterns,
+            traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
             ..PUBSUB
         },
         run: |session, args, _| subscribe(session, Kind::Pattern, &args[1..]),
@@ -78,6 +86,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Unsubscribes from the given patterns, or from all.",
             complexity: PER_NAME,
             syntax: "[pattern [pattern ...]]",
+            role: Role::Unsubscribe,
+            traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
             ..PUBSUB
         },
         run: |session, args, _| unsubscribe(session, Kind::Pattern, &args[1..]),
@@ -92,6 +102,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Subscribes to shard channels.",
             complexity: PER_NAME,
             syntax: "shardchannel [shardchannel ...]",
+            role: Role::Subscribe,
+            traits: SUBSCRIBING,
             ..PUBSUB
         },
         run: |session, args, _| subscribe(session, Kind::Shard, &args[1..]),
@@ -105,6 +117,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Unsubscribes from the given shard channels, or from all.",
             complexity: PER_NAME,
             syntax: "[shardchannel [shardchannel ...]]",
+            role: Role::Unsubscribe,
+            traits: SUBSCRIBING,
             ..PUBSUB
         },
         run: |session, args, _| unsubscribe(session, Kind::Shard, &args[1..]),
@@ -117,7 +131,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Sends a message to a channel's subscribers on all nodes.",
             complexity: "O(N+M), N being the number of subscribers and M the number of subscribed patterns",
             syntax: "channel message",
-            traits: Traits::PAUSED_AS_WRITE,
+            traits: Traits::PAUSED_AS_WRITE.with(Traits::AWAITS_LOAD),
+            role: Role::Publish,
             ..PUBSUB
         },
         run: |session, args, _| session.publish(false, args),
@@ -132,7 +147,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Sends a message to a shard channel's subscribers on all nodes.",
             complexity: "O(N), N being the number of subscribers",
             syntax: "shardchannel message",
-            traits: Traits::PAUSED_AS_WRITE,
+            traits: Traits::PAUSED_AS_WRITE.with(Traits::AWAITS_LOAD),
+            role: Role::Publish,
             ..PUBSUB
         },
         run: |session, args, _| session.publish(true, args),
@@ -146,6 +162,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Inspects subscriptions on all nodes.",
             complexity: "Depends on the subcommand",
             subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
+            traits: Traits::AWAITS_LOAD,
             ..PUBSUB
         },
         run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ShardId;
-use commands::{Categories, Flags, Reply, Spec};
+use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::refusals;
 use runtime::{Copies, Fsync, Replication, Store};
 
@@ -31,6 +31,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "readonly",
             summary: "Lets reads of this connection be served by any replica; they may miss the latest \
                       writes.",
+            traits: Traits::RUNS_WHILE_LOADING,
             ..MODE
         },
         run: |session, _, _| {
@@ -42,6 +43,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "readwrite",
             summary: "Makes this connection's reads linearizable again after READONLY.",
+            traits: Traits::RUNS_WHILE_LOADING,
             ..MODE
         },
         run: |session, _, _| {

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use commands::{Flags, Reply, Spec};
+use commands::{Flags, Reply, Spec, Traits};
 use coordinator::sentinel::{Announcement, Health, Transport};
 
 use super::argument::{bulk, refusal, word};
-use super::{HELP, Run, SessionCommand, help, run_subcommand, specs};
+use super::{HELP, Run, SessionCommand, help, run_subcommand, specs_with};
 use crate::sentinel::{observe, refer, refer_to_all};
 use crate::server::{CoreServer, Shared};
 use crate::session::{Asked, Session};
@@ -25,7 +25,12 @@ const CONTAINER: Spec = Spec {
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
-        subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
+        subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(
+            SUBCOMMANDS,
+            Traits::RUNS_WHILE_LOADING
+                .with(Traits::REPORTS)
+                .with(Traits::ON_SENTINEL_PORT),
+        ),
         ..CONTAINER
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),

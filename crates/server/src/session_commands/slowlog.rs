@@ -1,9 +1,9 @@
 //! SLOWLOG: the calls that took longest.
 
-use commands::{Flags, Reply, Spec};
+use commands::{Flags, Reply, Spec, Traits};
 
 use super::argument::{bulk, parse_integer, refusal};
-use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use super::{HELP, SessionCommand, help, run_subcommand, specs_with};
 use crate::server::CoreServer;
 use crate::session::Session;
 use crate::slowlog::SlowCall;
@@ -25,7 +25,10 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         since: "2.2.12",
         summary: "Inspects the slow log.",
         complexity: "Depends on the subcommand",
-        subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
+        subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(
+            SUBCOMMANDS,
+            Traits::RUNS_WHILE_LOADING.with(Traits::REPORTS),
+        ),
         ..Spec::EMPTY
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
@@ -71,6 +74,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Clears the slow log.",
             complexity: "O(N), N being the number of entries",
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+            is_audited: Some(|_| true),
             ..SUBCOMMAND
         },
         run: |session, _, _| {

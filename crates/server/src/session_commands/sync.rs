@@ -1,6 +1,6 @@
 //! The part of Redis's replication protocol that `redis-cli --rdb` and `piccolo export` use: REPLCONF, SYNC.
 
-use commands::{Flags, Reply, Spec};
+use commands::{Flags, Reply, Role, Spec, Traits};
 
 use super::SessionCommand;
 use super::argument::{SYNTAX, is, refusal, shown};
@@ -27,6 +27,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             since: "1.0.0",
             summary: "Sends a snapshot of the cluster as an RDB file, after `REPLCONF capa eof rdb-only 1`.",
             complexity: "O(N), N being the size of the data",
+            role: Role::Export,
             ..REPLICATION
         },
         run: sync,
@@ -49,6 +50,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: -1,
             since: "3.0.0",
             summary: "Sets the options of SYNC: `capa`, `rdb-only` and `rdb-filter-only`.",
+            traits: Traits::REPORTS,
             ..REPLICATION
         },
         run: replconf,

@@ -1,6 +1,6 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH. The coordinator keeps their state.
 
-use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Spec};
+use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Role, Spec, Traits};
 
 use super::SessionCommand;
 use super::argument::refusal;
@@ -27,6 +27,10 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             name: "multi",
             since: "1.2.0",
             summary: "Begins a transaction: commands are queued until EXEC.",
+            role: Role::Multi,
+            traits: Traits::RUNS_WHILE_LOADING
+                .with(Traits::NOT_QUEUED)
+                .with(Traits::KEEPS_CACHING),
             ..TRANSACTION
         },
         run: coordinated,
@@ -41,6 +45,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             since: "1.2.0",
             summary: "Runs the queued commands atomically.",
             complexity: "Depends on the queued commands",
+            role: Role::Exec,
+            traits: Traits::RUNS_WHILE_LOADING.with(Traits::NOT_QUEUED),
             ..TRANSACTION
         },
         run: coordinated,
@@ -51,6 +57,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             since: "2.0.0",
             summary: "Aborts a transaction and drops its queued commands.",
             complexity: "O(N), N being the number of queued commands",
+            role: Role::Discard,
+            traits: Traits::RUNS_WHILE_LOADING.with(Traits::NOT_QUEUED),
             ..TRANSACTION
         },
         run: |session, _, _| {
@@ -70,6 +78,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Makes the next EXEC abort if any of the keys changes first.",
             complexity: "O(1) for each key",
             syntax: "key [key ...]",
+            role: Role::Watch,
+            traits: Traits::AWAITS_LOAD.with(Traits::NOT_QUEUED),
             ..TRANSACTION
         },
         run: coordinated,
@@ -78,6 +88,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "unwatch",
             summary: "Stops watching all keys.",
+            traits: Traits::RUNS_WHILE_LOADING,
             ..TRANSACTION
         },
         run: |session, _, _| {
