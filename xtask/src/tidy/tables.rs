@@ -1,5 +1,7 @@
 //! Facts that belong in one table are not decided anywhere else.
 
+use std::collections::BTreeSet;
+
 use super::Violation;
 use super::files::Text;
 use super::vocabulary::is_shipped;
@@ -11,22 +13,100 @@ const MAY_NAME_FORMATS: &[&str] = &[
     "/format1.rs",
 ];
 
-/// The lines of shipped code that name a format by its number.
+/// The table of commands, the one of connection commands in scripts, and format 1's frozen lists.
+const MAY_COMPARE_COMMANDS: &[&str] = &[
+    "crates/commands/src/table.rs",
+    "crates/commands/src/scripts/running.rs",
+    "/format1.rs",
+];
+
+/// Crates that may not import `commands`, and so have no record to ask.
+const WITHOUT_RECORDS: &[&str] = &["crates/cli/", "crates/platform/", "crates/web/"];
+
+/// The lines of shipped code that name a format by its number, or branch on a command's name.
 pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
-    let is_checked = |source: &&Text| {
-        is_shipped(&source.path) && !(MAY_NAME_FORMATS.iter()).any(|end| source.path.ends_with(end))
-    };
+    let shipped = || sources.iter().filter(|source| is_shipped(&source.path));
+    let records = shipped().flat_map(|source| source.text.split("Spec {").skip(1));
+    let commands: BTreeSet<&str> = records
+        .filter_map(|record| {
+            record
+                .trim_start()
+                .strip_prefix("name: \"")?
+                .split('"')
+                .next()
+        })
+        .collect();
     let mut violations = Vec::new();
-    for Text { path, text } in sources.iter().filter(is_checked) {
-        let code = (1..).zip(text.lines().take_while(|line| *line != "mod tests {"));
-        let named = code.filter(|(_, line)| line.contains("Format::V"));
-        violations.extend(named.map(|(line, _)| Violation {
-            path: path.clone(),
-            line,
-            message: "names a format: ask for a `Feature` of crates/base/src/format.rs".into(),
-        }));
+    for Text { path, text } in shipped() {
+        let is_among = |ends: &[&str]| ends.iter().any(|end| path.ends_with(end));
+        let may_compare = is_among(MAY_COMPARE_COMMANDS)
+            || WITHOUT_RECORDS.iter().any(|start| path.starts_with(start));
+        let mut report = |line, message: &str| {
+            violations.push(Violation {
+                path: path.clone(),
+                line,
+                message: message.into(),
+            });
+        };
+        let (mut matches_name, mut previous) = (false, "");
+        for (number, line) in (1..).zip(text.lines().take_while(|line| *line != "mod tests {")) {
+            let line = line.trim();
+            if line.starts_with("//") {
+                continue;
+            }
+            if line.contains("Format::V") && !is_among(MAY_NAME_FORMATS) {
+                report(
+                    number,
+                    "names a format: ask for a `Feature` of crates/base/src/format.rs",
+                );
+            }
+            let subject = line.split_once("match ").or(line.split_once("matches!("));
+            let subject = subject.map(|(_, subject)| subject);
+            if let Some(subject) = subject.or(previous.ends_with("matches!(").then_some(line)) {
+                matches_name = mentions_name(subject.split('"').next().unwrap_or_default());
+            }
+            if compares_command(line, matches_name, &commands) && !may_compare {
+                report(
+                    number,
+                    "branches on a command's name: state the fact in its record (crates/commands/src/spec.rs)",
+                );
+            }
+            previous = line;
+        }
     }
     violations
+}
+
+fn mentions_name(code: &str) -> bool {
+    code.contains("name") || code.contains("[0]")
+}
+
+/// Whether the line tests the name of a record, or compares a name or a first argument with one of `commands`. `matches_name` is
+/// whether the subject of the latest `match` is such.
+fn compares_command(line: &str, matches_name: bool, commands: &BTreeSet<&str>) -> bool {
+    const TESTS: [&str; 4] = [" ==", " !=", ".starts_with(", ".ends_with("];
+    let mut uses = line.split("spec.name").skip(1);
+    if uses.any(|rest| TESTS.iter().any(|test| rest.starts_with(test))) {
+        return true;
+    }
+    let parts: Vec<&str> = line.split('"').collect();
+    parts.windows(3).step_by(2).any(|part| {
+        let (before, after) = (
+            part[0].trim_end_matches('b').trim_end(),
+            part[2].trim_start(),
+        );
+        let is_operand = ["==", "!=", "[0],", "eq_ignore_ascii_case("]
+            .iter()
+            .any(|end| before.ends_with(end));
+        let is_pattern = ["|", "=>", "if "]
+            .iter()
+            .any(|start| after.starts_with(start))
+            || before.ends_with('|')
+            || before.contains("matches!(")
+            || before == "(" && line.contains("=>");
+        commands.contains(part[1])
+            && (is_operand && mentions_name(before) || is_pattern && matches_name)
+    })
 }
 
 #[cfg(test)]
@@ -42,5 +122,37 @@ mod tests {
         });
         let found = check(&sources).into_iter().map(|it| (it.path, it.line));
         assert_eq!(Vec::from_iter(found), [("crates/a/src/b.rs".into(), 2)]);
+    }
+
+    #[test]
+    fn only_tables_branch_on_command_names() {
+        let found = |path: &str, code: &str| {
+            let text = format!("Spec {{\n    name: \"get\",\n}}\n{code}");
+            let path = format!("crates/a/src/{path}");
+            !check(&[Text { path, text }]).is_empty()
+        };
+        for code in [
+            r#"if command.spec.name == other.spec.name {"#,
+            r#"spec.name.ends_with("store")"#,
+            r#"if name != "get" {"#,
+            r#"args[0] == b"get""#,
+            r#"is(words[0], "get")"#,
+            r#"matches!(called.name, "get")"#,
+            "matches!(\nspec.name,\n\"other\"\n| \"get\"\n)",
+            "match call[0] {\nb\"get\" => 1,",
+            "match (name, args) {\n(\"get\", []) => 1,",
+        ] {
+            assert!(found("b.rs", code), "{code}");
+            assert!(!found("format1.rs", code), "{code}");
+        }
+        for code in [
+            r#"is(option, "get")"#,
+            r#"setting.name == "port""#,
+            r#"by_name(b"get")"#,
+            "match spec.group {\n\"get\" => 1,",
+            r#"// name == "get""#,
+        ] {
+            assert!(!found("b.rs", code), "{code}");
+        }
     }
 }

@@ -216,14 +216,14 @@ fn doctor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     if events.is_empty() && threshold > 0 {
         text.push_str(&format!("No event took {threshold} ms or longer.\n"));
     }
-    for (name, event) in &events {
+    for (kind, event) in &events {
         let samples = event.samples().count() as u64;
         let sum: u64 = event.samples().map(|(_, millis)| millis).sum();
         text.push_str(&format!(
-            "{name}: {samples} times, {} ms on average, {} ms at most. {}\n",
+            "{kind}: {samples} times, {} ms on average, {} ms at most. {}\n",
             sum / samples.max(1),
             event.longest,
-            match *name {
+            match *kind {
                 "command" => "SLOWLOG GET lists the slow commands.",
                 _ => "These commands are normally fast: they waited for the disk, other nodes or a CPU. Check the \
                     nodes with PICCOLO STATUS.",

@@ -84,10 +84,10 @@ impl<'a> Filters<'a> {
             };
             options = after;
             let option = option.to_ascii_lowercase();
-            let name = option.strip_prefix(b"not-").unwrap_or(&option);
-            let is_negated = name.len() < option.len();
-            follows_ids = name == b"id";
-            let filter = match name {
+            let word = option.strip_prefix(b"not-").unwrap_or(&option);
+            let is_negated = word.len() < option.len();
+            follows_ids = word == b"id";
+            let filter = match word {
                 b"id" => {
                     let ids: Vec<i64> = rest.iter().map_while(|id| parse_integer(id)).collect();
                     options = &rest[ids.len()..];
@@ -210,14 +210,14 @@ impl Filter<'_> {
     }
 }
 
-fn client_type(name: &[u8]) -> Result<ClientType, Reply<'static>> {
-    match &name.to_ascii_lowercase()[..] {
+fn client_type(kind: &[u8]) -> Result<ClientType, Reply<'static>> {
+    match &kind.to_ascii_lowercase()[..] {
         b"normal" => Ok(ClientType::Normal),
         b"pubsub" => Ok(ClientType::PubSub),
         b"replica" | b"slave" | b"master" | b"primary" => Ok(ClientType::Replication),
         _ => Err(Reply::error(format_args!(
             "ERR Unknown client type '{}'",
-            shown(name)
+            shown(kind)
         ))),
     }
 }

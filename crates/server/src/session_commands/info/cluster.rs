@@ -13,26 +13,26 @@ pub(super) fn write(section: &Section, shared: &Shared, topology: &Topology, fie
     }
     let mut ordinary = Fields::default();
     (section.write)(shared, &mut ordinary);
-    for (name, value) in ordinary.0.lines().filter_map(|line| line.split_once(':')) {
-        match (name, topology.own_primary()) {
-            ("redis_mode", _) => fields.put(name, "cluster"),
-            ("cluster_enabled", _) => fields.put(name, 1),
-            ("tcp_port", _) => fields.put(name, topology.own().port),
+    for (field, value) in ordinary.0.lines().filter_map(|line| line.split_once(':')) {
+        match (field, topology.own_primary()) {
+            ("redis_mode", _) => fields.put(field, "cluster"),
+            ("cluster_enabled", _) => fields.put(field, 1),
+            ("tcp_port", _) => fields.put(field, topology.own().port),
             ("role", Some(primary)) => {
-                fields.put(name, "slave");
+                fields.put(field, "slave");
                 fields.put("master_host", &primary.host);
                 fields.put("master_port", primary.port);
                 fields.put("master_link_status", "up");
             }
             ("connected_slaves", _) => {
-                fields.put(name, topology.own_replicas().count());
+                fields.put(field, topology.own_replicas().count());
                 for (number, replica) in topology.own_replicas().enumerate() {
                     let (host, port) = (&replica.host, replica.port);
                     let value = format_args!("ip={host},port={port},state=online,offset=0,lag=0");
                     fields.put(&format!("slave{number}"), value);
                 }
             }
-            _ => fields.put(name, value),
+            _ => fields.put(field, value),
         }
     }
 }
