@@ -25,9 +25,6 @@ const BITMAP: Spec = Spec {
     ..Spec::EMPTY
 };
 
-const READ: KeyFlags = KeyFlags::RO.with(KeyFlags::ACCESS);
-const CHANGE: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE);
-
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(190),
@@ -35,7 +32,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "setbit",
             arity: 4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, CHANGE)],
+            keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
             summary: "Sets or clears one bit of a string, padding with zero bytes, and returns the old bit.",
             syntax: "key bit-offset bit",
             cost: Cost::Padding,
@@ -52,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "getbit",
             arity: 3,
             flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, READ)],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             summary: "Returns a bit of the string at a key.",
             syntax: "key bit-offset",
             shortcut: Shortcut::GetBit,
@@ -66,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "bitcount",
             arity: -2,
             flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, READ)],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             since: "2.6.0",
             summary: "Counts the bits that are set in the string at a key.",
             complexity: "O(N), N being the length of the range",
@@ -82,7 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "bitpos",
             arity: -3,
             flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, READ)],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             since: "2.8.7",
             summary: "Returns the position of the first 1 or 0 bit in a string.",
             complexity: "O(N), N being the length of the range",
@@ -98,8 +95,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[
-                KeySpec::one(2, KeyFlags::OW.with(KeyFlags::UPDATE)),
-                KeySpec::range(3, -1, 1, READ),
+                KeySpec::one(2, KeyFlags::REPLACE),
+                KeySpec::range(3, -1, 1, KeyFlags::READ),
             ],
             since: "2.6.0",
             summary: "Combines strings bit by bit and stores the result.",

@@ -53,13 +53,6 @@ pub static ENDS: Command = Command {
     handler: reads!(ends),
 };
 
-/// The command of that id, if it is one of these.
-pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
-    [&TAKE, &ENDS, &READY, &READY_IN_GROUP]
-        .into_iter()
-        .find(|command| command.id == id)
-}
-
 fn take(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply<'static> {
     let call = &args[1..];
     let ready = (call[0] == READY.spec.name.as_bytes()).then_some(&READY);

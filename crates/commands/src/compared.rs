@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "digest",
             arity: 2,
             flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             summary: "Returns the XXH3 hash of the string at a key, for IFDEQ and IFDNE.",
             syntax: "key",
             ..COMPARED

@@ -12,10 +12,7 @@ use crate::{Command, CommandId, Reply, WriteContext};
 
 const COUNTER: Spec = Spec {
     flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-    keys: &[KeySpec::one(
-        1,
-        KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE),
-    )],
+    keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
     categories: Categories::STRING,
     group: "string",
     since: "1.0.0",

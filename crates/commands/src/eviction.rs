@@ -8,6 +8,7 @@ use base::Db;
 use keyspace::{Budget, Keyspace};
 
 use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
+use crate::table::internal;
 use crate::{Command, CommandId, Handler, Reply, WriteContext, growth};
 
 /// Removes keys, but for those that are safe by now.
@@ -25,16 +26,7 @@ pub static EVICT: Command = Command {
 };
 
 /// The shard is full, or is not: [`YES`] or [`NO`].
-pub static FULL: Command = Command {
-    id: CommandId(283),
-    spec: Spec {
-        name: "full",
-        arity: 2,
-        flags: Flags::WRITE,
-        ..Spec::EMPTY
-    },
-    handler: Handler::Write(full),
-};
+pub static FULL: Command = internal(283, "full", 2, Handler::Write(full));
 
 /// Argument of [`FULL`].
 pub const YES: &[u8] = b"1";
@@ -79,11 +71,6 @@ pub(crate) fn exceeds_headroom(
 ) -> bool {
     command.spec.flags.contains(Flags::DENYOOM)
         && growth::predict(keyspace, command, db, args) >= keyspace.memory_headroom()
-}
-
-/// The command of that id, if it is one of these.
-pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
-    [&EVICT, &FULL].into_iter().find(|command| command.id == id)
 }
 
 /// Whether the shard is full and the command may add something.

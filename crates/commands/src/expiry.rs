@@ -27,7 +27,7 @@ const SETTING: Spec = Spec {
 const TELLING: Spec = Spec {
     arity: 2,
     flags: Flags::READONLY.with(Flags::FAST),
-    keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
     syntax: "key",
     ..GENERIC
 };

@@ -17,15 +17,13 @@ use crate::{Command, CommandId, ReadContext, Reply, WriteContext};
 
 const GEO: Spec = Spec {
     flags: Flags::READONLY,
-    keys: &[KeySpec::one(1, READ)],
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
     categories: Categories::GEO,
     group: "geo",
     since: "3.2.0",
     complexity: "O(log N) for each member, N being the size of the index",
     ..Spec::EMPTY
 };
-
-const READ: KeyFlags = KeyFlags::RO.with(KeyFlags::ACCESS);
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {

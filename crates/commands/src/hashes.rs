@@ -33,7 +33,7 @@ const TELLING: Spec = Spec {
 const WHOLE: Spec = Spec {
     arity: 2,
     flags: Flags::READONLY,
-    keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
     complexity: "O(N), N being the number of fields",
     syntax: "key",
     tips: &["nondeterministic_output_order"],
@@ -53,10 +53,7 @@ const SETTING: Spec = Spec {
 /// What counts in a field.
 const COUNTING: Spec = Spec {
     arity: 4,
-    keys: &[KeySpec::one(
-        1,
-        KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE),
-    )],
+    keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
     complexity: "O(1)",
     syntax: "key field increment",
     ..SETTING
@@ -100,7 +97,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "hget",
             arity: 3,
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             summary: "Returns a field of a hash.",
             syntax: "key field",
             traits: Traits::NAMED_FIELDS,
@@ -113,7 +110,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "hmget",
             arity: -3,
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             summary: "Returns fields of a hash.",
             complexity: "O(N), N being the number of fields requested",
             syntax: "key field [field ...]",

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use base::{Feature, Format};
 
-use crate::{COMMANDS, Reply, Spec, object};
+use crate::{COMMANDS, Flags, Reply, Spec, object};
 
 /// The lines for a container.
 pub fn lines(container: &Spec) -> Vec<String> {
@@ -79,4 +79,19 @@ pub(crate) fn known_line(text: &str) -> Option<&'static str> {
         .chain(object::HELP)
         .chain(old)
         .find(|line| *line == text)
+}
+
+/// The record of a `HELP` subcommand, in the group and the categories of its siblings.
+pub(crate) const fn record(name: &'static str, since: &'static str, sibling: &Spec) -> Spec {
+    Spec {
+        name,
+        arity: 2,
+        flags: Flags::LOADING.with(Flags::STALE),
+        categories: sibling.categories,
+        group: sibling.group,
+        since,
+        summary: "Lists the subcommands.",
+        complexity: "O(1)",
+        ..Spec::EMPTY
+    }
 }

@@ -70,7 +70,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     1,
                     KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::INSERT),
                 ),
-                KeySpec::range(2, -1, 1, KeyFlags::RO.with(KeyFlags::ACCESS)),
+                KeySpec::range(2, -1, 1, KeyFlags::READ),
             ],
             summary: "Stores the union of several HyperLogLogs.",
             complexity: "O(N), N being the number of keys",

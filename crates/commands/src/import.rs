@@ -73,12 +73,6 @@ const FOREIGN: Reply<'static> =
     Reply::refusal("FOREIGN the batch would delete or move keys that the import did not write");
 const CROSS_SHARD: &str = "its keys are in different shards";
 
-pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
-    [&IMPORT, &IMPORTED]
-        .into_iter()
-        .find(|command| command.id == id)
-}
-
 /// Decodes a command into `words`, which then has at least the name.
 fn decode<'a>(command: &'a [u8], words: &mut Vec<&'a [u8]>) -> Option<Db> {
     let (&db, mut rest) = command.split_first()?;

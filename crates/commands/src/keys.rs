@@ -29,24 +29,28 @@ const COUNTING: Spec = Spec {
     ..GENERIC
 };
 
+const DELETING: Spec = Spec {
+    keys: &[KeySpec::range(
+        1,
+        -1,
+        1,
+        KeyFlags::RM.with(KeyFlags::DELETE),
+    )],
+    cost: Cost::Freeing,
+    growth: Growth::Delete,
+    shortcut: Shortcut::IgnoresValue(|_| true),
+    traits: Traits::DIVISIBLE,
+    ..COUNTING
+};
+
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(23),
         spec: Spec {
             name: "del",
             flags: Flags::WRITE,
-            keys: &[KeySpec::range(
-                1,
-                -1,
-                1,
-                KeyFlags::RM.with(KeyFlags::DELETE),
-            )],
             summary: "Removes keys.",
-            cost: Cost::Freeing,
-            growth: Growth::Delete,
-            shortcut: Shortcut::IgnoresValue(|_| true),
-            traits: Traits::DIVISIBLE,
-            ..COUNTING
+            ..DELETING
         },
         handler: writes!(del),
     },
@@ -55,19 +59,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "unlink",
             flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::range(
-                1,
-                -1,
-                1,
-                KeyFlags::RM.with(KeyFlags::DELETE),
-            )],
             since: "4.0.0",
             summary: "Removes keys, like DEL.",
-            cost: Cost::Freeing,
-            growth: Growth::Delete,
-            shortcut: Shortcut::IgnoresValue(|_| true),
-            traits: Traits::DIVISIBLE,
-            ..COUNTING
+            ..DELETING
         },
         handler: writes!(del),
     },
@@ -116,11 +110,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 3,
             flags: Flags::WRITE,
             keys: &[
-                KeySpec::one(
-                    1,
-                    KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-                ),
-                KeySpec::one(2, KeyFlags::OW.with(KeyFlags::UPDATE)),
+                KeySpec::one(1, KeyFlags::TAKE),
+                KeySpec::one(2, KeyFlags::REPLACE),
             ],
             summary: "Renames a key, replacing any key with the new name.",
             syntax: "key newkey",
@@ -138,10 +129,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 3,
             flags: Flags::WRITE.with(Flags::FAST),
             keys: &[
-                KeySpec::one(
-                    1,
-                    KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-                ),
+                KeySpec::one(1, KeyFlags::TAKE),
                 KeySpec::one(2, KeyFlags::OW.with(KeyFlags::INSERT)),
             ],
             summary: "Renames a key unless the new name exists.",
@@ -160,8 +148,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -3,
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[
-                KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS)),
-                KeySpec::one(2, KeyFlags::OW.with(KeyFlags::UPDATE)),
+                KeySpec::one(1, KeyFlags::READ),
+                KeySpec::one(2, KeyFlags::REPLACE),
             ],
             since: "6.2.0",
             summary: "Copies a key with its expiry.",
@@ -180,10 +168,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "move",
             arity: 3,
             flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(
-                1,
-                KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE),
-            )],
+            keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
             summary: "Moves a key to another database unless it exists there.",
             syntax: "key db",
             cost: Cost::Renaming,

@@ -13,7 +13,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         name: "lcs",
         arity: -3,
         flags: Flags::READONLY,
-        keys: &[KeySpec::range(1, 1, 1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+        keys: &[KeySpec::range(1, 1, 1, KeyFlags::READ)],
         categories: Categories::STRING,
         group: "string",
         since: "7.0.0",

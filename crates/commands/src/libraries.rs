@@ -10,61 +10,34 @@ use keyspace::Keyspace;
 
 use crate::argument::{Outcome, SYNTAX, is, owned};
 use crate::scripts::functions::function_names;
-use crate::spec::{Flags, Spec};
-use crate::table::writes;
-use crate::{Command, CommandId, Handler, Reply, WriteContext};
-
-pub(crate) const fn internal(
-    id: u16,
-    name: &'static str,
-    flags: Flags,
-    handler: Handler,
-) -> Command {
-    Command {
-        id: CommandId(id),
-        spec: Spec {
-            name,
-            arity: -1,
-            flags,
-            ..Spec::EMPTY
-        },
-        handler,
-    }
-}
+use crate::table::{internal, writes};
+use crate::{Command, Handler, Reply, WriteContext};
 
 /// Raises shard 0's generation above the u64 in its argument, or above 0, and returns it as an integer.
-pub static ADVANCE: Command = internal(400, "libraries-advance", Flags::WRITE, writes!(advance));
+pub static ADVANCE: Command = internal(400, "libraries-advance", -1, writes!(advance));
 /// Replaces all libraries with the state in its argument, if that has a later generation.
 ///
 /// Its arguments may instead be two generations as u64, a name and a source. If the shard has the first generation, that library
 /// brings it to the second. The reply is null if the shard is still behind. From format 3 on, [`DELETE`], two generations and a
 /// name remove a library in the same way; earlier formats refuse that.
-pub static ADOPT: Command = internal(401, "libraries-adopt", Flags::WRITE, writes!(adopt));
+pub static ADOPT: Command = internal(401, "libraries-adopt", -1, writes!(adopt));
 /// Returns the state.
 pub static STATE: Command = internal(
     402,
     "libraries-state",
-    READ,
+    -1,
     Handler::Read(|keyspace, _, _| state(keyspace)),
 );
 /// Returns the generation as an integer.
 pub static GENERATION: Command = internal(
     403,
     "libraries-generation",
-    READ,
+    -1,
     Handler::Read(|keyspace, _, _| Reply::Integer(keyspace.libraries_generation() as i64)),
 );
 
 /// See [`ADOPT`]. It is shorter than a generation.
 pub const DELETE: &[u8] = b"delete";
-
-const READ: Flags = Flags::READONLY.with(Flags::FAST);
-
-pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
-    [&ADVANCE, &ADOPT, &STATE, &GENERATION]
-        .into_iter()
-        .find(|command| command.id == id)
-}
 
 /// The reply of success to a `FUNCTION LOAD`, `DELETE` or `RESTORE`, if the libraries are already as it would leave them.
 /// `listed` is the reply to `FUNCTION LIST WITHCODE`.

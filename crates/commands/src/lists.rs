@@ -37,10 +37,7 @@ const PUSHING: Spec = Spec {
 const POPPING: Spec = Spec {
     arity: -2,
     flags: Flags::WRITE.with(Flags::FAST),
-    keys: &[KeySpec::one(
-        1,
-        KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-    )],
+    keys: &[KeySpec::one(1, KeyFlags::TAKE)],
     complexity: "O(N), N being the number of elements popped",
     syntax: "key [count]",
     cost: Cost::Popping,
@@ -51,7 +48,7 @@ const POPPING: Spec = Spec {
 /// What gives elements.
 const GIVING: Spec = Spec {
     flags: Flags::READONLY,
-    keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
     ..LIST
 };
 

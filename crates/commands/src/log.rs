@@ -18,7 +18,10 @@ use base::{Db, Feature, Format, Timestamp};
 use keyspace::Budget;
 
 use crate::scripts::guarded;
-use crate::{Command, CommandId, blocking, by_id, eviction, memory, settings, transaction};
+use crate::{
+    Command, CommandId, blocking, by_id, cross, eviction, import, libraries, memory, resize,
+    settings, transaction, watch,
+};
 
 /// Why bytes are not a batch of commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -212,19 +215,35 @@ pub fn decode_logged<'a>(
     decode_with(bytes, args, |id| by_id(id).or_else(|| rare_by_id(id)))
 }
 
+/// The commands that clients never call, except those of [`cross`].
+static INTERNAL: &[&Command] = &[
+    &transaction::WATCH,
+    &transaction::EXEC,
+    &settings::CONFIGURE,
+    &settings::ADOPT,
+    &libraries::ADVANCE,
+    &libraries::ADOPT,
+    &libraries::STATE,
+    &libraries::GENERATION,
+    &resize::LIMIT,
+    &resize::SIZES,
+    &import::IMPORT,
+    &import::IMPORTED,
+    &blocking::TAKE,
+    &blocking::ENDS,
+    &blocking::READY,
+    &blocking::READY_IN_GROUP,
+    &eviction::EVICT,
+    &eviction::FULL,
+    &watch::ASK,
+];
+
 /// The command of that id that no table has.
 #[cold]
 fn rare_by_id(id: CommandId) -> Option<&'static Command> {
     called_by_id(id)
-        .or_else(|| transaction::by_id(id))
-        .or_else(|| settings::by_id(id))
-        .or_else(|| crate::libraries::by_id(id))
-        .or_else(|| crate::resize::by_id(id))
-        .or_else(|| crate::import::by_id(id))
-        .or_else(|| blocking::by_id(id))
-        .or_else(|| eviction::by_id(id))
-        .or_else(|| crate::cross::by_id(id))
-        .or_else(|| Some(&crate::watch::ASK).filter(|ask| ask.id == id))
+        .or_else(|| INTERNAL.iter().copied().find(|command| command.id == id))
+        .or_else(|| cross::by_id(id))
 }
 
 /// As [`decode`], but of commands alone that clients may call: those that a transaction holds.

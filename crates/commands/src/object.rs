@@ -6,7 +6,7 @@ use keyspace::{Encoding, Entry, Eviction, Keyspace, Kind, Policy};
 use crate::argument::{Outcome, is, parse_integer};
 use crate::spec::{Categories, Flags, KeyFlags, KeySpec, Reach, Role, Spec, Traits};
 use crate::table::reads;
-use crate::{Command, CommandId, ReadContext, Reply};
+use crate::{Command, CommandId, ReadContext, Reply, help};
 
 const SUBCOMMAND: Spec = Spec {
     arity: 3,
@@ -43,17 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
                 traits: Traits::OF_ONE_REPLICA,
                 ..SUBCOMMAND
             },
-            Spec {
-                name: "object|help",
-                arity: 2,
-                flags: Flags::LOADING.with(Flags::STALE),
-                keys: &[],
-                since: "6.2.0",
-                summary: "Lists the subcommands.",
-                syntax: "",
-                tips: &[],
-                ..SUBCOMMAND
-            },
+            help::record("object|help", "6.2.0", &SUBCOMMAND),
             Spec {
                 name: "object|idletime",
                 summary: "Returns the seconds since a key was last accessed.",

@@ -19,7 +19,7 @@ const GETRANGE: Spec = Spec {
     name: "getrange",
     arity: 4,
     flags: Flags::READONLY,
-    keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
     since: "2.4.0",
     summary: "Returns a byte range of the string at a key.",
     complexity: "O(N), N being the length of the range",

@@ -4,28 +4,22 @@ use base::{Feature, SlotRange, varint};
 use keyspace::{Keyspace, ShardLimit};
 
 use crate::argument::{Outcome, SYNTAX, owned};
-use crate::libraries::internal;
-use crate::spec::Flags;
-use crate::table::writes;
-use crate::{Command, CommandId, Handler, Reply, WriteContext};
+use crate::table::{internal, writes};
+use crate::{Command, Handler, Reply, WriteContext};
 
 /// One call of [`SIZES`] looks at about this many entries.
 const VISITS: usize = 8192;
 
 /// Takes the fields of a [`ShardLimit`] and sets it, unless a later one is in force. Returns 1 if the shard has nothing that
 /// concerns the shards beyond the limit, and otherwise 0.
-pub static LIMIT: Command = internal(480, "shard-limit", Flags::WRITE, writes!(limit));
+pub static LIMIT: Command = internal(480, "shard-limit", -1, writes!(limit));
 /// Takes a slot. Returns the memory in use, and then the sizes of some slots from that one on, at least one.
 pub static SIZES: Command = internal(
     481,
     "slot-sizes",
-    Flags::READONLY.with(Flags::FAST),
+    -1,
     Handler::Read(|keyspace, args, _| sizes(keyspace, args).unwrap_or(SYNTAX)),
 );
-
-pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
-    [&LIMIT, &SIZES].into_iter().find(|it| it.id == id)
-}
 
 fn limit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let decode = |mut bytes: &[u8]| {

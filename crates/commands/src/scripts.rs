@@ -35,7 +35,7 @@ use crate::argument::{Outcome, integer, is, owned};
 use crate::cross::Halt;
 use crate::spec::{Categories, Cost, Flags, KeyFlags, KeySpec, Role, Spec};
 use crate::split::{Gather, Split};
-use crate::table::writes;
+use crate::table::{reads, writes};
 use crate::{
     Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, cost, format1, help,
 };
@@ -55,11 +55,7 @@ const EVAL: Spec = Spec {
         .with(Flags::SKIP_MONITOR)
         .with(Flags::NO_MANDATORY_KEYS)
         .with(Flags::STALE),
-    keys: &[KeySpec::counted(
-        2,
-        1,
-        KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE),
-    )],
+    keys: &[KeySpec::counted(2, 1, KeyFlags::CHANGE)],
     categories: Categories::SCRIPTING,
     group: "scripting",
     since: "2.6.0",
@@ -77,7 +73,7 @@ const EVAL_RO: Spec = Spec {
         .with(Flags::NO_MANDATORY_KEYS)
         .with(Flags::STALE)
         .with(Flags::READONLY),
-    keys: &[KeySpec::counted(2, 1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::counted(2, 1, KeyFlags::READ)],
     since: "7.0.0",
     summary: "Runs a read-only Lua script.",
     ..EVAL
@@ -122,9 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(232),
         spec: EVAL_RO,
-        handler: Handler::Read(|keyspace, args, context| {
-            eval_ro(keyspace, args, context, Caller::UNBOUND).unwrap_or_else(|refusal| refusal)
-        }),
+        handler: reads!(eval_ro, Caller::UNBOUND),
     },
     Command {
         id: CommandId(233),
@@ -135,9 +129,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             role: Role::EvalSha,
             ..EVAL_RO
         },
-        handler: Handler::Read(|keyspace, args, context| {
-            evalsha_ro(keyspace, args, context, Caller::UNBOUND).unwrap_or_else(|refusal| refusal)
-        }),
+        handler: reads!(evalsha_ro, Caller::UNBOUND),
     },
     Command {
         id: CommandId(234),
@@ -179,14 +171,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     role: Role::FlushScripts,
                     ..SUBCOMMAND
                 },
-                Spec {
-                    name: "script|help",
-                    arity: 2,
-                    flags: Flags::LOADING.with(Flags::STALE),
-                    since: "5.0.0",
-                    summary: "Lists the subcommands.",
-                    ..SUBCOMMAND
-                },
+                help::record("script|help", "5.0.0", &SUBCOMMAND),
                 Spec {
                     name: "script|kill",
                     flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),

@@ -30,7 +30,7 @@ const TELLING: Spec = Spec {
 /// What gives members.
 const GIVING: Spec = Spec {
     flags: Flags::READONLY,
-    keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
     ..SET
 };
 
@@ -118,10 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "spop",
             arity: -2,
             flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(
-                1,
-                KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-            )],
+            keys: &[KeySpec::one(1, KeyFlags::TAKE)],
             summary: "Removes members of a set, picked at random, and returns them.",
             complexity: "O(N), N being the number of members removed",
             syntax: "key [count]",
@@ -153,10 +150,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: 4,
             flags: Flags::WRITE.with(Flags::FAST),
             keys: &[
-                KeySpec::one(
-                    1,
-                    KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-                ),
+                KeySpec::one(1, KeyFlags::TAKE),
                 KeySpec::one(2, KeyFlags::RW.with(KeyFlags::INSERT)),
             ],
             summary: "Moves a member from one set to another.",

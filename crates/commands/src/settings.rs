@@ -8,36 +8,17 @@ use base::Feature;
 use keyspace::{Keyspace, Settings, SettingsFull};
 
 use crate::argument::{Outcome, SYNTAX};
-use crate::spec::{Flags, Spec};
-use crate::table::writes;
-use crate::{Command, CommandId, Reply, WriteContext};
+use crate::table::{internal, writes};
+use crate::{Command, Reply, WriteContext};
 
 /// Changes settings, all or none. The arguments are pairs of a name and what [`text`] or [`NOTHING`] gives; the reply is all
 /// settings as [`Settings::encode`] writes them. With [`IF_VERSION`] as the first name, the text is the version that the settings
 /// must have; if it is another one nothing changes, and the reply is an array with all settings. From format 3 on, the reply at
 /// the right version is `OK`, because the caller can work out the result, and [`OR_IF_TEXT`] may follow.
-pub static CONFIGURE: Command = Command {
-    id: CommandId(280),
-    spec: Spec {
-        name: "configure",
-        arity: -3,
-        flags: Flags::WRITE,
-        ..Spec::EMPTY
-    },
-    handler: writes!(configure),
-};
+pub static CONFIGURE: Command = internal(280, "configure", -3, writes!(configure));
 
 /// Tells a shard the settings that matter to data: [`Settings::of_data`], encoded.
-pub static ADOPT: Command = Command {
-    id: CommandId(281),
-    spec: Spec {
-        name: "adopt",
-        arity: 2,
-        flags: Flags::WRITE,
-        ..Spec::EMPTY
-    },
-    handler: writes!(adopt),
-};
+pub static ADOPT: Command = internal(281, "adopt", 2, writes!(adopt));
 
 /// In the place of a text: what was set under the name is forgotten.
 pub const NOTHING: &[u8] = b"";
@@ -57,13 +38,6 @@ const FULL: Reply<'static> = Reply::refusal(
 /// A text as [`CONFIGURE`] takes it.
 pub fn text(text: &[u8]) -> Vec<u8> {
     [&[SET], text].concat()
-}
-
-/// The command of that id, if it is one of these.
-pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
-    [&CONFIGURE, &ADOPT]
-        .into_iter()
-        .find(|command| command.id == id)
 }
 
 fn configure(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {

@@ -20,11 +20,9 @@ use crate::split::Split;
 use crate::table::{reads, writes};
 use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, work};
 
-const READ: KeyFlags = KeyFlags::RO.with(KeyFlags::ACCESS);
-
 /// The keys that patterns lead to: known only once the elements are.
 const BY_PATTERN: KeySpec = KeySpec {
-    flags: READ,
+    flags: KeyFlags::READ,
     begin: Begin::Unknown(|_| None),
     find: Find::Unknown,
 };
@@ -33,7 +31,7 @@ const SORT_RO: Spec = Spec {
     name: "sort_ro",
     arity: -2,
     flags: Flags::READONLY,
-    keys: &[KeySpec::one(1, READ), BY_PATTERN],
+    keys: &[KeySpec::one(1, KeyFlags::READ), BY_PATTERN],
     categories: Categories::SET
         .with(Categories::SORTEDSET)
         .with(Categories::LIST)
@@ -55,10 +53,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "sort",
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[
-                KeySpec::one(1, READ),
+                KeySpec::one(1, KeyFlags::READ),
                 BY_PATTERN,
                 KeySpec {
-                    flags: KeyFlags::OW.with(KeyFlags::UPDATE),
+                    flags: KeyFlags::REPLACE,
                     begin: Begin::Unknown(|args| Sorting::parse(args, true).ok()?.destination),
                     find: Find::Unknown,
                 },

@@ -26,6 +26,12 @@ const SORTED_SET: Spec = Spec {
     ..Spec::EMPTY
 };
 
+const READING: Spec = Spec {
+    flags: Flags::READONLY.with(Flags::FAST),
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
+    ..SORTED_SET
+};
+
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(120),
@@ -48,10 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "zincrby",
             arity: 4,
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(
-                1,
-                KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE),
-            )],
+            keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
             since: "1.2.0",
             summary: "Adds to the score of a member.",
             complexity: "O(log N), N being the number of members",
@@ -81,13 +84,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "zscore",
             arity: 3,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "1.2.0",
             summary: "Returns the score of a member.",
             complexity: "O(1)",
             syntax: "key member",
-            ..SORTED_SET
+            ..READING
         },
         handler: reads!(zscore),
     },
@@ -96,13 +97,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "zmscore",
             arity: -3,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "6.2.0",
             summary: "Returns the scores of several members.",
             complexity: "O(N), N being the number of members requested",
             syntax: "key member [member ...]",
-            ..SORTED_SET
+            ..READING
         },
         handler: reads!(zmscore),
     },
@@ -126,13 +125,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "zcount",
             arity: 4,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.0.0",
             summary: "Counts the members with scores in a range.",
             complexity: "O(log N), N being the number of members",
             syntax: "key min-score max-score",
-            ..SORTED_SET
+            ..READING
         },
         handler: reads!(zcount),
     },
@@ -141,13 +138,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "zlexcount",
             arity: 4,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.8.9",
             summary: "Counts the members in a lexicographic range; all scores must be equal.",
             complexity: "O(log N), N being the number of members",
             syntax: "key min max",
-            ..SORTED_SET
+            ..READING
         },
         handler: reads!(zlexcount),
     },
@@ -156,13 +151,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "zrank",
             arity: -3,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.0.0",
             summary: "Returns the rank of a member, counted from the lowest score.",
             complexity: "O(log N), N being the number of members",
             syntax: "key member [WITHSCORE]",
-            ..SORTED_SET
+            ..READING
         },
         handler: reads!(rank, false),
     },
@@ -171,13 +164,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "zrevrank",
             arity: -3,
-            flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
             since: "2.0.0",
             summary: "Returns the rank of a member, counted from the highest score.",
             complexity: "O(log N), N being the number of members",
             syntax: "key member [WITHSCORE]",
-            ..SORTED_SET
+            ..READING
         },
         handler: reads!(rank, true),
     },
@@ -187,7 +178,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "zrandmember",
             arity: -2,
             flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             since: "6.2.0",
             summary: "Returns members of a sorted set, picked at random.",
             complexity: "O(M log N), M being the number of members returned and N the size of the set",
@@ -204,7 +195,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "zscan",
             arity: -3,
             flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             since: "2.8.0",
             summary: "Scans the members and scores of a sorted set with a cursor.",
             complexity: "O(1) per call, O(N) for a full scan, N being the number of members",

@@ -135,7 +135,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 const RANGE: Spec = Spec {
     arity: -4,
     flags: Flags::READONLY,
-    keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
     complexity: "O(N), N being the number of entries returned",
     reach: Reach::SmallIf(|args| match long::value_of(args, 1, "count") {
         Some(at) => long::is_small(args, at),

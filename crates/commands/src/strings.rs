@@ -20,8 +20,6 @@ const STRING: Spec = Spec {
     ..Spec::EMPTY
 };
 
-const READ_WRITE: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE);
-
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(1),
@@ -29,7 +27,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "get",
             arity: 2,
             flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             summary: "Returns the string at a key.",
             syntax: "key",
             ..STRING
@@ -42,7 +40,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "set",
             arity: -3,
             flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, READ_WRITE.with(KeyFlags::VARIABLE_FLAGS))],
+            keys: &[KeySpec::one(
+                1,
+                KeyFlags::CHANGE.with(KeyFlags::VARIABLE_FLAGS),
+            )],
             summary: "Sets a key to a string, replacing a value of any type.",
             syntax: "key value [NX | XX | IFEQ compared-value | IFNE compared-value | IFDEQ digest | IFDNE digest] \
                      [GET] [EX seconds | PX milliseconds | \
@@ -79,7 +80,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             deprecated: Some(("2.6.12", "`SET` with the `EX` argument")),
             arity: 4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE))],
+            keys: &[KeySpec::one(1, KeyFlags::REPLACE)],
             since: "2.0.0",
             summary: "Sets a key to a string with a TTL in seconds.",
             syntax: "key seconds value",
@@ -96,7 +97,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             deprecated: Some(("2.6.12", "`SET` with the `PX` argument")),
             arity: 4,
             flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE))],
+            keys: &[KeySpec::one(1, KeyFlags::REPLACE)],
             since: "2.6.0",
             summary: "Sets a key to a string with a TTL in milliseconds.",
             syntax: "key milliseconds value",
@@ -112,7 +113,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "getex",
             arity: -2,
             flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(1, READ_WRITE)],
+            keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
             since: "6.2.0",
             summary: "Returns the string at a key and updates its TTL.",
             syntax: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
@@ -128,10 +129,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "getdel",
             arity: 2,
             flags: Flags::WRITE.with(Flags::FAST),
-            keys: &[KeySpec::one(
-                1,
-                KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-            )],
+            keys: &[KeySpec::one(1, KeyFlags::TAKE)],
             since: "6.2.0",
             summary: "Returns the string at a key and removes the key.",
             syntax: "key",
@@ -147,7 +145,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "getset",
             arity: 3,
             flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
-            keys: &[KeySpec::one(1, READ_WRITE)],
+            keys: &[KeySpec::one(1, KeyFlags::CHANGE)],
             summary: "Sets a key to a string and returns the old value.",
             syntax: "key value",
             deprecated: Some(("6.2.0", "`SET` with the `!GET` argument")),
@@ -200,9 +198,9 @@ fn put(keyspace: &mut Keyspace, key: &[u8], value: &[u8], expiry: Expiry, contex
 
 fn flags_of_set(args: &[&[u8]]) -> KeyFlags {
     match args.get(3..).unwrap_or_default() {
-        options if has_any(options, &["get"]) => READ_WRITE,
+        options if has_any(options, &["get"]) => KeyFlags::CHANGE,
         options if compares(options) => KeyFlags::RW.with(KeyFlags::UPDATE),
-        _ => KeyFlags::OW.with(KeyFlags::UPDATE),
+        _ => KeyFlags::REPLACE,
     }
 }
 

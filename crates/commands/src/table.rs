@@ -5,7 +5,7 @@ use keyspace::{Discarded, Keyspace, Lookups};
 
 use crate::database::SWAPDB_FORMAT1;
 use crate::transient;
-use crate::{Cost, Estimate, Reply, Spec, eviction};
+use crate::{Cost, Estimate, Flags, Reply, Spec, eviction};
 
 /// A command's number in the log. It never changes and is never used again for another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -55,6 +55,24 @@ impl Command {
         self.spec
             .called(args)
             .filter(|spec| crate::format1::lacks_subcommand(spec))
+    }
+}
+
+/// The record of a command that clients never call and that has no keys. A read is `fast`.
+pub(crate) const fn internal(id: u16, name: &'static str, arity: i16, handler: Handler) -> Command {
+    let flags = match handler {
+        Handler::Read(_) => Flags::READONLY.with(Flags::FAST),
+        _ => Flags::WRITE,
+    };
+    Command {
+        id: CommandId(id),
+        spec: Spec {
+            name,
+            arity,
+            flags,
+            ..Spec::EMPTY
+        },
+        handler,
     }
 }
 

@@ -126,11 +126,6 @@ const TOO_LARGE: Reply<'static> = Reply::refusal(
     "EXECABORT Transaction discarded because of: OOM the replies to the reads before its first write need more memory than is free; ask for less at once",
 );
 
-/// The command of that id, if it is one of these.
-pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
-    [&WATCH, &EXEC].into_iter().find(|command| command.id == id)
-}
-
 /// Keys as they stood when a session watched them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Watched {

@@ -176,6 +176,14 @@ fn run_subcommand(
     (command.run)(session, args, server)
 }
 
+/// What most containers have in common.
+const CONTAINER: Spec = Spec {
+    arity: -2,
+    group: "server",
+    complexity: "Depends on the subcommand",
+    ..Spec::EMPTY
+};
+
 /// The record of a container's `HELP`; name, group and version are to be added.
 const HELP: Spec = Spec {
     arity: 2,
@@ -185,6 +193,15 @@ const HELP: Spec = Spec {
     complexity: "O(1)",
     ..Spec::EMPTY
 };
+
+const fn help_of(name: &'static str, group: &'static str) -> SessionCommand {
+    let spec = Spec {
+        name,
+        group,
+        ..HELP
+    };
+    SessionCommand { spec, run: help }
+}
 
 /// `HELP` of any container: its subcommands with their arguments and what they do.
 fn help(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {

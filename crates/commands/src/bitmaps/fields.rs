@@ -2,7 +2,7 @@
 
 use keyspace::{Class, Keyspace};
 
-use super::{BITMAP, BITS_MAX, CHANGE, NO_OFFSET, READ};
+use super::{BITMAP, BITS_MAX, NO_OFFSET};
 use crate::argument::{Outcome, STRING_BYTES_MAX, SYNTAX, integer, is, parse_integer, string_of};
 use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Spec, Steps};
 use crate::table::{reads, writes};
@@ -15,7 +15,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "bitfield",
             arity: -2,
             flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, CHANGE.with(KeyFlags::VARIABLE_FLAGS))],
+            keys: &[KeySpec::one(
+                1,
+                KeyFlags::CHANGE.with(KeyFlags::VARIABLE_FLAGS),
+            )],
             since: "3.2.0",
             summary: "Reads and updates integer fields of up to 64 bits in a string.",
             complexity: "O(1) for each operation",
@@ -25,10 +28,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             steps: Steps::Padding,
             growth: Growth::Extend(|args, _| written_len(&args[2..])),
             key_flags: Some(|args| match args {
-                [_, _, operations @ ..] if only_get(operations) => {
-                    KeyFlags::RO.with(KeyFlags::ACCESS)
-                }
-                _ => KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE),
+                [_, _, operations @ ..] if only_get(operations) => KeyFlags::READ,
+                _ => KeyFlags::CHANGE,
             }),
             ..BITMAP
         },
@@ -40,7 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "bitfield_ro",
             arity: -2,
             flags: Flags::READONLY.with(Flags::FAST),
-            keys: &[KeySpec::one(1, READ)],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             since: "6.0.0",
             summary: "Reads integer fields of up to 64 bits in a string.",
             complexity: "O(1) for each operation",

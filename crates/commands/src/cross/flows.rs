@@ -12,7 +12,7 @@ use super::ops::{PUT, RAW};
 use super::overlay::elements;
 use super::runs_script;
 use super::step::{Speculation, Stop};
-use crate::argument::{is, parse_integer};
+use crate::argument::{has_any, is, parse_integer};
 use crate::eviction::NO_MEMORY;
 use crate::spec::{KeyFlags, Reach, Role, Traits};
 use crate::split::Split;
@@ -30,17 +30,6 @@ struct Call<'c, 'k> {
     scratch: Keyspace,
 }
 
-/// The flows that do not copy whole values.
-fn special(role: Role) -> Option<fn(&mut Call<'_, '_>) -> Flow> {
-    Some(match role {
-        Role::MoveElement => |call| call.move_element(),
-        Role::MoveMember => |call| call.move_member(),
-        Role::PopFirst => |call| call.pop_first(),
-        Role::ReadStreams => |call| call.read_streams(),
-        _ => return None,
-    })
-}
-
 pub(super) fn run(
     run: &mut Speculation<'_>,
     command: &'static Command,
@@ -56,9 +45,12 @@ pub(super) fn run(
         args,
         scratch,
     };
-    match special(command.spec.role) {
-        Some(flow) => flow(&mut call),
-        None => call.on_copies(),
+    match command.spec.role {
+        Role::MoveElement => call.move_element(),
+        Role::MoveMember => call.move_member(),
+        Role::PopFirst => call.pop_first(),
+        Role::ReadStreams => call.read_streams(),
+        _ => call.on_copies(),
     }
 }
 
@@ -71,10 +63,11 @@ pub(super) fn effort(command: &Command, db: Db, args: &[&[u8]], keyspace: &Keysp
     {
         return usize::MAX;
     }
-    if special(spec.role).is_some()
-        && !args.iter().any(|arg| is(arg, "count"))
-        && spec.role != Role::ReadStreams
-    {
+    let takes_one = matches!(
+        spec.role,
+        Role::MoveElement | Role::MoveMember | Role::PopFirst
+    );
+    if takes_one && !has_any(args, &["count"]) {
         return 0;
     }
     let entries = spec

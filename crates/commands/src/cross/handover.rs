@@ -19,10 +19,11 @@ use keyspace::{
     Claim, Decision, Departure, Digest, Holder, Keyspace, PageCursor, Pages, TransactionId,
 };
 
-use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, internal, may_enter, number};
+use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, may_enter, number};
 use super::{Halt, Outcome};
 use crate::argument::owned;
 use crate::resize::LIMIT;
+use crate::table::internal;
 use crate::{Command, Handler, Reply, log};
 
 /// These bits are set in the nonce of every move. They make its decision and commit wait for a sync in every `fsync` mode: a

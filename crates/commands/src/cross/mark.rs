@@ -5,25 +5,21 @@ use keyspace::{Keyspace, TransactionId};
 
 use super::protocol::{self, MALFORMED, number, time};
 use crate::argument::owned;
-use crate::spec::{Flags, Spec};
-use crate::{Command, CommandId, Handler, Reply};
+use crate::table::internal;
+use crate::{Command, Handler, Reply};
 
 /// Takes [`protocol::ids_argument`] with one id, and returns a [`Mark`].
-pub static MARK: Command = Command {
-    id: CommandId(450),
-    spec: Spec {
-        name: "mark",
-        arity: 2,
-        flags: Flags::READONLY.with(Flags::FAST),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Read(|keyspace, args, context| {
+pub static MARK: Command = internal(
+    450,
+    "mark",
+    2,
+    Handler::Read(|keyspace, args, context| {
         let id = protocol::ids(args[1]).next();
         id.map_or(MALFORMED, |id| {
             Mark::take(keyspace, id, context.now).reply()
         })
     }),
-};
+);
 
 /// A shard at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use keyspace::{Class, Keyspace};
 
 use crate::argument::{owned, parse_integer};
 use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Shortcut, Spec};
+use crate::table::internal;
 use crate::{
     Command, CommandId, Handler, Reply, WriteContext, by_name, cost, dump, log, scripts,
     transaction,
@@ -31,48 +32,36 @@ pub(super) static PUT: Command = Command {
 pub(super) const RAW: &[u8] = b"raw";
 
 /// Caches a script as EVAL does.
-pub(crate) static CACHE: Command = Command {
-    id: CommandId(434),
-    spec: Spec {
-        name: "cache",
-        arity: 2,
-        flags: Flags::WRITE,
-        ..Spec::EMPTY
-    },
-    handler: Handler::Write(|keyspace, args, _| {
+pub(crate) static CACHE: Command = internal(
+    434,
+    "cache",
+    2,
+    Handler::Write(|keyspace, args, _| {
         scripts::cache(keyspace, args[1]);
         Reply::Ok
     }),
-};
+);
 
 /// Sends a script's message. Its arguments are `publish` or `spublish`, the channel and the message.
-pub(crate) static PUBLISH: Command = Command {
-    id: CommandId(435),
-    spec: Spec {
-        name: "announce",
-        arity: 4,
-        flags: Flags::WRITE,
-        ..Spec::EMPTY
-    },
-    handler: Handler::Write(|keyspace, args, _| {
+pub(crate) static PUBLISH: Command = internal(
+    435,
+    "announce",
+    4,
+    Handler::Write(|keyspace, args, _| {
         keyspace.publish(args[1] == b"spublish", args[2], args[3]);
         Reply::Ok
     }),
-};
+);
 
 /// Returns the cached script with that digest, or null.
-pub static SOURCE: Command = Command {
-    id: CommandId(436),
-    spec: Spec {
-        name: "source",
-        arity: 2,
-        flags: Flags::READONLY.with(Flags::FAST),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Read(|keyspace, args, _| {
+pub static SOURCE: Command = internal(
+    436,
+    "source",
+    2,
+    Handler::Read(|keyspace, args, _| {
         scripts::cached(keyspace, args[1]).map_or(Reply::Null, |text| owned(&text[..]))
     }),
-};
+);
 
 /// Takes a command of a pipeline or transaction from the front of `bytes`; `args` then holds its name and arguments.
 pub fn decode<'a>(

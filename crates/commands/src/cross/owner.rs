@@ -12,22 +12,18 @@ use super::protocol::number;
 use crate::blocking::{READY, READY_IN_GROUP, TAKE, Wait};
 use crate::import::IMPORT;
 use crate::scan::parse_cursor;
-use crate::spec::{Flags, Spec};
 use crate::split::Split;
+use crate::table::internal;
 use crate::transaction::{self, EXEC};
-use crate::{Command, CommandId, Handler, Reply, by_name, eviction, log};
+use crate::{Command, Handler, Reply, by_name, eviction, log};
 
 /// Takes a [`belief`], and halts unless that is true.
-pub static EXPECT: Command = Command {
-    id: CommandId(460),
-    spec: Spec {
-        name: "expect",
-        arity: 2,
-        flags: Flags::READONLY.with(Flags::FAST),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Read(|keyspace, args, _| contradict(keyspace, args[1]).unwrap_or(Reply::Ok)),
-};
+pub static EXPECT: Command = internal(
+    460,
+    "expect",
+    2,
+    Handler::Read(|keyspace, args, _| contradict(keyspace, args[1]).unwrap_or(Reply::Ok)),
+);
 
 /// What a map says about one shard: the map's number of shards as a varint, then the shard's ranges.
 pub fn belief(slots: &SlotMap, shard: ShardId) -> Vec<u8> {

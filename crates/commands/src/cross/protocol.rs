@@ -20,33 +20,14 @@ use keyspace::{
 use super::handover::{ACCEPT, STAGE};
 use super::work::{self, Work};
 use super::{Halt, Outcome, keys_of, owner};
-use crate::spec::{Flags, Growth, Spec};
-use crate::table::run_within;
-use crate::{
-    Applied, Command, CommandId, Handler, ReadContext, Reply, eviction, growth, transient,
-};
+use crate::spec::{Flags, Growth};
+use crate::table::{internal, run_within};
+use crate::{Applied, Command, Handler, ReadContext, Reply, eviction, growth, transient};
 
 /// The most transactions that hold or await locks on one shard.
 const HOLDERS_MAX: usize = 1 << 16;
 /// The most decisions that a shard keeps. They accumulate only while a participant is unavailable.
 const DECISIONS_MAX: usize = 1 << 20;
-
-pub(super) const fn internal(id: u16, name: &'static str, arity: i16, handler: Handler) -> Command {
-    let flags = match handler {
-        Handler::Read(_) => Flags::READONLY.with(Flags::FAST),
-        _ => Flags::WRITE,
-    };
-    Command {
-        id: CommandId(id),
-        spec: Spec {
-            name,
-            arity,
-            flags,
-            ..Spec::EMPTY
-        },
-        handler,
-    }
-}
 
 /// A command whose argument is a [`Proposal`] grows by the commands in that.
 const fn proposing(mut command: Command) -> Command {

@@ -9,10 +9,10 @@ use base::{Feature, Timestamp};
 use keyspace::{Keyspace, NoTouch};
 
 use super::overlay::Overlay;
-use super::protocol::internal;
 use super::step::BYTES_MAX;
 use super::{decode, keys_of, spans_keyspace, work};
 use crate::split::Split;
+use crate::table::internal;
 use crate::{Command, Growth, Handler, Reach, Reply, Role, eviction, growth, returned, transient};
 
 /// The first command on each shard of a transaction that stands for a stretch of a pipeline. It has no effect. Its argument is the

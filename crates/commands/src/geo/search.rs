@@ -6,7 +6,7 @@ use keyspace::{Element, Keyspace, SortedSet};
 use super::area::{Area, Shape};
 use super::cell::Position;
 use super::polygon::Polygon;
-use super::{GEO, READ, distance_reply, position, position_reply, unit};
+use super::{GEO, distance_reply, position, position_reply, unit};
 use crate::argument::{Outcome, SYNTAX, integer, is, small_integer};
 use crate::selection::sorted_part;
 use crate::spec::{Begin, Find, Flags, Growth, KeyFlags, KeySpec, Spec, Traits};
@@ -15,12 +15,10 @@ use crate::{
     Command, CommandId, ReadContext, Reply, WriteContext, score, sorted_sets, transient, work,
 };
 
-const STORED: KeyFlags = KeyFlags::OW.with(KeyFlags::UPDATE);
-
 /// The key after a word among the options.
 const fn after(word: &'static str, from: i16) -> KeySpec {
     KeySpec {
-        flags: STORED,
+        flags: KeyFlags::REPLACE,
         begin: Begin::Keyword(word, from),
         find: Find::Range {
             last: 0,
@@ -40,7 +38,7 @@ const RADIUS: Spec = Spec {
     arity: -6,
     flags: Flags::WRITE.with(Flags::DENYOOM),
     keys: &[
-        KeySpec::one(1, READ),
+        KeySpec::one(1, KeyFlags::READ),
         after("STORE", 6),
         after("STOREDIST", 6),
     ],
@@ -74,7 +72,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "geosearchstore",
             arity: -8,
             flags: Flags::WRITE.with(Flags::DENYOOM),
-            keys: &[KeySpec::one(1, STORED), KeySpec::one(2, READ)],
+            keys: &[
+                KeySpec::one(1, KeyFlags::REPLACE),
+                KeySpec::one(2, KeyFlags::READ),
+            ],
             summary: "Stores the members in a circle, rectangle or polygon.",
             syntax: "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] \
                      <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | \
@@ -105,7 +106,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "georadius_ro",
             flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, READ)],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             since: "3.2.10",
             summary: "Returns the members within a radius of a point.",
             syntax: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
@@ -122,7 +123,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "georadiusbymember",
             arity: -5,
             keys: &[
-                KeySpec::one(1, READ),
+                KeySpec::one(1, KeyFlags::READ),
                 after("STORE", 5),
                 after("STOREDIST", 5),
             ],
@@ -145,7 +146,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "georadiusbymember_ro",
             arity: -5,
             flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, READ)],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             since: "3.2.10",
             summary: "Returns the members within a radius of a given member.",
             syntax: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \

@@ -15,7 +15,7 @@ use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, wor
 const READING: Spec = Spec {
     arity: -5,
     flags: Flags::READONLY.with(Flags::FAST),
-    keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
     since: "7.4.0",
     complexity: "O(N), N being the number of fields given",
     syntax: "key FIELDS numfields field [field ...]",

@@ -13,13 +13,11 @@ use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Role, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
-const TAKEN: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE);
-
 const POPPING: Spec = Spec {
     arity: -3,
     since: "2.0.0",
     flags: Flags::WRITE.with(Flags::BLOCKING),
-    keys: &[KeySpec::range(1, -2, 1, TAKEN)],
+    keys: &[KeySpec::range(1, -2, 1, KeyFlags::TAKE)],
     complexity: "O(N), N being the number of keys",
     syntax: "key [key ...] timeout",
     cost: Cost::Arguments,
@@ -31,7 +29,7 @@ const POPPING: Spec = Spec {
 const MOVING: Spec = Spec {
     flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::BLOCKING),
     keys: &[
-        KeySpec::one(1, TAKEN),
+        KeySpec::one(1, KeyFlags::TAKE),
         KeySpec::one(2, KeyFlags::RW.with(KeyFlags::INSERT)),
     ],
     complexity: "O(1)",
@@ -98,7 +96,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -5,
             since: "7.0.0",
             flags: Flags::WRITE.with(Flags::BLOCKING),
-            keys: &[KeySpec::counted(2, 1, TAKEN)],
+            keys: &[KeySpec::counted(2, 1, KeyFlags::TAKE)],
             summary: "Pops elements from the first non-empty list, blocking while all are empty.",
             complexity: "O(N+M), N being the number of keys and M the number of elements popped",
             syntax: "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",

@@ -12,10 +12,7 @@ use crate::{Command, CommandId, Reply, WriteContext};
 const MOVING: Spec = Spec {
     flags: Flags::WRITE.with(Flags::DENYOOM),
     keys: &[
-        KeySpec::one(
-            1,
-            KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-        ),
+        KeySpec::one(1, KeyFlags::TAKE),
         KeySpec::one(2, KeyFlags::RW.with(KeyFlags::INSERT)),
     ],
     complexity: "O(1)",
@@ -57,11 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -4,
             since: "7.0.0",
             flags: Flags::WRITE,
-            keys: &[KeySpec::counted(
-                1,
-                1,
-                KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-            )],
+            keys: &[KeySpec::counted(1, 1, KeyFlags::TAKE)],
             summary: "Pops elements from the first non-empty list.",
             complexity: "O(N+M), N being the number of keys and M the number of elements popped",
             syntax: "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",

@@ -24,7 +24,7 @@ use crate::format1::SCRIPT_LIMITS;
 use crate::glob;
 use crate::spec::{Cost, Flags, Role, Spec};
 use crate::split::{Gather, Split};
-use crate::table::writes;
+use crate::table::{reads, writes};
 use crate::{
     Applied, Command, CommandId, Handler, ReadContext, Reply, WriteContext, eviction, help,
 };
@@ -84,13 +84,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     syntax: "[ASYNC | SYNC]",
                     ..CHANGE
                 },
-                Spec {
-                    name: "function|help",
-                    arity: 2,
-                    flags: Flags::LOADING.with(Flags::STALE),
-                    summary: "Lists the subcommands.",
-                    ..LIBRARIES
-                },
+                help::record("function|help", "7.0.0", &LIBRARIES),
                 Spec {
                     name: "function|kill",
                     flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
@@ -164,9 +158,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             role: Role::Fcall,
             ..EVAL_RO
         },
-        handler: Handler::Read(|keyspace, args, context| {
-            fcall_ro(keyspace, args, context, Caller::UNBOUND).unwrap_or_else(|refusal| refusal)
-        }),
+        handler: reads!(fcall_ro, Caller::UNBOUND),
     },
 ];
 

@@ -9,8 +9,9 @@ use script::Interrupt;
 
 use super::functions::RunningFunction;
 use crate::argument::is;
-use crate::spec::{Flags, Role, Spec};
-use crate::{Command, CommandId, Handler, Reply};
+use crate::spec::{Role, Spec};
+use crate::table::internal;
+use crate::{Command, Handler, Reply};
 
 /// The steps that a script gets in the log before it must run as a trial: about 0.1 s.
 pub const SLICE_STEPS: u64 = 10_000_000;
@@ -75,16 +76,7 @@ pub enum Question {
 }
 
 /// Takes an [encoded](Question::encode) question. A leader that runs a script answers it with [`Watch::answer`]; otherwise the reply is null.
-pub static ASK: Command = Command {
-    id: CommandId(640),
-    spec: Spec {
-        name: "ask-script",
-        arity: 2,
-        flags: Flags::READONLY.with(Flags::FAST),
-        ..Spec::EMPTY
-    },
-    handler: Handler::Read(|_, _, _| Reply::Null),
-};
+pub static ASK: Command = internal(640, "ask-script", 2, Handler::Read(|_, _, _| Reply::Null));
 
 impl Question {
     /// The question that a client's call of valid arity asks, or the error for its options.

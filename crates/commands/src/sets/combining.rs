@@ -17,7 +17,7 @@ use crate::{Command, CommandId, ReadContext, Reply, WriteContext, transient, wor
 const GIVING: Spec = Spec {
     arity: -2,
     flags: Flags::READONLY,
-    keys: &[KeySpec::range(1, -1, 1, READ)],
+    keys: &[KeySpec::range(1, -1, 1, KeyFlags::READ)],
     syntax: "key [key ...]",
     tips: &["nondeterministic_output_order"],
     ..super::SET
@@ -28,15 +28,13 @@ const STORING: Spec = Spec {
     arity: -3,
     flags: Flags::WRITE.with(Flags::DENYOOM),
     keys: &[
-        KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE)),
-        KeySpec::range(2, -1, 1, READ),
+        KeySpec::one(1, KeyFlags::REPLACE),
+        KeySpec::range(2, -1, 1, KeyFlags::READ),
     ],
     syntax: "destination key [key ...]",
     traits: Traits::COMPOUNDS,
     ..super::SET
 };
-
-const READ: KeyFlags = KeyFlags::RO.with(KeyFlags::ACCESS);
 
 const ALL_MEMBERS: &str = "O(N log N), N being the number of members of all sets";
 const EACH_SET: &str = "O(N*M), N being the size of the smallest set and M the number of sets";
@@ -57,7 +55,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         spec: Spec {
             name: "sintercard",
             arity: -3,
-            keys: &[KeySpec::counted(1, 1, READ)],
+            keys: &[KeySpec::counted(1, 1, KeyFlags::READ)],
             since: "7.0.0",
             summary: "Returns the size of the intersection of the given sets.",
             complexity: EACH_SET,

@@ -11,13 +11,11 @@ use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Returns, Role, Spec};
 use crate::table::writes;
 use crate::{Command, CommandId, Reply, WriteContext};
 
-const TAKEN: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE);
-
 const POPPING: Spec = Spec {
     arity: -3,
     since: "5.0.0",
     flags: Flags::WRITE.with(Flags::FAST).with(Flags::BLOCKING),
-    keys: &[KeySpec::range(1, -2, 1, TAKEN)],
+    keys: &[KeySpec::range(1, -2, 1, KeyFlags::TAKE)],
     complexity: "O(log N), N being the number of members of the set",
     syntax: "key [key ...] timeout",
     role: Role::PopFirst,
@@ -51,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -5,
             since: "7.0.0",
             flags: Flags::WRITE.with(Flags::BLOCKING),
-            keys: &[KeySpec::counted(2, 1, TAKEN)],
+            keys: &[KeySpec::counted(2, 1, KeyFlags::TAKE)],
             summary: "Pops members from the first non-empty sorted set, blocking while all are empty.",
             complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",
             syntax: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",

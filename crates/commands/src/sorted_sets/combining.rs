@@ -22,7 +22,7 @@ const DIFFERENCE: &str = "O(N log N), N being the number of members of all sets"
 const READING: Spec = Spec {
     arity: -3,
     flags: Flags::READONLY,
-    keys: &[KeySpec::counted(1, 1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::counted(1, 1, KeyFlags::READ)],
     ..SORTED_SET
 };
 
@@ -30,8 +30,8 @@ const STORING: Spec = Spec {
     arity: -4,
     flags: Flags::WRITE.with(Flags::DENYOOM),
     keys: &[
-        KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE)),
-        KeySpec::counted(2, 1, KeyFlags::RO.with(KeyFlags::ACCESS)),
+        KeySpec::one(1, KeyFlags::REPLACE),
+        KeySpec::counted(2, 1, KeyFlags::READ),
     ],
     traits: Traits::COMPOUNDS,
     ..SORTED_SET

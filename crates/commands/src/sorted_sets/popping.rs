@@ -12,10 +12,7 @@ use crate::{Command, CommandId, Reply, WriteContext, transient};
 const POPPING: Spec = Spec {
     arity: -2,
     flags: Flags::WRITE.with(Flags::FAST),
-    keys: &[KeySpec::one(
-        1,
-        KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-    )],
+    keys: &[KeySpec::one(1, KeyFlags::TAKE)],
     since: "5.0.0",
     complexity: "O(M log N), M being the number of members popped and N the size of the set",
     syntax: "key [count]",
@@ -49,11 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "zmpop",
             arity: -4,
             flags: Flags::WRITE,
-            keys: &[KeySpec::counted(
-                1,
-                1,
-                KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE),
-            )],
+            keys: &[KeySpec::counted(1, 1, KeyFlags::TAKE)],
             since: "7.0.0",
             summary: "Pops members from the first non-empty sorted set.",
             complexity: "O(K) + O(M log N), K being the number of keys, M the number of members popped and N the size of the set",

@@ -18,7 +18,7 @@ const RANGE: &str =
 const READING: Spec = Spec {
     arity: -4,
     flags: Flags::READONLY,
-    keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::one(1, KeyFlags::READ)],
     complexity: RANGE,
     ..SORTED_SET
 };
@@ -60,8 +60,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             arity: -5,
             flags: Flags::WRITE.with(Flags::DENYOOM),
             keys: &[
-                KeySpec::one(1, KeyFlags::OW.with(KeyFlags::UPDATE)),
-                KeySpec::one(2, KeyFlags::RO.with(KeyFlags::ACCESS)),
+                KeySpec::one(1, KeyFlags::REPLACE),
+                KeySpec::one(2, KeyFlags::READ),
             ],
             since: "6.2.0",
             summary: "Stores a range of members by rank, score or lexicographic order.",

@@ -212,3 +212,14 @@ bits! {
         OF_CLUSTER = 20 "of_cluster",
     }
 }
+
+impl KeyFlags {
+    /// Returns or copies the value.
+    pub const READ: KeyFlags = KeyFlags::RO.with(KeyFlags::ACCESS);
+    /// Returns data that it changes.
+    pub const CHANGE: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::UPDATE);
+    /// Returns data that it removes.
+    pub const TAKE: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE);
+    /// Replaces the value without reading it.
+    pub const REPLACE: KeyFlags = KeyFlags::OW.with(KeyFlags::UPDATE);
+}

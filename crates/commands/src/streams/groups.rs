@@ -65,14 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                     syntax: "key groupname",
                     ..STREAM
                 },
-                Spec {
-                    name: "xgroup|help",
-                    arity: 2,
-                    flags: Flags::LOADING.with(Flags::STALE),
-                    summary: "Lists the subcommands.",
-                    complexity: "O(1)",
-                    ..STREAM
-                },
+                help::record("xgroup|help", "5.0.0", &STREAM),
                 Spec {
                     name: "xgroup|setid",
                     arity: -5,

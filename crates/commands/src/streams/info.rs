@@ -12,7 +12,7 @@ use crate::{Categories, Command, CommandId, ReadContext, Reply, help, long, tran
 
 const SUBCOMMAND: Spec = Spec {
     flags: Flags::READONLY,
-    keys: &[KeySpec::one(2, KeyFlags::RO.with(KeyFlags::ACCESS))],
+    keys: &[KeySpec::one(2, KeyFlags::READ)],
     complexity: "O(1)",
     ..STREAM
 };
@@ -41,14 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
                 syntax: "key",
                 ..SUBCOMMAND
             },
-            Spec {
-                name: "xinfo|help",
-                arity: 2,
-                flags: Flags::LOADING.with(Flags::STALE),
-                keys: &[],
-                summary: "Lists the subcommands.",
-                ..SUBCOMMAND
-            },
+            help::record("xinfo|help", "5.0.0", &SUBCOMMAND),
             Spec {
                 name: "xinfo|stream",
                 arity: -3,

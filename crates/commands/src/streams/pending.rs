@@ -17,7 +17,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             name: "xpending",
             arity: -3,
             flags: Flags::READONLY,
-            keys: &[KeySpec::one(1, KeyFlags::RO.with(KeyFlags::ACCESS))],
+            keys: &[KeySpec::one(1, KeyFlags::READ)],
             summary: "Lists the entries that were delivered to a group but not acknowledged.",
             complexity: "O(N), N being the number of entries scanned; O(M) for the summary, M being the number of consumers",
             syntax: "key group [[IDLE milliseconds] start-id end-id count [consumer]]",

@@ -21,7 +21,7 @@ use crate::{Command, CommandId, ReadContext, Reply, WriteContext, long, transien
 /// Keys after the word STREAMS, in the first half of what follows.
 const fn keys(from: i16) -> KeySpec {
     KeySpec {
-        flags: KeyFlags::RO.with(KeyFlags::ACCESS),
+        flags: KeyFlags::READ,
         begin: Begin::Keyword("STREAMS", from),
         find: Find::Range {
             last: -1,

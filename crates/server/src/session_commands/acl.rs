@@ -14,7 +14,7 @@ use coordinator::settings::UserChange;
 
 use super::argument::{NOT_AN_INTEGER, bulk, is, parse_integer, refusal, shown, word};
 use super::config::Configure;
-use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::acl::{CATALOG, Entry};
 use crate::server::CoreServer;
 use crate::session::{Asked, Session};
@@ -41,14 +41,11 @@ const OPEN: Spec = Spec {
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
         name: "acl",
-        arity: -2,
-        group: "server",
         since: "6.0.0",
         summary: "Manages users and their permissions.",
-        complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         traits: Traits::AWAITS_LOAD,
-        ..Spec::EMPTY
+        ..CONTAINER
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
 }];
@@ -108,14 +105,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         },
         run: get,
     },
-    SessionCommand {
-        spec: Spec {
-            name: "acl|help",
-            group: "server",
-            ..HELP
-        },
-        run: help,
-    },
+    help_of("acl|help", "server"),
     SessionCommand {
         spec: Spec {
             name: "acl|list",

@@ -15,7 +15,7 @@ use coordinator::message::{ClientAction, Message};
 use coordinator::pause::{Mode, Pauses};
 
 use super::argument::{SYNTAX, bulk, is, on_off, parse_integer, refusal, shown};
-use super::{HELP, SessionCommand, help, run_subcommand, specs_with};
+use super::{CONTAINER, HELP, SessionCommand, help, run_subcommand, specs_with};
 use crate::server::CoreServer;
 use crate::session::{Asked, Session, Silence};
 
@@ -49,16 +49,14 @@ macro_rules! filters {
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
         name: "client",
-        arity: -2,
         group: "connection",
         since: "2.4.0",
         summary: "Inspects and manages client connections.",
-        complexity: "Depends on the subcommand",
         subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(
             SUBCOMMANDS,
             Traits::RUNS_WHILE_LOADING.with(Traits::KEEPS_CACHING),
         ),
-        ..Spec::EMPTY
+        ..CONTAINER
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
 }];

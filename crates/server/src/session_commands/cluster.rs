@@ -5,7 +5,7 @@ use commands::{Flags, Reply, Spec};
 use coordinator::cluster::{FanOut, Topology};
 
 use super::argument::{NOT_AN_INTEGER, bulk, parse_integer, refusal, word};
-use super::{HELP, Run, SessionCommand, help, run_subcommand, specs};
+use super::{CONTAINER, Run, SessionCommand, help_of, run_subcommand, specs};
 use crate::session::{Asked, Session};
 
 const DISABLED: Reply<'static> = refusal("ERR This instance has cluster support disabled");
@@ -57,13 +57,11 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "cluster",
-            arity: -2,
             group: "cluster",
             since: "3.0.0",
             summary: "Describes slots and nodes to cluster clients, on redis.cluster_port only.",
-            complexity: "Depends on the subcommand",
             subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
-            ..Spec::EMPTY
+            ..CONTAINER
         },
         run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
     },
@@ -103,14 +101,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         "Lists keys of a slot that this node answers for.",
         |session, args, _| keys_in_slot(session, args),
     ),
-    SessionCommand {
-        spec: Spec {
-            name: "cluster|help",
-            group: "cluster",
-            ..HELP
-        },
-        run: help,
-    },
+    help_of("cluster|help", "cluster"),
     command(
         "cluster|info",
         2,

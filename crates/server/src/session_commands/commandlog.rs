@@ -3,7 +3,7 @@
 use commands::{Reply, Spec};
 
 use super::argument::{is, parse_integer, refusal};
-use super::{HELP, SessionCommand, help, run_subcommand, slowlog, specs};
+use super::{CONTAINER, SessionCommand, help_of, run_subcommand, slowlog, specs};
 
 const SUBCOMMAND: Spec = Spec {
     arity: 3,
@@ -15,13 +15,10 @@ const SUBCOMMAND: Spec = Spec {
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
         name: "commandlog",
-        arity: -2,
-        group: "server",
         since: "8.1.0",
         summary: "Inspects the slow log, as in Valkey.",
-        complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
-        ..Spec::EMPTY
+        ..CONTAINER
     },
     run: |session, args, server| match args[args.len() - 1] {
         kind if args.len() == 2 || is(kind, "slow") => {
@@ -46,14 +43,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         },
         run: |session, args, _| slowlog::newest(session, parse_integer(args[2])),
     },
-    SessionCommand {
-        spec: Spec {
-            name: "commandlog|help",
-            group: "server",
-            ..HELP
-        },
-        run: help,
-    },
+    help_of("commandlog|help", "server"),
     SessionCommand {
         spec: Spec {
             name: "commandlog|len",

@@ -12,7 +12,7 @@ use coordinator::{Replicas, refusals};
 use runtime::Core;
 
 use super::argument::{SYNTAX, bulk, shown};
-use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::server::{CoreServer, Shared};
 use crate::session::{Asked, Session};
 use crate::settings::table::{self, SETTINGS, Setting};
@@ -33,14 +33,11 @@ const SUBCOMMAND: Spec = Spec {
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
         name: "config",
-        arity: -2,
-        group: "server",
         since: "2.0.0",
         summary: "Reads and changes settings.",
-        complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         traits: Traits::AWAITS_LOAD,
-        ..Spec::EMPTY
+        ..CONTAINER
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
 }];
@@ -58,14 +55,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         },
         run: get,
     },
-    SessionCommand {
-        spec: Spec {
-            name: "config|help",
-            group: "server",
-            ..HELP
-        },
-        run: help,
-    },
+    help_of("config|help", "server"),
     SessionCommand {
         spec: Spec {
             name: "config|resetstat",

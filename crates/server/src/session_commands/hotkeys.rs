@@ -4,7 +4,7 @@ use commands::Spec;
 
 use super::argument::refusal;
 use super::operation::ADMINISTRATION;
-use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use super::{SessionCommand, help_of, run_subcommand, specs};
 
 const SUMMARY: &str = "Not supported: use `redis-cli --hotkeys` with an LFU `maxmemory-policy`.";
 
@@ -42,14 +42,7 @@ const fn refused(name: &'static str, arity: i16) -> SessionCommand {
 
 const SUBCOMMANDS: &[SessionCommand] = &[
     refused("hotkeys|get", 2),
-    SessionCommand {
-        spec: Spec {
-            name: "hotkeys|help",
-            group: "server",
-            ..HELP
-        },
-        run: help,
-    },
+    help_of("hotkeys|help", "server"),
     refused("hotkeys|reset", 2),
     refused("hotkeys|start", -2),
     refused("hotkeys|stop", 2),

@@ -3,7 +3,7 @@
 use commands::{Flags, Reply, Spec, Traits};
 
 use super::argument::{is, word};
-use super::{HELP, SessionCommand, help, run_subcommand, specs_with};
+use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
 use crate::latency::Event;
 use crate::server::CoreServer;
 use crate::session::Session;
@@ -26,16 +26,13 @@ const SUBCOMMAND: Spec = Spec {
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
         name: "latency",
-        arity: -2,
-        group: "server",
         since: "2.8.13",
         summary: "Reports latency spikes and command latencies.",
-        complexity: "Depends on the subcommand",
         subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(
             SUBCOMMANDS,
             Traits::RUNS_WHILE_LOADING.with(Traits::REPORTS),
         ),
-        ..Spec::EMPTY
+        ..CONTAINER
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
 }];
@@ -59,14 +56,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         },
         run: graph,
     },
-    SessionCommand {
-        spec: Spec {
-            name: "latency|help",
-            group: "server",
-            ..HELP
-        },
-        run: help,
-    },
+    help_of("latency|help", "server"),
     SessionCommand {
         spec: Spec {
             name: "latency|histogram",

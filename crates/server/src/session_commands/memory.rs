@@ -3,7 +3,7 @@
 use commands::{Flags, KeyFlags, KeySpec, Reply, Spec};
 
 use super::argument::{is, word};
-use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::server::CoreServer;
 use crate::session::{Asked, Session};
 
@@ -18,14 +18,11 @@ const SUBCOMMAND: Spec = Spec {
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
         name: "memory",
-        arity: -2,
-        group: "server",
         since: "4.0.0",
         summary: "Reports memory usage.",
-        complexity: "Depends on the subcommand",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         on_data: |args| is(args.get(1)?, "usage").then_some(&commands::memory::USAGE),
-        ..Spec::EMPTY
+        ..CONTAINER
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
 }];
@@ -44,14 +41,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         },
         run: doctor,
     },
-    SessionCommand {
-        spec: Spec {
-            name: "memory|help",
-            group: "server",
-            ..HELP
-        },
-        run: help,
-    },
+    help_of("memory|help", "server"),
     SessionCommand {
         spec: Spec {
             name: "memory|malloc-stats",

@@ -5,17 +5,15 @@ use commands::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Role, Spec};
 use super::SessionCommand;
 use super::argument::refusal;
 
-const KEYS: KeyFlags = KeyFlags::RW.with(KeyFlags::ACCESS).with(KeyFlags::DELETE);
-
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
         name: "migrate",
         arity: -6,
         flags: Flags::WRITE,
         keys: &[
-            KeySpec::one(3, KEYS),
+            KeySpec::one(3, KeyFlags::TAKE),
             KeySpec {
-                flags: KEYS.with(KeyFlags::INCOMPLETE),
+                flags: KeyFlags::TAKE.with(KeyFlags::INCOMPLETE),
                 begin: Begin::Keyword("KEYS", -2),
                 find: Find::Range {
                     last: -1,

@@ -3,7 +3,7 @@
 use commands::{Categories, Flags, Reply, Spec, Traits};
 
 use super::argument::{is, refusal};
-use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::server::CoreServer;
 use crate::session::Session;
 
@@ -79,27 +79,17 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "module",
-            arity: -2,
-            group: "server",
             since: "4.0.0",
             summary: "Reports that no modules are loaded; modules are not supported.",
-            complexity: "Depends on the subcommand",
             subcommands: &specs::<{ MODULE.len() }>(MODULE),
-            ..Spec::EMPTY
+            ..CONTAINER
         },
         run: |session, args, server| run_subcommand(MODULE, session, args, server),
     },
 ];
 
 const MODULE: &[SessionCommand] = &[
-    SessionCommand {
-        spec: Spec {
-            name: "module|help",
-            group: "server",
-            ..HELP
-        },
-        run: help,
-    },
+    help_of("module|help", "server"),
     SessionCommand {
         spec: Spec {
             name: "module|list",

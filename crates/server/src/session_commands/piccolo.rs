@@ -3,7 +3,7 @@
 use commands::{Categories, Flags, Reply, Spec, Traits};
 
 use super::argument::{SYNTAX, is, refusal};
-use super::{HELP, SessionCommand, help, run_subcommand, specs_with};
+use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
 use crate::admin::AdminRequest;
 use crate::server::CoreServer;
 use crate::session::{Asked, Session};
@@ -24,14 +24,11 @@ const SUBCOMMAND: Spec = Spec {
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
         name: "piccolo",
-        arity: -2,
-        group: "server",
         since: "7.2.0",
         summary: "Inspects and manages the cluster.",
-        complexity: "Depends on the subcommand",
         subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS, Traits::OF_CLUSTER),
         on_data,
-        ..Spec::EMPTY
+        ..CONTAINER
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
 }];
@@ -64,14 +61,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             Err(reason) => Reply::error(format_args!("NOTREADY {reason}")),
         },
     },
-    SessionCommand {
-        spec: Spec {
-            name: "piccolo|help",
-            group: "server",
-            ..HELP
-        },
-        run: help,
-    },
+    help_of("piccolo|help", "server"),
     SessionCommand {
         spec: Spec {
             name: "piccolo|import",

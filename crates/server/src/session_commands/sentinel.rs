@@ -6,7 +6,7 @@ use commands::{Flags, Reply, Spec, Traits};
 use coordinator::sentinel::{Announcement, Health, Transport};
 
 use super::argument::{bulk, refusal, word};
-use super::{HELP, Run, SessionCommand, help, run_subcommand, specs_with};
+use super::{Run, SessionCommand, help_of, run_subcommand, specs_with};
 use crate::sentinel::{observe, refer, refer_to_all};
 use crate::server::{CoreServer, Shared};
 use crate::session::{Asked, Session};
@@ -70,14 +70,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             false => Reply::NullArray,
         },
     ),
-    SessionCommand {
-        spec: Spec {
-            name: "sentinel|help",
-            group: "sentinel",
-            ..HELP
-        },
-        run: help,
-    },
+    help_of("sentinel|help", "sentinel"),
     subcommand(
         "sentinel|master",
         "master-name",

@@ -3,7 +3,7 @@
 use commands::{Flags, Reply, Spec, Traits};
 
 use super::argument::{bulk, parse_integer, refusal};
-use super::{HELP, SessionCommand, help, run_subcommand, specs_with};
+use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
 use crate::server::CoreServer;
 use crate::session::Session;
 use crate::slowlog::SlowCall;
@@ -20,16 +20,13 @@ pub(super) const SUBCOMMAND: Spec = Spec {
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
         name: "slowlog",
-        arity: -2,
-        group: "server",
         since: "2.2.12",
         summary: "Inspects the slow log.",
-        complexity: "Depends on the subcommand",
         subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(
             SUBCOMMANDS,
             Traits::RUNS_WHILE_LOADING.with(Traits::REPORTS),
         ),
-        ..Spec::EMPTY
+        ..CONTAINER
     },
     run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
 }];
@@ -47,14 +44,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         },
         run: get,
     },
-    SessionCommand {
-        spec: Spec {
-            name: "slowlog|help",
-            group: "server",
-            ..HELP
-        },
-        run: help,
-    },
+    help_of("slowlog|help", "server"),
     SessionCommand {
         spec: Spec {
             name: "slowlog|len",
