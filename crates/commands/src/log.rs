@@ -306,6 +306,13 @@ mod tests {
     use super::*;
     use crate::COMMANDS;
 
+    #[test]
+    fn no_data_command_hides_an_internal_one() {
+        for command in INTERNAL.iter().copied().chain([&cross::STRETCH]) {
+            assert!(by_id(command.id).is_none(), "{}", command.spec.name);
+        }
+    }
+
     fn encoded(name: &str, args: &[&[u8]]) -> Vec<u8> {
         let mut out = Vec::new();
         let command = crate::by_name(name.as_bytes()).unwrap();

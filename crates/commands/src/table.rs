@@ -316,8 +316,8 @@ static TABLE: [Command; COUNT] = {
 /// Every data command, subject by subject.
 pub static COMMANDS: &[Command] = &TABLE;
 
-/// Ids stay below this; raise it when the last one is taken.
-const IDS: usize = 512;
+/// Ids stay below this, the end of the last range in [`Command::format`].
+const IDS: usize = 700;
 const NONE: u16 = u16::MAX;
 
 /// The index into [`COMMANDS`] of each id.
