@@ -1,9 +1,8 @@
 //! The data commands of Redis 7: what is known about each, how it stands in the log, and what it
 //! does to a keyspace.
 //!
-//! A command is one record ([`Command`]) in the file of its subject: a [`Spec`] that says what
-//! `COMMAND` and the documentation tell, an id that stands in the log, and a handler. Adding one
-//! touches that file, and the list of ids in the tests.
+//! A command is one record ([`Command`]) in the file of its subject: an id that stands in the log, a handler, and a [`Spec`]
+//! with every other fact about it. Other code reads those facts and never compares a command's name.
 //!
 //! # The life of a call
 //! 1. [`by_name`] finds the record, [`Spec::check`] refuses a wrong number of arguments, and
