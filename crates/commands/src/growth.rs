@@ -150,7 +150,6 @@ pub(crate) fn of_transaction(keyspace: &Keyspace, mut commands: &[u8]) -> usize 
 fn of_call<'a>(
     keyspace: &Keyspace,
     sizes: &Sizes<'_>,
-
     command: &Command,
     db: Db,
     args: &[&'a [u8]],

@@ -2,7 +2,7 @@
 //! does to a keyspace.
 //!
 //! A command is one record ([`Command`]) in the file of its subject: an id that stands in the log, a handler, and a [`Spec`]
-//! with every other fact about it. Other code reads those facts and never compares a command's name.
+//! with every other fact about it. Other code reads those facts instead of comparing a command's name.
 //!
 //! # The life of a call
 //! 1. [`by_name`] finds the record, [`Spec::check`] refuses a wrong number of arguments, and

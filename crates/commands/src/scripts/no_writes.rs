@@ -5,7 +5,7 @@ use keyspace::Keyspace;
 use super::{digest, flags, functions};
 use crate::Role;
 
-/// Whether a call of `EVAL`, `EVALSHA` or `FCALL`  runs code with the `no-writes` flag. False if the
+/// Whether a call of `EVAL`, `EVALSHA` or `FCALL` runs code with the `no-writes` flag. False if the
 /// keyspace lacks that code.
 pub fn declares_no_writes(keyspace: &Keyspace, role: Role, args: &[&[u8]]) -> bool {
     let of_text = |text: &[u8]| flags::parse(text).is_ok_and(|flags| flags.no_writes);

@@ -6,7 +6,6 @@ use base::Feature;
 use keyspace::{Keyspace, Kind};
 
 use crate::eviction::NO_MEMORY;
-
 use crate::reply::TOO_LONG;
 use crate::work::{INSERT, Meter, VISIT};
 use crate::{Reply, Spec, Steps, WriteContext, format1, transient};
