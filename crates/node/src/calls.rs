@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::NodeId;
+use base::{NodeId, Timestamp};
 
 /// `W` is the driver's way to wake a caller.
 pub struct Calls<W> {
@@ -16,17 +16,16 @@ pub struct Calls<W> {
 /// A caller and its answers, in the order of arrival.
 type Answers<W> = (W, Vec<Vec<u8>>);
 
-impl<W> Default for Calls<W> {
-    fn default() -> Self {
+impl<W> Calls<W> {
+    /// The ids follow from the start of the process, so that a late answer to the node's previous process matches no call.
+    pub fn new(started: Timestamp) -> Calls<W> {
         Calls {
-            next: 0,
+            next: started.millis() << 16,
             connected: BTreeSet::new(),
             pending: BTreeMap::new(),
         }
     }
-}
 
-impl<W> Calls<W> {
     /// The nodes that there is a connection to.
     pub fn connected(&self) -> &BTreeSet<NodeId> {
         &self.connected
@@ -83,8 +82,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_answer_to_the_previous_process_matches_no_call() {
+        let [(_, old), (mut calls, _)] = [1, 2].map(|millis| {
+            let mut calls = Calls::new(Timestamp::from_millis(millis));
+            calls.greeted(NodeId(1));
+            let (id, _) = calls.begin(None, ()).unwrap();
+            (calls, id)
+        });
+        assert_eq!(calls.answered(old, NodeId(1), Some(Vec::new())), None);
+    }
+
+    #[test]
     fn an_answer_counts_once_and_a_lost_node_is_not_awaited() {
-        let mut calls = Calls::default();
+        let mut calls = Calls::new(Timestamp::ZERO);
         assert_eq!(calls.begin(None, "alone"), None);
         calls.greeted(NodeId(1));
         calls.greeted(NodeId(2));

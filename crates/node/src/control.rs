@@ -245,7 +245,7 @@ impl Control {
             round_trips: BTreeMap::new(),
             balancer: Balancer::default(),
             resizer: resize::Resizer::default(),
-            asked: Asked::default(),
+            asked: Asked::new(now.wall),
             checks: BTreeMap::new(),
             stalls: BTreeMap::new(),
             readiness: Readiness::default(),

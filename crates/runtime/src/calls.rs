@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use base::NodeId;
+use base::{Clock, NodeId};
 use coordinator::read_index;
 use node::wire::{Kind, Outbox};
 use tokio::sync::oneshot;
@@ -33,7 +33,6 @@ const ANSWERING_LIMIT: u64 = 1 << 16;
 const REFUSED: &[u8] = &[0];
 
 /// The questions of this node that have no answer yet, and who answers those of others.
-#[derive(Default)]
 pub(crate) struct Calls {
     state: Mutex<State>,
     answering: AtomicU64,
@@ -50,6 +49,16 @@ fn complete(calls: impl IntoIterator<Item = (Caller, Vec<Vec<u8>>)>) {
     for (caller, answers) in calls {
         // The caller may have gone.
         drop(caller.send(answers));
+    }
+}
+
+impl Default for Calls {
+    fn default() -> Calls {
+        Calls {
+            state: Mutex::new(State::new(crate::SystemClock.now())),
+            answering: AtomicU64::new(0),
+            answerer: OnceLock::new(),
+        }
     }
 }
 

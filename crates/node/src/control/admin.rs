@@ -82,10 +82,20 @@ pub enum AdminCommand {
 }
 
 /// Commands that were passed on to the leader of shard 0.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Asked {
     next: u64,
     waiting: BTreeMap<u64, (Ticket, Duration)>,
+}
+
+impl Asked {
+    /// See [`Calls::new`](crate::Calls::new).
+    pub(super) fn new(started: base::Timestamp) -> Asked {
+        Asked {
+            next: started.millis() << 16,
+            waiting: BTreeMap::new(),
+        }
+    }
 }
 
 impl Control {
