@@ -2,15 +2,20 @@
 
 use std::future::poll_fn;
 use std::ops::Deref;
+use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use base::{Clock, Db, Format, NodeId, ShardId, SlotMap};
 use commands::{Command, Reply};
 use keyspace::{Keyspace, Settings, TransactionId};
-use node::ReadView;
+use node::{Fsync, Position, ReadView, SnapshotFailure};
 use shard::{Commands, Response};
 
+use crate::calls::Endpoint;
+use crate::read_index::ReadHost;
 use crate::refusals;
 
 /// The shard whose log orders cluster-wide state.
@@ -118,6 +123,49 @@ pub trait Host {
 
     /// Measures a wait for locks until the result is dropped, if this host keeps metrics.
     fn time_lock_wait(&self) -> impl Sized {}
+}
+
+/// The replicas, log and snapshots of this node, for `WAIT`, `SAVE` and backups.
+pub trait NodeHost: Host + ReadHost {
+    /// The node's calls.
+    fn calls(&self) -> &Arc<Endpoint>;
+    /// How long a request waits for a leader.
+    fn timeout(&self) -> Duration;
+    /// When the log is synced.
+    fn fsync(&self) -> Fsync;
+    /// The same as [`Replicas::shards`].
+    fn shard_count(&self) -> u32;
+    /// The same as [`Replicas::leader`].
+    fn leader_of(&self, shard: ShardId) -> Option<NodeId>;
+    /// The last entry that the local replica has applied; 0 without one.
+    fn applied_index(&self, shard: ShardId) -> u64;
+    /// The position of the local replica, if there is one, at some time after the call.
+    fn position(&self, shard: ShardId) -> impl Future<Output = Option<Position>>;
+    /// Waits until all that the log holds now is durable; false if the log has failed.
+    fn sync_log(&self) -> impl Future<Output = bool>;
+    /// Takes a snapshot at or after the index that is applied now. Resolves to its index once it is durable.
+    fn snapshot(&self, shard: ShardId) -> impl Future<Output = Result<u64, SnapshotFailure>>;
+
+    /// Runs a save, and records its outcome if this host keeps statistics.
+    fn record_save<T, E>(
+        &self,
+        save: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = Result<T, E>> {
+        save
+    }
+}
+
+/// The output of `future`, unless `over` resolves first.
+pub(crate) async fn until<F: Future>(
+    over: impl Future<Output = ()>,
+    future: F,
+) -> Option<F::Output> {
+    let (mut future, mut over) = (pin!(future), pin!(over));
+    poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending => over.as_mut().poll(context).map(|()| None),
+    })
+    .await
 }
 
 /// Runs one internal command. `args` lacks its name. A refusal becomes an error reply.

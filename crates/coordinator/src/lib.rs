@@ -9,11 +9,12 @@
 //! 3. [`Session::complete`] yields the replies in order. If a shard refused its part, the [`Fence`] refuses the rest of the
 //!    pipeline.
 //!
-//! This crate does no I/O and reads no clock. It reaches its node through [`Replicas`], [`Host`] and [`read_index::ReadHost`], which
-//! the runtime and the simulator implement, and its futures wait for nothing else.
+//! This crate does no I/O and reads no clock. It reaches its node through [`Replicas`], [`Host`], [`read_index::ReadHost`],
+//! [`NodeHost`] and [`calls::Link`], which the runtime and the simulator implement, and its futures wait for nothing else.
 
 pub mod acl;
 mod batch;
+pub mod calls;
 pub mod cluster;
 mod cross;
 mod fence;
@@ -26,8 +27,10 @@ pub mod moves;
 pub mod pause;
 pub mod read_index;
 pub mod refusals;
+pub mod replication;
 pub mod resize;
 mod round;
+pub mod save;
 pub mod scripts;
 pub mod sentinel;
 mod session;
@@ -37,7 +40,7 @@ mod transaction;
 pub use batch::{Batch, Pool};
 pub use cross::{Cut, Recovery};
 pub use fence::{Fence, Hold};
-pub use host::{Event, Freshness, Host, Replicas, View};
+pub use host::{Event, Freshness, Host, NodeHost, Replicas, View};
 pub use round::{Round, Taken};
 pub use session::{Replies, Session};
 pub use shard::Refusal;

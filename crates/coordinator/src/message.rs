@@ -1,14 +1,17 @@
-//! Messages between nodes that concern clients and are in no log.
+//! The table of calls between nodes, which [`crate::calls`] carries. They are in no log.
 //!
 //! A message starts with its kind. Integers are little-endian, and a string has its length as a u32 before it. An unknown
-//! message gets an empty answer.
+//! message gets an empty answer. Records and lists are those of [`base::field`]. A number is never reused: the row of a retired
+//! call stays.
 //!
 //! | kind | fields | answer |
 //! | --- | --- | --- |
 //! | 1 publish | per message: sharded u8, channel, payload | receivers, u32 each |
 //! | 2 names | topic kind u8, then 1 and a pattern, or 0 | the names |
 //! | 3 counts | topic kind u8, names | subscribers, u32 each |
-//! | 34 read index | see [`crate::read_index`] | |
+//! | 32 positions | a record: sync u8, the list of shards, u32 each; format 2 | [`encode_positions`], or [`REFUSED`] |
+//! | 33 save | a record: the list of indexes, u64 each; format 2 | [`encode_saved`], or [`REFUSED`] |
+//! | 34 read index | shards, a varint each | see [`crate::read_index`] |
 //! | 56 announce | [`Announcement`] | empty |
 //! | 57 referral | an IPv6 or IPv4-mapped address, 16 bytes | 1 |
 //! | 64 settings | [`keyspace::Settings::encode`] | empty |
@@ -23,19 +26,24 @@
 //! | 81 password | format 3 | [`NodePassword`]; empty from a node that has not joined |
 //! | 82 settings change | a version, u64; per change: 1, name and text, or 0 and name; format 3 | 1 if the node has the result, or 0 |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use base::field::{Fields, put_record, put_u32, put_u64};
-use base::{Db, ShardId};
+use base::field::{DecodeError, Fields, put_list, put_record, put_text, put_u32, put_u64};
+use base::{Db, ShardId, varint};
+use node::Position;
 
 use crate::acl::Password;
 use crate::pause::PauseAnnouncement;
+use crate::read_index::take_shard;
 use crate::sentinel::Announcement;
 
 const PUBLISH: u8 = 1;
 const NAMES: u8 = 2;
 const COUNTS: u8 = 3;
+const POSITIONS: u8 = 32;
+const SAVE: u8 = 33;
+const READ_INDEX: u8 = 34;
 const ANNOUNCE: u8 = 56;
 const REFERRAL: u8 = 57;
 const SETTINGS: u8 = 64;
@@ -50,6 +58,30 @@ const SETTINGS_VERSION: u8 = 80;
 const PASSWORD: u8 = 81;
 const SETTINGS_CHANGE: u8 = 82;
 
+/// The answer to a call of [`Pace::Task`] that is malformed, fails, or is one too many.
+pub const REFUSED: &[u8] = &[0];
+
+/// Where a call is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    /// At once, on the thread that also carries the heartbeats.
+    Inline,
+    /// On another thread, because it takes time in proportion to the node's clients, or waits for them.
+    Blocking,
+    /// By a task of the coordinator, because it waits for replicas or the disk.
+    Task,
+}
+
+impl Pace {
+    pub(crate) fn of(message: &[u8]) -> Pace {
+        match message {
+            [CLIENTS | SETTINGS | SETTINGS_CHANGE, ..] => Pace::Blocking,
+            [POSITIONS | SAVE, ..] => Pace::Task,
+            _ => Pace::Inline,
+        }
+    }
+}
+
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<'m> {
@@ -59,6 +91,12 @@ pub enum Message<'m> {
     Names(TopicKind, Option<&'m [u8]>),
     /// Count the subscribers of these topics.
     Counts(TopicKind, Vec<&'m [u8]>),
+    /// Report the positions of your replicas of these shards; if the flag is set, once they are synced.
+    Positions(bool, BTreeSet<ShardId>),
+    /// Take snapshots that reach these log indexes, one for each shard.
+    Save(Vec<u64>),
+    /// Report how those of these shards stand whose lease you hold.
+    ReadIndex(Vec<ShardId>),
     /// Adopt these encoded settings.
     Settings(&'m [u8]),
     /// Make these changes if your settings have this version.
@@ -151,11 +189,6 @@ impl<'a> ClientsAnswer<'a> {
     }
 }
 
-/// Whether answering this encoded message takes time in proportion to the node's clients, or waits for them.
-pub fn is_slow(message: &[u8]) -> bool {
-    matches!(message, [CLIENTS | SETTINGS | SETTINGS_CHANGE, ..])
-}
-
 /// A Pub/Sub message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Published<'m> {
@@ -213,6 +246,23 @@ impl<'m> Message<'m> {
             Message::Counts(kind, names) => {
                 out.extend([COUNTS, *kind as u8]);
                 put_strings(names, &mut out);
+            }
+            Message::Positions(sync, shards) => {
+                out.push(POSITIONS);
+                put_record(&mut out, |out| {
+                    out.push(u8::from(*sync));
+                    put_list(out, shards.iter().map(|shard| shard.0), put_u32);
+                });
+            }
+            Message::Save(targets) => {
+                out.push(SAVE);
+                put_record(&mut out, |out| {
+                    put_list(out, targets.iter().copied(), put_u64)
+                });
+            }
+            Message::ReadIndex(shards) => {
+                out.push(READ_INDEX);
+                (shards.iter()).for_each(|shard| varint::put(&mut out, shard.0.into()));
             }
             Message::Announce(announcement) => {
                 out.push(ANNOUNCE);
@@ -285,6 +335,19 @@ impl<'m> Message<'m> {
                 Message::Names(topic(kind)?, Some(strings(rest).next()?))
             }
             [COUNTS, kind, rest @ ..] => Message::Counts(topic(kind)?, strings(rest).collect()),
+            [POSITIONS, rest @ ..] => {
+                let mut fields = Fields::of_record(rest, "request").ok()?;
+                let sync = fields.bool("sync").ok()?;
+                Message::Positions(sync, list(&mut fields, "shards", shard).ok()?)
+            }
+            [SAVE, rest @ ..] => {
+                let mut fields = Fields::of_record(rest, "request").ok()?;
+                Message::Save(list(&mut fields, "indexes", |it| it.u64("index")).ok()?)
+            }
+            [READ_INDEX, rest @ ..] => {
+                let mut rest = rest;
+                Message::ReadIndex(std::iter::from_fn(|| take_shard(&mut rest)).collect())
+            }
             [ANNOUNCE, rest @ ..] => Message::Announce(Announcement::decode(rest)?),
             [REFERRAL, host @ ..] => {
                 Message::Referral(IpAddr::from(*host.first_chunk::<16>()?).to_canonical())
@@ -373,6 +436,66 @@ pub fn decode_version(answer: &[u8]) -> Option<u64> {
     answer.try_into().ok().map(u64::from_le_bytes)
 }
 
+/// The answer to [`Message::Positions`]: a record with a list of shard u32 and [`Position`].
+pub fn encode_positions(positions: &BTreeMap<ShardId, Position>) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_record(&mut out, |out| {
+        put_list(out, positions.iter(), |out, (shard, position)| {
+            put_u32(out, shard.0);
+            position.encode(out);
+        });
+    });
+    out
+}
+
+/// Reads such an answer.
+pub fn decode_positions(answer: &[u8]) -> Option<BTreeMap<ShardId, Position>> {
+    let mut fields = Fields::of_record(answer, "answer").ok()?;
+    list(&mut fields, "positions", |it| {
+        Ok((shard(it)?, Position::decode(it)?))
+    })
+    .ok()
+}
+
+/// The answer to [`Message::Save`]: a record with the error as a text, empty for none, and the list of saved shards, u32 each.
+pub fn encode_saved(outcome: Result<Vec<ShardId>, String>) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_record(&mut out, |out| {
+        put_text(out, outcome.as_ref().err().map_or("", String::as_str));
+        put_list(
+            out,
+            outcome.unwrap_or_default().iter().map(|it| it.0),
+            put_u32,
+        );
+    });
+    out
+}
+
+/// Reads such an answer.
+///
+/// # Errors
+/// The node's error, or why the answer is malformed.
+pub fn decode_saved(answer: &[u8]) -> Result<Vec<ShardId>, String> {
+    let decoded = Fields::of_record(answer, "save reply")
+        .and_then(|mut it| Ok((it.text("error")?, list(&mut it, "shards", shard)?)));
+    let (error, saved) = decoded.map_err(|error| error.to_string())?;
+    error.is_empty().then_some(saved).ok_or(error)
+}
+
+fn shard(fields: &mut Fields<'_>) -> Result<ShardId, DecodeError> {
+    fields.u32("shard").map(ShardId)
+}
+
+fn list<T, C: Default + Extend<T>>(
+    fields: &mut Fields<'_>,
+    name: &'static str,
+    item: impl Fn(&mut Fields<'_>) -> Result<T, DecodeError>,
+) -> Result<C, DecodeError> {
+    let mut items = C::default();
+    fields.list(name, |fields| item(fields).map(|item| items.extend([item])))?;
+    Ok(items)
+}
+
 fn put_strings(strings: impl IntoIterator<Item = impl AsRef<[u8]>>, out: &mut Vec<u8>) {
     for string in strings {
         put_record(out, |out| out.extend_from_slice(string.as_ref()));
@@ -423,6 +546,32 @@ mod tests {
             assert_eq!(message.encode(), bytes);
             assert_eq!(Message::decode(bytes), Some(message));
         }
+    }
+
+    #[test]
+    fn messages_about_replicas_have_the_bytes_of_format_2() {
+        let cases: [(Message<'_>, &[u8]); 3] = [
+            (
+                Message::Positions(true, [ShardId(7)].into()),
+                b"\x20\x0d\0\0\0\x01\x01\0\0\0\x04\0\0\0\x07\0\0\0",
+            ),
+            (
+                Message::Save(vec![7]),
+                b"\x21\x10\0\0\0\x01\0\0\0\x08\0\0\0\x07\0\0\0\0\0\0\0",
+            ),
+            (
+                Message::ReadIndex(vec![ShardId(1), ShardId(300)]),
+                b"\x22\x01\xac\x02",
+            ),
+        ];
+        for (message, bytes) in cases {
+            assert_eq!(message.encode(), bytes);
+            assert_eq!(Message::decode(bytes), Some(message));
+        }
+        for outcome in [Ok(vec![ShardId(2)]), Err("no space".to_owned())] {
+            assert_eq!(decode_saved(&encode_saved(outcome.clone())), outcome);
+        }
+        assert!(decode_saved(REFUSED).is_err() && decode_positions(REFUSED).is_none());
     }
 
     #[test]

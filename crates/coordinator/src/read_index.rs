@@ -3,14 +3,12 @@
 //! The connections of a thread share one question per node, for all shards that it leads. A connection joins a question only
 //! before that is sent, so the answer is younger than its commands.
 //!
-//! A question is [`KIND`] and shard ids. The answer has the id, term, index and time of each shard whose lease holds. All numbers
-//! are varints.
+//! The answer to [`Message::ReadIndex`] has the id, term, index and time of each shard whose lease holds, as varints.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::ops::Deref;
-use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -19,8 +17,8 @@ use base::{Clock, NodeId, ShardId, Timestamp, varint};
 use keyspace::{Keyspace, LogPosition};
 use node::ReadView;
 
-/// The first byte of a question, among the kinds of [`crate::message`].
-pub const KIND: u8 = 34;
+use crate::host::until;
+use crate::message::Message;
 
 /// What a follower read needs of its node.
 pub trait ReadHost {
@@ -59,7 +57,7 @@ impl ReadIndex {
 
 /// The answer to a question. `read` gives a shard's view for linearizable reads.
 pub fn answer<'l, K, C>(
-    question: &[u8],
+    shards: &[ShardId],
     read: impl Fn(ShardId) -> Option<ReadView<'l, K, C>>,
 ) -> Vec<u8>
 where
@@ -67,7 +65,7 @@ where
     C: Clock,
 {
     let mut out = Vec::new();
-    for shard in shards_in(question) {
+    for &shard in shards {
         if let Some(ReadIndex { position, now }) = read(shard).as_ref().and_then(ReadIndex::of) {
             for number in [shard.0.into(), position.term, position.index, now.millis()] {
                 varint::put(&mut out, number);
@@ -75,12 +73,6 @@ where
         }
     }
     out
-}
-
-/// The shards of a question, up to the first malformed one.
-pub fn shards_in(question: &[u8]) -> impl Iterator<Item = ShardId> {
-    let mut rest = question.get(1..).unwrap_or_default();
-    std::iter::from_fn(move || take_shard(&mut rest))
 }
 
 /// The indexes in an answer, up to the first malformed one.
@@ -94,7 +86,7 @@ pub fn indexes_in(mut answer: &[u8]) -> impl Iterator<Item = (ShardId, ReadIndex
     })
 }
 
-fn take_shard(bytes: &mut &[u8]) -> Option<ShardId> {
+pub(crate) fn take_shard(bytes: &mut &[u8]) -> Option<ShardId> {
     varint::take(bytes).ok()?.try_into().ok().map(ShardId)
 }
 
@@ -193,10 +185,7 @@ pub(crate) struct Unsent<'r> {
 impl Unsent<'_> {
     pub(crate) async fn send(self, host: &impl ReadHost) {
         self.close();
-        let mut bytes = vec![KIND];
-        for shard in self.question.shards.take() {
-            varint::put(&mut bytes, shard.0.into());
-        }
+        let bytes = Message::ReadIndex(self.question.shards.take()).encode();
         let answer = within(host, host.heartbeat(), host.ask(self.leader, bytes)).await;
         if let Some(answer) = answer.flatten() {
             (self.question.answer).get_or_init(|| indexes_in(&answer).collect());
@@ -226,10 +215,5 @@ pub(crate) async fn within<T>(
     time: Duration,
     future: impl Future<Output = T>,
 ) -> Option<T> {
-    let (mut future, mut timeout) = (pin!(future), pin!(host.sleep(time)));
-    poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending => timeout.as_mut().poll(context).map(|()| None),
-    })
-    .await
+    until(host.sleep(time), future).await
 }

@@ -14,6 +14,7 @@ use base::{Clock, Db, Format, NodeId, ShardId, SlotMap, Timestamp};
 use commands::{Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
 use coordinator::idle_time;
+use coordinator::message::Message;
 use coordinator::read_index::{self, ReadHost, ReadIndexes};
 use coordinator::{Batch, Freshness, Host, Pool, Replicas, Round, Session, Taken, View};
 use keyspace::{Keyspace, LogPosition, Settings};
@@ -254,7 +255,10 @@ impl ReadHost for Cluster {
 
     async fn ask(&self, _: NodeId, question: Vec<u8>) -> Option<Vec<u8>> {
         self.questions.set(self.questions.get() + 1);
-        let answer = read_index::answer(&question, |shard| {
+        let Some(Message::ReadIndex(shards)) = Message::decode(&question) else {
+            panic!("not a question for read indexes");
+        };
+        let answer = read_index::answer(&shards, |shard| {
             (self.lease).read(self.leaders[shard.0 as usize].borrow(), At(START))
         });
         polls(1).await;

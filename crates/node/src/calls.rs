@@ -1,79 +1,54 @@
-//! Calls to other nodes that await their answers.
-//!
-//! A call is sent once. It completes when each node has answered or its connection is lost; timeouts are the caller's.
+//! The tracker of calls to other nodes. A call is sent once, and ends once: by its answer, a lost connection or its deadline.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use base::{NodeId, Timestamp};
 
-/// `W` is the driver's way to wake a caller.
-pub struct Calls<W> {
-    next: u64,
-    connected: BTreeSet<NodeId>,
-    pending: BTreeMap<u64, (BTreeSet<NodeId>, Answers<W>)>,
+/// The calls in flight. `C` identifies a caller.
+#[derive(Debug)]
+pub struct Calls<C> {
+    last_id: u64,
+    /// By id and the node that was called, with the deadline on the monotonic clock.
+    pending: BTreeMap<(u64, NodeId), (Duration, C)>,
 }
 
-/// A caller and its answers, in the order of arrival.
-type Answers<W> = (W, Vec<Vec<u8>>);
-
-impl<W> Calls<W> {
+impl<C> Calls<C> {
     /// The ids follow from the start of the process, so that a late answer to the node's previous process matches no call.
-    pub fn new(started: Timestamp) -> Calls<W> {
+    pub fn new(started: Timestamp) -> Calls<C> {
         Calls {
-            next: started.millis() << 16,
-            connected: BTreeSet::new(),
+            last_id: started.millis() << 16,
             pending: BTreeMap::new(),
         }
     }
 
-    /// The nodes that there is a connection to.
-    pub fn connected(&self) -> &BTreeSet<NodeId> {
-        &self.connected
+    /// The number of calls in flight.
+    pub fn count(&self) -> usize {
+        self.pending.len()
     }
 
-    /// Begins a call to `only` or to all connected nodes, and returns its number and recipients; `None` if it has none.
-    pub fn begin(&mut self, only: Option<NodeId>, caller: W) -> Option<(u64, BTreeSet<NodeId>)> {
-        let mut nodes = self.connected.clone();
-        nodes.retain(|node| only.is_none_or(|only| only == *node));
-        nodes.first()?;
-        self.next += 1;
-        self.pending
-            .insert(self.next, (nodes.clone(), (caller, Vec::new())));
-        Some((self.next, nodes))
+    /// Returns the id to send with the call.
+    pub fn begin(&mut self, node: NodeId, deadline: Duration, caller: C) -> u64 {
+        self.last_id += 1;
+        (self.pending).insert((self.last_id, node), (deadline, caller));
+        self.last_id
     }
 
-    /// Drops the calls whose callers are gone.
-    pub fn abandon(&mut self, is_gone: impl Fn(&W) -> bool) {
-        self.pending.retain(|_, (_, (caller, _))| !is_gone(caller));
+    /// Ends a call, unless it has ended or went to another node.
+    pub fn end(&mut self, node: NodeId, id: u64) -> Option<C> {
+        Some(self.pending.remove(&(id, node))?.1)
     }
 
-    /// A node has answered, or never will. Returns the call if that completes it.
-    pub fn answered(
-        &mut self,
-        number: u64,
-        from: NodeId,
-        answer: Option<Vec<u8>>,
-    ) -> Option<Answers<W>> {
-        let (nodes, (_, answers)) = self.pending.get_mut(&number)?;
-        nodes.take(&from)?;
-        answers.extend(answer);
-        if !nodes.is_empty() {
-            return None;
-        }
-        Some(self.pending.remove(&number)?.1)
+    /// Ends the calls to a node.
+    pub fn lost(&mut self, node: NodeId) -> Vec<C> {
+        let ended = self.pending.extract_if(.., |(_, to), _| *to == node);
+        ended.map(|(_, (_, caller))| caller).collect()
     }
 
-    /// There is a connection to a node.
-    pub fn greeted(&mut self, node: NodeId) {
-        self.connected.insert(node);
-    }
-
-    /// The connection to a node is lost. Returns the calls that this completes.
-    pub fn lost(&mut self, node: NodeId) -> Vec<Answers<W>> {
-        self.connected.remove(&node);
-        let numbers: Vec<u64> = self.pending.keys().copied().collect();
-        let complete = |number| self.answered(number, node, None);
-        numbers.into_iter().filter_map(complete).collect()
+    /// Ends the calls whose deadline has come.
+    pub fn expire(&mut self, now: Duration) -> Vec<C> {
+        let ended = self.pending.extract_if(.., |_, (at, _)| *at <= now);
+        ended.map(|(_, (_, caller))| caller).collect()
     }
 }
 
@@ -85,26 +60,22 @@ mod tests {
     fn an_answer_to_the_previous_process_matches_no_call() {
         let [(_, old), (mut calls, _)] = [1, 2].map(|millis| {
             let mut calls = Calls::new(Timestamp::from_millis(millis));
-            calls.greeted(NodeId(1));
-            let (id, _) = calls.begin(None, ()).unwrap();
+            let id = calls.begin(NodeId(1), Duration::MAX, ());
             (calls, id)
         });
-        assert_eq!(calls.answered(old, NodeId(1), Some(Vec::new())), None);
+        assert_eq!(calls.end(NodeId(1), old), None);
     }
 
     #[test]
-    fn an_answer_counts_once_and_a_lost_node_is_not_awaited() {
+    fn a_call_ends_once() {
         let mut calls = Calls::new(Timestamp::ZERO);
-        assert_eq!(calls.begin(None, "alone"), None);
-        calls.greeted(NodeId(1));
-        calls.greeted(NodeId(2));
-        let (call, _) = calls.begin(None, "waits").unwrap();
-        calls.begin(Some(NodeId(2)), "gone").unwrap();
-        calls.abandon(|caller| *caller == "gone");
-        for (call, from, byte) in [(call, 3, 0), (call, 1, 1), (call, 1, 2), (99, 2, 3)] {
-            assert_eq!(calls.answered(call, NodeId(from), Some(vec![byte])), None);
-        }
-        assert_eq!(calls.lost(NodeId(2)), [("waits", vec![vec![1]])]);
-        assert!(calls.pending.is_empty());
+        let [answered, ..] = [(1, 1), (1, 2), (2, 3), (1, 4)]
+            .map(|(node, at)| calls.begin(NodeId(node), Duration::from_secs(at), at));
+        assert_eq!(calls.end(NodeId(2), answered), None);
+        assert_eq!(calls.end(NodeId(1), answered), Some(1));
+        assert_eq!(calls.end(NodeId(1), answered), None);
+        assert_eq!(calls.lost(NodeId(2)), [3]);
+        assert_eq!(calls.expire(Duration::from_secs(3)), [2]);
+        assert_eq!(calls.count(), 1);
     }
 }

@@ -102,7 +102,6 @@ pub use admin::AdminCommand;
 pub use conflict::ClusterSide;
 pub use input::{ControlConfig, ControlInput, HostState, HostView, PeerInfo, Restored};
 
-use admin::Asked;
 use balance::Balancer;
 use conflict::Conflicts;
 use consistency::Checks;
@@ -172,7 +171,8 @@ pub struct Control {
     round_trips: BTreeMap<NodeId, Duration>,
     balancer: Balancer,
     resizer: resize::Resizer,
-    asked: Asked,
+    /// The admin commands that were passed on to the leader of shard 0.
+    asked: crate::Calls<shard::Ticket>,
     checks: BTreeMap<ShardId, Checks>,
     stalls: stalls::Stalls,
     readiness: Readiness,
@@ -245,7 +245,7 @@ impl Control {
             round_trips: BTreeMap::new(),
             balancer: Balancer::default(),
             resizer: resize::Resizer::default(),
-            asked: Asked::new(now.wall),
+            asked: crate::Calls::new(now.wall),
             checks: BTreeMap::new(),
             stalls: BTreeMap::new(),
             readiness: Readiness::default(),
@@ -426,7 +426,10 @@ impl Control {
                 let answer = self.execute(command, now, actions);
                 self.send(from, &Message::Answer { id, answer }, actions);
             }
-            Message::Answer { id, answer } => self.hear_answer(id, answer, actions),
+            Message::Answer { id, answer } => {
+                let ticket = self.asked.end(from, id);
+                actions.extend(ticket.map(|ticket| Action::AdminReply { ticket, answer }));
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! How many replicas hold the writes that were acknowledged before some moment: what `WAIT`, `WAITAOF` and `SAVE` decide by.
 //!
-//! A driver asks all nodes for a [`Position`] in each shard, again and again, and feeds the answers to a [`Tally`].
+//! The coordinator asks all nodes for a [`Position`] in each shard, again and again, and feeds the answers to a [`Tally`].
 //!
 //! 1. The *target* is the applied index of the current leader, which covers every acknowledged write. A deposed leader may
 //!    report too little, so it must hold a lease, or a majority of the voters must report no later term (Raft's ReadIndex).
@@ -158,9 +158,9 @@ impl Tally {
         leader.has_lease || confirming.count() > voters().count() / 2
     }
 
-    /// An index that covers all the writes, once it is known.
-    pub fn target(&self) -> Option<u64> {
-        self.target.map(|(_, index)| index)
+    /// The leader and an index that covers all the writes, once they are known.
+    pub fn target(&self) -> Option<(NodeId, u64)> {
+        self.target
     }
 
     /// The copies that are confirmed so far.
@@ -256,7 +256,10 @@ mod tests {
         tally.note(NodeId(3), follower(2, 8));
         assert_eq!((tally.target(), tally.copies()), (None, Copies::default()));
         tally.note(NodeId(2), leader(2, false, [0, 8, 8]));
-        assert_eq!((tally.target(), tally.copies()), (Some(8), copies(1)));
+        assert_eq!(
+            (tally.target(), tally.copies()),
+            (Some((NodeId(2), 8)), copies(1))
+        );
     }
 
     #[test]

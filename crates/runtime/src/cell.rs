@@ -48,7 +48,7 @@ pub(crate) struct Cell {
     leader: AtomicU64,
     term: AtomicU64,
     applied: AtomicU64,
-    /// Wakes the reads that wait for `applied` to grow.
+    /// Wakes the tasks that wait for `applied` to grow.
     has_applied: Notify,
     snapshot_index: AtomicU64,
     voters: AtomicUsize,
@@ -546,7 +546,7 @@ impl Cell {
         self.term
             .store(shard.map_or(0, Shard::term), Ordering::Relaxed);
         let applied = shard.map_or(0, Shard::applied);
-        if self.applied.swap(applied, Ordering::AcqRel) != applied && !led {
+        if self.applied.swap(applied, Ordering::AcqRel) != applied {
             self.has_applied.notify_waiters();
         }
         self.quarantined

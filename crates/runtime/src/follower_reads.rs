@@ -34,7 +34,8 @@ impl ReadHost for Core {
     }
 
     fn ask(&self, node: NodeId, question: Vec<u8>) -> impl Future<Output = Option<Vec<u8>>> {
-        self.store().clone().call(node, question)
+        let call = self.store().calls.call(node, &question, Duration::MAX);
+        async { call.answer().await.ok() }
     }
 
     async fn applied(&self, shard: ShardId, index: u64) {

@@ -1,12 +1,15 @@
 //! A core as the coordinator's interface to its node.
 
 use std::rc::Rc;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use base::{Format, NodeId, ShardId, SlotMap};
+use coordinator::calls::Endpoint;
 use coordinator::libraries::Repair;
-use coordinator::{Event, Freshness, Host, Recovery, Replicas};
+use coordinator::{Event, Freshness, Host, NodeHost, Recovery, Replicas};
 use keyspace::Settings;
+use node::{Fsync, Position, SnapshotFailure};
 use shard::{Commands, Response};
 
 use crate::metrics::{self, LockWait};
@@ -83,7 +86,7 @@ impl Host for Core {
     }
 
     fn broadcast(&self, message: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
-        self.store().ask_each(message)
+        self.store().broadcast(message)
     }
 
     fn adopt_settings(&self, settings: Settings) {
@@ -104,6 +107,58 @@ impl Host for Core {
 
     fn time_lock_wait(&self) -> impl Sized {
         LockWait(Instant::now())
+    }
+}
+
+impl NodeHost for Core {
+    fn calls(&self) -> &Arc<Endpoint> {
+        &self.store().calls
+    }
+
+    fn timeout(&self) -> Duration {
+        self.store().config().patience
+    }
+
+    fn fsync(&self) -> Fsync {
+        self.store().fsync()
+    }
+
+    fn shard_count(&self) -> u32 {
+        self.shards()
+    }
+
+    fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
+        self.leader(shard)
+    }
+
+    fn applied_index(&self, shard: ShardId) -> u64 {
+        self.store().cell(shard.0 as usize).status().applied
+    }
+
+    async fn position(&self, shard: ShardId) -> Option<Position> {
+        let probe = self.store().cell_of(shard)?.position();
+        self.store().post_turn(shard.0 as usize);
+        probe.await.ok()
+    }
+
+    async fn sync_log(&self) -> bool {
+        match self.store().running() {
+            Some(running) => running.log.synced().await,
+            None => true,
+        }
+    }
+
+    async fn snapshot(&self, shard: ShardId) -> Result<u64, SnapshotFailure> {
+        let threads = self.store().traffic.snapshots();
+        let done = threads.ok_or(SnapshotFailure::NoReplica)?.request(shard);
+        Ok(done.await.or(Err(SnapshotFailure::Stopping))??.id.index)
+    }
+
+    async fn record_save<T, E>(&self, save: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        match self.store().running() {
+            Some(running) => running.saves.record(save).await,
+            None => save.await,
+        }
     }
 }
 

@@ -113,7 +113,7 @@ impl Store {
             if !notices.iter().any(|notice| is_sent(&notice)) {
                 continue;
             }
-            let connected = self.calls.connected().into_iter();
+            let connected = self.calls.peers().into_iter();
             for node in connected.filter(|node| !members.contains(node)) {
                 outbox.put(node, Kind::Notices, |out| {
                     out.extend_from_slice(&shard.0.to_le_bytes());

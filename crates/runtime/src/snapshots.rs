@@ -12,11 +12,10 @@ use node::transfer::Transfers;
 use node::{SnapshotFailure, SnapshotPolicy, SnapshotStep, Snapshotter};
 use tokio::sync::oneshot;
 use tracing::error;
-use wal::{RealDisk, Snapshots};
+use wal::{RealDisk, SnapshotId, SnapshotReader, Snapshots};
 
 use crate::clock::SystemClock;
 use crate::driver::StoreDriver;
-use crate::saves::DurableSnapshot;
 use crate::store::Store;
 use crate::transfers::{Job, TransferQueue};
 
@@ -26,7 +25,14 @@ const PAUSE_MOST: Duration = Duration::from_millis(2);
 /// the same cut would wait for the disk while clients' writes are paused, and a cut that fails needs no files.
 const CUT_HOLD: Duration = Duration::from_millis(500);
 
-/// A caller of [`Store::snapshot`](crate::Store::snapshot).
+/// A snapshot that is complete and synced.
+pub(crate) struct DurableSnapshot {
+    pub(crate) id: SnapshotId,
+    /// The open file. It stays readable after a newer snapshot has replaced it.
+    pub(crate) reader: SnapshotReader<RealDisk>,
+}
+
+/// A caller of [`SnapshotThreads::request`].
 type Waiter = oneshot::Sender<Result<DurableSnapshot, SnapshotFailure>>;
 
 /// Resolves when a snapshot is durable. While it exists, no other snapshot replaces that one.

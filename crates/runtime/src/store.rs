@@ -5,12 +5,13 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use base::{Clock, Db, NodeId, ShardId};
+use coordinator::calls::Endpoint;
 use meta::{ReplicaStatus, SHARDS_MAX};
 use node::transfer::Settings;
 use node::{Order, Outputs, ReadView, TurnConfig};
 
 use crate::Fsync;
-use crate::calls::Calls;
+use crate::calls::{Answerer, StoreLink};
 use crate::capture::Captures;
 use crate::cell::{Cell, ShardStatus, Taken};
 use crate::cells::Cells;
@@ -74,7 +75,9 @@ pub struct Store {
     active_cores: AtomicUsize,
     running: OnceLock<Arc<Running>>,
     pub(crate) traffic: Traffic,
-    pub(crate) calls: Calls,
+    /// The calls to and from other nodes.
+    pub calls: Arc<Endpoint>,
+    pub(crate) answerer: OnceLock<Answerer>,
     pub(crate) captures: Captures,
     pub(crate) notices: Notices,
     pub(crate) known: Arc<node::KnownSettings>,
@@ -113,14 +116,15 @@ impl Store {
     /// If `config.cores` is 0.
     pub fn new(config: Config) -> Arc<Store> {
         assert!(config.cores > 0, "a store needs a core");
-        Arc::new(Store {
+        Arc::new_cyclic(|store| Store {
+            calls: Endpoint::new(config.node, SystemClock.now(), StoreLink(store.clone())),
             active_cores: AtomicUsize::new(1),
             mailboxes: (0..config.cores).map(|_| Mailbox::default()).collect(),
             config,
             clock: SystemClock,
             running: OnceLock::new(),
             traffic: Traffic::default(),
-            calls: Calls::default(),
+            answerer: OnceLock::new(),
             captures: Captures::default(),
             notices: Notices::default(),
             known: Arc::default(),

@@ -1,13 +1,11 @@
 //! The checks of the fuzz target `peer_messages`.
 
-use std::collections::BTreeSet;
-
-use base::{NodeId, ShardId};
+use base::NodeId;
+use coordinator::message::{self, decode_positions, decode_saved};
 use node::transfer::{Chunk, Fetch};
-use node::{Tally, wire};
+use node::wire;
 
 use crate::capture::message::Message;
-use crate::{replication, saves};
 
 /// Decodes `bytes` as a payload, and as each message of transfers, captures, saves, `WAIT` and notifications.
 ///
@@ -33,17 +31,18 @@ pub fn check_peer_message(bytes: &[u8]) {
         chunk.encode(&mut again);
         assert!(bytes.starts_with(&again));
     }
-    let mut saved = BTreeSet::new();
-    drop(saves::read_answer(bytes, &mut saved));
+    let listed = |kind: u8| match message::Message::decode(&[&[kind], bytes].concat()) {
+        Some(message::Message::Positions(_, shards)) => shards.len(),
+        Some(message::Message::Save(targets)) => targets.len(),
+        _ => 0,
+    };
     let counts = [
-        saved.len(),
-        saves::read_request(bytes).map_or(0, |targets| targets.len()),
-        replication::read_request(bytes).map_or(0, |(_, shards)| shards.len()),
+        (0..=u8::MAX).map(listed).max().unwrap_or(0),
+        decode_saved(bytes).map_or(0, |saved| saved.len()),
+        decode_positions(bytes).map_or(0, |positions| positions.len()),
         wire::Heard::decode_all(bytes).len(),
     ];
     assert!(counts.iter().all(|count| count * 8 <= bytes.len()));
-    let mut tallies = [(ShardId(0), Tally::default())].into();
-    drop(replication::note_positions(from, bytes, &mut tallies));
 }
 
 #[cfg(test)]

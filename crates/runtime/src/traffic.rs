@@ -35,7 +35,7 @@ impl Store {
     pub fn on_peer_event(self: &Arc<Self>, event: peer::Event) {
         match event {
             peer::Event::Greeted(peer) => {
-                self.calls.greeted(peer.node_id);
+                self.calls.connected(peer.node_id);
                 let peer = PeerInfo {
                     node: peer.node_id,
                     name: peer.name,
@@ -69,8 +69,7 @@ impl Store {
         let mut outcome = Ok(());
         for item in wire::items(payload)? {
             match item {
-                Ok(Item::Question(bytes)) => self.questioned(from, bytes),
-                Ok(Item::Answer(bytes)) => self.answered(from, bytes),
+                Ok(item @ (Item::Question(_) | Item::Answer(_))) => self.receive_call(from, item),
                 Ok(Item::Notices(bytes)) => self.told(bytes),
                 Ok(Item::Capture(bytes)) => self.receive_capture(from, bytes),
                 Ok(item) => outcome = dispatch::item(&mut driver, from, item).and(outcome),

@@ -68,6 +68,8 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
                 .pause
                 .change(now, |pauses| pauses.receive(announcement, now));
         }
+        // These are about replicas, and never reach a front end.
+        Message::Positions(..) | Message::Save(_) | Message::ReadIndex(_) => {}
         Message::Monitor => shared.monitors.renew_remote(),
         Message::Call(line) => shared.monitors.push(line, shared.config.output_limit_bytes),
     }
@@ -80,6 +82,6 @@ pub(crate) fn repeat(shared: &Shared) {
     let pause = shared.pause.change(now, |pauses| pauses.repeat(now));
     let monitor = shared.monitors.tick().then_some(Message::Monitor);
     for message in pause.map(Message::Pause).into_iter().chain(monitor) {
-        drop(shared.store().ask_others(&message.encode()));
+        drop(shared.store().broadcast(&message.encode()));
     }
 }

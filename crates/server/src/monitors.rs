@@ -120,7 +120,7 @@ impl Monitors {
             if is_long {
                 line.replace_range(fits.., TRUNCATED);
             }
-            drop(store.ask_others(&Message::Call(line.as_bytes()).encode()));
+            drop(store.broadcast(&Message::Call(line.as_bytes()).encode()));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Publish and subscribe: who listens to what on this node, and how a message reaches all nodes.
 //!
-//! Every message goes to every node ([`runtime::Store::ask_others`]), whose answer is how many it has
+//! Every message goes to every node ([`coordinator::calls`]), whose answer is how many it has
 //! reached there. So whoever subscribed hears all that is published anywhere after his subscription was
 //! confirmed. A message that meets a broken connection is lost, as Redis has it: nothing is kept for those who
 //! are away.
@@ -155,7 +155,7 @@ impl PubSub {
         let messages = publications.messages();
         let answers = store
             .has_peers()
-            .then(|| store.ask_others(&ToPeers::Publish(messages.clone()).encode()));
+            .then(|| store.broadcast(&ToPeers::Publish(messages.clone()).encode()));
         let mut counts: Vec<i64> = self
             .deliver_all(&messages)
             .map(|count| count as i64)
@@ -171,7 +171,7 @@ impl PubSub {
     /// Hands messages to all who listen, on all nodes, and waits for none; how many they have reached here.
     pub(crate) fn publish_unasked(&self, publications: &Publications, store: &Store) -> i64 {
         let messages = publications.messages();
-        drop(store.ask_others(&ToPeers::Publish(messages.clone()).encode()));
+        drop(store.broadcast(&ToPeers::Publish(messages.clone()).encode()));
         self.deliver_all(&messages).sum::<usize>() as i64
     }
 
@@ -209,7 +209,7 @@ impl PubSub {
             Query::CountListeners { kind, names } => {
                 let question =
                     ToPeers::Counts(kind, names.iter().map(Vec::as_slice).collect()).encode();
-                let answers = store.ask_each(&question);
+                let answers = store.broadcast(&question);
                 let counts = names.iter().map(|name| self.count(kind, name) as i64);
                 let mut counts: Vec<i64> = counts.collect();
                 for answer in answers.await {
@@ -229,7 +229,7 @@ impl PubSub {
         pattern: Option<&[u8]>,
         store: &Store,
     ) -> BTreeSet<Vec<u8>> {
-        let answers = store.ask_each(&ToPeers::Names(kind, pattern).encode());
+        let answers = store.broadcast(&ToPeers::Names(kind, pattern).encode());
         let mut names = self.names(kind, pattern);
         for answer in answers.await {
             message::add_names(&answer, &mut names);

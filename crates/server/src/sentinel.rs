@@ -88,7 +88,7 @@ pub(crate) fn observe(shared: &Shared) -> MutexGuard<'_, Discovery> {
         is_running: !shared.loading.is_on() && !cluster.is_stopping,
         has_quorum: matches!(cluster.state, "ok" | "degraded"),
         leaders: store.statuses().iter().map(|shard| shard.leader).collect(),
-        reachable: store.reachable().collect(),
+        reachable: store.calls.reachable().collect(),
         members: cluster.members,
     };
     let mut discovery = shared.sentinel.discovery();
@@ -111,10 +111,9 @@ pub(crate) async fn refer(
     // The client must get an event even if this master fails before the next tick.
     publish_switch(shared, SystemClock.monotonic(), transport);
     if master.node != store.config().node {
-        let call = Arc::clone(store).call(master.node, Message::Referral(host).encode());
-        if tokio::time::timeout(store.config().election / 2, call).await
-            == Ok(Some(message::encode_done(true)))
-        {
+        let (referral, timeout) = (Message::Referral(host), store.config().election / 2);
+        let call = store.calls.call(master.node, &referral.encode(), timeout);
+        if call.answer().await == Ok(message::encode_done(true)) {
             return Some(master);
         }
     }
@@ -128,7 +127,7 @@ pub(crate) async fn refer(
 /// A client on `host` may connect to any node.
 pub(crate) async fn refer_to_all(shared: &Shared, host: IpAddr) {
     shared.sentinel.expect_client(host);
-    let answers = shared.store().ask_others(&Message::Referral(host).encode());
+    let answers = shared.store().broadcast(&Message::Referral(host).encode());
     // One unresponsive node must not fail the lookup.
     tokio::time::timeout(shared.store().config().election / 2, answers)
         .await
@@ -151,11 +150,11 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let state = Some((
             own.clone(),
             is_cut_off,
-            shared.store().reachable().collect::<BTreeSet<_>>(),
+            shared.store().calls.reachable().collect::<BTreeSet<_>>(),
         ));
         if state != last || now >= repeat_at {
             (last, repeat_at) = (state, now + REPEAT);
-            drop(shared.store().ask_others(&Message::Announce(own).encode()));
+            drop(shared.store().broadcast(&Message::Announce(own).encode()));
             if is_cut_off {
                 shared
                     .clients

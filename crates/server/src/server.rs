@@ -272,11 +272,8 @@ impl Server {
         shared.follow_settings();
         let shared = Arc::new(shared);
         let answerer = Arc::downgrade(&shared);
-        shared.store.set_answerer(move |bytes| {
-            match (Message::decode(bytes), answerer.upgrade()) {
-                (Some(message), Some(shared)) => messages::answer(message, &shared),
-                _ => Vec::new(),
-            }
+        shared.store.set_answerer(move |message| {
+            (answerer.upgrade()).map_or_else(Vec::new, |shared| messages::answer(message, &shared))
         });
         Server { shared }
     }
@@ -633,9 +630,9 @@ impl CoreServer {
                 reply
             }
             Asked::Sentinel(lookup) => lookup.carry_out(self).await,
-            Asked::Save => crate::session_commands::save(self.core.store()).await,
-            Asked::Shutdown(shutdown) => shutdown.carry_out(self.core.store()).await,
-            Asked::Replicas(wait) => wait.carry_out(self.core.store()).await,
+            Asked::Save => crate::session_commands::save(&self.core).await,
+            Asked::Shutdown(shutdown) => shutdown.carry_out(&self.core).await,
+            Asked::Replicas(wait) => wait.carry_out(&self.core).await,
             Asked::Purge => {
                 self.core.store().purge_memory().await;
                 Reply::Ok
@@ -649,12 +646,12 @@ impl CoreServer {
                 let answers = self
                     .core
                     .store()
-                    .ask_each(&Message::Client(action, id).encode());
+                    .broadcast(&Message::Client(action, id).encode());
                 Reply::Integer(answers.await.contains(&message::encode_done(true)).into())
             }
             Asked::Clients(query) => query.carry_out(self.core.store()).await,
             Asked::Broadcast(message) => {
-                self.core.store().ask_each(&message).await;
+                self.core.store().broadcast(&message).await;
                 Reply::Ok
             }
             Asked::Events(then) => {

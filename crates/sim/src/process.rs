@@ -1,6 +1,7 @@
 //! One run of a node: the parts that ship, driven by the simulated world instead of threads, sockets and
 //! clocks. What `runtime` does with threads and locks is done here one after the other.
 
+mod calls;
 mod connection;
 mod driver;
 mod follower_reads;

@@ -16,7 +16,6 @@
 //! A refusal begins with a code word: `ERR` (it is wrong as it is), `CLUSTERDOWN` or `TRYAGAIN` (it may be
 //! asked again as it is).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{NodeId, ShardId};
@@ -81,23 +80,6 @@ pub enum AdminCommand {
     Replicas(u32),
 }
 
-/// Commands that were passed on to the leader of shard 0.
-#[derive(Debug)]
-pub(super) struct Asked {
-    next: u64,
-    waiting: BTreeMap<u64, (Ticket, Duration)>,
-}
-
-impl Asked {
-    /// See [`Calls::new`](crate::Calls::new).
-    pub(super) fn new(started: base::Timestamp) -> Asked {
-        Asked {
-            next: started.millis() << 16,
-            waiting: BTreeMap::new(),
-        }
-    }
-}
-
 impl Control {
     pub(super) fn admin(
         &mut self,
@@ -148,45 +130,25 @@ impl Control {
         now: Duration,
         actions: &mut Vec<Action>,
     ) -> Result<(), String> {
-        if self.asked.waiting.len() >= ASKED_MAX {
+        if self.asked.count() >= ASKED_MAX {
             return Err(format!(
                 "TRYAGAIN {ASKED_MAX} admin requests are already pending on this node; nothing was changed"
             ));
         }
-        self.asked.next += 1;
-        let id = self.asked.next;
-        self.asked
-            .waiting
-            .insert(id, (ticket, now + ANSWER_PATIENCE));
+        let id = self.asked.begin(leader, now + ANSWER_PATIENCE, ticket);
         self.send(leader, &Message::Command { id, command }, actions);
         Ok(())
     }
 
-    pub(super) fn hear_answer(
-        &mut self,
-        id: u64,
-        answer: Result<String, String>,
-        actions: &mut Vec<Action>,
-    ) {
-        if let Some((ticket, _)) = self.asked.waiting.remove(&id) {
+    pub(super) fn give_up_on_answers(&mut self, now: Duration, actions: &mut Vec<Action>) {
+        for ticket in self.asked.expire(now) {
+            let answer = Err(
+                "TRYAGAIN the leader of shard 0 did not reply; the command may have been accepted and is safe \
+                 to retry"
+                    .into(),
+            );
             actions.push(Action::AdminReply { ticket, answer });
         }
-    }
-
-    pub(super) fn give_up_on_answers(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        self.asked.waiting.retain(|_, (ticket, until)| {
-            let waits = now < *until;
-            if !waits {
-                let answer = Err(
-                    "TRYAGAIN the leader of shard 0 did not reply; the command may have been accepted and is safe \
-                     to retry"
-                        .into(),
-                );
-                let ticket = *ticket;
-                actions.push(Action::AdminReply { ticket, answer });
-            }
-            waits
-        });
     }
 
     /// Takes a command as far as it can go now, and tells how far that is. For the leader of shard 0.

@@ -131,8 +131,13 @@ pub(crate) async fn confirm_logins(shared: &Shared, store: &Arc<Store>) -> bool 
     let current = if leader == store.config().node {
         store.current_settings_version()
     } else {
-        let call = Arc::clone(store).call(leader, Message::SettingsVersion.encode());
-        let Ok(Some(answer)) = tokio::time::timeout(IN_TOUCH_FOR, call).await else {
+        let question = Message::SettingsVersion.encode();
+        let Ok(answer) = store
+            .calls
+            .call(leader, &question, IN_TOUCH_FOR)
+            .answer()
+            .await
+        else {
             confirmations.lock().asked_at = None;
             return false;
         };

@@ -1,10 +1,9 @@
 //! SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE and SHUTDOWN.
 
-use std::sync::Arc;
-
 use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::refusals;
-use runtime::{SaveScope, Store};
+use coordinator::save::{self, SaveScope};
+use runtime::{Core, Store};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::SessionCommand;
@@ -102,11 +101,12 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
 ];
 
 /// Carries out SAVE.
-pub(crate) async fn save(store: &Arc<Store>) -> Reply<'static> {
+pub(crate) async fn save(core: &Core) -> Reply<'static> {
+    let store = core.store();
     if store.shards() == 0 {
         return refusals::no_shards(&store.why_not());
     }
-    match store.save(SaveScope::Cluster).await {
+    match save::save(core, SaveScope::Cluster).await {
         Ok(()) => Reply::Ok,
         Err(error) => Reply::error(format_args!("ERR {error}")),
     }
@@ -173,9 +173,9 @@ fn shutdown(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
 
 impl Shutdown {
     /// Sends the process the signal that stops a service. After `OK` the connection is to end without a reply.
-    pub(crate) async fn carry_out(self, store: &Arc<Store>) -> Reply<'static> {
+    pub(crate) async fn carry_out(self, core: &Core) -> Reply<'static> {
         if self.save
-            && let Err(error) = store.save(SaveScope::Node).await
+            && let Err(error) = save::save(core, SaveScope::Node).await
             && !self.force
         {
             return Reply::error(format_args!(

@@ -6,7 +6,8 @@ use std::time::Duration;
 use base::ShardId;
 use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::refusals;
-use runtime::{Copies, Fsync, Replication, Store};
+use coordinator::replication::Replication;
+use runtime::{Copies, Core, Fsync};
 
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, parse_integer, refusal};
@@ -175,10 +176,10 @@ pub(crate) struct ReplicaWait {
 
 impl ReplicaWait {
     /// Waits for the copies, the timeout or `CLIENT UNBLOCK`.
-    pub(crate) async fn carry_out(self, store: &Arc<Store>) -> Reply<'static> {
+    pub(crate) async fn carry_out(self, core: &Core) -> Reply<'static> {
         let mut ended_by = None;
         let over = async { ended_by = Some(over(&self.client, self.timeout).await) };
-        let copies = store.replicated(&self.goal, over).await;
+        let copies = self.goal.wait(core, over).await;
         match ended_by {
             Some(error @ Reply::Error(_)) => error,
             _ => reply(copies, self.goal.on_disk),

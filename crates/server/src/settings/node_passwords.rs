@@ -94,7 +94,7 @@ async fn survey(core: &Core, shared: &Shared) -> bool {
     if settings.get("requirepass").is_some() {
         return true;
     }
-    let answers = store.ask_each(&Message::Password.encode()).await;
+    let answers = store.broadcast(&Message::Password.encode()).await;
     let others = answers.iter().filter_map(|it| NodePassword::decode(it));
     let nodes: Vec<_> = own(shared).into_iter().chain(others).collect();
     let changes = changes(&settings, &nodes, members);

@@ -2,20 +2,22 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::future::{pending, poll_fn, ready};
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use base::{ShardId, SlotMap};
+use base::{NodeId, ShardId, SlotMap, Timestamp};
 use commands::cross::{self, Halt};
 use coordinator::Host;
+use coordinator::calls::Endpoint;
 use coordinator::read_index::ReadIndexes;
 use keyspace::{Settings, TransactionId};
 use node::{KnownSettings, Leave};
 use shard::{Commands, Request, Response, Ticket};
 
+use super::calls::Wire;
 use super::follower_reads::ReadQueues;
 use crate::invariants::oracle::Proposals;
 
@@ -35,8 +37,10 @@ pub(super) struct Queues {
 }
 
 /// One user of the queues.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Port {
+    pub(super) calls: Arc<Endpoint>,
+    pub(super) wire: Wire,
     pub(super) queues: Rc<RefCell<Queues>>,
     pub(super) reads: Rc<RefCell<ReadQueues>>,
     pub(super) read_indexes: Rc<ReadIndexes>,
@@ -78,6 +82,21 @@ impl Drop for Waiting<'_> {
 }
 
 impl Port {
+    /// For a process that started at that time.
+    pub(super) fn new(node: NodeId, started: Timestamp, known: &Arc<KnownSettings>) -> Port {
+        let wire = Wire::default();
+        Port {
+            calls: Endpoint::new(node, started, wire.clone()),
+            wire,
+            queues: Rc::default(),
+            reads: Rc::default(),
+            read_indexes: Rc::default(),
+            known: Arc::clone(known),
+            blocking: None,
+            work: None,
+        }
+    }
+
     /// Ends a blocking command, also at the shards that it is sent to later. Returns the one at which it waits now.
     pub(super) fn end_wait(&self, ticket: u64, is_gone: bool) -> Option<ShardId> {
         let mut queues = self.queues.borrow_mut();
@@ -155,9 +174,8 @@ impl Host for Port {
         response
     }
 
-    /// Always lost, which is the hard case: other nodes depend on the cluster map.
-    fn broadcast(&self, _: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
-        ready(Vec::new())
+    fn broadcast(&self, message: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
+        self.calls.broadcast(message)
     }
 
     fn trace_transaction<'c>(&self, id: TransactionId, commands: impl Iterator<Item = &'c [u8]>) {

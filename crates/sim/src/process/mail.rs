@@ -28,6 +28,14 @@ impl Process {
     }
 
     pub(super) fn hear_peer(&mut self, event: PeerEvent, clock: &MachineClock, scene: &mut Scene) {
+        match &event {
+            PeerEvent::Greeted(peer) => self.front.port.calls.connected(peer.node_id),
+            PeerEvent::Lost { node_id, .. } => {
+                self.front.port.calls.lost(*node_id);
+                self.front.is_due = true;
+            }
+            _ => {}
+        }
         let driver = &mut self.driver(scene);
         match event {
             PeerEvent::Greeted(peer) => {
@@ -62,12 +70,8 @@ impl Process {
                 (Item::Raft { shard, bytes }, _) => {
                     u8::from(self.passes_noise(shard, from, bytes, scene))
                 }
-                (Item::Question(body), _) => {
-                    self.answer_read_question(from, body, clock, scene);
-                    0
-                }
-                (Item::Answer(body), _) => {
-                    self.take_read_answer(body);
+                (Item::Question(_) | Item::Answer(_), _) => {
+                    self.receive_call(from, item, clock, scene);
                     0
                 }
                 (Item::Chunk(_), Some(Planted::LostPieces)) => 0,

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Db, ShardId, Timestamp};
@@ -13,7 +12,7 @@ use coordinator::Recovery;
 use coordinator::libraries::Repair;
 use coordinator::read_index::ReadIndexes;
 use coordinator::{Freshness, Hold, Pool, Replicas};
-use node::{KnownSettings, Leave};
+use node::Leave;
 use shard::{Refusal, Response, Ticket};
 
 use super::Process;
@@ -40,7 +39,6 @@ pub enum Caller {
 }
 
 /// See the module.
-#[derive(Default)]
 pub struct FrontEnd {
     connections: BTreeMap<Caller, Connection>,
     pub(super) port: Port,
@@ -62,14 +60,25 @@ pub struct FrontEnd {
 }
 
 impl FrontEnd {
-    /// The front end of a node that knows this about its cluster.
-    pub(super) fn new(known: &Arc<KnownSettings>, lone_follower_reads: bool) -> FrontEnd {
-        let mut front = FrontEnd::default();
+    pub(super) fn new(mut port: Port, lone_follower_reads: bool) -> FrontEnd {
         if lone_follower_reads {
-            front.port.read_indexes = Rc::new(ReadIndexes::for_at_least(1));
+            port.read_indexes = Rc::new(ReadIndexes::for_at_least(1));
         }
-        front.port.known = Arc::clone(known);
-        front
+        FrontEnd {
+            connections: BTreeMap::new(),
+            port,
+            pool: Pool::default(),
+            changes: Vec::new(),
+            repair: None,
+            next_repair: Duration::ZERO,
+            recovery: Recovery::default(),
+            sweeps: Vec::new(),
+            next_recovery: Duration::ZERO,
+            steps: BTreeMap::new(),
+            step_times: BTreeMap::new(),
+            draws: Cell::new(0),
+            is_due: false,
+        }
     }
 
     /// Accepts a connection.
@@ -112,7 +121,7 @@ impl FrontEnd {
         self.connections
             .values()
             .flat_map(|connection| [connection.held_until, connection.blocked_until])
-            .chain([self.port.reads.borrow().next_alarm])
+            .chain([self.port.wire.lock().next_alarm])
             .flatten()
             .min()
     }

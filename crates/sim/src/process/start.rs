@@ -197,13 +197,14 @@ impl Process {
             advertised: address(home.machine),
             version: "sim".into(),
         };
+        let port = super::host::Port::new(identity.node, now.wall, &known);
         let mut process = Process {
             home,
             disk: Arc::clone(disk),
             settings: settings.clone(),
             peers: Peers::start(home.machine, home.process, is_newer, &peer_config, local),
             supervisor,
-            front: super::FrontEnd::new(&known, settings.lone_follower_reads),
+            front: super::FrontEnd::new(port, settings.lone_follower_reads),
             known,
             log: None,
             shards: BTreeMap::new(),

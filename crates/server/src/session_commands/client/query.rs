@@ -150,7 +150,7 @@ fn kill_here(filters: &Filters<'_>, caller: Option<u64>, shared: &Shared) -> u64
 
 impl ClientsQuery {
     pub(crate) async fn carry_out(mut self, store: &Store) -> Reply<'static> {
-        for answer in store.ask_each(&self.message).await {
+        for answer in store.broadcast(&self.message).await {
             match (ClientsAnswer::decode(&answer), &mut self.result) {
                 (Some(ClientsAnswer::Error(text)), _) => return Reply::error(text),
                 (Some(ClientsAnswer::Lines(lines)), Outcome::Listed(all)) => all.push(lines.into()),

@@ -1,0 +1,278 @@
+//! A node's end of the calls in [`crate::message`]: it sends them, pairs answers with callers, and dispatches those of others.
+//!
+//! A call is sent once. From one node to another, calls arrive in the order in which they began. A question or an answer is
+//! the call's id, u64, and the message.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use base::{NodeId, Timestamp};
+use node::Calls;
+use node::wire::{Item, Kind};
+
+use crate::host::{NodeHost, until};
+use crate::message::{Message, Pace, REFUSED};
+use crate::{replication, save};
+
+const BROADCAST_TIMEOUT: Duration = Duration::from_secs(2);
+const RESEND_AFTER: Duration = Duration::from_millis(100);
+/// Beyond this many [`Request`]s, questions for tasks are refused.
+const REQUESTS_MAX: usize = 1 << 16;
+
+/// The connections and the monotonic clock of a driver.
+pub trait Link: Send + Sync {
+    /// Queues an item that consists of these parts; false if it certainly will not arrive.
+    fn send(&self, to: NodeId, kind: Kind, parts: &[&[u8]]) -> bool;
+    /// The present time.
+    fn monotonic(&self) -> Duration;
+    /// Resolves after that time.
+    fn sleep(&self, time: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+}
+
+/// Why a call has no answer. It may have had its effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    /// The call could not be sent, or the connection was lost.
+    #[error("the node cannot be reached")]
+    Unreachable,
+    /// Its deadline has passed.
+    #[error("the request timed out")]
+    TimedOut,
+}
+
+type Outcome = Result<Vec<u8>, CallError>;
+type Caller = Arc<Mutex<(Option<Outcome>, Option<Waker>)>>;
+
+/// See the module. All threads of a node share one.
+pub struct Endpoint {
+    /// This node.
+    pub node: NodeId,
+    pub(crate) link: Box<dyn Link>,
+    connected: Mutex<BTreeSet<NodeId>>,
+    calls: Mutex<Calls<Caller>>,
+    /// Each [`Request`] holds a reference.
+    requests: Arc<()>,
+}
+
+impl Endpoint {
+    /// For a process that started at that time.
+    pub fn new(node: NodeId, started: Timestamp, link: impl Link + 'static) -> Arc<Endpoint> {
+        Arc::new(Endpoint {
+            node,
+            link: Box::new(link),
+            connected: Mutex::default(),
+            calls: Mutex::new(Calls::new(started)),
+            requests: Arc::default(),
+        })
+    }
+
+    /// There is a connection to a node.
+    pub fn connected(&self, node: NodeId) {
+        lock(&self.connected).insert(node);
+    }
+
+    /// The connection to a node is lost.
+    pub fn lost(&self, node: NodeId) {
+        lock(&self.connected).remove(&node);
+        self.end(|calls| calls.lost(node), Err(CallError::Unreachable));
+    }
+
+    /// The nodes that there is a connection to.
+    pub fn peers(&self) -> BTreeSet<NodeId> {
+        lock(&self.connected).clone()
+    }
+
+    /// Whether there are any.
+    pub fn has_peers(&self) -> bool {
+        !lock(&self.connected).is_empty()
+    }
+
+    /// This node and its [`Endpoint::peers`].
+    pub fn reachable(&self) -> impl Iterator<Item = NodeId> + use<> {
+        self.peers().into_iter().chain([self.node])
+    }
+
+    /// Sends an encoded [`Message`] to another node at once. With [`Duration::MAX`], the call lasts as long as the connection.
+    pub fn call(self: &Arc<Self>, node: NodeId, message: &[u8], timeout: Duration) -> Call {
+        self.begin(node, timeout, |id| {
+            self.link.send(node, Kind::Question, &[&id, message])
+        })
+    }
+
+    /// Calls all peers at once, even if the future is dropped. Resolves to the answers that arrive in time.
+    pub fn broadcast(
+        self: &Arc<Self>,
+        message: &[u8],
+    ) -> impl Future<Output = Vec<Vec<u8>>> + use<> {
+        let call = |node| self.call(node, message, BROADCAST_TIMEOUT);
+        let calls: Vec<Call> = self.peers().into_iter().map(call).collect();
+        async move {
+            let mut answers = Vec::new();
+            for call in calls {
+                answers.extend(call.answer().await);
+            }
+            answers
+        }
+    }
+
+    fn begin(
+        self: &Arc<Self>,
+        node: NodeId,
+        timeout: Duration,
+        send: impl FnOnce([u8; 8]) -> bool,
+    ) -> Call {
+        let (caller, deadline) = (
+            Caller::default(),
+            self.link.monotonic().saturating_add(timeout),
+        );
+        let id = lock(&self.calls).begin(node, deadline, Arc::clone(&caller));
+        // Checked after the call is registered, so that `lost` cannot miss it.
+        let is_reachable = lock(&self.connected).contains(&node);
+        if !is_reachable || !send(id.to_le_bytes()) {
+            self.end(|calls| calls.end(node, id), Err(CallError::Unreachable));
+        }
+        let endpoint = Arc::clone(self);
+        Call {
+            endpoint,
+            node,
+            id,
+            deadline,
+            caller,
+        }
+    }
+
+    /// Wakes the callers that `take` returns.
+    fn end<I>(&self, take: impl FnOnce(&mut Calls<Caller>) -> I, outcome: Result<&[u8], CallError>)
+    where
+        I: IntoIterator<Item = Caller>,
+    {
+        let callers = take(&mut lock(&self.calls));
+        for caller in callers {
+            let ended = (Some(outcome.map(<[u8]>::to_vec)), None);
+            let (_, waker) = std::mem::replace(&mut *lock(&caller), ended);
+            waker.into_iter().for_each(Waker::wake);
+        }
+    }
+
+    /// Takes a question or an answer. `answer` gets the questions of [`Pace::Inline`]; the others are returned.
+    pub fn receive(
+        &self,
+        from: NodeId,
+        item: Item<'_>,
+        answer: impl FnOnce(Message<'_>) -> Vec<u8>,
+    ) -> Option<Request> {
+        let (Item::Question(body) | Item::Answer(body)) = item else {
+            return None;
+        };
+        let (id, message) = body.split_first_chunk()?;
+        let (id, pace) = (u64::from_le_bytes(*id), Pace::of(message));
+        if let Item::Answer(_) = item {
+            self.end(|calls| calls.end(from, id), Ok(message));
+        } else if pace == Pace::Inline {
+            self.answer(
+                from,
+                id,
+                &Message::decode(message).map_or_else(Vec::new, answer),
+            );
+        } else if pace == Pace::Task && Arc::strong_count(&self.requests) > REQUESTS_MAX {
+            self.answer(from, id, REFUSED);
+        } else {
+            let (message, _count) = (message.to_vec(), Arc::clone(&self.requests));
+            return Some(Request {
+                pace,
+                from,
+                id,
+                message,
+                _count,
+            });
+        }
+        None
+    }
+
+    fn answer(&self, to: NodeId, id: u64, answer: &[u8]) -> bool {
+        (self.link).send(to, Kind::Answer, &[&id.to_le_bytes(), answer])
+    }
+}
+
+/// A call in flight. Dropping it discards the answer.
+pub struct Call {
+    endpoint: Arc<Endpoint>,
+    node: NodeId,
+    id: u64,
+    deadline: Duration,
+    caller: Caller,
+}
+
+impl Call {
+    /// Waits for the answer.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn answer(self) -> Outcome {
+        let mut ended = poll_fn(|context| {
+            let (outcome, waker) = &mut *lock(&self.caller);
+            *waker = Some(context.waker().clone());
+            outcome.take().map_or(Poll::Pending, Poll::Ready)
+        });
+        let (link, deadline) = (&self.endpoint.link, self.deadline);
+        if deadline != Duration::MAX {
+            let timer = async { link.sleep(deadline.saturating_sub(link.monotonic())).await };
+            if let Some(outcome) = until(timer, &mut ended).await {
+                return outcome;
+            }
+            (self.endpoint).end(|calls| calls.expire(deadline), Err(CallError::TimedOut));
+        }
+        ended.await
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        lock(&self.endpoint.calls).end(self.node, self.id);
+    }
+}
+
+/// A call of another node that takes time to answer.
+pub struct Request {
+    /// Whether it is for [`Request::answer`] or [`Request::serve`].
+    pub pace: Pace,
+    from: NodeId,
+    id: u64,
+    message: Vec<u8>,
+    _count: Arc<()>,
+}
+
+impl Request {
+    /// Answers a question of [`Pace::Blocking`].
+    pub fn answer(self, endpoint: &Endpoint, answer: impl FnOnce(Message<'_>) -> Vec<u8>) {
+        let answer = Message::decode(&self.message).map_or_else(Vec::new, answer);
+        endpoint.answer(self.from, self.id, &answer);
+    }
+
+    /// Answers any other call. The futures must be started in the order of arrival, and run to their end.
+    pub async fn serve(self, host: &impl NodeHost) {
+        let (from, id, calls) = (self.from, self.id, host.calls());
+        let answer = match Message::decode(&self.message) {
+            Some(Message::Positions(sync, shards)) => {
+                replication::answer(host, sync, &shards).await
+            }
+            Some(Message::Save(targets)) => save::answer(host, &targets).await,
+            _ => REFUSED.to_vec(),
+        };
+        // The caller has no deadline, so a full send queue must not lose the answer.
+        while !calls.answer(from, id, &answer) && calls.peers().contains(&from) {
+            calls.link.sleep(RESEND_AFTER).await;
+        }
+    }
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests;
