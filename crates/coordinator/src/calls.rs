@@ -14,8 +14,9 @@ use base::{NodeId, Timestamp};
 use node::Calls;
 use node::wire::{Item, Kind};
 
-use crate::host::{NodeHost, until};
-use crate::message::{Message, Pace, REFUSED};
+use crate::capture::{self, Files};
+use crate::host::until;
+use crate::message::{Capture, Message, Pace, REFUSED};
 use crate::{replication, save};
 
 const BROADCAST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -86,63 +87,54 @@ impl Endpoint {
         lock(&self.connected).clone()
     }
 
-    /// Whether there are any.
-    pub fn has_peers(&self) -> bool {
-        !lock(&self.connected).is_empty()
-    }
-
     /// This node and its [`Endpoint::peers`].
     pub fn reachable(&self) -> impl Iterator<Item = NodeId> + use<> {
         self.peers().into_iter().chain([self.node])
     }
 
     /// Sends an encoded [`Message`] to another node at once. With [`Duration::MAX`], the call lasts as long as the connection.
-    pub fn call(self: &Arc<Self>, node: NodeId, message: &[u8], timeout: Duration) -> Call {
-        self.begin(node, timeout, |id| {
-            self.link.send(node, Kind::Question, &[&id, message])
-        })
+    pub fn call(
+        self: &Arc<Self>,
+        to: NodeId,
+        message: &[u8],
+        timeout: Duration,
+    ) -> impl Future<Output = Outcome> + use<> {
+        let send = |id: u64| (self.link).send(to, Kind::Question, &[&id.to_le_bytes(), message]);
+        self.begin(to, timeout, &|id| to != self.node && send(id)).1
     }
 
     /// Calls all peers at once, even if the future is dropped. Resolves to the answers that arrive in time.
-    pub fn broadcast(
-        self: &Arc<Self>,
-        message: &[u8],
-    ) -> impl Future<Output = Vec<Vec<u8>>> + use<> {
-        let call = |node| self.call(node, message, BROADCAST_TIMEOUT);
-        let calls: Vec<Call> = self.peers().into_iter().map(call).collect();
+    pub fn broadcast(self: &Arc<Self>, bytes: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> + use<> {
+        let call = |node| self.call(node, bytes, BROADCAST_TIMEOUT);
+        let calls: Vec<_> = self.peers().into_iter().map(call).collect();
         async move {
             let mut answers = Vec::new();
             for call in calls {
-                answers.extend(call.answer().await);
+                answers.extend(call.await);
             }
             answers
         }
     }
 
-    fn begin(
+    /// `send` gets the call's id, which is also returned.
+    pub(crate) fn begin(
         self: &Arc<Self>,
-        node: NodeId,
+        to: NodeId,
         timeout: Duration,
-        send: impl FnOnce([u8; 8]) -> bool,
-    ) -> Call {
-        let (caller, deadline) = (
-            Caller::default(),
-            self.link.monotonic().saturating_add(timeout),
-        );
-        let id = lock(&self.calls).begin(node, deadline, Arc::clone(&caller));
+        send: &dyn Fn(u64) -> bool,
+    ) -> (u64, impl Future<Output = Outcome> + use<>) {
+        let (caller, now) = (Caller::default(), self.link.monotonic());
+        let deadline = now.saturating_add(timeout);
+        let id = lock(&self.calls).begin(to, deadline, Arc::clone(&caller));
         // Checked after the call is registered, so that `lost` cannot miss it.
-        let is_reachable = lock(&self.connected).contains(&node);
-        if !is_reachable || !send(id.to_le_bytes()) {
-            self.end(|calls| calls.end(node, id), Err(CallError::Unreachable));
+        let is_reachable = to == self.node || lock(&self.connected).contains(&to);
+        if !is_reachable || !send(id) {
+            self.end(|calls| calls.end(to, id), Err(CallError::Unreachable));
         }
-        let endpoint = Arc::clone(self);
-        Call {
-            endpoint,
-            node,
+        (
             id,
-            deadline,
-            caller,
-        }
+            InFlight(Arc::clone(self), to, id).wait(caller, deadline),
+        )
     }
 
     /// Wakes the callers that `take` returns.
@@ -158,26 +150,30 @@ impl Endpoint {
         }
     }
 
-    /// Takes a question or an answer. `answer` gets the questions of [`Pace::Inline`]; the others are returned.
+    /// Takes an item of a peer's payload. `answer` gets the questions of [`Pace::Inline`]; other requests are returned.
     pub fn receive(
         &self,
         from: NodeId,
         item: Item<'_>,
         answer: impl FnOnce(Message<'_>) -> Vec<u8>,
     ) -> Option<Request> {
-        let (Item::Question(body) | Item::Answer(body)) = item else {
-            return None;
+        let (id, message, pace, is_answer) = match item {
+            Item::Question(body) | Item::Answer(body) => {
+                let (id, rest) = body.split_first_chunk()?;
+                let is_answer = matches!(item, Item::Answer(_));
+                (u64::from_le_bytes(*id), rest, Pace::of(rest), is_answer)
+            }
+            Item::Capture(body) => {
+                let (id, _, message) = Capture::decode(body)?;
+                (id, body, Pace::Capture, message.is_answer())
+            }
+            _ => return None,
         };
-        let (id, message) = body.split_first_chunk()?;
-        let (id, pace) = (u64::from_le_bytes(*id), Pace::of(message));
-        if let Item::Answer(_) = item {
+        if is_answer {
             self.end(|calls| calls.end(from, id), Ok(message));
         } else if pace == Pace::Inline {
-            self.answer(
-                from,
-                id,
-                &Message::decode(message).map_or_else(Vec::new, answer),
-            );
+            let answer = Message::decode(message).map_or_else(Vec::new, answer);
+            self.answer(from, id, &answer);
         } else if pace == Pace::Task && Arc::strong_count(&self.requests) > REQUESTS_MAX {
             self.answer(from, id, REFUSED);
         } else {
@@ -198,41 +194,31 @@ impl Endpoint {
     }
 }
 
-/// A call in flight. Dropping it discards the answer.
-pub struct Call {
-    endpoint: Arc<Endpoint>,
-    node: NodeId,
-    id: u64,
-    deadline: Duration,
-    caller: Caller,
-}
+/// Ends a call whose caller has gone.
+struct InFlight(Arc<Endpoint>, NodeId, u64);
 
-impl Call {
-    /// Waits for the answer.
-    ///
-    /// # Errors
-    /// [`CallError`].
-    pub async fn answer(self) -> Outcome {
+impl InFlight {
+    async fn wait(self, caller: Caller, deadline: Duration) -> Outcome {
         let mut ended = poll_fn(|context| {
-            let (outcome, waker) = &mut *lock(&self.caller);
+            let (outcome, waker) = &mut *lock(&caller);
             *waker = Some(context.waker().clone());
             outcome.take().map_or(Poll::Pending, Poll::Ready)
         });
-        let (link, deadline) = (&self.endpoint.link, self.deadline);
+        let link = &self.0.link;
         if deadline != Duration::MAX {
             let timer = async { link.sleep(deadline.saturating_sub(link.monotonic())).await };
             if let Some(outcome) = until(timer, &mut ended).await {
                 return outcome;
             }
-            (self.endpoint).end(|calls| calls.expire(deadline), Err(CallError::TimedOut));
+            (self.0).end(|calls| calls.expire(deadline), Err(CallError::TimedOut));
         }
         ended.await
     }
 }
 
-impl Drop for Call {
+impl Drop for InFlight {
     fn drop(&mut self) {
-        lock(&self.endpoint.calls).end(self.node, self.id);
+        lock(&self.0.calls).end(self.1, self.2);
     }
 }
 
@@ -254,8 +240,13 @@ impl Request {
     }
 
     /// Answers any other call. The futures must be started in the order of arrival, and run to their end.
-    pub async fn serve(self, host: &impl NodeHost) {
+    pub async fn serve(self, host: &impl Files) {
         let (from, id, calls) = (self.from, self.id, host.calls());
+        if self.pace == Pace::Capture
+            && let Some(request) = Capture::decode(&self.message)
+        {
+            return capture::serve(host, from, request).await;
+        }
         let answer = match Message::decode(&self.message) {
             Some(Message::Positions(sync, shards)) => {
                 replication::answer(host, sync, &shards).await
@@ -270,7 +261,7 @@ impl Request {
     }
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

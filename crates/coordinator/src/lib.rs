@@ -15,6 +15,7 @@
 pub mod acl;
 mod batch;
 pub mod calls;
+pub mod capture;
 pub mod cluster;
 mod cross;
 mod fence;

@@ -1,36 +1,14 @@
 //! The table of calls between nodes, which [`crate::calls`] carries. They are in no log.
 //!
-//! A message starts with its kind. Integers are little-endian, and a string has its length as a u32 before it. An unknown
-//! message gets an empty answer. Records and lists are those of [`base::field`]. A number is never reused: the row of a retired
-//! call stays.
-//!
-//! | kind | fields | answer |
-//! | --- | --- | --- |
-//! | 1 publish | per message: sharded u8, channel, payload | receivers, u32 each |
-//! | 2 names | topic kind u8, then 1 and a pattern, or 0 | the names |
-//! | 3 counts | topic kind u8, names | subscribers, u32 each |
-//! | 32 positions | a record: sync u8, the list of shards, u32 each; format 2 | [`encode_positions`], or [`REFUSED`] |
-//! | 33 save | a record: the list of indexes, u64 each; format 2 | [`encode_saved`], or [`REFUSED`] |
-//! | 34 read index | shards, a varint each | see [`crate::read_index`] |
-//! | 56 announce | [`Announcement`] | empty |
-//! | 57 referral | an IPv6 or IPv4-mapped address, 16 bytes | 1 |
-//! | 64 settings | [`keyspace::Settings::encode`] | empty |
-//! | 65 client | action u8, client id u64 | 1 if it was done, or 0 |
-//! | 66 clients | the arguments of `CLIENT LIST` or `CLIENT KILL` | [`ClientsAnswer`] |
-//! | 67 pause | [`PauseAnnouncement`] | empty |
-//! | 68 monitor | | empty |
-//! | 69 call | a line for `MONITOR` | empty |
-//! | 70 idle time | shard u32, database u8, key | [`crate::idle_time::answer`] |
-//! | 71 scan | the fingerprint of an assignment of slots, u64; format 3 | 1 if a recent scan had another, or 0 |
-//! | 80 settings version | | from the leader of shard 0 the version, u64; from others 0 |
-//! | 81 password | format 3 | [`NodePassword`]; empty from a node that has not joined |
-//! | 82 settings change | a version, u64; per change: 1, name and text, or 0 and name; format 3 | 1 if the node has the result, or 0 |
+//! A message starts with its number, and each variant of [`Message`] describes the rest. Integers are little-endian, a string has
+//! its length as a u32 before it, and records and lists are those of [`base::field`]. The answer is empty unless the variant names
+//! one, and from a node that does not know the number. A number is never reused: the constant of a retired call stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use base::field::{DecodeError, Fields, put_list, put_record, put_text, put_u32, put_u64};
-use base::{Db, ShardId, varint};
+use base::{Db, NodeId, ShardId, varint};
 use node::Position;
 
 use crate::acl::Password;
@@ -70,6 +48,8 @@ pub enum Pace {
     Blocking,
     /// By a task of the coordinator, because it waits for replicas or the disk.
     Task,
+    /// By such a task too. It is a [`Capture`].
+    Capture,
 }
 
 impl Pace {
@@ -82,32 +62,33 @@ impl Pace {
     }
 }
 
-/// See the module.
+/// A question to another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<'m> {
-    /// Deliver these in order.
+    /// Deliver these in order. Each: sharded u8, channel, payload. Answer: [`encode_counts`] of the receivers.
     Publish(Vec<Published<'m>>),
-    /// List the topics that have subscribers and match the pattern, if there is one.
+    /// List the topics that have subscribers. Topic kind u8, then 1 and a pattern, or 0. Answer: [`encode_names`].
     Names(TopicKind, Option<&'m [u8]>),
-    /// Count the subscribers of these topics.
+    /// Count the subscribers of these topics. Topic kind u8, names. Answer: [`encode_counts`].
     Counts(TopicKind, Vec<&'m [u8]>),
-    /// Report the positions of your replicas of these shards; if the flag is set, once they are synced.
+    /// Report your replicas' positions. A record: sync first u8, a list of shards, u32 each; format 2. Answer: [`encode_positions`].
     Positions(bool, BTreeSet<ShardId>),
-    /// Take snapshots that reach these log indexes, one for each shard.
+    /// Take snapshots that reach these indexes, one per shard. A record with their list, u64 each; format 2. Answer: [`encode_saved`].
     Save(Vec<u64>),
-    /// Report how those of these shards stand whose lease you hold.
+    /// Report those of these shards whose lease you hold. A varint each. Answer: [`crate::read_index::answer`].
     ReadIndex(Vec<ShardId>),
-    /// Adopt these encoded settings.
+    /// Adopt these settings, as [`keyspace::Settings::encode`] writes them.
     Settings(&'m [u8]),
-    /// Make these changes if your settings have this version.
+    /// If your settings have this version, u64, make these changes. Each: 1, name and text, or 0 and name; format 3. Answer: 1 if
+    /// the node has the result, or 0.
     SettingsChange(u64, Vec<(&'m str, Option<&'m [u8]>)>),
-    /// Act on the client with this id.
+    /// Act on a client. Action u8, client id u64. Answer: 1 if it was done, or 0.
     Client(ClientAction, u64),
     /// Record the sender's addresses and health.
     Announce(Announcement),
-    /// Expect a Sentinel client from this host.
+    /// Expect a Sentinel client from this host. An IPv6 or IPv4-mapped address, 16 bytes. Answer: 1.
     Referral(IpAddr),
-    /// Run this call of `CLIENT LIST` or `CLIENT KILL`, from its subcommand on, on your clients.
+    /// Run `CLIENT LIST` or `CLIENT KILL` on your clients. Its arguments, from the subcommand on. Answer: [`ClientsAnswer`].
     Clients(Vec<&'m [u8]>),
     /// Merge the sender's state of `CLIENT PAUSE`.
     Pause(PauseAnnouncement),
@@ -115,14 +96,102 @@ pub enum Message<'m> {
     Monitor,
     /// Show this line to your monitors.
     Call(&'m [u8]),
-    /// Tell how long your replica of the shard has not used the key.
+    /// Report how long your replica has not used a key. Shard u32, database u8, key. Answer: [`crate::idle_time::answer`].
     IdleTime(ShardId, Db, &'m [u8]),
-    /// Pass this to [`Scans::note`](crate::cluster::Scans::note).
+    /// Note a scan. The fingerprint of its assignment of slots, u64; format 3. Answer: 1 if a recent scan had another, or 0.
     Scan(u64),
-    /// Report the version of the settings, if you lead shard 0.
+    /// Report the version of the settings. Answer: the version, u64, from the leader of shard 0; 0 from others.
     SettingsVersion,
-    /// Report your `redis.password`.
+    /// Report your `redis.password`; format 3. Answer: [`NodePassword`], once the node has joined.
     Password,
+}
+
+/// A request or an answer of a [`crate::capture`]. These have a kind of item, and numbers, of their own; format 2.
+///
+/// # Layout
+/// Kind u8, the call's id u64, shard u32, two u64 arguments, then bytes to the end.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Capture {
+    /// 1, retired: only nodes of format 2 send it. Answered by `Index` at the leader, by `Redirect` elsewhere.
+    ReadIndex,
+    /// 10: answered by `Index` once the replica has applied this index and writes no snapshot for another capture.
+    Ready(u64),
+    /// 11: begins a snapshot at or after this index. Answered by `Index`, or by `Occupied` if another capture came first.
+    Begin(u64),
+    /// 2: names the id of a `Begin`. Answered by `Index` once the snapshot is written.
+    Open(u64),
+    /// 3: names that id, after `Open`, and a chunk. Answered by `Chunk`.
+    Read(u64, u64),
+    /// 4: has the id of a `Begin` as its own. Not answered.
+    Close,
+    /// 5: a log index.
+    Index(u64),
+    /// 6: the leader.
+    Redirect(NodeId),
+    /// 7: empty past the end.
+    Chunk(Vec<u8>),
+    /// 8: why the request cannot be served now.
+    Unavailable(String),
+    /// 9: why the file cannot be written or read.
+    Disk(String),
+    /// 12: see `Begin`.
+    Occupied,
+}
+
+impl Capture {
+    fn fields(&self) -> (u8, u64, u64, &[u8]) {
+        match self {
+            Capture::ReadIndex => (1, 0, 0, &[]),
+            Capture::Open(file) => (2, *file, 0, &[]),
+            Capture::Read(file, chunk) => (3, *file, *chunk, &[]),
+            Capture::Close => (4, 0, 0, &[]),
+            Capture::Index(index) => (5, *index, 0, &[]),
+            Capture::Redirect(node) => (6, node.0, 0, &[]),
+            Capture::Chunk(bytes) => (7, 0, 0, bytes),
+            Capture::Unavailable(reason) => (8, 0, 0, reason.as_bytes()),
+            Capture::Disk(reason) => (9, 0, 0, reason.as_bytes()),
+            Capture::Ready(index) => (10, *index, 0, &[]),
+            Capture::Begin(index) => (11, *index, 0, &[]),
+            Capture::Occupied => (12, 0, 0, &[]),
+        }
+    }
+
+    pub(crate) fn is_answer(&self) -> bool {
+        matches!(self.fields().0, 5..=9 | 12)
+    }
+
+    /// The bytes to send.
+    pub fn encode(&self, id: u64, shard: ShardId) -> Vec<u8> {
+        let (kind, first, second, bytes) = self.fields();
+        let [id, first, second] = [id, first, second].map(u64::to_le_bytes);
+        let shard = shard.0.to_le_bytes();
+        [&[kind][..], &id, &shard, &first, &second, bytes].concat()
+    }
+
+    /// Also returns the id and the shard. `None` if it is truncated, or of an unknown kind.
+    pub fn decode(bytes: &[u8]) -> Option<(u64, ShardId, Capture)> {
+        let mut it = Fields(bytes);
+        let (kind, id) = (it.u8("kind").ok()?, it.u64("id").ok()?);
+        let shard = shard(&mut it).ok()?;
+        let (first, second) = (it.u64("first").ok()?, it.u64("second").ok()?);
+        let text = || String::from_utf8_lossy(it.rest()).into_owned();
+        let message = match kind {
+            1 => Capture::ReadIndex,
+            2 => Capture::Open(first),
+            3 => Capture::Read(first, second),
+            4 => Capture::Close,
+            5 => Capture::Index(first),
+            6 => Capture::Redirect(NodeId(first)),
+            7 => Capture::Chunk(it.rest().to_vec()),
+            8 => Capture::Unavailable(text()),
+            9 => Capture::Disk(text()),
+            10 => Capture::Ready(first),
+            11 => Capture::Begin(first),
+            12 => Capture::Occupied,
+            _ => return None,
+        };
+        Some((id, shard, message))
+    }
 }
 
 /// The answer to [`Message::Password`]: two strings, the name and [`Password::text`], which is empty for none.
@@ -256,9 +325,8 @@ impl<'m> Message<'m> {
             }
             Message::Save(targets) => {
                 out.push(SAVE);
-                put_record(&mut out, |out| {
-                    put_list(out, targets.iter().copied(), put_u64)
-                });
+                let targets = targets.iter().copied();
+                put_record(&mut out, |out| put_list(out, targets, put_u64));
             }
             Message::ReadIndex(shards) => {
                 out.push(READ_INDEX);
@@ -451,10 +519,8 @@ pub fn encode_positions(positions: &BTreeMap<ShardId, Position>) -> Vec<u8> {
 /// Reads such an answer.
 pub fn decode_positions(answer: &[u8]) -> Option<BTreeMap<ShardId, Position>> {
     let mut fields = Fields::of_record(answer, "answer").ok()?;
-    list(&mut fields, "positions", |it| {
-        Ok((shard(it)?, Position::decode(it)?))
-    })
-    .ok()
+    let position = |it: &mut Fields<'_>| Ok((shard(it)?, Position::decode(it)?));
+    list(&mut fields, "positions", position).ok()
 }
 
 /// The answer to [`Message::Save`]: a record with the error as a text, empty for none, and the list of saved shards, u32 each.
@@ -462,11 +528,8 @@ pub fn encode_saved(outcome: Result<Vec<ShardId>, String>) -> Vec<u8> {
     let mut out = Vec::new();
     put_record(&mut out, |out| {
         put_text(out, outcome.as_ref().err().map_or("", String::as_str));
-        put_list(
-            out,
-            outcome.unwrap_or_default().iter().map(|it| it.0),
-            put_u32,
-        );
+        let saved = outcome.unwrap_or_default();
+        put_list(out, saved.iter().map(|shard| shard.0), put_u32);
     });
     out
 }
@@ -572,6 +635,22 @@ mod tests {
             assert_eq!(decode_saved(&encode_saved(outcome.clone())), outcome);
         }
         assert!(decode_saved(REFUSED).is_err() && decode_positions(REFUSED).is_none());
+    }
+
+    #[test]
+    fn every_kind_of_capture_round_trips_and_truncation_is_refused() {
+        let mut known = 0;
+        for kind in 0..=u8::MAX {
+            let bytes: Vec<u8> = [kind].into_iter().chain(1..40).collect();
+            assert!((0..29).all(|len| Capture::decode(&bytes[..len]).is_none()));
+            if let Some((id, shard, message)) = Capture::decode(&bytes) {
+                let again = message.encode(id, shard);
+                assert_eq!(again[..13], bytes[..13]);
+                assert_eq!(Capture::decode(&again), Some((id, shard, message)));
+                known += 1;
+            }
+        }
+        assert_eq!(known, 12);
     }
 
     #[test]

@@ -55,12 +55,12 @@ impl Replication {
                 host.sleep(pause).await;
             }
             match node == calls.node {
-                true => Ok(answer(host, self.on_disk, &self.shards).await),
-                false => calls.call(node, request, Duration::MAX).answer().await,
+                true => (node, Ok(answer(host, self.on_disk, &self.shards).await)),
+                false => (node, calls.call(node, request, Duration::MAX).await),
             }
         };
-        let mut tallies =
-            BTreeMap::from_iter(shards.map(|shard| (*shard, Tally::new(self.on_disk))));
+        let tallies = shards.map(|shard| (*shard, Tally::new(self.on_disk)));
+        let mut tallies: BTreeMap<_, _> = tallies.collect();
         // Each node has one request in flight, so a slow one delays no other.
         let mut in_flight = BTreeMap::new();
         let (started, mut pause, mut over) = (calls.link.monotonic(), None, pin!(over));
@@ -69,9 +69,7 @@ impl Replication {
                 (in_flight.entry(node)).or_insert_with(|| Box::pin(ask(node, pause)));
             }
             let next = poll_fn(|context| {
-                let mut polled = in_flight
-                    .iter_mut()
-                    .map(|(node, ask)| ask.as_mut().poll(context).map(|answer| (*node, answer)));
+                let mut polled = in_flight.values_mut().map(|it| it.as_mut().poll(context));
                 polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
             });
             let Some((node, answer)) = until(&mut over, next).await else {

@@ -49,22 +49,20 @@ pub async fn save(host: &impl NodeHost, scope: SaveScope) -> Result<(), SaveErro
         let target = |shard| barrier.get(&shard).map_or(0, |(_, index)| *index);
         let targets: Vec<u64> = shards.clone().map(target).collect();
         let request = Message::Save(targets.clone()).encode();
-        let peers = calls
-            .peers()
-            .into_iter()
-            .filter(|_| scope == SaveScope::Cluster);
-        let others =
-            Vec::from_iter(peers.map(|node| (node, calls.call(node, &request, Duration::MAX))));
+        let mut peers = calls.peers();
+        peers.retain(|_| scope == SaveScope::Cluster);
+        let call = |node| (node, calls.call(node, &request, Duration::MAX));
+        let others: Vec<_> = peers.into_iter().map(call).collect();
         let (mut saved, own) = (BTreeSet::new(), save_replicas(host, &targets).await);
         let mut outcomes = vec![(calls.node, own.map_err(|failure| failure.to_string()))];
         for (node, call) in others {
-            let answer = call.answer().await.ok().filter(|answer| !answer.is_empty());
+            let answer = call.await.ok().filter(|answer| !answer.is_empty());
             outcomes.extend(answer.map(|answer| (node, decode_saved(&answer))));
         }
         for (node, outcome) in outcomes {
             saved.extend(outcome.map_err(|reason| SaveError::Node(node, reason))?);
         }
-        match { shards }.find(|shard| !saved.contains(shard)) {
+        match shards.clone().find(|shard| !saved.contains(shard)) {
             Some(shard) if scope == SaveScope::Cluster => Err(SaveError::NoReplica(shard)),
             _ => Ok(()),
         }

@@ -22,10 +22,12 @@ impl Link for StoreLink {
         let Some(store) = self.0.upgrade() else {
             return false;
         };
+        if to == store.config().node && kind == Kind::Capture {
+            store.receive_call(to, Item::Capture(&parts.concat()));
+            return true;
+        }
         let mut outbox = Outbox::default();
-        outbox.put(to, kind, |out| {
-            parts.iter().for_each(|part| out.extend_from_slice(part))
-        });
+        outbox.put(to, kind, |out| parts.iter().for_each(|it| out.extend(*it)));
         store.traffic.send_all(&mut outbox)
     }
 
@@ -48,7 +50,7 @@ impl Store {
 
     /// Whether this node is connected to another one.
     pub fn has_peers(&self) -> bool {
-        self.calls.has_peers()
+        !self.calls.peers().is_empty()
     }
 
     /// See [`Endpoint::broadcast`](coordinator::calls::Endpoint::broadcast).
@@ -62,9 +64,8 @@ impl Store {
         };
         if request.pace == Pace::Blocking {
             let store = Arc::clone(self);
-            tokio::task::spawn_blocking(move || {
-                request.answer(&store.calls, |it| store.answer(it))
-            });
+            let answer = move || request.answer(&store.calls, |it| store.answer(it));
+            tokio::task::spawn_blocking(answer);
         } else {
             self.spawn_on_core(async move |core| request.serve(core).await);
         }

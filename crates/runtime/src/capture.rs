@@ -1,33 +1,21 @@
-//! Captures all shards at one moment, for a backup through this node (docs/adr/0021-backups.md).
-//!
-//! 1. Each shard gets a source: the local replica if possible, otherwise the leader. It catches up, and finishes the snapshots of
-//!    other captures.
-//! 2. Within a [`Cut`](coordinator::Cut), each leader confirms its leadership with a read and reports its applied index: the read
-//!    index. The source applies that index and begins an ordinary copy-on-write snapshot. Only this step may pause writes.
-//! 3. The sources write their snapshots and keep the files open.
-//! 4. The caller reads the files chunk by chunk, at its own pace.
-//!
-//! This file and `sources` are the calling side, and block. `service` answers, for this node and for others alike.
-
-pub(crate) mod message;
-mod service;
-mod sources;
+//! The files of [`coordinator::capture`], and blocking access to it for the thread of an export.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use base::{Clock, NodeId, ShardId};
-use node::wire::{Kind, Outbox};
+use base::{Feature, NodeId, ShardId};
+use coordinator::Replicas;
+use coordinator::capture::{CaptureError, FileId, Files, Snapshot, capture};
+use coordinator::message::Capture;
 use shard::{SnapshotMeta, SnapshotMetaError};
-use thiserror::Error;
+use tokio::runtime::{Builder, Runtime};
 use wal::{RealDisk, SnapshotReader};
 
-use self::message::{Body, Message};
-use crate::clock::SystemClock;
-use crate::store::Store;
+use crate::snapshots::{Pin, lock};
+use crate::{Core, SnapshotFailure, Store};
 
 /// The most captures that callers may hold on one node at a time. Each keeps a snapshot file of every shard open.
 pub const CAPTURES_MAX: usize = 4;
@@ -35,180 +23,170 @@ pub const CAPTURES_MAX: usize = 4;
 const CHUNK_BYTES: u64 = SnapshotReader::<RealDisk>::CHUNK_BYTES as u64;
 /// A reader that seeks back by less than so many chunks does not fetch them again.
 const CACHED_CHUNKS: usize = 4;
-const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const KEEPALIVE: Duration = Duration::from_secs(1);
+/// How often a replica that writes the snapshot of another capture is checked.
+const PIN_POLL: Duration = Duration::from_millis(20);
+const CLOSED: &str = "the snapshot was closed when the connection was lost";
 
-/// Why the shards were not captured.
-#[derive(Debug, Error)]
-pub enum CaptureError {
-    /// Some node would not answer the requests.
-    #[error("snapshots can be exported once every node is upgraded")]
-    OldFormat,
-    /// A leader or a replica cannot be reached now; another attempt may succeed.
-    #[error("{0}")]
-    Unavailable(String),
-    /// A snapshot file cannot be written or read.
-    #[error("{0}")]
-    Disk(String),
-    /// The caller gave up.
-    #[error("the export was cancelled")]
-    Cancelled,
+/// The files that this node keeps open for any node.
+pub(crate) type OpenFiles = Mutex<BTreeMap<FileId, File>>;
+
+pub(crate) enum File {
+    /// Nothing has begun, or a task waits for the snapshot.
+    Pending,
+    Pinned(Pin),
+    Open(Arc<Mutex<SnapshotReader<RealDisk>>>),
 }
 
-/// The requests of this node that are in flight, and the files that it keeps open for any node.
-#[derive(Default)]
-pub(crate) struct Captures(Mutex<State>);
-
-#[derive(Default)]
-struct State {
-    last_id: u64,
-    /// By the node that was asked, and the request's id.
-    pending: BTreeMap<(NodeId, u64), Sender<Body>>,
-    /// By the node that asked, and the id of its [`Body::Begin`].
-    files: BTreeMap<(NodeId, u64), service::OpenFile>,
-}
-
-impl Captures {
-    /// Fails the requests to a node, and closes its files.
-    pub(crate) fn lost(&self, node: NodeId) {
-        let mut state = self.lock();
-        state.pending.retain(|(other, _), _| *other != node);
-        state.files.retain(|(other, _), _| *other != node);
+impl Files for Core {
+    async fn unpinned(&self, shard: ShardId) {
+        let threads = self.store().traffic.snapshots();
+        while threads.is_some_and(|threads| threads.is_pinned(shard)) {
+            tokio::time::sleep(PIN_POLL).await;
+        }
     }
 
-    fn file(&self, node: NodeId, id: u64) -> Option<service::OpenFile> {
-        self.lock().files.get(&(node, id)).cloned()
+    fn create(&self, file @ (node, _): FileId) {
+        let mut files = lock(&self.store().files);
+        let mut open = files.range((node, 0)..=(node, u64::MAX));
+        // Only closes that were lost can lead to this many.
+        if let Some((&oldest, _)) = open.nth_back(CAPTURES_MAX * self.store().shards()) {
+            files.remove(&oldest);
+        }
+        files.insert(file, File::Pending);
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    async fn begin(
+        &self,
+        file: FileId,
+        shard: ShardId,
+        index: u64,
+    ) -> Result<Option<u64>, SnapshotFailure> {
+        let threads = self.store().traffic.snapshots();
+        let begun = threads
+            .ok_or(SnapshotFailure::NoReplica)?
+            .begin(shard, index);
+        Ok(begun.await?.map(|(at, pin)| {
+            self.store().replace_file(file, File::Pinned(pin));
+            at
+        }))
+    }
+
+    async fn open(&self, file: FileId, shard: ShardId) -> Capture {
+        let store = self.store();
+        store.traffic.snapshots().inspect(|it| it.resume());
+        let Some(File::Pinned(pin)) = store.replace_file(file, File::Pending) else {
+            return Capture::Unavailable(CLOSED.into());
+        };
+        match pin.await.unwrap_or(Err(SnapshotFailure::Stopping)) {
+            _ if store.cell(shard.0 as usize).status().quarantined => {
+                Capture::Unavailable("the replica has diverged".into())
+            }
+            Ok(snapshot) => {
+                store.replace_file(file, File::Open(Arc::new(snapshot.reader.into())));
+                Capture::Index(snapshot.id.index)
+            }
+            Err(SnapshotFailure::Disk(reason)) => Capture::Disk(reason),
+            Err(failure) => Capture::Unavailable(failure.to_string()),
+        }
+    }
+
+    async fn read_chunk(&self, file: FileId, chunk: u64) -> Capture {
+        let store = Arc::clone(self.store());
+        let read = tokio::task::spawn_blocking(move || store.read_chunk(file, chunk));
+        (read.await).unwrap_or_else(|_| Capture::Unavailable("the node is stopping".into()))
+    }
+
+    fn close(&self, file: FileId) {
+        // A pin is dropped at once, because the next attempt of the same capture must be able to replace the snapshot.
+        if let Some(File::Open(reader)) = lock(&self.store().files).remove(&file) {
+            // Closing a file that was deleted meanwhile frees its blocks, which takes time.
+            tokio::task::spawn_blocking(move || drop(reader));
+        }
     }
 }
 
 impl Store {
-    /// Whether the message was queued.
-    fn send_capture(&self, to: NodeId, message: Message) -> bool {
-        if to == self.config().node {
-            self.dispatch_capture(to, message);
-            return true;
-        }
-        let mut outbox = Outbox::default();
-        outbox.put(to, Kind::Capture, |out| message.encode(out));
-        self.traffic.send_all(&mut outbox)
+    /// Closes the files of a node, once the requests that it has sent have begun.
+    pub(crate) fn close_files(&self, node: NodeId) {
+        self.spawn_on_core(async move |core| {
+            let files = Vec::from_iter(lock(&core.store().files).keys().copied());
+            (files.into_iter().filter(|file| file.0 == node)).for_each(|file| core.close(file));
+        });
     }
-}
 
-/// A request. Dropping it closes the snapshot that it began, if any.
-struct Call<'s> {
-    store: &'s Store,
-    node: NodeId,
-    shard: ShardId,
-    id: u64,
-    opens: bool,
-    reply: Receiver<Body>,
-}
+    /// Does nothing if the file was closed.
+    fn replace_file(&self, file: FileId, state: File) -> Option<File> {
+        Some(std::mem::replace(lock(&self.files).get_mut(&file)?, state))
+    }
 
-impl<'s> Call<'s> {
-    fn start(store: &'s Store, node: NodeId, shard: ShardId, body: Body) -> Call<'s> {
-        let (sender, reply) = mpsc::channel();
-        let mut state = store.captures.lock();
-        // From the clock, so that a late reply to this node's previous process matches no request.
-        let id = (state.last_id + 1).max(SystemClock.now().millis() << 16);
-        state.last_id = id;
-        state.pending.insert((node, id), sender);
-        drop(state);
-        let opens = matches!(body, Body::Begin { .. });
-        if !store.send_capture(node, Message { id, shard, body }) {
-            store.captures.lock().pending.remove(&(node, id));
+    /// Blocks.
+    fn read_chunk(&self, file: FileId, chunk: u64) -> Capture {
+        let reader = match lock(&self.files).get(&file) {
+            Some(File::Open(reader)) => Arc::clone(reader),
+            _ => return Capture::Unavailable(CLOSED.into()),
+        };
+        let mut reader = lock(&reader);
+        if chunk >= reader.chunks() {
+            return Capture::Chunk(Vec::new());
         }
-        Call {
-            store,
-            node,
-            shard,
-            id,
-            opens,
-            reply,
+        match reader.chunk(chunk) {
+            Ok(bytes) => Capture::Chunk(bytes.to_vec()),
+            Err(error) => Capture::Disk(error.to_string()),
         }
     }
 
-    fn reply(&self, timeout: Duration, keepalive: &dyn Fn() -> bool) -> Result<Body, CaptureError> {
-        let started = Instant::now();
+    /// Runs a [`capture`] on the first core. Blocks, so it must not run on a core. `keepalive` is called once a second; false
+    /// cancels.
+    ///
+    /// # Errors
+    /// [`CaptureError`].
+    pub fn capture(
+        &self,
+        keepalive: &dyn Fn() -> bool,
+    ) -> Result<Vec<CapturedShard<'_>>, CaptureError> {
+        if self.shards() == 0 {
+            return Err(CaptureError::Unavailable(self.why_not()));
+        }
+        if self.format().lacks(Feature::Capture) {
+            return Err(CaptureError::OldFormat);
+        }
+        let timers = Builder::new_current_thread().enable_time().build();
+        let timers = Rc::new(timers.map_err(|it| CaptureError::Unavailable(it.to_string()))?);
+        let (sender, mut outcome) = tokio::sync::mpsc::channel(1);
+        self.spawn_on_core(async move |core| {
+            drop(sender.try_send(capture(core, core.random(), || sender.closed()).await));
+        });
+        let captured = |snapshot| CapturedShard {
+            store: self,
+            timers: Rc::clone(&timers),
+            snapshot,
+            position: 0,
+            cache: VecDeque::new(),
+        };
         while keepalive() {
-            return match self.reply.recv_timeout(KEEPALIVE) {
-                Ok(body) => self.check(body),
-                Err(RecvTimeoutError::Timeout) if started.elapsed() < timeout => continue,
-                Err(RecvTimeoutError::Timeout) => Err(self.unavailable("the request timed out")),
-                Err(RecvTimeoutError::Disconnected) => {
-                    Err(self.unavailable("the node cannot be reached"))
-                }
-            };
+            match timers.block_on(async { tokio::time::timeout(KEEPALIVE, outcome.recv()).await }) {
+                Ok(Some(snapshots)) => return Ok(snapshots?.into_iter().map(captured).collect()),
+                Ok(None) => return Err(CaptureError::Unavailable("the node is stopping".into())),
+                Err(_) => {}
+            }
         }
         Err(CaptureError::Cancelled)
-    }
-
-    fn check(&self, reply: Body) -> Result<Body, CaptureError> {
-        match reply {
-            Body::Unavailable(reason) => Err(self.unavailable(&reason)),
-            Body::Disk(reason) => Err(CaptureError::Disk(self.locate(&reason))),
-            reply => Ok(reply),
-        }
-    }
-
-    fn locate(&self, reason: &str) -> String {
-        format!("shard {} on node {}: {reason}", self.shard.0, self.node)
-    }
-
-    fn unavailable(&self, reason: &str) -> CaptureError {
-        CaptureError::Unavailable(self.locate(reason))
-    }
-}
-
-impl Drop for Call<'_> {
-    fn drop(&mut self) {
-        let Call {
-            store,
-            node,
-            shard,
-            id,
-            ..
-        } = *self;
-        store.captures.lock().pending.remove(&(node, id));
-        if self.opens {
-            let body = Body::Close;
-            store.send_capture(node, Message { id, shard, body });
-        }
     }
 }
 
 /// A shard's snapshot file, on this node or another. Reads block.
 pub struct CapturedShard<'s> {
-    file: Call<'s>,
-    index: u64,
+    store: &'s Store,
+    timers: Rc<Runtime>,
+    /// Its shard and log index.
+    pub snapshot: Snapshot,
     position: u64,
     /// The last chunks that were fetched, with their numbers.
     cache: VecDeque<(u64, Vec<u8>)>,
 }
 
 impl<'s> CapturedShard<'s> {
-    fn new(file: Call<'s>, index: u64) -> CapturedShard<'s> {
-        CapturedShard {
-            file,
-            index,
-            position: 0,
-            cache: VecDeque::new(),
-        }
-    }
-
-    /// The shard.
-    pub fn shard(&self) -> ShardId {
-        self.file.shard
-    }
-
-    /// The last log entry that the snapshot includes.
-    pub fn index(&self) -> u64 {
-        self.index
-    }
-
     /// Skips the snapshot's header. What follows is for [`keyspace::scan_snapshot`].
     ///
     /// # Errors
@@ -232,23 +210,11 @@ impl<'s> CapturedShard<'s> {
         if let Some(at) = self.cache.iter().position(|(number, _)| *number == chunk) {
             return Ok(&self.cache[at].1);
         }
-        let Call {
-            store,
-            node,
-            shard,
-            id: file,
-            ..
-        } = self.file;
-        let reply = if node == store.config().node {
-            self.file
-                .check(service::read(store.captures.file(node, file), chunk))
-        } else {
-            Call::start(store, node, shard, Body::Read { file, chunk })
-                .reply(REPLY_TIMEOUT, &|| true)
-        };
-        let Body::Chunk(bytes) = reply? else {
-            return Err(self.file.unavailable("unexpected reply"));
-        };
+        let (store, own) = (self.store, self.store.config().node);
+        // A local file is read on this thread, so that a busy core does not slow the export down.
+        let local = self.snapshot.file.filter(|_| self.snapshot.node == own);
+        let answer = local.map(|file| store.read_chunk((own, file), chunk));
+        let bytes = self.timers.block_on(self.snapshot.read(chunk, answer))?;
         self.cache.truncate(CACHED_CHUNKS - 1);
         self.cache.push_front((chunk, bytes));
         Ok(&self.cache[0].1)

@@ -24,7 +24,6 @@ mod clock;
 mod core;
 mod crashes;
 mod driver;
-mod follower_reads;
 mod host;
 mod job_gate;
 mod log;
@@ -47,7 +46,7 @@ mod traffic;
 mod transfers;
 mod worker;
 
-pub use capture::{CAPTURES_MAX, CaptureError, CapturedShard};
+pub use capture::{CAPTURES_MAX, CapturedShard};
 pub use cell::ShardStatus;
 pub use clock::{SystemClock, ticks};
 pub use core::Core;

@@ -1,7 +1,7 @@
 //! The record of all saves and snapshots that `INFO` and `LASTSAVE` report, and saves in the background.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use base::{Clock, ShardId, Timestamp};
@@ -11,6 +11,7 @@ use wal::SnapshotId;
 
 use crate::cell::Cell;
 use crate::clock::SystemClock;
+use crate::snapshots::lock;
 use crate::store::{Running, Store};
 
 /// The saves and snapshots of this node since its start.
@@ -48,19 +49,15 @@ struct History {
 }
 
 impl Saves {
-    fn lock(&self) -> MutexGuard<'_, History> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs a save and records its outcome.
     pub(crate) async fn record<T, E>(
         &self,
         save: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let started = Instant::now();
-        self.lock().begin();
+        lock(&self.0).begin();
         let outcome = save.await;
-        let mut history = self.lock();
+        let mut history = lock(&self.0);
         history.end();
         history.status.last_duration = Some(started.elapsed());
         match outcome {
@@ -97,7 +94,7 @@ impl Running {
         shard: ShardId,
         outcome: &Result<SnapshotId, SnapshotFailure>,
     ) {
-        let mut history = self.saves.lock();
+        let mut history = lock(&self.saves.0);
         match outcome {
             Err(SnapshotFailure::Disk(_)) => history.failing.insert(shard),
             _ => history.failing.remove(&shard),
@@ -120,7 +117,7 @@ impl Store {
     /// What `INFO persistence` and `LASTSAVE` report.
     pub fn save_status(&self) -> SaveStatus {
         self.running().map_or_else(SaveStatus::default, |running| {
-            let history = running.saves.lock();
+            let history = lock(&running.saves.0);
             SaveStatus {
                 has_failed: history.status.has_failed || !history.failing.is_empty(),
                 unsaved_entries: running.cells.iter().map(Cell::unsaved_entries).sum(),
@@ -135,7 +132,7 @@ impl Store {
     /// If the node has no shards yet.
     pub fn save_in_background(&self) -> bool {
         fn history(store: &Store) -> MutexGuard<'_, History> {
-            store.running().expect("the node has shards").saves.lock()
+            lock(&store.running().expect("the node has shards").saves.0)
         }
         let mut before = history(self);
         if std::mem::replace(&mut before.in_background, true) {

@@ -12,7 +12,7 @@ use node::{Order, Outputs, ReadView, TurnConfig};
 
 use crate::Fsync;
 use crate::calls::{Answerer, StoreLink};
-use crate::capture::Captures;
+use crate::capture::OpenFiles;
 use crate::cell::{Cell, ShardStatus, Taken};
 use crate::cells::Cells;
 use crate::clock::SystemClock;
@@ -78,7 +78,7 @@ pub struct Store {
     /// The calls to and from other nodes.
     pub calls: Arc<Endpoint>,
     pub(crate) answerer: OnceLock<Answerer>,
-    pub(crate) captures: Captures,
+    pub(crate) files: OpenFiles,
     pub(crate) notices: Notices,
     pub(crate) known: Arc<node::KnownSettings>,
     /// Why there are no shards yet, for clients.
@@ -125,7 +125,7 @@ impl Store {
             running: OnceLock::new(),
             traffic: Traffic::default(),
             answerer: OnceLock::new(),
-            captures: Captures::default(),
+            files: OpenFiles::default(),
             notices: Notices::default(),
             known: Arc::default(),
             forming: RwLock::new("the node is starting".into()),

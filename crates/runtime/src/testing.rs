@@ -1,11 +1,9 @@
 //! The checks of the fuzz target `peer_messages`.
 
 use base::NodeId;
-use coordinator::message::{self, decode_positions, decode_saved};
+use coordinator::message::{Capture, Message, decode_positions, decode_saved};
 use node::transfer::{Chunk, Fetch};
 use node::wire;
-
-use crate::capture::message::Message;
 
 /// Decodes `bytes` as a payload, and as each message of transfers, captures, saves, `WAIT` and notifications.
 ///
@@ -17,9 +15,9 @@ pub fn check_peer_message(bytes: &[u8]) {
         drop(item.for_shard(from));
     }
     let mut again = Vec::new();
-    if let Some(message) = Message::decode(bytes) {
-        message.encode(&mut again);
-        assert_eq!(Message::decode(&again), Some(message));
+    if let Some((id, shard, message)) = Capture::decode(bytes) {
+        let decoded = Capture::decode(&message.encode(id, shard));
+        assert_eq!(decoded, Some((id, shard, message)));
     }
     if let Ok(fetch) = Fetch::decode(bytes) {
         again.clear();
@@ -31,9 +29,9 @@ pub fn check_peer_message(bytes: &[u8]) {
         chunk.encode(&mut again);
         assert!(bytes.starts_with(&again));
     }
-    let listed = |kind: u8| match message::Message::decode(&[&[kind], bytes].concat()) {
-        Some(message::Message::Positions(_, shards)) => shards.len(),
-        Some(message::Message::Save(targets)) => targets.len(),
+    let listed = |kind: u8| match Message::decode(&[&[kind], bytes].concat()) {
+        Some(Message::Positions(_, shards)) => shards.len(),
+        Some(Message::Save(targets)) => targets.len(),
         _ => 0,
     };
     let counts = [

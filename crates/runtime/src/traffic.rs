@@ -53,7 +53,7 @@ impl Store {
                 .control(ControlInput::PeerCluster { node, cluster }),
             peer::Event::Lost { node_id, .. } => {
                 self.calls.lost(node_id);
-                self.captures.lost(node_id);
+                self.close_files(node_id);
                 dispatch::lost(&mut self.driver(), node_id);
             }
             peer::Event::Payload { from, bytes } => {
@@ -69,9 +69,10 @@ impl Store {
         let mut outcome = Ok(());
         for item in wire::items(payload)? {
             match item {
-                Ok(item @ (Item::Question(_) | Item::Answer(_))) => self.receive_call(from, item),
+                Ok(item @ (Item::Question(_) | Item::Answer(_) | Item::Capture(_))) => {
+                    self.receive_call(from, item);
+                }
                 Ok(Item::Notices(bytes)) => self.told(bytes),
-                Ok(Item::Capture(bytes)) => self.receive_capture(from, bytes),
                 Ok(item) => outcome = dispatch::item(&mut driver, from, item).and(outcome),
                 // What follows may be whole.
                 Err(error) => outcome = Err(error),

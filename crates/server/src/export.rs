@@ -12,9 +12,10 @@ use std::time::Instant;
 use base::Clock;
 use commands::{ExportedConfig, RdbFile, Reply};
 use coordinator::acl::{DEFAULT, Users, setting_of};
+use coordinator::capture::CaptureError;
 use coordinator::refusals;
 use keyspace::Settings;
-use runtime::{CAPTURES_MAX, CaptureError, CapturedShard, Core, Store, SystemClock};
+use runtime::{CAPTURES_MAX, CapturedShard, Core, Store, SystemClock};
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tracing::{info, warn};
@@ -106,7 +107,7 @@ impl Export {
             file.libraries(payload)?;
         }
         for captured in shards {
-            let (shard, index) = (captured.shard(), captured.index());
+            let (shard, index) = (captured.snapshot.shard, captured.snapshot.index);
             file.shard(shard, index, captured.into_keyspace()?, |settings| {
                 ExportedConfig {
                     users: self.users.then(|| users(settings)),

@@ -113,7 +113,7 @@ pub(crate) async fn refer(
     if master.node != store.config().node {
         let (referral, timeout) = (Message::Referral(host), store.config().election / 2);
         let call = store.calls.call(master.node, &referral.encode(), timeout);
-        if call.answer().await == Ok(message::encode_done(true)) {
+        if call.await == Ok(message::encode_done(true)) {
             return Some(master);
         }
     }

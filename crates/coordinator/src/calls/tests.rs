@@ -65,7 +65,7 @@ fn a_call_without_a_deadline_ends_with_its_connection_or_its_caller() {
     let (endpoint, _) = endpoint(1);
     drop(endpoint.broadcast(b"D"));
     assert_eq!(lock(&endpoint.calls).count(), 0);
-    let call = || endpoint.call(NodeId(1), b"D", Duration::MAX).answer();
+    let call = || endpoint.call(NodeId(1), b"D", Duration::MAX);
     let mut before = pin!(call());
     assert_eq!(poll(before.as_mut()), Poll::Pending);
     endpoint.lost(NodeId(1));

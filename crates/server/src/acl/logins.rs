@@ -132,12 +132,7 @@ pub(crate) async fn confirm_logins(shared: &Shared, store: &Arc<Store>) -> bool 
         store.current_settings_version()
     } else {
         let question = Message::SettingsVersion.encode();
-        let Ok(answer) = store
-            .calls
-            .call(leader, &question, IN_TOUCH_FOR)
-            .answer()
-            .await
-        else {
+        let Ok(answer) = store.calls.call(leader, &question, IN_TOUCH_FOR).await else {
             confirmations.lock().asked_at = None;
             return false;
         };

@@ -50,7 +50,7 @@ impl ReadHost for Port {
     fn ask(&self, node: NodeId, question: Vec<u8>) -> impl Future<Output = Option<Vec<u8>>> {
         let call = self.calls.call(node, &question, Duration::MAX);
         async {
-            let answer = call.answer().await.ok();
+            let answer = call.await.ok();
             // Those who share the question are polled once more.
             self.sleep(Duration::ZERO).await;
             answer

@@ -1,0 +1,344 @@
+//! Captures all shards at one moment, for a backup through this node (docs/adr/0021-backups.md).
+//!
+//! 1. Each shard gets a source: the local replica if possible, otherwise the leader. It catches up, and finishes the snapshots of
+//!    other captures.
+//! 2. Within a [`Cut`], a read barrier names an index for each shard. The source applies that index and begins an ordinary
+//!    copy-on-write snapshot. Only this step may pause writes.
+//! 3. The sources write their snapshots and keep the files open.
+//! 4. The caller reads the files chunk by chunk, at its own pace.
+//!
+//! A node calls itself as it calls others.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{NodeId, Rng, ShardId};
+use node::SnapshotFailure;
+use node::wire::Kind;
+use shard::Refusal;
+use thiserror::Error;
+
+use crate::Cut;
+use crate::calls::Endpoint;
+use crate::host::{NodeHost, until};
+use crate::message::Capture;
+use crate::read_index::within;
+use crate::replication::read_barrier;
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Beginning the snapshots takes milliseconds, so writes never wait for longer than this.
+const LOCK_TIMEOUT_MAX: Duration = Duration::from_secs(3);
+/// How often a capture starts over, because another one came first, a local replica failed or shards changed.
+const ROUNDS_MAX: usize = 20;
+/// The longest pause before that. It is random, so that two captures do not meet again.
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
+const LAGS: &str = "the replica lags behind its leader";
+const NO_LEADER: &str = "no leader can be reached";
+
+/// Why the shards were not captured.
+#[derive(Debug, Error)]
+pub enum CaptureError {
+    /// Some node would not answer the requests.
+    #[error("snapshots can be exported once every node is upgraded")]
+    OldFormat,
+    /// A leader or a replica cannot be reached now; another attempt may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// A snapshot file cannot be written or read.
+    #[error("{0}")]
+    Disk(String),
+    /// The caller gave up.
+    #[error("the export was cancelled")]
+    Cancelled,
+}
+
+type Result<T, E = CaptureError> = std::result::Result<T, E>;
+
+/// The node that began a snapshot, and the id of its [`Capture::Begin`].
+pub type FileId = (NodeId, u64);
+
+/// The snapshot files that a node keeps for captures. It closes those of a node whose connection is lost.
+pub trait Files: NodeHost {
+    /// Resolves once no other capture waits for a snapshot of the shard.
+    fn unpinned(&self, shard: ShardId) -> impl Future<Output = ()>;
+    /// Registers a file without a snapshot.
+    fn create(&self, file: FileId);
+    /// Begins the file's snapshot at once, or shares one in progress that covers `index`. Resolves to its index, or to `None` if
+    /// another capture waits for an older one.
+    fn begin(
+        &self,
+        file: FileId,
+        shard: ShardId,
+        index: u64,
+    ) -> impl Future<Output = Result<Option<u64>, SnapshotFailure>>;
+    /// Answers [`Capture::Open`].
+    fn open(&self, file: FileId, shard: ShardId) -> impl Future<Output = Capture>;
+    /// Answers [`Capture::Read`].
+    fn read_chunk(&self, file: FileId, chunk: u64) -> impl Future<Output = Capture>;
+    /// Closes the file, and lets other snapshots replace an unfinished one.
+    fn close(&self, file: FileId);
+}
+
+/// A shard's snapshot on some node. Dropping it closes the file there.
+pub struct Snapshot {
+    calls: Arc<Endpoint>,
+    /// The shard.
+    pub shard: ShardId,
+    /// The node of the replica.
+    pub node: NodeId,
+    /// Its id in a [`FileId`], once it has begun.
+    pub file: Option<u64>,
+    /// The last log entry that it includes. Until it is written, the least that it must include.
+    pub index: u64,
+    /// Whether it is local, and the leader could stand in.
+    has_fallback: bool,
+}
+
+impl Snapshot {
+    /// Reads a chunk of the file, which is empty past the end. `answer` is that of a local file, if the caller has read it.
+    ///
+    /// # Errors
+    /// [`CaptureError`].
+    pub async fn read(&self, chunk: u64, answer: Option<Capture>) -> Result<Vec<u8>> {
+        let request = Capture::Read(self.file.unwrap_or_default(), chunk);
+        match self.check(match answer {
+            Some(answer) => answer,
+            None => self.call(&request, REPLY_TIMEOUT).1.await,
+        })? {
+            Capture::Chunk(bytes) => Ok(bytes),
+            _ => Err(self.unavailable("unexpected reply")),
+        }
+    }
+
+    /// Returns the id of the call, and its answer.
+    fn call(
+        &self,
+        request: &Capture,
+        timeout: Duration,
+    ) -> (u64, impl Future<Output = Capture> + use<>) {
+        let send = |id| send(&self.calls, (self.node, id), self.shard, request);
+        let (id, call) = self.calls.begin(self.node, timeout, &send);
+        (id, async {
+            match call.await.map(|answer| Capture::decode(&answer)) {
+                Ok(Some((_, _, answer))) => answer,
+                Ok(None) => Capture::Unavailable("unexpected reply".into()),
+                Err(error) => Capture::Unavailable(error.to_string()),
+            }
+        })
+    }
+
+    fn check(&self, answer: Capture) -> Result<Capture> {
+        match answer {
+            Capture::Unavailable(reason) => Err(self.unavailable(&reason)),
+            Capture::Disk(reason) => Err(CaptureError::Disk(self.locate(&reason))),
+            answer => Ok(answer),
+        }
+    }
+
+    fn locate(&self, reason: &str) -> String {
+        format!("shard {} on node {}: {reason}", self.shard.0, self.node)
+    }
+
+    fn unavailable(&self, reason: &str) -> CaptureError {
+        CaptureError::Unavailable(self.locate(reason))
+    }
+}
+
+impl Drop for Snapshot {
+    fn drop(&mut self) {
+        if let Some(file) = self.file {
+            send(&self.calls, (self.node, file), self.shard, &Capture::Close);
+        }
+    }
+}
+
+fn send(calls: &Endpoint, (to, id): (NodeId, u64), shard: ShardId, message: &Capture) -> bool {
+    (calls.link).send(to, Kind::Capture, &[&message.encode(id, shard)])
+}
+
+/// Snapshots of all shards at one moment, in order. They include every write that was acknowledged before this call. The future
+/// must be run to its end, so that it releases its locks; it ends early once `cancelled` resolves.
+///
+/// # Errors
+/// [`CaptureError`].
+pub async fn capture(
+    host: &impl NodeHost,
+    seed: u64,
+    cancelled: impl AsyncFn(),
+) -> Result<Vec<Snapshot>> {
+    let (mut rng, remote) = (Rng::new(seed), BTreeSet::new());
+    let mut attempt = Attempt {
+        host,
+        cancelled,
+        remote,
+    };
+    for _ in 0..ROUNDS_MAX {
+        let before = (attempt.remote.len(), host.shard_count());
+        match attempt.round(rng.draw()).await {
+            Ok(Some(snapshots)) => return Ok(snapshots),
+            // Otherwise a local replica has failed, or a resize has removed a shard.
+            Err(error) if (attempt.remote.len(), host.shard_count()) == before => {
+                return Err(error);
+            }
+            _ => host.sleep(rng.between(Duration::ZERO, BACKOFF_MAX)).await,
+        }
+    }
+    let reason = "other exports keep using the same replicas, or slots keep moving";
+    Err(CaptureError::Unavailable(reason.into()))
+}
+
+struct Attempt<'h, H, C> {
+    host: &'h H,
+    cancelled: C,
+    /// The shards whose local replica has failed, so that their leader is asked.
+    remote: BTreeSet<ShardId>,
+}
+
+impl<H: NodeHost, C: AsyncFn()> Attempt<'_, H, C> {
+    /// `None` if another capture has taken one of the replicas first, or if the store has other shards now.
+    async fn round(&mut self, seed: u64) -> Result<Option<Vec<Snapshot>>> {
+        let (host, mut cut) = (self.host, Cut::new(self.host, seed, LOCK_TIMEOUT_MAX));
+        let shards = cut.shards().to_vec();
+        let mut sources = self.sources(&shards).await?;
+        let ready = |source: &Snapshot| Capture::Ready(source.index);
+        self.call_all(&mut sources, ready, SNAPSHOT_TIMEOUT).await?;
+        loop {
+            let started = host.calls().link.monotonic();
+            cut.begin(host).await.map_err(refused)?;
+            let begun = match cut.shards() == shards {
+                true => self.begin(&shards).await,
+                false => Ok(None),
+            };
+            let holds = cut.end(host).await;
+            let Some(mut files) = begun? else {
+                return Ok(None);
+            };
+            if holds.map_err(refused)? {
+                let millis = (host.calls().link.monotonic() - started).as_millis() as u64;
+                tracing::info!(millis, "began the snapshots of an export");
+                let open = |it: &Snapshot| Capture::Open(it.file.unwrap_or_default());
+                let is_open = self.call_all(&mut files, open, SNAPSHOT_TIMEOUT).await?;
+                return Ok(is_open.then_some(files));
+            }
+        }
+    }
+
+    /// Each snapshot begins between a read barrier and the end of this function.
+    async fn begin(&mut self, shards: &[ShardId]) -> Result<Option<Vec<Snapshot>>> {
+        let mut snapshots = self.sources(shards).await?;
+        let begin = |source: &Snapshot| Capture::Begin(source.index);
+        let have_begun = self.call_all(&mut snapshots, begin, REPLY_TIMEOUT).await?;
+        Ok(have_begun.then_some(snapshots))
+    }
+
+    /// Passes a read barrier, and chooses a replica of each shard.
+    async fn sources(&self, shards: &[ShardId]) -> Result<Vec<Snapshot>> {
+        let (host, own) = (self.host, self.host.calls().node);
+        let barrier = read_barrier(host, shards.iter().copied().collect()).await;
+        let source = |&shard| {
+            let (leader, index) = barrier.get(&shard).copied().unwrap_or((own, 0));
+            let is_local = host.applied_index(shard) > 0 && !self.remote.contains(&shard);
+            let source = Snapshot {
+                calls: Arc::clone(host.calls()),
+                shard,
+                node: if is_local { own } else { leader },
+                file: None,
+                index,
+                has_fallback: is_local && leader != own,
+            };
+            match barrier.contains_key(&shard) {
+                true => Ok(source),
+                false => Err(source.unavailable(NO_LEADER)),
+            }
+        };
+        shards.iter().map(source).collect()
+    }
+
+    /// Returns whether all sources have answered with an index. Notes every local replica that failed.
+    async fn call_all(
+        &mut self,
+        sources: &mut [Snapshot],
+        request: impl Fn(&Snapshot) -> Capture,
+        timeout: Duration,
+    ) -> Result<bool> {
+        let mut calls = Vec::new();
+        // A node writes one snapshot after another.
+        for (position, source) in (1..).zip(sources) {
+            let request = request(source);
+            let (id, call) = source.call(&request, timeout * position);
+            source.file = (source.file).or(matches!(request, Capture::Begin(_)).then_some(id));
+            calls.push((source, call));
+        }
+        let mut outcome = Ok(true);
+        for (source, call) in calls {
+            let answer = until((self.cancelled)(), call).await;
+            match source.check(answer.ok_or(CaptureError::Cancelled)?) {
+                Ok(Capture::Index(index)) => source.index = index,
+                Ok(_) => outcome = outcome.and(Ok(false)),
+                Err(error) if source.has_fallback => {
+                    self.remote.insert(source.shard);
+                    outcome = outcome.and(Err(error));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        outcome
+    }
+}
+
+fn refused(refusal: Refusal) -> CaptureError {
+    let reason = match refusal {
+        Refusal::DiskFull => {
+            let reason = "a shard keeps changing, and its disk is too full to pause its writes";
+            return CaptureError::Disk(reason.into());
+        }
+        Refusal::Busy => {
+            "the shards could not be paused at one moment: keys stayed locked, or slots moved"
+        }
+        Refusal::ScriptBusy => "a shard is busy with a script",
+        _ => "a shard has no reachable leader",
+    };
+    CaptureError::Unavailable(reason.into())
+}
+
+/// Answers a request of a capture.
+pub(crate) async fn serve(
+    host: &impl Files,
+    from: NodeId,
+    (id, shard, request): (u64, ShardId, Capture),
+) {
+    let catches_up = |index| within(host, host.timeout(), host.applied(shard, index));
+    let unavailable = |reason: &str| Capture::Unavailable(reason.into());
+    let answer = match request {
+        Capture::Close => return host.close((from, id)),
+        Capture::Read(file, chunk) => host.read_chunk((from, file), chunk).await,
+        _ if shard.0 >= host.shard_count() => unavailable(&SnapshotFailure::NoReplica.to_string()),
+        Capture::ReadIndex => match read_barrier(host, [shard].into()).await.remove(&shard) {
+            Some((leader, index)) if leader == host.calls().node => Capture::Index(index),
+            Some((leader, _)) => Capture::Redirect(leader),
+            None => unavailable(NO_LEADER),
+        },
+        Capture::Ready(index) => {
+            host.unpinned(shard).await;
+            (catches_up(index).await).map_or(unavailable(LAGS), |()| Capture::Index(index))
+        }
+        Capture::Begin(index) => {
+            // Before the wait, so that a close finds it.
+            host.create((from, id));
+            match catches_up(index).await {
+                None => unavailable(LAGS),
+                Some(()) => match host.begin((from, id), shard, index).await {
+                    // The replica was replaced meanwhile.
+                    Ok(Some(at)) if at < index => unavailable(LAGS),
+                    Ok(at) => at.map_or(Capture::Occupied, Capture::Index),
+                    Err(failure) => unavailable(&failure.to_string()),
+                },
+            }
+        }
+        Capture::Open(file) => host.open((from, file), shard).await,
+        _ => return,
+    };
+    send(host.calls(), (from, id), shard, &answer);
+}
