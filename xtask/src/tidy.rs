@@ -5,7 +5,8 @@
 //! - [`words`]: what must not be left in the sources.
 //! - [`vocabulary`]: messages and documents use standard terms.
 //! - [`links`]: documents point at files that are there.
-//! - [`tables`]: only the table of features names a format, and no code branches on a command's name.
+//! - [`tables`]: only the table of features names a format, no code branches on a command's name, and `runtime` and
+//!   `server` have no message codecs.
 //! - [`test_modules`]: every test file is compiled.
 
 mod arrows;

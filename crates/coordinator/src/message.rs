@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use base::field::{DecodeError, Fields, put_list, put_record, put_text, put_u32, put_u64};
 use base::{Db, NodeId, ShardId, varint};
 use node::Position;
+use node::wire::Heard;
 
 use crate::acl::Password;
 use crate::pause::PauseAnnouncement;
@@ -543,6 +544,24 @@ pub fn decode_saved(answer: &[u8]) -> Result<Vec<ShardId>, String> {
         .and_then(|mut it| Ok((it.text("error")?, list(&mut it, "shards", shard)?)));
     let (error, saved) = decoded.map_err(|error| error.to_string())?;
     error.is_empty().then_some(saved).ok_or(error)
+}
+
+/// The events of one log entry, for a node without a replica: shard u32, index u64, and each [`Heard`]. They get no answer.
+pub fn encode_events<'e>(
+    out: &mut Vec<u8>,
+    (shard, index): (ShardId, u64),
+    events: impl Iterator<Item = Heard<'e>>,
+) {
+    put_u32(out, shard.0);
+    put_u64(out, index);
+    events.for_each(|event| event.encode(out));
+}
+
+/// Reads such a message.
+pub fn decode_events(bytes: &[u8]) -> Option<(ShardId, u64, Vec<Heard<'_>>)> {
+    let mut it = Fields(bytes);
+    let (shard, index) = (shard(&mut it).ok()?, it.u64("index").ok()?);
+    Some((shard, index, Heard::decode_all(it.rest())))
 }
 
 fn shard(fields: &mut Fields<'_>) -> Result<ShardId, DecodeError> {

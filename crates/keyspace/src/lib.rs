@@ -55,6 +55,7 @@ pub use memory::eviction::{Among, Coldness, Eviction, Policy, Relief};
 pub use moves::{Departure, PageCursor, Pages};
 pub use notices::{
     ALL_CHANGED, CLIENT_EVENT, Class, Classes, FieldNames, Notice, REPLICA_GONE, called_args,
+    noticed_client,
 };
 pub use position::LogPosition;
 pub use scripts::{Digest, FunctionIndex, ListFunctions};

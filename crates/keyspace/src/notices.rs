@@ -60,6 +60,11 @@ pub const REPLICA_GONE: &str = "gone";
 /// The event of [`Keyspace::notice_client`].
 pub const CLIENT_EVENT: &str = "client";
 
+/// The client that the text of such an event names, or 0.
+pub fn noticed_client(text: &[u8]) -> u64 {
+    text.try_into().map_or(0, u64::from_le_bytes)
+}
+
 /// Key events wait in memory until their entry is applied, and a script can cause tens of millions. Those beyond this
 /// size are dropped, and replaced by one [`ALL_CHANGED`] for client-side caches.
 const EVENT_BYTES_MAX: usize = 256 << 20;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use base::{Feature, NodeId, ShardId};
+use coordinator::message::{decode_events, encode_events};
 use keyspace::{Class, Classes, Notice};
 use node::wire::{Heard, Kind, Outbox, Topics};
 use node::{Outputs, SharedInterest};
@@ -116,10 +117,8 @@ impl Store {
             let connected = self.calls.peers().into_iter();
             for node in connected.filter(|node| !members.contains(node)) {
                 outbox.put(node, Kind::Notices, |out| {
-                    out.extend_from_slice(&shard.0.to_le_bytes());
-                    out.extend_from_slice(&index.to_le_bytes());
-                    let sent = notices.iter().filter(is_sent);
-                    sent.for_each(|notice| Heard::of(notice).encode(out));
+                    let sent = notices.iter().filter(is_sent).map(Heard::of);
+                    encode_events(out, (shard, *index), sent);
                 });
             }
         }
@@ -128,18 +127,13 @@ impl Store {
 
     /// A leader tells of an entry of a shard.
     pub(crate) fn told(&self, bytes: &[u8]) {
-        let Some((shard, rest)) = bytes.split_first_chunk() else {
+        let Some((shard, index, mut heard)) = decode_events(bytes) else {
             return;
         };
-        let Some((index, rest)) = rest.split_first_chunk() else {
-            return;
-        };
-        let shard = ShardId(u32::from_le_bytes(*shard));
         let has_replica = self
             .cell_of(shard)
             .is_some_and(|cell| cell.replica_status().is_some());
-        if !has_replica && self.notices.is_news(shard, u64::from_le_bytes(*index)) {
-            let mut heard = Heard::decode_all(rest);
+        if !has_replica && self.notices.is_news(shard, index) {
             if self.format().has(Feature::RemoteEvents) {
                 // The leader may not have learnt of the format yet.
                 heard.retain(|heard| heard.class.contains(Class::Published));

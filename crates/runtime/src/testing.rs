@@ -1,7 +1,7 @@
 //! The checks of the fuzz target `peer_messages`.
 
 use base::NodeId;
-use coordinator::message::{Capture, Message, decode_positions, decode_saved};
+use coordinator::message::{Capture, Message, decode_events, decode_positions, decode_saved};
 use node::transfer::{Chunk, Fetch};
 use node::wire;
 
@@ -38,7 +38,7 @@ pub fn check_peer_message(bytes: &[u8]) {
         (0..=u8::MAX).map(listed).max().unwrap_or(0),
         decode_saved(bytes).map_or(0, |saved| saved.len()),
         decode_positions(bytes).map_or(0, |positions| positions.len()),
-        wire::Heard::decode_all(bytes).len(),
+        decode_events(bytes).map_or(0, |(_, _, events)| events.len()),
     ];
     assert!(counts.iter().all(|count| count * 8 <= bytes.len()));
 }

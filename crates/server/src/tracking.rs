@@ -12,7 +12,7 @@ use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use keyspace::{CLIENT_EVENT, Class, REPLICA_GONE};
+use keyspace::{CLIENT_EVENT, Class, REPLICA_GONE, noticed_client};
 use resp::{Protocol, encode};
 use runtime::{Heard, Store};
 
@@ -95,7 +95,7 @@ fn changes<'k>(heard: &[Heard<'k>]) -> (Changes<'k>, Vec<u64>) {
     for heard in heard {
         let is = |class| heard.class.contains(class);
         if is(Class::Called) && heard.event == CLIENT_EVENT {
-            client = heard.text.try_into().map_or(0, u64::from_le_bytes);
+            client = noticed_client(heard.text);
         }
         if is(Class::Flushed) {
             flushes.push(client);

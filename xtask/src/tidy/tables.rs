@@ -23,7 +23,18 @@ const MAY_COMPARE_COMMANDS: &[&str] = &[
 /// Crates that may not import `commands`, and so have no record to ask.
 const WITHOUT_RECORDS: &[&str] = &["crates/cli/", "crates/platform/", "crates/web/"];
 
-/// The lines of shipped code that name a format by its number, or branch on a command's name.
+/// The crates that leave the bytes of messages to the deterministic core, where the simulator runs them.
+const WITHOUT_CODECS: &[&str] = &["crates/runtime/", "crates/server/"];
+/// What a codec is made of.
+const CODEC_PARTS: &[&str] = &[
+    "_le_bytes",
+    "_be_bytes",
+    "field::",
+    "varint",
+    "split_first_chunk",
+];
+
+/// The lines of shipped code that name a format by its number, branch on a command's name, or encode or decode a message outside the core.
 pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
     let shipped = || sources.iter().filter(|source| is_shipped(&source.path));
     let records = shipped().flat_map(|source| source.text.split("Spec {").skip(1));
@@ -58,6 +69,14 @@ pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
                 report(
                     number,
                     "names a format: ask for a `Feature` of crates/base/src/format.rs",
+                );
+            }
+            if WITHOUT_CODECS.iter().any(|start| path.starts_with(start))
+                && CODEC_PARTS.iter().any(|part| line.contains(part))
+            {
+                report(
+                    number,
+                    "encodes or decodes a message: that belongs in crates/coordinator/src/message.rs",
                 );
             }
             let subject = line.split_once("match ").or(line.split_once("matches!("));
@@ -112,6 +131,19 @@ fn compares_command(line: &str, matches_name: bool, commands: &BTreeSet<&str>) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_driver_and_the_front_end_have_no_codecs() {
+        let sources = ["node", "runtime", "server"].map(|name| Text {
+            path: format!("crates/{name}/src/a.rs"),
+            text: "use base::field::Fields;\nid.encode()\nid.to_le_bytes()".into(),
+        });
+        let found = check(&sources).into_iter().map(|it| (it.path, it.line));
+        let expected = sources[1..]
+            .iter()
+            .flat_map(|it| [1, 3].map(|line| (it.path.clone(), line)));
+        assert_eq!(Vec::from_iter(found), Vec::from_iter(expected));
+    }
 
     #[test]
     fn only_tables_and_tests_name_formats() {
