@@ -338,3 +338,19 @@ def test_during_an_upgrade_the_export_is_no_snapshot(make_cluster, released, tmp
     cluster.wait_until_ok()
     assert_falls_back(old, tmp_path / "a.rdb", "version without snapshot export")
     assert_falls_back(new, tmp_path / "a.rdb", "once every node is upgraded")
+
+
+@pytest.mark.parametrize("upgraded", [1, 3])
+def test_nodes_of_format_2_and_upgraded_ones_export_and_save_together(make_cluster, released, load, tmp_path, upgraded):
+    # Six replicas on four nodes: some node lacks one.
+    cluster = make_cluster(4, founders=3, cluster__shards=2)
+    for node in cluster.nodes[: 4 - upgraded]:
+        node.program = released(2)
+    cluster.start().wait_until_balanced()
+    with transfers(cluster.nodes[0].client(decode_responses=False), ["{a}", "{b}"]) as acknowledged:
+        for node in cluster.nodes:
+            before, file = dict(acknowledged), tmp_path / f"{cluster.name(node)}.rdb"
+            report, _ = piccolo("export", file, node)
+            assert_consistent(load(file), before)
+            assert len(report["log_indexes"]) == 2
+            assert node.client().save()
