@@ -133,6 +133,24 @@ pub struct StepCrash {
     pub down: Duration,
 }
 
+/// A command that makes its node call others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeCall {
+    /// `SYNC`.
+    Export,
+    /// `SAVE`.
+    Save,
+    /// `WAIT` or `WAITAOF`, for all shards.
+    Wait {
+        /// How many are wanted.
+        followers: u8,
+        /// Whether they and the leader must have synced.
+        on_disk: bool,
+    },
+    /// A question to all nodes, some of which answer late.
+    Broadcast,
+}
+
 /// Something that goes wrong, whole in itself: with its end, where it has one. So any part of a schedule is
 /// a schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -289,6 +307,13 @@ pub enum Fault {
         /// What it is set to.
         number: u64,
     },
+    /// A client sends that command.
+    Call {
+        /// The node.
+        machine: Machine,
+        /// The command.
+        call: NodeCall,
+    },
     /// A node that was not there before starts and joins.
     Join {
         /// Where.
@@ -334,6 +359,7 @@ impl Fault {
             | Fault::Move { .. }
             | Fault::Resize { .. }
             | Fault::Configure { .. }
+            | Fault::Call { .. }
             | Fault::Join { .. }
             | Fault::Upgrade { .. }
             | Fault::Replicas { .. }

@@ -5,6 +5,7 @@
 //! themselves after each turn, and from their state.
 
 mod acknowledged;
+pub mod calls;
 mod election_safety;
 mod expiry;
 mod leader_completeness;
@@ -92,6 +93,12 @@ pub enum Invariant {
     Scan,
     /// A write runs at a time that some clock showed, and not before the last write of its keys.
     Time,
+    /// An export, a save or a wait covers the writes that were acknowledged before it began.
+    Barrier,
+    /// An export shows all shards at one moment.
+    Cut,
+    /// A call gets only its own answers, one per node.
+    Calls,
     /// After the faults, leaders are elected and replicas become equal.
     Liveness,
     /// A slow command causes no election.
@@ -152,6 +159,8 @@ impl ReplicaLog {
 pub struct Witness {
     /// The steps of pipelines whose coordinator has learnt that they were killed.
     pub killed: std::collections::BTreeSet<crate::pipeline::Tag>,
+    /// What exports, saves and waits have returned.
+    pub calls: calls::NodeCalls,
     logs: BTreeMap<ReplicaKey, ReplicaLog>,
     election: election_safety::ElectionSafety,
     matching: log_matching::LogMatching,
@@ -274,6 +283,7 @@ impl Witness {
         home: Home,
     ) -> Result<(), Violation> {
         let key = key_of(shard);
+        self.calls.turned(shard, home);
         self.ownership.turned(shard, keyspace)?;
         let Some(before) = self.monotonic.turned(key, shard, home)? else {
             return Ok(());
@@ -395,7 +405,11 @@ impl Witness {
         acknowledged::check(history, &executed)?;
         pipelines::check(plan, records, &executed, &self.killed)?;
         queues::check(history, &executed, quiet)?;
-        let mut finished = Finished::default();
+        self.calls.check(&executed)?;
+        let mut finished = Finished {
+            node_calls: self.calls.completed,
+            ..Finished::default()
+        };
         for key in history.keys() {
             let calls = history.of_key(key);
             expiry::check(&calls, clocks.apart)?;
@@ -426,6 +440,8 @@ pub struct Finished {
     pub undecided: u32,
     /// Writes that the oracle has repeated.
     pub compared: usize,
+    /// The exports, saves, waits and broadcasts that were judged.
+    pub node_calls: calls::Completed,
 }
 
 fn key_of(shard: &Shard) -> ReplicaKey {

@@ -21,7 +21,7 @@ use sim::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--planted BUG] [--trace] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -32,6 +32,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --transactions  gives every seed the multi-key workload, instead of one in five
   --resizes     gives every seed that workload and resizes, instead of one in ten
   --table       gives every seed the workload of the whole command table, instead of one in ten
+  --calls       gives every seed exports, saves, waits and broadcasts, instead of one in ten
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
   --save FILE   writes the shortest failing plan to FILE
@@ -51,6 +52,7 @@ struct Options {
     transactions: bool,
     resizes: bool,
     table: bool,
+    calls: bool,
     planted: Option<Planted>,
     trace: bool,
     keep_going: bool,
@@ -63,6 +65,7 @@ impl Options {
     fn plan_of(&self, seed: u64) -> Plan {
         match self.transactions {
             _ if self.table => Plan::with_table(seed),
+            _ if self.calls => Plan::with_calls(seed),
             _ if self.resizes => Plan::with_resizes(seed),
             true => Plan::with_transactions(seed),
             false => Plan::of(seed),
@@ -79,6 +82,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         transactions: false,
         resizes: false,
         table: false,
+        calls: false,
         planted: None,
         trace: false,
         keep_going: false,
@@ -111,6 +115,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--transactions" => options.transactions = true,
             "--resizes" => options.resizes = true,
             "--table" => options.table = true,
+            "--calls" => options.calls = true,
             "--trace" => options.trace = true,
             "--keep-going" => options.keep_going = true,
             _ => return None,
@@ -158,6 +163,7 @@ struct Found {
     handovers: u64,
     undecided: u64,
     compared: usize,
+    exports: u64,
     lossy: u64,
     runs: u64,
     /// The number of runs with a crash at each step of the commit protocol.
@@ -189,7 +195,7 @@ fn main() -> ExitCode {
     let found = search(&options, began);
     println!(
         "{} seeds in {:.1} s: {:.0} simulated seconds, {:.0} per CPU second; {} operations answered, {} \
-         unknown, {} refused; {} multi-key transactions committed; {} batches of slots moved; {} entries committed; {} writes repeated by the oracle; {} histories undecided; {} runs lost writes to a majority's power cut",
+         unknown, {} refused; {} multi-key transactions committed; {} batches of slots moved; {} entries committed; {} writes repeated by the oracle; {} exports checked; {} histories undecided; {} runs lost writes to a majority's power cut",
         found.runs,
         began.elapsed().as_secs_f64(),
         found.simulated.as_secs_f64(),
@@ -201,6 +207,7 @@ fn main() -> ExitCode {
         found.handovers,
         found.committed,
         found.compared,
+        found.exports,
         found.undecided,
         found.lossy
     );
@@ -267,6 +274,7 @@ fn search(options: &Options, began: Instant) -> Found {
                     match result {
                         Ok(report) => {
                             found.simulated += report.simulated;
+                            found.exports += report.finished.node_calls.exports;
                             found.answered += report.calls.answered;
                             found.unknown += report.calls.unknown;
                             found.refused += report.calls.refused;

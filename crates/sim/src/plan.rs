@@ -14,6 +14,7 @@ use crate::process::Settings;
 use crate::table;
 use crate::workload::{self, PlannedWork, Work};
 
+mod calls;
 mod faults;
 pub mod file;
 mod lagging;
@@ -112,12 +113,13 @@ const APART: Duration = Duration::from_millis(1_500);
 const SETTLED: Duration = Duration::from_secs(3);
 
 impl Plan {
-    /// The plan of that seed. One in ten has resizes, one in ten the whole command table, and one in five of the others the
-    /// multi-key workload.
+    /// The plan of that seed. One in ten has resizes, one in ten the whole command table, one in ten calls between nodes, and one
+    /// in five of the others the multi-key workload.
     pub fn of(seed: u64) -> Plan {
         match seed % 10 {
             3 => Plan::with_resizes(seed),
             7 => Plan::with_table(seed),
+            9 => Plan::with_calls(seed),
             _ => Plan::generate(seed, Rng::of(seed, 62).per_mille(200), false),
         }
     }
@@ -142,6 +144,19 @@ impl Plan {
         (plan.requests, plan.pipelines) = (Vec::new(), Vec::new());
         plan.work = table::generate(&plan);
         plan
+    }
+
+    /// The plan of that seed with the multi-key workload, exports, saves, waits and broadcasts. A quarter of them have resizes.
+    pub fn with_calls(seed: u64) -> Plan {
+        let mut plan = Plan::generate(seed, true, Rng::of(seed, 131).per_mille(250));
+        calls::add_to(&mut plan);
+        plan
+    }
+
+    /// Whether it has any [`Fault::Call`].
+    pub fn has_calls(&self) -> bool {
+        let mut faults = self.faults.iter();
+        faults.any(|(_, fault)| matches!(fault, Fault::Call { .. }))
     }
 
     /// Whether it has the workload of the whole command table.

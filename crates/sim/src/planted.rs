@@ -97,11 +97,17 @@ pub enum Planted {
     ReadAfterOwnTime,
     /// SCAN and DBSIZE do not wait for prepared transactions.
     ScanPastPrepared,
+    /// A cut takes the marks before its read for those after it.
+    SkippedCutValidation,
+    /// A leader keeps reporting the position that it had when it was first asked.
+    StaleReadIndex,
+    /// Every process numbers its calls from 1, so it takes answers to its predecessor for its own.
+    AnswerToPreviousProcess,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 41] = [
+    pub const ALL: [Planted; 44] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -143,6 +149,9 @@ impl Planted {
         Planted::TimeNotTakenOver,
         Planted::ReadAfterOwnTime,
         Planted::ScanPastPrepared,
+        Planted::SkippedCutValidation,
+        Planted::StaleReadIndex,
+        Planted::AnswerToPreviousProcess,
     ];
 
     /// The format that has this bug, if it is one of a release.
@@ -214,6 +223,10 @@ impl Planted {
                         .any(|request| request.op.ttl().is_some())
             }
             Planted::ApplyBlocksConsensus => several && plan.apply_allowance.is_some(),
+            Planted::SkippedCutValidation => plan.has_calls(),
+            Planted::StaleReadIndex | Planted::AnswerToPreviousProcess => {
+                several && plan.has_calls()
+            }
             Planted::FoundsAlone => plan.founders > 1,
             Planted::LostCall | Planted::RetriedTake => several && plan.has_queues(),
             Planted::PipelineHole | Planted::GhostWrite => several && !plan.pipelines.is_empty(),

@@ -9,6 +9,8 @@ mod host;
 mod jobs;
 pub mod log;
 mod mail;
+mod node_host;
+mod operator;
 mod orders;
 mod outside;
 pub mod peers;
@@ -70,6 +72,8 @@ pub struct Settings {
     pub apply_stall: std::ops::Range<Duration>,
     /// Whether clients run the multi-key workload, or pipelines that span shards.
     pub has_transactions: bool,
+    /// Whether the plan has exports, saves, waits and broadcasts. Otherwise every broadcast is lost.
+    pub has_calls: bool,
     /// See [`Plan::oldest_format`](crate::plan::Plan::oldest_format).
     pub oldest_format: base::Format,
     /// How many shards a founder makes.
@@ -479,6 +483,7 @@ impl Process {
             if self.doom.is_some() {
                 return;
             }
+            is_busy |= self.run_errands(now.monotonic, scene);
             self.write_log(now, scene);
             if self.doom.is_some() {
                 return;

@@ -186,6 +186,7 @@ impl World {
             apply_stall: health::apply_stall(&plan),
             has_transactions: !plan.work.is_empty()
                 || plan.shards > 1 && !plan.pipelines.is_empty(),
+            has_calls: plan.has_calls(),
             oldest_format: (planted.and_then(Planted::format)).unwrap_or(plan.oldest_format()),
             shards: plan.shards,
             replicas: plan.replicas,

@@ -1,5 +1,6 @@
 //! The integration tests of this crate, in one binary to keep the build short.
 
+mod calls;
 mod moves;
 mod placement;
 mod planted;

@@ -36,8 +36,8 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::LostTail => &[25],
         Planted::LostPieces => &[2, 4, 7],
         Planted::UnsyncedIdentity => &[8, 10],
-        Planted::VotesWithLostTail => &[232],
-        Planted::ClampedCommit => &[680],
+        Planted::VotesWithLostTail => &[233, 394, 448],
+        Planted::ClampedCommit => &[1166, 680],
         Planted::LostCall => &[40],
         Planted::RetriedTake => &[1, 2, 4],
         Planted::PipelineHole => &[5],
@@ -57,6 +57,9 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::ScanPastPrepared => &[147, 257, 287],
         Planted::FollowerReadsTooEarly => &[59, 88, 112],
         Planted::FollowerReadsOutOfOrder => &[4, 93],
+        Planted::SkippedCutValidation => &[149, 199, 229],
+        Planted::StaleReadIndex => &[39, 119, 139],
+        Planted::AnswerToPreviousProcess => &[49, 119, 379],
         Planted::FollowerReadsTorn => &[4, 93, 213],
     }
 }
@@ -92,6 +95,9 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                     .then_some(Invariant::Oracle)?,
                 Planted::TimeNotTakenOver | Planted::ReadAfterOwnTime => Invariant::Time,
                 Planted::ScanPastPrepared => Invariant::Scan,
+                Planted::SkippedCutValidation => Invariant::Cut,
+                Planted::StaleReadIndex => Invariant::Barrier,
+                Planted::AnswerToPreviousProcess => Invariant::Calls,
                 _ => violation.invariant,
             };
             (violation.invariant == wanted).then_some(())?;

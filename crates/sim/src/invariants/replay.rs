@@ -40,6 +40,8 @@ pub(super) const DECISION: &str = "decision";
 /// A write that ran.
 pub(super) struct Executed {
     pub(super) shard: ShardId,
+    /// Its log entry.
+    pub(super) index: u64,
     pub(super) db: Db,
     /// Its name and arguments.
     pub(super) words: Words,
@@ -79,7 +81,7 @@ pub(super) fn replay(
             last = index;
             let progress = machine.progress_at(shard, index);
             if let Some(batch) = batch_of(&entry.payload)
-                && apply_batch(&mut keyspace, batch, progress, &mut all.executed).is_none()
+                && apply_batch(&mut keyspace, batch, (index, progress), &mut all.executed).is_none()
             {
                 let text = format!("entry {index} of shard {} cannot be read", shard.0);
                 return violated(Invariant::Acknowledged, text);
@@ -99,7 +101,7 @@ pub(super) fn replay(
 fn apply_batch(
     keyspace: &mut Keyspace,
     mut batch: &[u8],
-    progress: usize,
+    (index, progress): (u64, usize),
     all: &mut Vec<Executed>,
 ) -> Option<()> {
     let header = BatchHeader::decode(&mut batch).ok()?;
@@ -114,6 +116,7 @@ fn apply_batch(
         let words = args.iter().map(|arg| arg.to_vec()).collect();
         all.push(Executed {
             shard,
+            index,
             db,
             words,
             reply,

@@ -7,15 +7,17 @@ use std::task::Poll;
 use std::time::Duration;
 
 use base::NodeId;
-use coordinator::calls::Link;
-use coordinator::message::Message;
-use coordinator::{Freshness, Replicas, read_index};
+use coordinator::calls::{Link, Request};
+use coordinator::message::{Message, Pace};
+use coordinator::{Freshness, Host, Replicas, read_index};
+use keyspace::Settings;
 use node::dispatch;
 use node::wire::{Item, Kind};
 
 use super::Process;
 use super::reads::Local;
 use crate::clock::MachineClock;
+use crate::fault::NodeCall;
 use crate::planted::Planted;
 use crate::scene::Scene;
 
@@ -28,6 +30,8 @@ pub(super) struct WireState {
     pub(super) now: Duration,
     /// When the sleeps end that were pending at the last poll.
     pub(super) next_alarm: Option<Duration>,
+    /// That is the hard case for settings: other nodes depend on the cluster map.
+    pub(super) loses_broadcasts: bool,
     sent: Vec<(NodeId, Kind, Vec<u8>)>,
 }
 
@@ -39,8 +43,8 @@ impl Wire {
 
 impl Link for Wire {
     fn send(&self, to: NodeId, kind: Kind, parts: &[&[u8]]) -> bool {
-        // That is the hard case for settings: other nodes depend on the cluster map.
-        let is_lost = kind == Kind::Question
+        let is_lost = self.lock().loses_broadcasts
+            && kind == Kind::Question
             && !matches!(Message::decode(parts[1]), Some(Message::ReadIndex(_)));
         if !is_lost {
             self.lock().sent.push((to, kind, parts.concat()));
@@ -68,6 +72,20 @@ impl Link for Wire {
 }
 
 impl Process {
+    pub(super) fn on_connected(&mut self, node: NodeId, scene: &Scene) {
+        self.front.port.calls.connected(node);
+        // As the announcement for Sentinel clients, whenever a node becomes reachable.
+        if self.settings.has_calls && scene.now() < scene.faults_end {
+            self.begin_call(NodeCall::Broadcast, scene);
+        }
+    }
+
+    pub(super) fn on_lost(&mut self, node: NodeId) {
+        let port = self.front.port.clone();
+        port.calls.lost(node);
+        self.spawn(async move { (port.node.borrow_mut().files).retain(|file, _| file.0 != node) });
+    }
+
     pub(super) fn receive_call(
         &mut self,
         from: NodeId,
@@ -76,11 +94,34 @@ impl Process {
         scene: &mut Scene,
     ) {
         let calls = Arc::clone(&self.front.port.calls);
-        calls.receive(from, item, |question| {
-            self.answer_question(question, clock, scene)
-        });
-        self.front.is_due |= matches!(item, Item::Answer(_));
+        let request = calls.receive(from, item, |it| self.answer_question(it, clock, scene));
+        self.accept(request, item);
         self.send_calls(scene);
+    }
+
+    /// Starts the task of a request that has come in that item.
+    fn accept(&mut self, request: Option<Request>, item: Item<'_>) {
+        self.front.is_due |= !matches!(item, Item::Question(_));
+        let (Some(request), port) = (request, self.front.port.clone()) else {
+            return;
+        };
+        if request.pace != Pace::Blocking {
+            return self.spawn(async move { request.serve(&port).await });
+        }
+        let most = *self.chance.pick(&[5, 5, 3_000]);
+        let takes = self.chance.millis(0, most);
+        self.spawn(async move {
+            port.wire.sleep(takes).await;
+            request.answer(&port.calls, |question| match question {
+                Message::Clients(token) => [&port.calls.node.0.to_le_bytes(), token[0]].concat(),
+                Message::Settings(encoded) => {
+                    port.adopt_settings(Settings::decode(encoded).expect("a node encoded them"));
+                    Vec::new()
+                }
+                // After a change that was not made, the whole settings follow.
+                _ => Vec::new(),
+            });
+        });
     }
 
     fn answer_question(
@@ -108,7 +149,13 @@ impl Process {
     pub(super) fn send_calls(&mut self, scene: &mut Scene) -> bool {
         let sent = std::mem::take(&mut self.front.port.wire.lock().sent);
         for (to, kind, body) in &sent {
-            dispatch::send(&mut self.driver(scene), *to, *kind, body);
+            let calls = Arc::clone(&self.front.port.calls);
+            if *to == calls.node {
+                let item = Item::Capture(body);
+                self.accept(calls.receive(*to, item, |_| unreachable!()), item);
+            } else {
+                dispatch::send(&mut self.driver(scene), *to, *kind, body);
+            }
         }
         !sent.is_empty()
     }

@@ -28,7 +28,7 @@ pub(super) type Positions = Vec<(ShardId, Option<LogPosition>)>;
 #[derive(Default)]
 pub(super) struct ReadQueues {
     heartbeat: Duration,
-    applied: BTreeMap<ShardId, u64>,
+    pub(super) applied: BTreeMap<ShardId, u64>,
     /// The shards that a future has begun to wait for, and whether any still does.
     awaited: Vec<ShardId>,
     pub(super) awaits_apply: bool,
@@ -83,6 +83,15 @@ impl Process {
         (reads.heartbeat, reads.awaits_apply) = (self.settings.heartbeat, false);
         let replicas = self.shards.values().filter_map(|host| host.turn.shard());
         reads.applied = replicas.map(|it| (it.id(), it.applied())).collect();
+        if self.settings.has_calls {
+            let node = &mut *self.front.port.node.borrow_mut();
+            (node.timeout, node.fsync) = (self.settings.patience, Some(self.fsync));
+            node.shards = self.shard_count().unwrap_or(0);
+            let hosts = self.shards.iter();
+            node.leaders = hosts
+                .filter_map(|(id, it)| Some((*id, it.turn.leader()?)))
+                .collect();
+        }
     }
 
     /// Call it afterwards. Returns whether there is more to do now.
@@ -90,6 +99,7 @@ impl Process {
         let port = self.front.port.clone();
         let reads = &mut *port.reads.borrow_mut();
         let is_busy = self.send_calls(scene)
+            | std::mem::take(&mut port.node.borrow_mut().has_new_errands)
             || !reads.awaited.is_empty()
             || port
                 .wire

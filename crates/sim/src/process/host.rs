@@ -19,6 +19,7 @@ use shard::{Commands, Request, Response, Ticket};
 
 use super::calls::Wire;
 use super::follower_reads::ReadQueues;
+use super::node_host::NodeState;
 use crate::invariants::oracle::Proposals;
 
 /// Shared by all futures of a process.
@@ -41,6 +42,7 @@ pub(super) struct Queues {
 pub(super) struct Port {
     pub(super) calls: Arc<Endpoint>,
     pub(super) wire: Wire,
+    pub(super) node: Rc<RefCell<NodeState>>,
     pub(super) queues: Rc<RefCell<Queues>>,
     pub(super) reads: Rc<RefCell<ReadQueues>>,
     pub(super) read_indexes: Rc<ReadIndexes>,
@@ -88,6 +90,7 @@ impl Port {
         Port {
             calls: Endpoint::new(node, started, wire.clone()),
             wire,
+            node: Rc::default(),
             queues: Rc::default(),
             reads: Rc::default(),
             read_indexes: Rc::default(),

@@ -29,11 +29,8 @@ impl Process {
 
     pub(super) fn hear_peer(&mut self, event: PeerEvent, clock: &MachineClock, scene: &mut Scene) {
         match &event {
-            PeerEvent::Greeted(peer) => self.front.port.calls.connected(peer.node_id),
-            PeerEvent::Lost { node_id, .. } => {
-                self.front.port.calls.lost(*node_id);
-                self.front.is_due = true;
-            }
+            PeerEvent::Greeted(peer) => self.on_connected(peer.node_id, scene),
+            PeerEvent::Lost { node_id, .. } => self.on_lost(*node_id),
             _ => {}
         }
         let driver = &mut self.driver(scene);
@@ -70,7 +67,7 @@ impl Process {
                 (Item::Raft { shard, bytes }, _) => {
                     u8::from(self.passes_noise(shard, from, bytes, scene))
                 }
-                (Item::Question(_) | Item::Answer(_), _) => {
+                (Item::Question(_) | Item::Answer(_) | Item::Capture(_), _) => {
                     self.receive_call(from, item, clock, scene);
                     0
                 }

@@ -47,12 +47,16 @@ pub struct FrontEnd {
     repair: Option<Task<()>>,
     next_repair: Duration,
     recovery: Recovery,
-    sweeps: Vec<Task<()>>,
+    /// Sweeps of recovery, and calls of this node and of others, in the order of their start.
+    pub(super) tasks: Vec<Task<()>>,
     next_recovery: Duration,
     /// The steps of the commit protocol that are in flight, by ticket.
     pub(super) steps: BTreeMap<u64, (ProtocolStep, ShardId)>,
     /// For a planted bug: the times of the steps of speculation among them.
     pub(super) step_times: BTreeMap<u64, u64>,
+    /// For a planted bug: the first answer to each request for a mark, and the requests in flight by ticket.
+    pub(super) marks: BTreeMap<(ShardId, Vec<u8>), Reply<'static>>,
+    pub(super) marking: BTreeMap<u64, (ShardId, Vec<u8>)>,
     /// How many random numbers the coordinator has drawn.
     pub(super) draws: Cell<u64>,
     /// Input or a response has arrived.
@@ -72,10 +76,12 @@ impl FrontEnd {
             repair: None,
             next_repair: Duration::ZERO,
             recovery: Recovery::default(),
-            sweeps: Vec::new(),
+            tasks: Vec::new(),
             next_recovery: Duration::ZERO,
             steps: BTreeMap::new(),
             step_times: BTreeMap::new(),
+            marks: BTreeMap::new(),
+            marking: BTreeMap::new(),
             draws: Cell::new(0),
             is_due: false,
         }
@@ -236,6 +242,11 @@ impl Process {
         self.front.is_due = true;
     }
 
+    pub(super) fn spawn(&mut self, task: impl Future<Output = ()> + 'static) {
+        self.front.tasks.push(Box::pin(task));
+        self.front.is_due = true;
+    }
+
     pub(super) fn respond(&mut self, mut response: Response, scene: &mut Scene) {
         self.on_response(&mut response, scene);
         let mut replies = response.outcome.iter().flatten();
@@ -275,10 +286,7 @@ impl Process {
             let mut recovery = std::mem::take(&mut self.front.recovery);
             if let Some(sweep) = recovery.look(&Local::new(self, clock, scene), now) {
                 let port = self.front.port.clone();
-                self.front
-                    .sweeps
-                    .push(Box::pin(async move { sweep.run(&port).await }));
-                self.front.is_due = true;
+                self.spawn(async move { sweep.run(&port).await });
             }
             self.front.recovery = recovery;
         }
@@ -289,9 +297,7 @@ impl Process {
             return false;
         }
         self.inform_reads(now);
-        self.front
-            .sweeps
-            .retain_mut(|sweep| poll(sweep).is_pending());
+        self.front.tasks.retain_mut(|task| poll(task).is_pending());
         let has_resized = self.poll_resize_task(now);
         self.front.repair.take_if(|repair| poll(repair).is_ready());
         self.front

@@ -197,7 +197,12 @@ impl Process {
             advertised: address(home.machine),
             version: "sim".into(),
         };
-        let port = super::host::Port::new(identity.node, now.wall, &known);
+        let started = match scene.has(Planted::AnswerToPreviousProcess) {
+            true => base::Timestamp::ZERO,
+            false => now.wall,
+        };
+        let port = super::host::Port::new(identity.node, started, &known);
+        port.wire.lock().loses_broadcasts = !settings.has_calls;
         let mut process = Process {
             home,
             disk: Arc::clone(disk),

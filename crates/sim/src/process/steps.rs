@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use base::{ShardId, varint};
+use commands::cross::mark::MARK;
 use commands::cross::protocol::HOLDING;
 use commands::{Handler, ReadContext, Reply, log};
 use coordinator::{Freshness, Replicas};
@@ -55,6 +56,14 @@ impl Process {
             self.respond(forged(request.ticket, Reply::Null), scene);
             return false;
         }
+        if scene.has(Planted::SkippedCutValidation) && command.id == MARK.id {
+            let key = (shard, args[1].to_vec());
+            if let Some(mark) = self.front.marks.get(&key) {
+                self.respond(forged(request.ticket, mark.clone()), scene);
+                return false;
+            }
+            self.front.marking.insert(request.ticket.0, key);
+        }
         let Some(step) = step else {
             return true;
         };
@@ -89,6 +98,11 @@ impl Process {
             && (response.commands.as_reads()).is_some_and(starts_with_holding)
         {
             prepared.to_mut().clear();
+        }
+        if let Some(key) = self.front.marking.remove(&response.ticket.0)
+            && let Ok([mark]) = response.outcome.as_deref()
+        {
+            self.front.marks.insert(key, mark.clone());
         }
         let Some((step, shard)) = self.front.steps.remove(&response.ticket.0) else {
             return;

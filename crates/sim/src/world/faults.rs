@@ -120,6 +120,15 @@ impl World {
                 }
                 self.after_step(machine);
             }
+            Fault::Call { machine, call } => {
+                let site = &mut self.sites[machine.index()];
+                if let Some(process) = &mut site.process
+                    && site.paused.is_none()
+                {
+                    process.operate(call, &site.clock, &mut self.scene);
+                }
+                self.after_step(machine);
+            }
             Fault::Join { machine } => self.start(machine),
             Fault::Upgrade { machine } => self.scene.newer.0 |= 1 << machine.0,
             Fault::Lead { .. }
