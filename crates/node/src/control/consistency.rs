@@ -34,6 +34,8 @@ pub(super) struct Checks {
     current: Option<Comparison>,
     /// The newest that has a verdict.
     last: Option<Comparison>,
+    /// Where the check before `last` began.
+    previous_begin: u64,
     /// The newest that found a difference. It outlives the repair, so that operators see it.
     last_mismatch: Option<Comparison>,
 }
@@ -81,7 +83,10 @@ impl Control {
                 self.log(true, text, actions);
                 checks.last_mismatch = Some(current.clone());
             }
-            checks.last = Some(current.clone());
+            let previous = checks.last.replace(current.clone());
+            if let Some(previous) = previous.filter(|previous| previous.end < current.end) {
+                checks.previous_begin = previous.begin;
+            }
         }
         self.checks = all;
     }
@@ -128,6 +133,15 @@ impl Control {
                 && status.is_none_or(|status| status.applied < check.end)
         };
         self.now < check.seen_at + DIGEST_TIMEOUT && check.digests.iter().any(may_report)
+    }
+
+    /// Whether a live replica has passed the check without a digest, as it does when it installs a snapshot meanwhile.
+    fn was_skipped(&self, check: &Comparison) -> bool {
+        let has_passed = |member: &Member| {
+            let status = self.replica_on(member.node, check.shard, member.replica);
+            self.is_up(member.node) && status.is_some_and(|status| status.applied >= check.end)
+        };
+        matches!(check.verdict(), Verdict::Incomplete(missing) if missing.iter().any(has_passed))
     }
 
     fn quarantine_own(&self, shard: ShardId, minority: &[Member], actions: &mut Vec<Action>) {
@@ -226,13 +240,17 @@ impl Control {
             ));
         }
         let mut finished = Vec::new();
-        for (shard, &after) in map.shard_ids().zip(&after) {
-            let checks = self.checks.get(&shard).into_iter();
-            let mut checks =
-                checks.flat_map(|checks| checks.last_mismatch.iter().chain(&checks.last));
-            if let Some(check) = checks.find(|check| check.begin > after) {
-                finished.push(check.report(map, self.now));
-                continue;
+        for (shard, mut after) in map.shard_ids().zip(after.iter().copied()) {
+            if let Some(checks) = self.checks.get(&shard)
+                && let Some(check) = (checks.last_mismatch.iter().chain(&checks.last))
+                    .find(|check| check.begin > after)
+            {
+                // One repetition at most, so that a replica that keeps falling behind cannot prolong the command.
+                if checks.previous_begin > after || !self.was_skipped(check) {
+                    finished.push(check.report(map, self.now));
+                    continue;
+                }
+                after = check.begin;
             }
             let (leader, _) = leading(shard)?;
             if self

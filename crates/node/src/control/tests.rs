@@ -1,4 +1,5 @@
 mod admin;
+mod consistency;
 mod disk;
 mod founding;
 mod joining;

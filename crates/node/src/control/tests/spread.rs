@@ -27,7 +27,7 @@ fn founder(node: u64) -> Founder {
     }
 }
 
-fn status(replicas: &[(u32, u64)]) -> NodeStatus {
+pub(super) fn status(replicas: &[(u32, u64)]) -> NodeStatus {
     NodeStatus {
         epoch: 0,
         incarnation: Incarnation(1),
@@ -61,10 +61,10 @@ fn status(replicas: &[(u32, u64)]) -> NodeStatus {
 }
 
 /// Node 9 of a cluster that node 1 founded, as it starts with a cached map.
-struct Member {
+pub(super) struct Member {
     control: Control,
-    map: ClusterMap,
-    actions: Vec<Action>,
+    pub(super) map: ClusterMap,
+    pub(super) actions: Vec<Action>,
     now: Moment,
 }
 
@@ -74,7 +74,7 @@ const AT: Moment = Moment {
 };
 
 impl Member {
-    fn new(shards: u32, cached: bool) -> Member {
+    pub(super) fn new(shards: u32, cached: bool) -> Member {
         let mut map = ClusterMap::founding(base::ClusterId(4), &[founder(1)], shards, 3, 5);
         map.apply(&Change::join(founder(9))).unwrap();
         let config = ControlConfig {
@@ -109,12 +109,12 @@ impl Member {
         member
     }
 
-    fn hear(&mut self, input: ControlInput) {
+    pub(super) fn hear(&mut self, input: ControlInput) {
         self.control.handle(self.now, input, &mut self.actions);
     }
 
     /// What is ordered of shard 0 in the next second.
-    fn orders(&mut self) -> Vec<ShardOrder> {
+    pub(super) fn orders(&mut self) -> Vec<ShardOrder> {
         self.now.monotonic += Duration::from_secs(1);
         self.actions.clear();
         self.hear(ControlInput::Tick);
@@ -125,7 +125,7 @@ impl Member {
         orders.collect()
     }
 
-    fn hear_map(&mut self) {
+    pub(super) fn hear_map(&mut self) {
         let bytes = Message::Map(self.map.clone()).encode();
         let from = NodeId(1);
         self.hear(ControlInput::Message { from, bytes });
@@ -148,7 +148,7 @@ impl Member {
             .collect()
     }
 
-    fn allocate(&mut self) -> ReplicaId {
+    pub(super) fn allocate(&mut self) -> ReplicaId {
         let (shard, node) = (META, NodeId(9));
         match self.map.apply(&Change::Allocate { shard, node }).unwrap() {
             meta::Outcome::Allocated(replica) => replica,
@@ -260,7 +260,7 @@ fn a_follower_sends_a_new_map_only_to_a_node_that_stays_behind() {
 const MANY_SHARDS: u32 = meta::SHARDS_MAX;
 
 impl Member {
-    fn hear_status(&mut self, status: &NodeStatus) {
+    pub(super) fn hear_status(&mut self, status: &NodeStatus) {
         let (from, bytes) = (NodeId(1), Message::Status(status.clone()).encode());
         self.hear(ControlInput::Message { from, bytes });
     }
