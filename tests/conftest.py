@@ -80,7 +80,7 @@ def network_of():
         return networks[-1]
 
     yield make
-    for made in networks:
+    for made in reversed(networks):
         made.close()
 
 

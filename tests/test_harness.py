@@ -1,8 +1,10 @@
 """The harness itself: that a network has the faults that it is told to have, and that a history is judged rightly."""
 
 import json
+import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -31,6 +33,13 @@ def hears(hosts, listener, speaker):
     assert receiver.stdout.readline() == "ready\n"
     subprocess.run([*hosts.enter(speaker), sys.executable, "-c", SEND, hosts.address(listener)], check=True)
     return receiver.communicate("sent\n", timeout=10)[0].strip() == "heard"
+
+
+def test_a_network_adds_no_interface_to_the_machine(network_of):
+    with ThreadPoolExecutor(1) as outside:
+        before = outside.submit(socket.if_nameindex).result()
+        network_of(1)
+        assert outside.submit(socket.if_nameindex).result() == before
 
 
 def test_a_network_has_the_faults_that_it_is_told_to_have(network_of):

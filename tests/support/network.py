@@ -1,17 +1,23 @@
 """A network of its own for a few nodes, with faults: namespaces, a bridge, nftables and tc. Root alone may make one.
 
-Each node has a namespace with one interface, `eth0`, on a bridge in a namespace of its own, which also has a cable to
-this process. Every namespace is held by a process that ends when this one does, however that ends; so nothing is left
+Each node has a namespace with one interface, `eth0`, on a bridge in a namespace of its own. The thread that makes the network
+moves there until it closes it, and so do the threads and processes that it starts meanwhile. The machine's own interfaces never
+change: Chromium, in a parallel test, would abort its requests with ERR_NETWORK_CHANGED.
+
+Every namespace is held by a process that ends when this one does, however that ends; so nothing is left
 behind. Rules are kept in the namespaces of the nodes: what one of them does not let in. Clients are never cut off.
 """
 
+import ctypes
 import json
 import os
-import random
 import shutil
 import subprocess
 
-from .node import worker_number
+CLONE_NEWNET = 0x40000000
+SUBNET = "10.200.0"
+# Without an address of its own, a bridge changes it as ports come and go.
+BRIDGE_ADDRESS = "02:00:00:00:00:01"
 
 
 def missing():
@@ -31,6 +37,12 @@ def run(*words, feed=None):
     ended = subprocess.run([*map(str, words)], input=feed or "", capture_output=True, text=True, timeout=30)
     assert ended.returncode == 0, f"{' '.join(map(str, words))}: {ended.stderr.strip()}"
     return ended.stdout
+
+
+def move_thread(namespace):
+    """Moves the calling thread into the network namespace of that open file."""
+    if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET) != 0:
+        raise OSError(ctypes.get_errno(), "setns failed")
 
 
 class Namespace:
@@ -57,19 +69,15 @@ class Network:
 
     def __init__(self, hosts):
         self.namespaces = []
-        # Workers never share a subnet, and two test runs hardly ever draw the same.
-        self.number = random.randrange(1 << 16)
-        self.prefix = f"10.{200 + self.number % 50}.{worker_number() % 16 * 16 + (self.number >> 12)}"
-        self.cable = f"pic{worker_number()}-{self.number:04x}"
+        self.outside = open("/proc/thread-self/ns/net", "rb")
         try:
             self.hub = self.namespace()
-            self.hub.run("ip", "link", "add", "hub", "type", "bridge")
+            self.hub.run("ip", "link", "add", "hub", "address", BRIDGE_ADDRESS, "type", "bridge")
             self.hub.run("ip", "link", "set", "hub", "up")
-            # A cable from this process to the bridge; it goes with the namespace of its other end.
-            run("ip", "link", "add", self.cable, "type", "veth", "peer", "name", "clients", "netns", self.hub.holder.pid)
-            self.hub.run("ip", "link", "set", "clients", "master", "hub", "up")
-            run("ip", "address", "add", f"{self.prefix}.1/24", "dev", self.cable)
-            run("ip", "link", "set", self.cable, "up")
+            self.hub.run("ip", "link", "set", "lo", "up")
+            self.hub.run("ip", "address", "add", f"{SUBNET}.1/24", "dev", "hub")
+            with open(f"/proc/{self.hub.holder.pid}/ns/net", "rb") as hub:
+                move_thread(hub)
             self.hosts = [self.host(number) for number in range(hosts)]
         except BaseException:
             self.close()
@@ -93,7 +101,7 @@ class Network:
         return host
 
     def address(self, number):
-        return f"{self.prefix}.{10 + number}"
+        return f"{SUBNET}.{10 + number}"
 
     def enter(self, number):
         """The words that run a program on that host."""
@@ -132,6 +140,8 @@ class Network:
 
     def close(self):
         """Takes it down, the hub last."""
+        with self.outside:
+            move_thread(self.outside)
         for namespace in reversed(self.namespaces):
             namespace.close()
         self.namespaces.clear()
