@@ -119,6 +119,8 @@ features! {
         SharedTime,
         /// Validation sees changes of stream metadata and of a hash's encoding.
         ExactVersions,
+        /// A stream that is renamed or copied between shards keeps the order in which its pending entries are claimed.
+        CopiedClaimOrder,
         /// Results and replies are charged to the entry's budget, and a reply is never dropped after its write.
         ResultBudgets,
         /// A script gets a slice in the log, and can be killed.

@@ -9,6 +9,7 @@
 //! Ordinary commands never wait inside a shard. One that meets a lock has no effect and returns a [`Halt`]. So does one
 //! for a slot that has moved (`owner`); [`handover`] moves slots.
 
+mod claim_order;
 mod deferred;
 mod flows;
 mod halt;

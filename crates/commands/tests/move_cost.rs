@@ -56,6 +56,7 @@ fn cost_of_lmove(length: usize) -> Cost {
             record: &record,
             script: &[],
             shows_calls: false,
+            copies_claim_order: false,
             slots: &[],
         };
         let (keyspace, step) = (&shards[shard.0 as usize].keyspace, step.encode());

@@ -34,6 +34,7 @@ struct Cluster {
     shards: RefCell<[Keyspace; 2]>,
     rng: RefCell<Rng>,
     fault: Fault,
+    format: Format,
     routing: RefCell<Rc<SlotMap>>,
     transactions: Cell<usize>,
     /// The size of the most replies that a batch has held at once.
@@ -52,6 +53,7 @@ impl Cluster {
             shards: RefCell::new([0, 1].map(keyspace)),
             rng: RefCell::new(Rng::new(1)),
             fault: Box::new(|_, _, _, _| None),
+            format: Format::V3,
             routing: RefCell::new(Rc::new(SlotMap::even(2))),
             transactions: Cell::new(0),
             held_bytes: Cell::new(0),
@@ -211,7 +213,7 @@ impl Replicas for Cluster {
     }
 
     fn format(&self) -> Format {
-        Format::V3
+        self.format
     }
 
     fn leads(&self, _: ShardId) -> bool {
@@ -305,6 +307,44 @@ fn the_replies_of_speculated_commands_are_limited_too() {
     let replies = cluster.send(&format!("multi;{}exec", peek.repeat(200)));
     assert_eq!(replies.last().unwrap(), "EXECABORT");
     assert_eq!(cluster.send("exists {a}n"), ["0"]);
+}
+
+#[test]
+fn a_stream_keeps_its_claim_order_on_the_way_to_another_shard() {
+    let claimed = |format, calls: &str, key: &str| {
+        let mut cluster = Cluster::new();
+        cluster.format = format;
+        for id in 1..=6 {
+            cluster.send(&format!("xadd {{a}}s {id} f v"));
+        }
+        // All deliveries have one time. Released entries come first.
+        for (group, order) in [("g", "3 1 4 2"), ("h", "2 4 3 1")] {
+            cluster.send(&format!(
+                "xgroup create {{a}}s {group} 0;xreadgroup group {group} c streams {{a}}s >;\
+                 xclaim {{a}}s {group} d 0 {order};xnack {{a}}s {group} fail ids 2 6 5"
+            ));
+        }
+        cluster.send(calls);
+        ["g", "h"].map(|group| {
+            let claim = format!("xreadgroup group {group} e claim 0 streams {key} >");
+            let script = "local~ids={}~for~i,entry~in~ipairs(redis.call(unpack(ARGV))[1][2])~do~\
+                          ids[i]=entry[1]:sub(1,1)~end~return~table.concat(ids)";
+            let replies = cluster.send(&format!("eval {script} 1 {key} {claim}"));
+            replies.concat()
+        })
+    };
+    for (calls, key) in [
+        ("ping", "{a}s"),
+        ("rename {a}s {b}s", "{b}s"),
+        ("renamenx {a}s {b}s", "{b}s"),
+        ("copy {a}s {b}s", "{b}s"),
+        ("multi;rename {a}s {b}s;copy {b}s {a}t;exec", "{a}t"),
+    ] {
+        let order = claimed(Format::V3, calls, key);
+        assert_eq!(order, ["653142", "652431"], "{calls}");
+    }
+    let released = claimed(Format::V2, "rename {a}s {b}s", "{b}s");
+    assert_eq!(released, ["651234"; 2]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use base::{Db, ShardId};
 use keyspace::{Class, Classes, Keyspace};
 
+use super::claim_order::CLAIM_ORDER;
 use super::ops::{PUT, RAW};
 use super::overlay::elements;
 use super::runs_script;
@@ -286,11 +287,10 @@ impl Call<'_, '_> {
             if is_unchanged && events.is_empty() {
                 continue;
             }
-            if self.on_scratch(named(b"object"), *db, &[b"object", b"encoding", key])
-                == Reply::bulk(RAW)
-            {
-                events.push(RAW);
-            }
+            let extra = self.beside_payload(key, |call, command, args| {
+                Ok(call.on_scratch(command, *db, args))
+            })?;
+            events.extend(extra.as_deref());
             let expires_at =
                 match self.on_scratch(named(b"pexpiretime"), *db, &[b"pexpiretime", key]) {
                     Reply::Integer(millis) => millis.to_string(),
@@ -312,6 +312,22 @@ impl Call<'_, '_> {
             )?;
         }
         Ok(reply)
+    }
+
+    /// The argument of [`PUT`] for the state of a key that its DUMP payload lacks. `read` runs a command where the key is.
+    fn beside_payload(
+        &mut self,
+        key: &[u8],
+        read: impl Fn(&mut Self, &'static Command, &[&[u8]]) -> Flow,
+    ) -> Result<Option<Vec<u8>>, Stop> {
+        let encoding = read(self, named(b"object"), &[b"object", b"encoding", key])?;
+        if encoding == Reply::bulk(b"stream")
+            && self.run.copies_claim_order
+            && let Reply::Bulk(order) = read(self, &CLAIM_ORDER, &[b"claim-order", key])?
+        {
+            return Ok(Some(order.to_vec()));
+        }
+        Ok((encoding == Reply::bulk(RAW)).then(|| RAW.to_vec()))
     }
 
     /// The database that the `DB` option of COPY names.
@@ -340,16 +356,16 @@ impl Call<'_, '_> {
             let Reply::Bulk(payload) = payload else {
                 continue;
             };
-            let is_raw = *needs_value
-                && self
-                    .run
-                    .call(named(b"object"), *db, &[b"object", b"encoding", key])?
-                    == Reply::bulk(RAW);
-            let (expires_at, encoding) = (expires_at.to_string(), if is_raw { RAW } else { b"" });
+            let extra = match needs_value {
+                true => self
+                    .beside_payload(key, |call, command, args| call.run.call(command, *db, args))?,
+                false => None,
+            };
+            let (expires_at, extra) = (expires_at.to_string(), extra.unwrap_or_default());
             checked!(self.on_scratch(
                 &PUT,
                 *db,
-                &[b"put", key, expires_at.as_bytes(), &payload, encoding]
+                &[b"put", key, expires_at.as_bytes(), &payload, &extra]
             ));
             self.check_memory(0)?;
         }

@@ -1,8 +1,9 @@
 //! Internal commands that transactions stage, and the decoding of staged commands.
 
-use base::{Db, Timestamp};
+use base::{Db, Feature, Timestamp};
 use keyspace::{Class, Keyspace};
 
+use super::claim_order;
 use crate::argument::{owned, parse_integer};
 use crate::spec::{Cost, Flags, Growth, KeyFlags, KeySpec, Shortcut, Spec};
 use crate::table::internal;
@@ -12,7 +13,8 @@ use crate::{
 };
 
 /// Replaces a key. Its arguments are the key, its expiry in Unix ms or -1, a DUMP payload or nothing to remove the key, and
-/// the names of the keyspace events to publish. [`RAW`] among these keeps the encoding of a short string.
+/// the names of the keyspace events to publish. [`RAW`] among these keeps the encoding of a short string, and a reply of
+/// [`CLAIM_ORDER`](claim_order::CLAIM_ORDER) the claim order of a stream.
 pub(super) static PUT: Command = Command {
     id: CommandId(433),
     spec: Spec {
@@ -102,6 +104,11 @@ fn put(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply<
     }
     if args[4..].contains(&RAW) && keyspace.entry(db, key).is_some() {
         keyspace.append(db, key, b"").ok();
+    }
+    if keyspace.format().has(Feature::CopiedClaimOrder) {
+        for argument in &args[4..] {
+            claim_order::restore(keyspace, db, key, argument);
+        }
     }
     for (class, event) in args[4..].iter().filter_map(|name| event(name)) {
         keyspace.notice(class, event, db, key);

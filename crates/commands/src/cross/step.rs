@@ -77,6 +77,9 @@ pub struct Step<'a> {
     pub script: &'a [u8],
     /// A client monitors the calls of scripts.
     pub shows_calls: bool,
+    /// The cluster has [`CopiedClaimOrder`](base::Feature::CopiedClaimOrder). A step runs between entries, where its shard
+    /// does not know the format, and must make the same calls as the steps on nodes of an older version.
+    pub copies_claim_order: bool,
     /// The coordinator's encoded slot map, by which all steps route their calls; empty while no slot has moved.
     pub slots: &'a [u8],
 }
@@ -126,13 +129,15 @@ impl Work {
 }
 
 impl<'a> Step<'a> {
-    /// The time or 0, `not_before`, the seed and `shows_calls` as varints, then the other fields behind their lengths.
+    /// The time or 0, `not_before`, the seed and flags as varints, then the other fields behind their lengths. The flags are 1
+    /// for `shows_calls` and 2 for `copies_claim_order`.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         varint::put(&mut out, self.time.map_or(0, Timestamp::millis));
         varint::put(&mut out, self.not_before.millis());
         varint::put(&mut out, self.seed);
-        varint::put(&mut out, self.shows_calls.into());
+        let flags = u64::from(self.shows_calls) | u64::from(self.copies_claim_order) << 1;
+        varint::put(&mut out, flags);
         for part in [self.ops, self.call, self.record, self.script, self.slots] {
             varint::put_bytes(&mut out, part);
         }
@@ -145,7 +150,7 @@ impl<'a> Step<'a> {
             Timestamp::from_millis(number(&mut bytes)?),
             number(&mut bytes)?,
         );
-        let shows_calls = number(&mut bytes)? != 0;
+        let flags = number(&mut bytes)?;
         let mut part = || varint::take_bytes(&mut bytes).ok();
         Some(Step {
             time,
@@ -156,7 +161,8 @@ impl<'a> Step<'a> {
             record: part()?,
             script: part()?,
             slots: part()?,
-            shows_calls,
+            shows_calls: flags & 1 != 0,
+            copies_claim_order: flags & 2 != 0,
         })
     }
 
@@ -186,6 +192,7 @@ impl<'a> Step<'a> {
             found_script: Vec::new(),
             is_rolled_back: false,
             shows_calls: self.shows_calls,
+            copies_claim_order: self.copies_claim_order,
             trace: Vec::new(),
             is_exempt: false,
             bytes: (self.ops.len(), self.record.len()),
@@ -363,6 +370,8 @@ pub(crate) struct Speculation<'k> {
     is_rolled_back: bool,
     /// See [`Step::shows_calls`].
     pub(crate) shows_calls: bool,
+    /// See [`Step::copies_claim_order`].
+    pub(super) copies_claim_order: bool,
     /// See [`Progress::trace`].
     pub(crate) trace: Vec<u8>,
     /// The writes that are staged from now on run on a full shard too, as the command would on one shard.

@@ -252,6 +252,7 @@ pub(super) async fn read<H: Host>(
             record: &[],
             script: &[],
             shows_calls: false,
+            copies_claim_order: false,
             slots: OWN_SLOTS,
         };
         let (step, shards) = (step.encode(), cut.shards().iter());

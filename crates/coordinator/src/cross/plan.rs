@@ -224,6 +224,8 @@ impl Plan {
             record,
             script,
             shows_calls: context.client().caller.shows_calls,
+            copies_claim_order: (context.client().format)
+                .is_some_and(|it| it.has(Feature::CopiedClaimOrder)),
             slots: &slots,
         };
         let mut commands = context.request(&STEP, &step.encode());

@@ -282,6 +282,13 @@ impl Group {
         keys.map(|key| self.pending(key.id).expect("both trees have it"))
     }
 
+    /// The assigned entries whose place in the claim order does not follow from their delivery time and id. Calling
+    /// [`Group::assign_last`] for each restores that order in a copy that was made with [`Group::assign`].
+    pub fn out_of_id_order(&self) -> impl Iterator<Item = StreamId> {
+        let keys = (self.claim_order).range(self.released_len()..self.claim_order.len());
+        keys.filter(|key| key.tiebreak > 0).map(|key| key.id)
+    }
+
     /// How many pending entries come before an id.
     pub fn pending_before(&self, id: StreamId) -> usize {
         self.pending_rank(id).unwrap_or_else(|rank| rank)
