@@ -10,7 +10,6 @@ mod health;
 pub(crate) mod interrupt;
 mod replicas;
 mod resize;
-mod status;
 mod table;
 mod verify;
 mod wish;
@@ -151,7 +150,7 @@ pub fn status(args: &StatusArgs) -> Result<Ended> {
 /// Those of [`status`], and those of `out`.
 pub fn status_to(args: &StatusArgs, out: &mut dyn Write) -> Result<Ended> {
     let text = Asker::new(&args.node)?.ask(&["STATUS"])?;
-    let status = status::Status::read(&text)?;
+    let status = read_status(&text)?;
     if args.node.json {
         writeln!(out, "{}", text.trim_end())?;
     } else {
@@ -161,6 +160,15 @@ pub fn status_to(args: &StatusArgs, out: &mut dyn Write) -> Result<Ended> {
         "ok" => Ended::Well,
         _ => Ended::NotOk,
     })
+}
+
+fn read_status(json: &str) -> Result<status::Status> {
+    let status: status::Status =
+        serde_json::from_str(json).context("the node's reply is not a status in JSON")?;
+    if status.cluster.state.is_empty() {
+        bail!("the node's reply has no cluster state");
+    }
+    Ok(status)
 }
 
 /// Tells the cluster a wish about a node, until it is done.
@@ -191,7 +199,7 @@ pub fn node_to(args: &NodeArgs, out: &mut dyn Write) -> Result<Ended> {
 
 /// Refuses to leave one copy of a shard that has several: two nodes that vote would stand still if either were away, so one has all.
 fn check_copies(leaving: &OfNode) -> Result<()> {
-    let status = status::Status::read(&Asker::new(&leaving.node)?.ask(&["STATUS"])?)?;
+    let status = read_status(&Asker::new(&leaving.node)?.ask(&["STATUS"])?)?;
     let name = &leaving.name;
     // Who is away, or is to be empty, holds no copy.
     let stays = |node: &&status::Node| {
@@ -268,7 +276,7 @@ impl Asker {
     /// Notes where the other nodes of the cluster are, for when this one goes away.
     fn learn_others(&mut self) {
         let status = self.ask(&["STATUS"]);
-        let status = status.and_then(|text| status::Status::read(&text));
+        let status = status.and_then(|text| read_status(&text));
         // Without them it is this node or none.
         let nodes = status.map_or_else(|_| Vec::new(), |status| status.nodes);
         let alive = nodes.iter().filter(|node| node.alive != Some(false));

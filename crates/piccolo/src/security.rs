@@ -113,12 +113,10 @@ impl Warnings {
         warnings.extend(of_passwords.as_deref());
         let of_settings = server::protection_warnings(&self.store, voters);
         warnings.extend(of_settings.iter().map(String::as_str));
-        let mut status: serde_json::Value = serde_json::from_str(status).expect("a status is JSON");
-        let of_cluster = status["warnings"].take();
-        let of_cluster = of_cluster.as_array().into_iter().flatten();
-        let of_cluster = of_cluster.filter_map(serde_json::Value::as_str);
-        status["warnings"] = warnings.into_iter().chain(of_cluster).collect();
-        status.to_string()
+        let mut status: status::Status = serde_json::from_str(status).expect("a status is JSON");
+        let own = warnings.into_iter().map(str::to_owned);
+        status.warnings.splice(..0, own);
+        status.to_json()
     }
 }
 

@@ -5,9 +5,10 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
+use status::{Resize, Status};
 
-use super::status::list;
 use super::table::Table;
 use super::wish::{FAILURES, may_pass};
 use super::{Asker, Ended, NodeToAsk, interrupt};
@@ -29,7 +30,7 @@ pub(super) fn resize(
     let (mut asker, count) = (Asker::new(node)?, shards.to_string());
     let mut words = vec!["SHARD", "RESIZE", &count];
     words.extend(dry_run.then_some("DRYRUN"));
-    let mut plan = ask(&asker, &words, false)?;
+    let mut plan: Value = ask(&asker, &words, false)?;
     let is_needless = plan["done"] == true;
     if !dry_run && !is_needless {
         interrupt::say(CONTINUES.to_owned())?;
@@ -56,7 +57,7 @@ pub(super) fn resize(
     Ok(Ended::Well)
 }
 
-fn ask(asker: &Asker, words: &[&str], has_answered: bool) -> Result<Value> {
+fn ask<T: DeserializeOwned>(asker: &Asker, words: &[&str], has_answered: bool) -> Result<T> {
     let mut failures = 0;
     loop {
         match asker.ask_any(words) {
@@ -72,20 +73,17 @@ fn ask(asker: &Asker, words: &[&str], has_answered: bool) -> Result<Value> {
 fn follow(asker: &Asker, shards: u32, epoch: u64) -> Result<()> {
     let mut bar = None;
     loop {
-        let status = ask(asker, &["STATUS"], true).context(CONTINUES)?;
-        let (cluster, resize) = (&status["cluster"], &status["resize"]);
-        if number(&cluster["epoch"]) >= epoch {
-            let target = resize["shards"].as_u64();
-            let target = target.unwrap_or_else(|| number(&cluster["shards"]));
-            if target != u64::from(shards) {
-                bail!(
-                    "another request has changed the target to {}",
-                    counted(target)
-                );
+        let status: Status = ask(asker, &["STATUS"], true).context(CONTINUES)?;
+        if status.cluster.epoch >= epoch {
+            let target = status.resize.as_ref().map(|resize| resize.shards);
+            let target = target.or(status.cluster.shards).unwrap_or(0);
+            if target != shards {
+                let target = counted(target.into());
+                bail!("another request has changed the target to {target}");
             }
-            if resize.is_null() {
+            let Some(resize) = &status.resize else {
                 return Ok(());
-            }
+            };
             let bar = bar.get_or_insert_with(|| Progress::new(100));
             bar.read(percent(resize));
             bar.show_text(|_| progress(resize));
@@ -95,54 +93,48 @@ fn follow(asker: &Asker, shards: u32, epoch: u64) -> Result<()> {
 }
 
 /// By bytes, or by slots where that is less far: a few keys say little about the work.
-fn percent(resize: &Value) -> u64 {
-    let share = |done: &str, all: &str| {
-        let share = (100 * number(&resize[done])).checked_div(number(&resize[all]));
-        share.unwrap_or(100)
-    };
-    share("bytes_moved", "bytes").min(share("slots_moved", "slots"))
+fn percent(resize: &Resize) -> u64 {
+    let share = |done: u64, all: u64| (100 * done).checked_div(all).unwrap_or(100);
+    let of_slots = share(resize.slots_moved.into(), resize.slots.into());
+    share(resize.bytes_moved, resize.bytes).min(of_slots)
 }
 
-fn progress(resize: &Value) -> String {
-    let waiting = resize["waiting"].as_str();
+fn progress(resize: &Resize) -> String {
+    let waiting = resize.waiting.as_ref();
     format!(
         "{}: {} of {} slots, {} of {}{}",
-        resize["step"].as_str().unwrap_or("in progress"),
-        thousands(number(&resize["slots_moved"])),
-        thousands(number(&resize["slots"])),
-        size(number(&resize["bytes_moved"])),
-        size(number(&resize["bytes"])),
+        resize.step,
+        thousands(resize.slots_moved.into()),
+        thousands(resize.slots.into()),
+        size(resize.bytes_moved),
+        size(resize.bytes),
         waiting.map_or_else(String::new, |why| format!("; waiting: {why}")),
     )
 }
 
 /// The line of `piccolo status` about a resize in progress, or one that would help.
-pub(super) fn status_line(status: &Value) -> Option<String> {
-    let resize = &status["resize"];
-    if let Some(shards) = resize["shards"].as_u64() {
-        let (shards, percent) = (counted(shards), percent(resize));
-        return Some(format!(
-            "resizing to {shards}, {percent} %: {}",
-            progress(resize)
-        ));
+pub(super) fn status_line(status: &Status) -> Option<String> {
+    if let Some(resize) = &status.resize {
+        let (shards, percent) = (counted(resize.shards.into()), percent(resize));
+        let progress = progress(resize);
+        return Some(format!("resizing to {shards}, {percent} %: {progress}"));
     }
-    let shards = status["suggested_shards"].as_u64()?;
+    let shards = status.suggested_shards?;
     Some(format!(
         "some nodes hold no data; `piccolo shard resize {shards}` spreads it over all nodes"
     ))
 }
 
 /// The slot ranges of a shard of the status, the first few of them.
-pub(super) fn slot_ranges(ranges: &Value) -> Option<String> {
+pub(super) fn slot_ranges(ranges: &[[u16; 2]]) -> String {
     const SHOWN: usize = 3;
-    let ranges = ranges.as_array()?;
     let shown = ranges.iter().take(SHOWN);
-    let shown: Vec<_> = shown.map(|it| range(&it[0], &it[1])).collect();
-    Some(match ranges.len() {
+    let shown: Vec<_> = shown.map(|it| range(it[0].into(), it[1].into())).collect();
+    match ranges.len() {
         0 => "none".to_owned(),
         1..=SHOWN => shown.join(","),
         count => format!("{} and {} more", shown.join(","), count - SHOWN),
-    })
+    }
 }
 
 fn summary(plan: &Value) -> String {
@@ -161,7 +153,7 @@ fn write_plan(plan: &Value, out: &mut dyn Write) -> Result<()> {
     let mut moves = Table::new(&["slots", "from shard", "to shard", "data"]);
     for it in list(&plan["moves"]) {
         let (from, to) = (it["from"].to_string(), it["to"].to_string());
-        let slots = range(&it["first"], &it["last"]);
+        let slots = range(number(&it["first"]), number(&it["last"]));
         moves.add(vec![slots, from, to, bytes(&it["bytes"])]);
     }
     moves.write(out)?;
@@ -191,7 +183,7 @@ fn write_plan(plan: &Value, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
-fn range(first: &Value, last: &Value) -> String {
+fn range(first: u64, last: u64) -> String {
     match first == last {
         true => first.to_string(),
         false => format!("{first}-{last}"),
@@ -200,6 +192,10 @@ fn range(first: &Value, last: &Value) -> String {
 
 fn counted(shards: u64) -> String {
     format!("{shards} shard{}", if shards == 1 { "" } else { "s" })
+}
+
+fn list(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
 }
 
 fn number(value: &Value) -> u64 {
@@ -218,19 +214,19 @@ mod tests {
             "shards": 6, "slots": 4000, "slots_moved": 1000, "bytes": 4096, "bytes_moved": 2048,
             "step": "moving slots", "waiting": "shard 3 has no leader",
         }});
+        let status = serde_json::from_value(status).unwrap();
         assert_eq!(
             status_line(&status).unwrap(),
             "resizing to 6 shards, 25 %: moving slots: 1,000 of 4,000 slots, 2.0 KiB of 4.0 KiB; waiting: shard 3 \
              has no leader"
         );
-        assert_eq!(status_line(&json!({})), None);
+        assert_eq!(status_line(&Status::default()), None);
     }
 
     #[test]
     fn many_ranges_are_cut_short() {
-        let ranges = json!([[0, 9], [11, 11], [20, 29], [40, 49], [60, 69]]);
-        assert_eq!(slot_ranges(&ranges).unwrap(), "0-9,11,20-29 and 2 more");
-        assert_eq!(slot_ranges(&json!([])).unwrap(), "none");
-        assert_eq!(slot_ranges(&Value::Null), None);
+        let ranges = [[0, 9], [11, 11], [20, 29], [40, 49], [60, 69]];
+        assert_eq!(slot_ranges(&ranges), "0-9,11,20-29 and 2 more");
+        assert_eq!(slot_ranges(&[]), "none");
     }
 }

@@ -3,7 +3,9 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use super::status::{Node, Replica, Shard, Status};
+use status::{Node, Replica, Shard, Status};
+
+use super::resize::{slot_ranges, status_line};
 use crate::tally::size;
 
 /// Stands where nothing is known.
@@ -13,10 +15,11 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     let cluster = &status.cluster;
     let id = cluster.id.as_deref().unwrap_or("none yet");
     writeln!(out, "cluster {id}: {}", cluster.state)?;
-    if let Some(reason) = &cluster.reason {
+    if let Some(reason) = cluster.forming.as_ref().filter(|it| !it.is_empty()) {
         writeln!(out, "  {reason}")?;
     }
-    for (message, advice) in &status.conflicts {
+    for conflict in &status.conflicts {
+        let (message, advice) = (&conflict.message, &conflict.advice);
         writeln!(out, "  CONFLICT: {message}\n  {advice}")?;
     }
     for warning in &status.warnings {
@@ -25,18 +28,19 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
     if let Some(copies) = missing_copies(status) {
         writeln!(out, "  {copies}")?;
     }
-    for node in status.nodes.iter().filter(|node| node.refuses_writes) {
+    let is_full = |node: &&Node| node.refuses_writes == Some(true);
+    for node in status.nodes.iter().filter(is_full) {
         writeln!(out, "  {} rejects writes: its disk is full", node.name)?;
     }
     let mut voters = status.shards.iter().flat_map(|shard| &shard.voters);
-    if let Some(Replica { node, .. }) = voters.find(|voter| voter.stuck) {
+    if let Some(node) = voters.find(|voter| voter.stuck).map(name) {
         writeln!(
             out,
             "  {node} is behind and not advancing: unless it is receiving a snapshot, check its disk and its log"
         )?;
     }
     let mut learners = status.shards.iter().flat_map(|shard| &shard.learners);
-    if let Some(Replica { node, .. }) = learners.find(|learner| learner.forked) {
+    if let Some(node) = learners.find(|it| it.forked == Some(true)).map(name) {
         writeln!(
             out,
             "  {node} has writes that the voter has lost, and no longer follows it: save them with \
@@ -44,13 +48,14 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
              it with an empty data directory"
         )?;
     }
-    for (age, message) in status.shards.iter().flat_map(|shard| &shard.mismatch) {
+    for check in status.shards.iter().flat_map(|shard| &shard.last_mismatch) {
+        let (age, message) = (check.age_seconds, &check.message);
         writeln!(out, "  consistency check {age} s ago: {message}")?;
     }
     if let Some(upgrade) = pending_upgrade(status) {
         writeln!(out, "  {upgrade}")?;
     }
-    if let Some(resize) = &status.resize {
+    if let Some(resize) = status_line(status) {
         writeln!(out, "  {resize}")?;
     }
     if !status.nodes.is_empty() {
@@ -92,7 +97,7 @@ pub(super) fn write(out: &mut dyn Write, status: &Status) -> io::Result<()> {
 fn missing_copies(status: &Status) -> Option<String> {
     let copies = status.shards.iter().map(|shard| shard.voters.len()).min()?;
     let wanted = status.cluster.replicas?;
-    let is_short = (1..wanted).contains(&(copies as u64)) && status.cluster.state == "ok";
+    let is_short = (1..wanted).contains(&(copies as u32)) && status.cluster.state == "ok";
     let has_standby = |shard: &Shard| shard.learners.iter().any(|it| it.alive == Some(true));
     is_short.then(|| {
         let copies = match copies {
@@ -138,7 +143,7 @@ fn node_cells(node: &Node) -> Vec<String> {
         known(node.zone.clone()),
         known(node.state.clone()),
         known(alive),
-        known(node.round_trip.map(time)),
+        known(node.round_trip_us.map(Duration::from_micros).map(time)),
         known(node.shards_led),
         known(node.data_bytes.map(size)),
         known(node.memory_bytes.map(size)),
@@ -151,19 +156,22 @@ fn node_cells(node: &Node) -> Vec<String> {
 
 fn shard_cells(shard: &Shard) -> Vec<String> {
     let voters = match replicas(&shard.voters) {
-        voters if shard.is_planned && voters != UNKNOWN => format!("{voters} (planned)"),
+        voters if shard.members_from == "plan" && voters != UNKNOWN => {
+            format!("{voters} (planned)")
+        }
         voters => voters,
     };
+    let leader = shard.leader_name.as_ref().or(shard.leader.as_ref());
     vec![
         shard.shard.to_string(),
-        shard.leader.clone().unwrap_or_else(|| "NONE".to_owned()),
+        leader.map_or("NONE", String::as_str).to_owned(),
         known(shard.term),
         known(shard.commit),
         known(shard.applied),
         known(shard.data_bytes.map(size)),
         voters,
         replicas(&shard.learners),
-        known(shard.slots.as_ref()),
+        known(shard.slots.as_deref().map(slot_ranges)),
     ]
 }
 
@@ -173,15 +181,20 @@ fn replicas(replicas: &[Replica]) -> String {
         return UNKNOWN.to_owned();
     }
     let one = |replica: &Replica| match (replica.alive, replica.lag) {
-        (Some(false), _) => format!("{} (down)", replica.node),
-        (_, Some(lag @ 1..)) => format!("{} ({lag} behind)", replica.node),
-        _ => replica.node.clone(),
+        (Some(false), _) => format!("{} (down)", name(replica)),
+        (_, Some(lag @ 1..)) => format!("{} ({lag} behind)", name(replica)),
+        _ => name(replica).to_owned(),
     };
     replicas.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
+fn name(replica: &Replica) -> &str {
+    replica.name.as_ref().unwrap_or(&replica.node)
+}
+
 fn known(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| UNKNOWN.to_owned(), |value| value.to_string())
+    let text = value.map(|it| it.to_string()).filter(|it| !it.is_empty());
+    text.unwrap_or_else(|| UNKNOWN.to_owned())
 }
 
 fn time(time: Duration) -> String {

@@ -4,9 +4,8 @@ use std::io::{self, Write};
 use std::thread;
 
 use anyhow::{Context, Result};
-use serde_json::Value;
+use status::Verification;
 
-use super::status::list;
 use super::wish::{FAILURES, INTERVAL, may_pass};
 use super::{Asker, Ended, NodeToAsk};
 use crate::progress::Status;
@@ -19,17 +18,26 @@ pub fn verify(node: &NodeToAsk) -> Result<Ended> {
     let mut progress = Status::every(std::time::Duration::ZERO);
     let answer = poll(&Asker::new(node)?, &mut progress);
     progress.clear();
-    let answer = answer?;
-    let printed = print(&answer, node.json, &mut io::stdout().lock());
+    let (answer, json) = answer?;
+    let printed = print(
+        &answer,
+        node.json.then_some(&json),
+        &mut io::stdout().lock(),
+    );
     // A closed pipe must not turn a mismatch into success.
-    if list(&answer["shards"]).any(|shard| shard["result"] != "consistent") {
+    if answer
+        .shards
+        .iter()
+        .any(|shard| shard.result != "consistent")
+    {
         return Ok(Ended::NotOk);
     }
     printed?;
     Ok(Ended::Well)
 }
 
-fn poll(asker: &Asker, progress: &mut Status) -> Result<Value> {
+/// Returns the final reply, and its JSON.
+fn poll(asker: &Asker, progress: &mut Status) -> Result<(Verification, String)> {
     let mut after: Vec<String> = Vec::new();
     let mut failures = 0;
     loop {
@@ -37,14 +45,14 @@ fn poll(asker: &Asker, progress: &mut Status) -> Result<Value> {
         words.extend(after.iter().map(String::as_str));
         match asker.ask(&words) {
             Ok(json) => {
-                let answer: Value =
+                let answer: Verification =
                     serde_json::from_str(&json).context("the node's reply is not JSON")?;
-                if answer["done"] == true {
-                    return Ok(answer);
+                if answer.done {
+                    return Ok((answer, json));
                 }
                 failures = 0;
-                after = list(&answer["after"]).map(Value::to_string).collect();
-                let finished = list(&answer["shards"]).count();
+                after = answer.after.iter().map(u64::to_string).collect();
+                let finished = answer.shards.len();
                 progress.show(&format!("checked {finished} of {} shards", after.len()));
             }
             Err(error) if failures < FAILURES && may_pass(&error, !after.is_empty()) => {
@@ -57,17 +65,16 @@ fn poll(asker: &Asker, progress: &mut Status) -> Result<Value> {
     }
 }
 
-fn print(answer: &Value, json: bool, out: &mut impl Write) -> io::Result<()> {
-    if json {
-        return writeln!(out, "{answer}");
+fn print(answer: &Verification, json: Option<&str>, out: &mut impl Write) -> io::Result<()> {
+    if let Some(json) = json {
+        return writeln!(out, "{json}");
     }
-    for shard in list(&answer["shards"]) {
-        writeln!(out, "{}", shard["message"].as_str().unwrap_or_default())?;
-        if shard["result"] != "consistent" {
-            for replica in list(&shard["replicas"]) {
-                let [digest, name] =
-                    ["digest", "name"].map(|field| replica[field].as_str().unwrap_or("-"));
-                writeln!(out, "  {digest:16}  {name}")?;
+    for shard in &answer.shards {
+        writeln!(out, "{}", shard.message)?;
+        if shard.result != "consistent" {
+            for replica in &shard.replicas {
+                let digest = replica.digest.as_deref().unwrap_or("-");
+                writeln!(out, "  {digest:16}  {}", replica.name)?;
             }
         }
     }

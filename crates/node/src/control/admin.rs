@@ -89,7 +89,7 @@ impl Control {
         actions: &mut Vec<Action>,
     ) {
         let answer = if command == AdminCommand::Status {
-            Ok(self.report().to_string())
+            Ok(self.report().to_json())
         } else if let Some(refusal) = self.refuse_replicas(&command) {
             Err(refusal)
         } else if let Some(refusal) = self.refuse_resize(&command) {
@@ -168,7 +168,7 @@ impl Control {
             }
         };
         let answer = match command {
-            AdminCommand::Status => self.report(),
+            AdminCommand::Status => return Ok(self.report().to_json()),
             AdminCommand::Verify(after) => return self.verify(after, actions),
             AdminCommand::Resize {
                 shards,

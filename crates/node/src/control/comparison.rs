@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::ShardId;
 use meta::{ClusterMap, Member, Role};
-use serde_json::{Value, json};
+use status::{Check, Digest};
 
 /// One consistency check of one shard.
 #[derive(Clone, Debug, PartialEq)]
@@ -100,28 +100,26 @@ impl Comparison {
     }
 
     /// The form that `PICCOLO STATUS` and `PICCOLO VERIFY` return; `docs/consistency.md` lists the fields.
-    pub(super) fn report(&self, map: &ClusterMap, now: Duration) -> Value {
-        let replicas = self.digests.iter().map(|(member, digest)| {
-            json!({
-                "replica": member.replica.0,
-                "node": member.node.to_string(),
-                "name": name(map, member),
-                "digest": digest.map(|value| format!("{value:016x}")),
-            })
+    pub(super) fn report(&self, map: &ClusterMap, now: Duration) -> Check {
+        let replicas = self.digests.iter().map(|(member, digest)| Digest {
+            replica: member.replica.0,
+            node: member.node.to_string(),
+            name: name(map, member),
+            digest: digest.map(|value| format!("{value:016x}")),
         });
-        json!({
-            "shard": self.shard.0,
-            "index": self.end,
-            "age_seconds": now.saturating_sub(self.seen_at).as_secs(),
-            "result": match self.verdict() {
+        Check {
+            shard: self.shard.0,
+            index: self.end,
+            age_seconds: now.saturating_sub(self.seen_at).as_secs(),
+            result: String::from(match self.verdict() {
                 Verdict::Consistent => "consistent",
                 Verdict::Incomplete(_) => "incomplete",
                 Verdict::Diverged(_) => "diverged",
                 Verdict::NoMajority => "no_majority",
-            },
-            "message": self.message(map),
-            "replicas": replicas.collect::<Vec<_>>(),
-        })
+            }),
+            message: self.message(map),
+            replicas: replicas.collect(),
+        }
     }
 }
 

@@ -9,7 +9,6 @@ use std::fmt;
 use std::time::Duration;
 
 use base::ClusterId;
-use serde_json::{Value, json};
 
 use super::Control;
 use super::action::Action;
@@ -42,13 +41,13 @@ impl ClusterSide {
         is_newer && self.has_all_shards && self.keys == 0 && other.keys > 0
     }
 
-    fn report(&self) -> Value {
-        json!({
-            "id": self.cluster.to_string(),
-            "age_seconds": self.age.map(|age| age.as_secs()),
-            "keys": (self.has_all_shards || self.keys > 0).then_some(self.keys),
-            "keys_complete": self.has_all_shards,
-        })
+    fn report(&self) -> status::ConflictSide {
+        status::ConflictSide {
+            id: self.cluster.to_string(),
+            age_seconds: self.age.map(|age| age.as_secs()),
+            keys: (self.has_all_shards || self.keys > 0).then_some(self.keys),
+            keys_complete: self.has_all_shards,
+        }
     }
 }
 
@@ -112,15 +111,13 @@ impl Conflicts {
         all
     }
 
-    pub(super) fn report(&self) -> Vec<Value> {
-        let report = |conflict: Conflict<'_>| {
-            json!({
-                "this": conflict.own.report(),
-                "other": conflict.other.report(),
-                "addresses": conflict.addresses,
-                "message": conflict.message(),
-                "advice": advice(conflict.own, conflict.other),
-            })
+    pub(super) fn report(&self) -> Vec<status::Conflict> {
+        let report = |conflict: Conflict<'_>| status::Conflict {
+            this: conflict.own.report(),
+            other: conflict.other.report(),
+            addresses: conflict.addresses.iter().map(|&it| it.into()).collect(),
+            message: conflict.message(),
+            advice: advice(conflict.own, conflict.other),
         };
         self.by_cluster().into_values().map(report).collect()
     }

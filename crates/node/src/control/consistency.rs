@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use base::{Feature, ShardId};
 use meta::{ClusterMap, Member, Membership};
-use serde_json::{Value, json};
+use serde_json::json;
 use shard::CheckRequest;
+use status::{Check, Verification};
 
 use super::Control;
 use super::action::{Action, ShardOrder};
@@ -264,12 +265,17 @@ impl Control {
             }
             self.order(shard, check_order(map, after, VERIFY_STEP_BYTES), actions);
         }
-        let done = finished.len() == after.len();
-        Ok(json!({"done": done, "after": after, "shards": finished}).to_string())
+        let (done, shards) = (finished.len() == after.len(), finished);
+        let answer = Verification {
+            done,
+            after,
+            shards,
+        };
+        Ok(json!(answer).to_string())
     }
 
     /// The last check of a shard, and the last one that found a difference.
-    pub(super) fn report_checks(&self, map: &ClusterMap, shard: ShardId) -> [Option<Value>; 2] {
+    pub(super) fn report_checks(&self, map: &ClusterMap, shard: ShardId) -> [Option<Check>; 2] {
         let Some(checks) = self.checks.get(&shard) else {
             return [None, None];
         };

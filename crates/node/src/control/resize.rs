@@ -6,12 +6,11 @@ mod request;
 
 use std::time::Duration;
 
-use base::{Feature, ShardId, SlotRange};
+use base::{Feature, ShardId};
 use meta::{
     Change, ClusterMap, Next, NodeState, Observed, PlanConfig, Resize, ResizeChange, Task, Wait,
     Work, plan_resize,
 };
-use serde_json::{Value, json};
 
 use super::Control;
 use super::action::Action;
@@ -154,7 +153,7 @@ impl Control {
     }
 
     /// The progress of the resize, if there is one.
-    pub(super) fn report_resize(&self, map: &ClusterMap) -> Option<Value> {
+    pub(super) fn report_resize(&self, map: &ClusterMap) -> Option<status::Resize> {
         let resize = map.resize()?;
         let (slots_moved, bytes_moved) = resize.progress();
         let step = match resize.remaining.is_empty() && resize.moving().is_none() {
@@ -164,15 +163,15 @@ impl Control {
             true if map.shards > resize.shards => "removing shards",
             true => "finishing",
         };
-        Some(json!({
-            "shards": resize.shards,
-            "slots": resize.slots,
-            "slots_moved": slots_moved,
-            "bytes": resize.bytes,
-            "bytes_moved": bytes_moved,
-            "step": step,
-            "waiting": self.why_resize_waits(map, resize),
-        }))
+        Some(status::Resize {
+            shards: resize.shards,
+            slots: resize.slots,
+            slots_moved,
+            bytes: resize.bytes,
+            bytes_moved,
+            step: step.into(),
+            waiting: self.why_resize_waits(map, resize),
+        })
     }
 
     fn why_resize_waits(&self, map: &ClusterMap, resize: &Resize) -> Option<String> {
@@ -208,12 +207,6 @@ impl Control {
         let has_idle = copies * (map.shards as usize) < members;
         (has_idle && map.resize().is_none() && map.format().has(Feature::Resize)).then_some(members)
     }
-}
-
-/// Each range as its first and last slot.
-pub(super) fn ranges_report(ranges: impl Iterator<Item = SlotRange>) -> Value {
-    let ends = ranges.map(|range| json!([range.first.number(), range.last.number()]));
-    ends.collect()
 }
 
 #[cfg(test)]

@@ -5,48 +5,48 @@
 use std::sync::atomic::Ordering;
 
 use runtime::METRICS;
-use serde_json::Value;
 use server::Server;
+use status::{Node, Replica, Shard, Status};
 
 use super::exposition::Exposition;
 
 /// A metric, its help, and how to read it from an object of the status.
-type Gauge = (&'static str, &'static str, fn(&Value) -> Option<f64>);
+type Gauge<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
 
 #[rustfmt::skip]
-const OWN_NODE: &[Gauge] = &[
-    ("piccolo_disk_free_bytes", "Free space on the disk of the data directory.", |node| node["disk_free_bytes"].as_f64()),
-    ("piccolo_disk_size_bytes", "The size of that disk.", |node| node["disk_total_bytes"].as_f64()),
-    ("piccolo_disk_full", "1 while writes are refused for lack of space.", |node| flag(&node["refuses_writes"])),
-    ("piccolo_draining", "1 while this node is drained.", |node| Some((node["state"] == "draining").into())),
+const OWN_NODE: &[Gauge<Node>] = &[
+    ("piccolo_disk_free_bytes", "Free space on the disk of the data directory.", |node| Some(node.disk_free_bytes? as f64)),
+    ("piccolo_disk_size_bytes", "The size of that disk.", |node| Some(node.disk_total_bytes? as f64)),
+    ("piccolo_disk_full", "1 while writes are refused for lack of space.", |node| node.refuses_writes.map(f64::from)),
+    ("piccolo_draining", "1 while this node is drained.", |node| Some((node.state.as_deref() == Some("draining")).into())),
 ];
 
 #[rustfmt::skip]
-const PEER: &[Gauge] = &[
-    ("piccolo_peer_up", "1 if this node is connected to the peer.", |peer| flag(&peer["alive"])),
-    ("piccolo_peer_round_trip_seconds", "Round-trip time to the peer.", |peer| Some(peer["round_trip_us"].as_f64()? / 1e6)),
+const PEER: &[Gauge<Node>] = &[
+    ("piccolo_peer_up", "1 if this node is connected to the peer.", |peer| peer.alive.map(f64::from)),
+    ("piccolo_peer_round_trip_seconds", "Round-trip time to the peer.", |peer| Some(peer.round_trip_us? as f64 / 1e6)),
 ];
 
 #[rustfmt::skip]
-const SHARD: &[Gauge] = &[
-    ("piccolo_shard_has_leader", "1 if this node is connected to the shard's leader.", |shard| Some((shard["members_from"] == "leader").into())),
-    ("piccolo_shard_busy", "1 while a script has run for longer than busy-reply-threshold.", |shard| flag(&shard["busy"])),
-    ("piccolo_shard_term", "The leader's Raft term.", |shard| shard["term"].as_f64()),
-    ("piccolo_shard_commit_index", "The leader's commit index.", |shard| shard["commit"].as_f64()),
-    ("piccolo_shard_voters", "Voting replicas.", |shard| Some(list(&shard["voters"]).count() as f64)),
-    ("piccolo_shard_voters_up", "Voting replicas on connected nodes.", |shard| list(&shard["voters"]).map(|voter| flag(&voter["alive"])).sum()),
+const SHARD: &[Gauge<Shard>] = &[
+    ("piccolo_shard_has_leader", "1 if this node is connected to the shard's leader.", |shard| Some((shard.members_from == "leader").into())),
+    ("piccolo_shard_busy", "1 while a script has run for longer than busy-reply-threshold.", |shard| shard.busy.map(f64::from)),
+    ("piccolo_shard_term", "The leader's Raft term.", |shard| Some(shard.term? as f64)),
+    ("piccolo_shard_commit_index", "The leader's commit index.", |shard| Some(shard.commit? as f64)),
+    ("piccolo_shard_voters", "Voting replicas.", |shard| Some(shard.voters.len() as f64)),
+    ("piccolo_shard_voters_up", "Voting replicas on connected nodes.", |shard| shard.voters.iter().map(|voter| voter.alive.map(f64::from)).sum()),
     ("piccolo_shard_digest_mismatch", "1 if replicas differed in the last consistency check.", |shard| {
-        Some(matches!(shard["last_check"]["result"].as_str(), Some("diverged" | "no_majority")).into())
+        Some(shard.last_check.as_ref().is_some_and(|check| matches!(&*check.result, "diverged" | "no_majority")).into())
     }),
-    ("piccolo_shard_digest_age_seconds", "Time since the last consistency check.", |shard| shard["last_check"]["age_seconds"].as_f64()),
-    ("piccolo_shard_digest_mismatch_age_seconds", "Time since replicas last differed.", |shard| shard["last_mismatch"]["age_seconds"].as_f64()),
+    ("piccolo_shard_digest_age_seconds", "Time since the last consistency check.", |shard| Some(shard.last_check.as_ref()?.age_seconds as f64)),
+    ("piccolo_shard_digest_mismatch_age_seconds", "Time since replicas last differed.", |shard| Some(shard.last_mismatch.as_ref()?.age_seconds as f64)),
 ];
 
 #[rustfmt::skip]
-const OWN_REPLICA: &[Gauge] = &[
-    ("piccolo_replica_applied_index", "The last entry that this node applied.", |replica| replica["applied"].as_f64()),
-    ("piccolo_replica_lag_entries", "Entries of the leader's log that this node lacks.", |replica| replica["lag"].as_f64()),
-    ("piccolo_replica_quarantined", "1 if this node's replica differs from the majority.", |replica| flag(&replica["quarantined"])),
+const OWN_REPLICA: &[Gauge<Replica>] = &[
+    ("piccolo_replica_applied_index", "The last entry that this node applied.", |replica| Some(replica.applied? as f64)),
+    ("piccolo_replica_lag_entries", "Entries of the leader's log that this node lacks.", |replica| Some(replica.lag? as f64)),
+    ("piccolo_replica_quarantined", "1 if this node's replica differs from the majority.", |replica| replica.quarantined.map(f64::from)),
 ];
 
 pub(super) fn write(out: &mut Exposition, server: &Server, status: Option<&str>) {
@@ -69,48 +69,44 @@ pub(super) fn write(out: &mut Exposition, server: &Server, status: Option<&str>)
     }
 }
 
-fn write_status(out: &mut Exposition, status: &Value) {
+fn write_status(out: &mut Exposition, status: &Status) {
     out.family(
         "piccolo_cluster_state",
         "1 for the state of the cluster as this node sees it.",
     );
     for state in ["forming", "ok", "degraded", "no_quorum"] {
-        out.sample(
-            &[("state", state)],
-            u8::from(status["cluster"]["state"] == state),
-        );
+        out.sample(&[("state", state)], u8::from(status.cluster.state == state));
     }
-    let own = &status["node"];
-    let (this, peers): (Vec<_>, Vec<_>) =
-        list(&status["nodes"]).partition(|node| node["id"] == *own);
+    let own = &status.node;
+    let (this, peers): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.id == *own);
     write_gauges(out, OWN_NODE, &this.iter().map(|node| ([], *node)));
     // A node and its replacement may share a name for a while.
-    let labels = |peer: &Value| {
-        [
-            ("peer", text(&peer["name"])),
-            ("peer_id", text(&peer["id"])),
-        ]
-    };
+    let labels = |peer: &Node| [("peer", peer.name.clone()), ("peer_id", peer.id.clone())];
     write_gauges(out, PEER, &peers.iter().map(|peer| (labels(peer), *peer)));
 
-    let shards =
-        list(&status["shards"]).map(|shard| ([("shard", shard["shard"].to_string())], shard));
+    let shards = status
+        .shards
+        .iter()
+        .map(|shard| ([("shard", shard.shard.to_string())], shard));
     write_gauges(out, SHARD, &shards);
     out.family("piccolo_shard_is_leader", "1 if this node leads the shard.");
     for ([(label, number)], shard) in shards.clone() {
-        out.sample(&[(label, &number)], u8::from(shard["leader"] == *own));
+        out.sample(
+            &[(label, &number)],
+            u8::from(shard.leader.as_ref() == Some(own)),
+        );
     }
     let replicas = shards.filter_map(|(labels, shard)| {
-        let mut replicas = list(&shard["voters"]).chain(list(&shard["learners"]));
-        Some((labels, replicas.find(|replica| replica["node"] == *own)?))
+        let mut replicas = shard.voters.iter().chain(&shard.learners);
+        Some((labels, replicas.find(|replica| replica.node == *own)?))
     });
     write_gauges(out, OWN_REPLICA, &replicas);
 }
 
-fn write_gauges<'v, const N: usize>(
+fn write_gauges<'v, T: 'v, const N: usize>(
     out: &mut Exposition,
-    gauges: &[Gauge],
-    objects: &(impl Iterator<Item = ([(&'static str, String); N], &'v Value)> + Clone),
+    gauges: &[Gauge<T>],
+    objects: &(impl Iterator<Item = ([(&'static str, String); N], &'v T)> + Clone),
 ) {
     for (name, help, read) in gauges {
         out.family(name, help);
@@ -125,19 +121,4 @@ fn write_gauges<'v, const N: usize>(
             }
         }
     }
-}
-
-fn list(value: &Value) -> std::slice::Iter<'_, Value> {
-    value
-        .as_array()
-        .map(|values| values.iter())
-        .unwrap_or_default()
-}
-
-fn flag(value: &Value) -> Option<f64> {
-    value.as_bool().map(f64::from)
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
 }

@@ -1,0 +1,173 @@
+//! The JSON of `PICCOLO STATUS` and `PICCOLO VERIFY`: the cluster as one node sees it.
+//!
+//! Field names are released and never change. An unknown value is null: most of a shard without a leader, and the metrics of a
+//! node that is down. The writer may be of another version, so a missing field gets its default, an unknown one is ignored,
+//! and states are strings.
+
+#![allow(missing_docs, reason = "see docs/monitoring.md")]
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Status {
+    pub cluster: Cluster,
+    /// The id of the node that answers.
+    pub node: String,
+    pub ready: bool,
+    pub warnings: Vec<String>,
+    pub conflicts: Vec<Conflict>,
+    pub nodes: Vec<Node>,
+    pub shards: Vec<Shard>,
+    pub resize: Option<Resize>,
+    pub suggested_shards: Option<usize>,
+}
+
+impl Status {
+    /// The reply, with its fields in alphabetical order.
+    pub fn to_json(&self) -> String {
+        let mut json = serde_json::json!(self);
+        // A node that is in no map has only the fields that its handshake or configuration can give.
+        for (at, node) in self.nodes.iter().enumerate() {
+            if let (None, Some(fields)) = (&node.state, json["nodes"][at].as_object_mut()) {
+                let is_own = node.id == self.node;
+                let nullable = ["state", if is_own { "zone" } else { "round_trip_us" }];
+                fields.retain(|name, value| !value.is_null() || nullable.contains(&name.as_str()));
+            }
+        }
+        json.to_string()
+    }
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub struct Cluster {
+    pub id: Option<String>,
+    /// `forming`, `ok`, `degraded` or `no_quorum`.
+    pub state: String,
+    /// Why there is no cluster yet.
+    pub forming: Option<String>,
+    #[serde(default)]
+    pub epoch: u64,
+    pub shards: Option<u32>,
+    pub replicas: Option<u32>,
+    pub format: Option<u32>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Conflict {
+    pub this: ConflictSide,
+    pub other: ConflictSide,
+    pub addresses: Vec<String>,
+    pub message: String,
+    pub advice: String,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct ConflictSide {
+    pub id: String,
+    pub age_seconds: Option<u64>,
+    pub keys: Option<u64>,
+    pub keys_complete: bool,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Node {
+    pub id: String,
+    pub name: String,
+    pub zone: Option<String>,
+    /// The addresses for peers and for clients.
+    pub address: Option<String>,
+    pub redis: Option<String>,
+    pub version: Option<String>,
+    /// The newest format that it supports.
+    pub format: Option<u32>,
+    pub incarnation: u64,
+    /// `member`, `draining` or `leaving`; none without a cluster map.
+    pub state: Option<String>,
+    pub alive: Option<bool>,
+    pub round_trip_us: Option<u64>,
+    pub replicas: Option<usize>,
+    pub data_bytes: Option<u64>,
+    pub shards_led: Option<usize>,
+    pub disk_free_bytes: Option<u64>,
+    pub disk_total_bytes: Option<u64>,
+    pub memory_bytes: Option<u64>,
+    pub refuses_writes: Option<bool>,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Shard {
+    pub shard: u32,
+    pub slots: Option<Vec<[u16; 2]>>,
+    pub leader: Option<String>,
+    pub leader_name: Option<String>,
+    pub term: Option<u64>,
+    pub last: Option<u64>,
+    pub commit: Option<u64>,
+    pub applied: Option<u64>,
+    pub change_pending: Option<bool>,
+    pub busy: Option<bool>,
+    pub data_bytes: Option<u64>,
+    pub critical_zone: Option<String>,
+    /// `leader`; or `plan` if there is none, and the members are those of the cluster map.
+    pub members_from: String,
+    pub voters: Vec<Replica>,
+    pub learners: Vec<Replica>,
+    pub last_check: Option<Check>,
+    pub last_mismatch: Option<Check>,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Replica {
+    pub replica: u64,
+    pub node: String,
+    /// None once its node has left the cluster.
+    pub name: Option<String>,
+    pub alive: Option<bool>,
+    pub applied: Option<u64>,
+    pub lag: Option<u64>,
+    pub quarantined: Option<bool>,
+    pub forked: Option<bool>,
+    pub stuck: bool,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Resize {
+    pub shards: u32,
+    pub slots: u32,
+    pub slots_moved: u32,
+    pub bytes: u64,
+    pub bytes_moved: u64,
+    pub step: String,
+    pub waiting: Option<String>,
+}
+
+/// The reply to `PICCOLO VERIFY`; see `docs/consistency.md`.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Verification {
+    pub done: bool,
+    pub after: Vec<u64>,
+    pub shards: Vec<Check>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Check {
+    pub shard: u32,
+    pub index: u64,
+    pub age_seconds: u64,
+    /// `consistent`, `incomplete`, `diverged` or `no_majority`.
+    pub result: String,
+    pub message: String,
+    pub replicas: Vec<Digest>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Digest {
+    pub replica: u64,
+    pub node: String,
+    pub name: String,
+    pub digest: Option<String>,
+}
