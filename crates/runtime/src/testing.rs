@@ -11,6 +11,8 @@ use node::wire;
 /// If a decoder panics, returns more elements than the bytes can hold, or disagrees with its encoder.
 pub fn check_peer_message(bytes: &[u8]) {
     let from = NodeId(1);
+    let pieces = bytes.chunks(64).map(<[u8]>::to_vec);
+    drop(commands::wire::decode_pieces(pieces.collect()));
     for item in wire::items(bytes).into_iter().flatten().flatten() {
         drop(item.for_shard(from));
     }
