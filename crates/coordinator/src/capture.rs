@@ -9,7 +9,7 @@
 //!
 //! A node calls itself as it calls others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use shard::Refusal;
 use thiserror::Error;
 
 use crate::Cut;
-use crate::calls::Endpoint;
+use crate::calls::{CallError, Endpoint};
 use crate::host::{NodeHost, until};
 use crate::message::Capture;
 use crate::read_index::within;
@@ -201,14 +201,19 @@ impl<H: NodeHost, C: AsyncFn()> Attempt<'_, H, C> {
     async fn round(&mut self, seed: u64) -> Result<Option<Vec<Snapshot>>> {
         let (host, mut cut) = (self.host, Cut::new(self.host, seed, LOCK_TIMEOUT_MAX));
         let shards = cut.shards().to_vec();
-        let mut sources = self.sources(&shards).await?;
+        let mut sources = Vec::new();
+        for (shard, (leader, index)) in self.barrier(&shards).await? {
+            let is_local = host.applied_index(shard) > 0 && !self.remote.contains(&shard);
+            let node = if is_local { host.calls().node } else { leader };
+            sources.push(self.snapshot(shard, node, (leader, index)));
+        }
         let ready = |source: &Snapshot| Capture::Ready(source.index);
         self.call_all(&mut sources, ready, SNAPSHOT_TIMEOUT).await?;
         loop {
             let started = host.calls().link.monotonic();
             cut.begin(host).await.map_err(refused)?;
             let begun = match cut.shards() == shards {
-                true => self.begin(&shards).await,
+                true => self.begin(&sources).await,
                 false => Ok(None),
             };
             let holds = cut.end(host).await;
@@ -226,34 +231,57 @@ impl<H: NodeHost, C: AsyncFn()> Attempt<'_, H, C> {
     }
 
     /// Each snapshot begins between a read barrier and the end of this function.
-    async fn begin(&mut self, shards: &[ShardId]) -> Result<Option<Vec<Snapshot>>> {
-        let mut snapshots = self.sources(shards).await?;
+    async fn begin(&mut self, sources: &[Snapshot]) -> Result<Option<Vec<Snapshot>>> {
+        let shards: Vec<_> = sources.iter().map(|source| source.shard).collect();
+        let barrier = self.barrier(&shards).await?;
+        let at_source = |it: &Snapshot| self.snapshot(it.shard, it.node, barrier[&it.shard]);
+        let mut snapshots: Vec<_> = sources.iter().map(at_source).collect();
         let begin = |source: &Snapshot| Capture::Begin(source.index);
         let have_begun = self.call_all(&mut snapshots, begin, REPLY_TIMEOUT).await?;
         Ok(have_begun.then_some(snapshots))
     }
 
-    /// Passes a read barrier, and chooses a replica of each shard.
-    async fn sources(&self, shards: &[ShardId]) -> Result<Vec<Snapshot>> {
-        let (host, own) = (self.host, self.host.calls().node);
-        let barrier = read_barrier(host, shards.iter().copied().collect()).await;
-        let source = |&shard| {
-            let (leader, index) = barrier.get(&shard).copied().unwrap_or((own, 0));
-            let is_local = host.applied_index(shard) > 0 && !self.remote.contains(&shard);
-            let source = Snapshot {
-                calls: Arc::clone(host.calls()),
-                shard,
-                node: if is_local { own } else { leader },
-                file: None,
-                index,
-                has_fallback: is_local && leader != own,
-            };
-            match barrier.contains_key(&shard) {
-                true => Ok(source),
-                false => Err(source.unavailable(NO_LEADER)),
+    fn snapshot(&self, shard: ShardId, node: NodeId, (leader, index): (NodeId, u64)) -> Snapshot {
+        let calls = Arc::clone(self.host.calls());
+        Snapshot {
+            has_fallback: node == calls.node && node != leader,
+            calls,
+            shard,
+            node,
+            file: None,
+            index,
+        }
+    }
+
+    /// A [`read_barrier`] for all of these shards.
+    async fn barrier(&self, shards: &[ShardId]) -> Result<BTreeMap<ShardId, (NodeId, u64)>> {
+        let host = self.host;
+        let mut barrier = self
+            .unless_cancelled(read_barrier(host, shards.iter().copied().collect()))
+            .await?;
+        for &shard in shards {
+            if barrier.contains_key(&shard) {
+                continue;
             }
-        };
-        shards.iter().map(source).collect()
+            // The leader may be applying a slow command, or reach voters that this node does not.
+            let leader = host.leader_of(shard).unwrap_or(host.calls().node);
+            let asked = self.snapshot(shard, leader, (leader, 0));
+            match self
+                .unless_cancelled(asked.call(&Capture::ReadIndex, REPLY_TIMEOUT).1)
+                .await?
+            {
+                Capture::Index(index) => barrier.insert(shard, (leader, index)),
+                _ => return Err(asked.unavailable(NO_LEADER)),
+            };
+        }
+        Ok(barrier)
+    }
+
+    /// Does not begin the work if the capture is cancelled already.
+    async fn unless_cancelled<T>(&self, work: impl Future<Output = T>) -> Result<T> {
+        let mut done = None;
+        until(async { done = Some(work.await) }, (self.cancelled)()).await;
+        done.ok_or(CaptureError::Cancelled)
     }
 
     /// Returns whether all sources have answered with an index. Notes every local replica that failed.
@@ -264,17 +292,20 @@ impl<H: NodeHost, C: AsyncFn()> Attempt<'_, H, C> {
         timeout: Duration,
     ) -> Result<bool> {
         let mut calls = Vec::new();
-        // A node writes one snapshot after another.
-        for (position, source) in (1..).zip(sources) {
+        for source in sources {
             let request = request(source);
-            let (id, call) = source.call(&request, timeout * position);
+            let (id, call) = source.call(&request, Duration::MAX);
             source.file = (source.file).or(matches!(request, Capture::Begin(_)).then_some(id));
             calls.push((source, call));
         }
         let mut outcome = Ok(true);
         for (source, call) in calls {
-            let answer = until((self.cancelled)(), call).await;
-            match source.check(answer.ok_or(CaptureError::Cancelled)?) {
+            // A node writes one snapshot after another, so each timeout starts with the answer before.
+            let answer = self
+                .unless_cancelled(within(self.host, timeout, call))
+                .await?;
+            let timed_out = || Capture::Unavailable(CallError::TimedOut.to_string());
+            match source.check(answer.unwrap_or_else(timed_out)) {
                 Ok(Capture::Index(index)) => source.index = index,
                 Ok(_) => outcome = outcome.and(Ok(false)),
                 Err(error) if source.has_fallback => {
@@ -303,6 +334,22 @@ fn refused(refusal: Refusal) -> CaptureError {
     CaptureError::Unavailable(reason.into())
 }
 
+/// Repeats the barrier while this node leads: it confirms nothing before it has applied the entries of earlier terms.
+async fn read_index(host: &impl NodeHost, shard: ShardId) -> Option<Capture> {
+    let own = host.calls().node;
+    while host.leader_of(shard) == Some(own) {
+        if let Some((leader, index)) = read_barrier(host, [shard].into()).await.remove(&shard) {
+            return Some(if leader == own {
+                Capture::Index(index)
+            } else {
+                Capture::Redirect(leader)
+            });
+        }
+        host.sleep(BACKOFF_MAX).await;
+    }
+    host.leader_of(shard).map(Capture::Redirect)
+}
+
 /// Answers a request of a capture.
 pub(crate) async fn serve(
     host: &impl Files,
@@ -315,11 +362,9 @@ pub(crate) async fn serve(
         Capture::Close => return host.close((from, id)),
         Capture::Read(file, chunk) => host.read_chunk((from, file), chunk).await,
         _ if shard.0 >= host.shard_count() => unavailable(&SnapshotFailure::NoReplica.to_string()),
-        Capture::ReadIndex => match read_barrier(host, [shard].into()).await.remove(&shard) {
-            Some((leader, index)) if leader == host.calls().node => Capture::Index(index),
-            Some((leader, _)) => Capture::Redirect(leader),
-            None => unavailable(NO_LEADER),
-        },
+        Capture::ReadIndex => (within(host, REPLY_TIMEOUT, read_index(host, shard)).await)
+            .flatten()
+            .unwrap_or_else(|| unavailable(NO_LEADER)),
         Capture::Ready(index) => {
             host.unpinned(shard).await;
             (catches_up(index).await).map_or(unavailable(LAGS), |()| Capture::Index(index))

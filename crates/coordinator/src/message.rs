@@ -113,7 +113,7 @@ pub enum Message<'m> {
 /// Kind u8, the call's id u64, shard u32, two u64 arguments, then bytes to the end.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Capture {
-    /// 1, retired: only nodes of format 2 send it. Answered by `Index` at the leader, by `Redirect` elsewhere.
+    /// 1: answered by `Index` at the leader, by `Redirect` elsewhere.
     ReadIndex,
     /// 10: answered by `Index` once the replica has applied this index and writes no snapshot for another capture.
     Ready(u64),
