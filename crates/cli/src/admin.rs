@@ -144,10 +144,10 @@ pub fn status(args: &StatusArgs) -> Result<Ended> {
     status_to(args, &mut io::stdout().lock())
 }
 
-/// As [`status`], but prints to `out`.
+/// As [`status()`], but prints to `out`.
 ///
 /// # Errors
-/// Those of [`status`], and those of `out`.
+/// Those of [`status()`], and those of `out`.
 pub fn status_to(args: &StatusArgs, out: &mut dyn Write) -> Result<Ended> {
     let text = Asker::new(&args.node)?.ask(&["STATUS"])?;
     let status = read_status(&text)?;
@@ -174,7 +174,7 @@ fn read_status(json: &str) -> Result<status::Status> {
 /// Tells the cluster a wish about a node, until it is done.
 ///
 /// # Errors
-/// As of [`status`]; or the wish is refused.
+/// As of [`status()`]; or the wish is refused.
 pub fn node(args: &NodeArgs) -> Result<Ended> {
     node_to(args, &mut io::stdout().lock())
 }
