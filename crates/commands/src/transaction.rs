@@ -417,8 +417,10 @@ pub fn run_all(
                 true => long_string_bytes = bytes,
                 false => memory_bytes += bytes,
             }
-            reads.iter_mut().for_each(|budget| budget.spend(&reply));
-            all.push(reply.into());
+            if let Some(budget) = &mut reads {
+                budget.spend(&reply);
+                all.push(reply.into());
+            }
             continue;
         }
         let run = |keyspace: &mut Keyspace| apply_if_full(keyspace, command, &args, context);

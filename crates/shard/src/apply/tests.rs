@@ -122,10 +122,11 @@ fn large_reads_do_not_displace_the_reply_of_a_write() {
         "260 big, 1 ERR not executed, 1 big, 1 halt"
     );
     replicas.apply(pipeline("rpush l BIG"));
-    assert_eq!(
-        replicas.apply(multi(&calls)),
-        "260 big, 1 ERR not executed, 1 big, 1 ERR not executed"
-    );
+    // In a transaction, the reads before a write have the limit of the entry instead.
+    assert_eq!(replicas.apply(multi(&calls)), "263 big");
+    replicas.apply(pipeline("rpush l BIG"));
+    let calls = "lpop l;".to_owned() + &"get a;".repeat(261);
+    assert_eq!(replicas.apply(multi(&calls)), "260 big, 2 ERR not executed");
 }
 
 #[test]
