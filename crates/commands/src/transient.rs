@@ -16,13 +16,13 @@ pub(crate) const LEAST_BYTES: usize = 64 << 20;
 /// What an element of a result takes beside its bytes.
 pub(crate) const ELEMENT_BYTES: usize = 64;
 
-/// The reply to a read that the process has no [spare](base::spare) memory for. The rest of its pipeline must not run.
+/// The reply to a read that the process has no [spare](base::spare) memory for. The later writes of its pipeline must not run.
 pub const SHORT_OF_MEMORY: Reply<'static> = Reply::refusal(
     "TRYAGAIN the node is near its memory limit; nothing was done; retry with backoff, or ask for less at once",
 );
 
 /// Half of the free memory, because the result is copied once more: into the keyspace, a script's heap or a client's buffer.
-/// Outside an entry it is a third, or that of the process's spare memory, because other reads run at the same time.
+/// Outside an entry it is a third of the free or the spare memory, whichever is more, because other reads run at the same time.
 pub(crate) fn limit(keyspace: &Keyspace) -> usize {
     let half = keyspace.memory_headroom() / 2;
     LEAST_BYTES.max(match keyspace.format() {

@@ -18,7 +18,7 @@ use crate::server::Shared;
 /// Calls are broadcast for so many seconds after the last request.
 const REMOTE_SECONDS: u8 = 3;
 /// A longer line reaches other nodes without its last arguments: it shares their connections with the log. Near the memory
-/// limit, so it does the monitors of this node.
+/// limit, the monitors of this node get the truncated line too.
 const REMOTE_LINE_BYTES: usize = 64 << 10;
 const TRUNCATED: &str = " \"(truncated)\"\r\n";
 
