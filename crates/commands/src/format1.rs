@@ -3,18 +3,21 @@
 //! - Scripts have fixed budgets, and pay for a command in advance, by an estimate from the sizes of its keys.
 //! - Scripts see scores with 17 significant digits, and coordinates with 17 decimals.
 //! - Scripts see the original wording of errors and HELP lines.
+//! - A SCAN ends with its shard.
 //!
 //! The remaining differences are single branches on the format: LREM repacks the whole list, ranges by name follow the
 //! shape of the tree, ZSCAN always has 17 digits, and the uses of `is_format1` in the crate `script`.
 
-use base::Format;
+use std::borrow::Cow;
+
+use base::{Format, ShardId, SlotMap, SlotRange};
 use keyspace::{Entry, Keyspace, Kind};
 use script::Limits;
 
 use crate::argument::is;
 use crate::long::{SHORT_COUNT, is_bounded};
 use crate::spec::{Flags, Spec};
-use crate::{WriteContext, score};
+use crate::{Reply, WriteContext, score};
 
 /// The budgets of every script.
 pub(crate) const SCRIPT_LIMITS: Limits = Limits {
@@ -52,6 +55,22 @@ pub(crate) fn coordinate(number: f64) -> String {
         "-0" => "0".to_owned(),
         digits => digits.to_owned(),
     }
+}
+
+/// What SCAN answers once the walk through that shard has answered `reply`. A leader of that version returns 0
+/// at the end of its shard; the cursor then goes on at the next one.
+pub fn next_cursor<'r>(mut reply: Reply<'r>, shard: ShardId, slots: &SlotMap) -> Reply<'r> {
+    if let Reply::Array(parts) = &mut reply
+        && let Some(Reply::Bulk(cursor)) = parts.first_mut()
+        && **cursor == *b"0"
+        && let Some(next) = slots.ranges_of(shard).last().and_then(SlotRange::next)
+    {
+        let next = itoa::Buffer::new()
+            .format(Keyspace::cursor_at(next))
+            .to_owned();
+        *cursor = Cow::Owned(next.into_bytes());
+    }
+    reply
 }
 
 /// Errors and HELP lines that a script can store: the current text, then the text of format 1.

@@ -9,8 +9,6 @@
 //! shards of a cluster hash with the same seed, and shards own ranges of slots: so the cursor alone
 //! tells the shard, on any node and whoever leads, and a walk meets each key that is there throughout.
 
-use std::borrow::Cow;
-
 use base::{ShardId, Slot, SlotMap, SlotRange};
 use keyspace::Keyspace;
 
@@ -61,7 +59,7 @@ pub enum Gather {
 pub enum Route<'a> {
     /// To that shard, as it is.
     One(ShardId),
-    /// To that shard, as it is; the cursor in the reply is then what [`next_cursor`] makes of it.
+    /// To that shard, as it is; the cursor in the reply is then what [`crate::format1::next_cursor`] makes of it.
     Walk(ShardId),
     /// To several, and their replies are gathered.
     Several(Vec<Part<'a>>, Gather),
@@ -251,22 +249,6 @@ fn elements(reply: Reply<'static>) -> Vec<Reply<'static>> {
         Reply::Array(replies) => replies,
         _ => Vec::new(),
     }
-}
-
-/// What SCAN answers in format 1 once the walk through that shard has answered `reply`. A leader of that version returns 0
-/// at the end of its shard; the cursor then goes on at the next one.
-pub fn next_cursor<'r>(mut reply: Reply<'r>, shard: ShardId, slots: &SlotMap) -> Reply<'r> {
-    if let Reply::Array(parts) = &mut reply
-        && let Some(Reply::Bulk(cursor)) = parts.first_mut()
-        && **cursor == *b"0"
-        && let Some(next) = slots.ranges_of(shard).last().and_then(SlotRange::next)
-    {
-        let next = itoa::Buffer::new()
-            .format(Keyspace::cursor_at(next))
-            .to_owned();
-        *cursor = Cow::Owned(next.into_bytes());
-    }
-    reply
 }
 
 #[cfg(test)]

@@ -1,26 +1,26 @@
 //! The commands of one connection that are in flight, and their replies.
 //!
-//! With several shards, a [`Pipeline`] runs the commands. Otherwise, and in format 1, each shard gets its commands as one request,
-//! all at the same time. Replies come back in the order of the commands. If the only shard has begun to give slots away, or the
-//! replies have grown too large, the unanswered commands go to a pipeline.
+//! With one shard they are one request, and so is a command that must be alone. With several, a [`Pipeline`] runs them, or in
+//! format 1 a [`Scatter`]. If the only shard has begun to give slots away, or the replies have grown too large, the unanswered
+//! commands go to a pipeline. Replies come back in the order of the commands.
 
 use std::cell::{Cell, RefCell};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
-use std::vec;
 
 use base::{Db, Feature, ShardId, SlotMap};
 use commands::blocking::Wait;
 use commands::cross::{Halt, belief};
 use commands::returned::may_hold_data;
-use commands::split::{self, Gather, Route};
+use commands::split::{self, Route};
 use commands::watch::Question;
 use commands::{Command, Reply};
 use shard::{Commands, Refusal};
 
 use crate::cross::{Client, Context, Pipeline, Shared, blocking};
-use crate::host::{META, join_all};
+use crate::format1::Scatter;
+use crate::host::META;
 use crate::idle_time::IdleTime;
 use crate::local_reads::{LocalReads, Reads};
 use crate::read_index::{ReadHost, ReadIndexes};
@@ -45,13 +45,9 @@ impl Pool {
 
     #[inline]
     pub(crate) fn take_batch(&self, slots: &Rc<SlotMap>) -> Box<Batch> {
-        let shards = slots.shards();
         let mut batch = self.batches.borrow_mut().pop().unwrap_or_default();
-        (batch.shards, batch.kind, batch.shared.epoch) = (shards, Kind::Plain, self.epoch.get());
+        (batch.kind, batch.shared.epoch) = (Kind::Plain, self.epoch.get());
         (batch.slots, batch.needs_all_slots) = (Rc::clone(slots), false);
-        if shards > 1 {
-            batch.part_of.resize(shards as usize, 0);
-        }
         batch
     }
 
@@ -87,59 +83,49 @@ pub(crate) enum Kind {
 #[derive(Default)]
 pub struct Batch {
     pub(crate) kind: Kind,
-    /// A batch has either parts or a pipeline.
-    parts: Vec<Part>,
+    /// Only one of these three holds commands.
+    part: Option<Part>,
     pipeline: Pipeline,
+    scatter: Option<Box<Scatter>>,
     local_reads: LocalReads,
     pub(crate) idle_time: Option<Box<IdleTime>>,
     pub(crate) shared: Shared,
-    /// The map by which the commands were routed, and its number of shards.
+    /// The map by which the commands were routed.
     slots: Rc<SlotMap>,
-    shards: u32,
     /// There is one shard, and a read may use keys that it does not name.
     pub(crate) needs_all_slots: bool,
-    /// For each shard, which of the parts is for it, counted from 1; 0 for none.
-    part_of: Vec<u16>,
-    /// How each command comes to its reply. Not kept while there is one shard, where every command is
-    /// [`Planned::One`].
-    plan: Vec<Planned>,
     len: usize,
     size_bytes: usize,
     /// Replies that are known already, each with the number of commands before it.
     known: Vec<(usize, Reply<'static>)>,
 }
 
-/// What goes to one shard.
-struct Part {
-    shard: ShardId,
-    commands: Commands,
-    /// The position in the batch of its last write; 0 without one.
-    last_write: usize,
+/// The request to one shard.
+pub(crate) struct Part {
+    pub(crate) shard: ShardId,
+    pub(crate) commands: Commands,
     /// The shard answered, but a command did not take effect, or not on all shards.
-    is_incomplete: bool,
-    outcome: Result<Vec<Reply<'static>>, Refusal>,
-}
-
-/// Where the reply of a command comes from.
-enum Planned {
-    /// It is the next one of that part.
-    One(u16),
-    /// So it is, but for the cursor.
-    Walk(u16),
-    /// It is made of several.
-    Several(Box<Several>),
-}
-
-struct Several {
-    gather: Gather,
-    writes: bool,
-    /// What picks where one is picked at random.
-    random: u64,
-    /// The parts, each with the places of its keys.
-    of: Vec<(u16, Vec<u32>)>,
+    pub(crate) is_incomplete: bool,
+    pub(crate) outcome: Result<Vec<Reply<'static>>, Refusal>,
 }
 
 impl Batch {
+    #[inline]
+    fn parts(&self) -> &[Part] {
+        match &self.scatter {
+            Some(scatter) => &scatter.parts,
+            None => self.part.as_slice(),
+        }
+    }
+
+    #[inline]
+    fn parts_mut(&mut self) -> &mut [Part] {
+        match &mut self.scatter {
+            Some(scatter) => &mut scatter.parts,
+            None => self.part.as_mut_slice(),
+        }
+    }
+
     /// The timeout, if this is a blocking command: use [`Batch::wait`] then.
     pub fn blocks(&self) -> Option<Option<Duration>> {
         match self.kind {
@@ -150,13 +136,13 @@ impl Batch {
 
     /// The call of a batch that [blocks](Batch::blocks), before it waits.
     pub fn blocking_call(&self) -> (&'static Command, Db, Vec<&[u8]>) {
-        self.parts[0].commands.call()
+        self.parts()[0].commands.call()
     }
 
     /// Gives that reply to a batch that [blocks](Batch::blocks), in place of [`Batch::wait`].
     pub fn refuse_wait(&mut self, reply: Reply<'static>) {
-        self.parts[0].outcome = Ok(vec![reply]);
-        self.parts[0].commands.clear();
+        self.parts_mut()[0].outcome = Ok(vec![reply]);
+        self.parts_mut()[0].commands.clear();
     }
 
     /// If it is one command that spans shards, marks its events as that client's and returns true.
@@ -182,7 +168,7 @@ impl Batch {
     /// Whether the reply to one of its commands may be far larger than the command.
     pub fn may_return_data(&self) -> bool {
         let mut found = self.pipeline.may_return_data();
-        for part in &self.parts {
+        for part in self.parts() {
             part.commands
                 .for_each(|command, _, args| found |= may_hold_data(command, args));
         }
@@ -191,7 +177,7 @@ impl Batch {
 
     /// Answers its commands with a refusal, in place of submitting it.
     pub fn refuse_all(&mut self, refusal: Refusal) {
-        match &mut self.parts[..] {
+        match self.parts_mut() {
             [] => self.pipeline.refuse_all(refusal),
             parts => parts
                 .iter_mut()
@@ -203,7 +189,7 @@ impl Batch {
     #[inline]
     pub fn reply_bytes(&self) -> usize {
         let sum = |replies: &[Reply<'_>]| replies.iter().map(Reply::size_bytes).sum::<usize>();
-        let parts = self.parts.iter().flat_map(|part| &part.outcome);
+        let parts = self.parts().iter().flat_map(|part| &part.outcome);
         parts.map(|replies| sum(replies)).sum::<usize>() + sum(&self.pipeline.replies)
     }
 
@@ -212,14 +198,15 @@ impl Batch {
         self.len + self.known.len()
     }
 
-    /// Only for several shards.
-    pub(crate) fn has_part(&self, shard: ShardId) -> bool {
-        self.part_of[shard.0 as usize] != 0
+    /// See [`Scatter::holds_back`].
+    #[inline]
+    pub(crate) fn holds_back(&self, shard: Option<ShardId>) -> bool {
+        self.scatter.as_ref().is_some_and(|it| it.holds_back(shard))
     }
 
     /// Why a shard refused its part, if one did. A full disk comes last, because its fence is the weakest.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
-        let refusals = self.parts.iter().filter_map(|part| match part.outcome {
+        let refusals = self.parts().iter().filter_map(|part| match part.outcome {
             Ok(_) => part.is_incomplete.then_some(Refusal::Uncertain),
             Err(refusal) => Some(refusal),
         });
@@ -235,14 +222,14 @@ impl Batch {
             replies.iter().any(refusals::is_oom)
                 && part.has_lost_read(replies, self.needs_all_slots)
         };
-        self.parts.iter().any(has_lost) || self.pipeline.stop_at_lost_read()
+        self.parts().iter().any(has_lost) || self.pipeline.stop_at_lost_read()
     }
 
     /// The shard's reply to a batch of one command.
     pub(crate) fn only_reply(&mut self) -> Option<&mut Reply<'static>> {
-        match self.parts.first_mut() {
-            Some(part) => part.outcome.as_mut().ok()?.first_mut(),
-            None => self.pipeline.replies.first_mut(),
+        match self.parts().is_empty() {
+            true => self.pipeline.replies.first_mut(),
+            false => self.parts_mut()[0].outcome.as_mut().ok()?.first_mut(),
         }
     }
 
@@ -258,7 +245,7 @@ impl Batch {
 
     /// Attaches the state of the connection to each part.
     pub(crate) fn seal(&mut self, client: Client, seed: impl FnOnce() -> u64) {
-        self.parts
+        self.parts_mut()
             .iter_mut()
             .for_each(|part| client.attach(&mut part.commands, false));
         (self.shared.client, self.shared.seed) = (Some(client), seed());
@@ -274,12 +261,15 @@ impl Batch {
 
     /// The shards that it writes to.
     pub(crate) fn written(&self) -> impl Iterator<Item = ShardId> {
-        let writing = self.parts.iter().filter(|part| part.commands.has_writes());
+        let writing = self
+            .parts()
+            .iter()
+            .filter(|part| part.commands.has_writes());
         writing.map(|part| part.shard)
     }
 
-    /// Adds a command for one shard.
-    #[inline]
+    /// Adds a command to the only request.
+    #[inline(always)]
     pub(crate) fn push(
         &mut self,
         shard: ShardId,
@@ -288,11 +278,27 @@ impl Batch {
         args: &[&[u8]],
         pool: &Pool,
     ) {
-        let part = self.put(shard, command, db, args, pool);
+        let pooled = || Part::new(shard, pool.commands.borrow_mut().pop().unwrap_or_default());
+        let commands = &mut self.part.get_or_insert_with(pooled).commands;
+        let before = commands.size_bytes();
+        commands.push(command, db, args);
+        self.size_bytes += commands.size_bytes() - before;
         self.len += 1;
-        if self.shards > 1 {
-            self.plan.push(Planned::One(part));
-        }
+    }
+
+    /// Adds a command to the [`Scatter`].
+    pub(crate) fn scatter(&mut self, push: impl FnOnce(&mut Scatter)) {
+        let size = |it: &Scatter| {
+            it.parts
+                .iter()
+                .map(|part| part.commands.size_bytes())
+                .sum::<usize>()
+        };
+        let scatter = self.scatter.get_or_insert_default();
+        let before = size(scatter);
+        push(scatter);
+        self.size_bytes += size(scatter) - before;
+        self.len += 1;
     }
 
     /// Adds a reply that stands after those of the commands so far.
@@ -302,88 +308,16 @@ impl Batch {
         self.known.push((self.len, reply));
     }
 
-    /// Adds a SCAN, which is at that shard.
-    pub(crate) fn push_scan(
-        &mut self,
-        shard: ShardId,
-        command: &Command,
-        db: Db,
-        args: &[&[u8]],
-        pool: &Pool,
-    ) {
-        let part = self.put(shard, command, db, args, pool);
-        self.len += 1;
-        self.plan.push(Planned::Walk(part));
-    }
-
-    /// Adds a command that several shards share.
-    pub(crate) fn push_several(
-        &mut self,
-        parts: Vec<split::Part<'_>>,
-        gather: Gather,
-        command: &Command,
-        db: Db,
-        random: u64,
-        pool: &Pool,
-    ) {
-        let of = parts.into_iter().map(|part| {
-            let index = self.put(part.shard, command, db, &part.args, pool);
-            (index, part.places)
-        });
-        let several = Several {
-            gather,
-            writes: command.handler.is_write(),
-            random,
-            of: of.collect(),
-        };
-        self.len += 1;
-        self.plan.push(Planned::Several(Box::new(several)));
-    }
-
-    #[inline(always)]
-    fn put(
-        &mut self,
-        shard: ShardId,
-        command: &Command,
-        db: Db,
-        args: &[&[u8]],
-        pool: &Pool,
-    ) -> u16 {
-        let part = if self.shards > 1 {
-            let part_of = &mut self.part_of[shard.0 as usize];
-            if *part_of == 0 {
-                self.parts.push(Part::new(shard, pool));
-                *part_of = u16::try_from(self.parts.len()).expect("there are at most 1024 shards");
-            }
-            if command.handler.is_write() {
-                self.parts[usize::from(*part_of - 1)].last_write = self.len;
-            }
-            *part_of - 1
-        } else {
-            if self.parts.is_empty() {
-                self.parts.push(Part::new(shard, pool));
-            }
-            0
-        };
-        let commands = &mut self.parts[usize::from(part)].commands;
-        let before = commands.size_bytes();
-        commands.push(command, db, args);
-        self.size_bytes += commands.size_bytes() - before;
-        part
-    }
-
     /// If the batch only reads, serves what this node's replicas may. While it returns true, call it again after
     /// [`Batch::await_read_indexes`]. [`Batch::submit`] does the rest.
     pub fn read_locally(&mut self, replicas: &impl Replicas, indexes: &ReadIndexes) -> bool {
-        let (bytes, replies) = match &mut self.parts[..] {
-            [] => self.pipeline.as_reads(),
-            [
-                Part {
-                    commands,
-                    outcome: Ok(replies),
-                    ..
-                },
-            ] => (commands.as_reads(), replies),
+        let (bytes, replies) = match &mut self.part {
+            None if self.scatter.is_none() => self.pipeline.as_reads(),
+            Some(Part {
+                commands,
+                outcome: Ok(replies),
+                ..
+            }) => (commands.as_reads(), replies),
             _ => return false,
         };
         let (Some(bytes), Some(client)) = (bytes, &self.shared.client) else {
@@ -420,31 +354,31 @@ impl Batch {
     }
 
     async fn submit_parts(&mut self, host: &impl Host) {
-        match (self.kind, &mut self.parts[..]) {
-            (_, []) if self.pipeline.replies.len() == self.len => {}
-            (_, [part]) if part.outcome.as_ref().is_ok_and(|it| it.len() == self.len) => {}
-            // Boxed, so that they do not enlarge every connection's future.
-            (_, []) => {
-                Box::pin(
-                    self.pipeline
-                        .run(&mut self.shared.context(host, &self.slots)),
-                )
-                .await;
+        // Boxed, so that they do not enlarge every connection's future.
+        if let Some(scatter) = &mut self.scatter {
+            return Box::pin(scatter.submit(host)).await;
+        }
+        match (self.kind, &mut self.part) {
+            (_, None) if self.pipeline.replies.len() == self.len => {}
+            (_, Some(part)) if part.outcome.as_ref().is_ok_and(|it| it.len() == self.len) => {}
+            (_, None) => {
+                let mut context = self.shared.context(host, &self.slots);
+                Box::pin(self.pipeline.run(&mut context)).await;
             }
-            (Kind::Libraries, [part]) => {
+            (Kind::Libraries, Some(part)) => {
                 let (command, db, args) = part.commands.call();
                 let mut context = self.shared.context(host, &self.slots);
                 let outcome = Box::pin(libraries::change(&mut context, (command, db, &args))).await;
                 part.is_incomplete = outcome == Ok(refusals::LIBRARIES_PENDING);
                 part.outcome = outcome.map(|reply| vec![reply]);
             }
-            (Kind::Question(question), [part]) => {
+            (Kind::Question(question), Some(part)) => {
                 match Box::pin(scripts::ask(host, question)).await {
                     Some(reply) => part.outcome = Ok(vec![reply]),
                     None => Box::pin(self.reroute(host, &Halt::Again)).await,
                 }
             }
-            (_, [part]) if self.shards == 1 => {
+            (_, Some(part)) => {
                 if self.needs_all_slots {
                     part.commands.expect(&belief(&self.slots, META));
                 }
@@ -462,18 +396,12 @@ impl Batch {
                     Box::pin(self.reroute(host, &halt)).await;
                 }
             }
-            (_, [part]) => part.submit(host).await,
-            (_, parts) => {
-                join_all(parts.iter_mut().map(|part| part.submit(host))).await;
-            }
         }
     }
 
     /// Runs the commands that the only shard has not answered. None of their writes has taken effect.
     async fn reroute(&mut self, host: &impl Host, halt: &Halt) {
-        let Some(part) = self.parts.pop() else { return };
-        self.part_of.fill(0);
-        self.plan.clear();
+        let Some(part) = self.part.take() else { return };
         self.pipeline.slow_at = (*halt == Halt::Slow).then_some(META);
         let mut context = self.shared.context(host, &self.slots);
         context.learn(halt);
@@ -495,7 +423,7 @@ impl Batch {
     /// As [`Batch::submit`], for one command that waits for a key until `over` resolves; that is its reply then,
     /// unless something was taken for it.
     pub async fn wait(&mut self, host: &impl Host, over: impl Future<Output = Reply<'static>>) {
-        let [part] = &mut self.parts[..] else {
+        let Some(part) = &mut self.part else {
             unreachable!("a command that waits is alone");
         };
         let (mut over, mut context) = (pin!(over), self.shared.context(host, &self.slots));
@@ -527,7 +455,7 @@ impl Batch {
         pool: &Pool,
         mut show: impl FnMut(Option<&mut Reply<'static>>),
     ) {
-        for part in &mut self.parts {
+        if let Some(part) = &mut self.part {
             part.commands.clear();
             Pool::give(&pool.commands, std::mem::take(&mut part.commands));
         }
@@ -572,9 +500,9 @@ impl Batch {
     ) {
         if !self.pipeline.is_empty() {
             self.pipeline.take_replies(show);
-        } else if self.shards > 1 {
-            self.take_planned_replies(show);
-        } else if let Some(part) = self.parts.pop() {
+        } else if let Some(scatter) = self.scatter.take() {
+            scatter.take_replies(&self.slots, show);
+        } else if let Some(part) = self.part.take() {
             match part.outcome {
                 Ok(replies) => {
                     let is_short = replies.len() < len;
@@ -593,86 +521,13 @@ impl Batch {
             }
         }
     }
-
-    fn take_planned_replies(&mut self, mut show: impl FnMut(Option<&mut Reply<'static>>)) {
-        let may_have_run = |part: &&Part| {
-            !part
-                .outcome
-                .as_ref()
-                .is_err_and(|refusal| refusals::is_certain(*refusal))
-        };
-        let last_write = self
-            .parts
-            .iter()
-            .filter(may_have_run)
-            .map(|part| part.last_write)
-            .max();
-        let mut parts = Vec::with_capacity(self.parts.len());
-        for part in self.parts.drain(..) {
-            self.part_of[part.shard.0 as usize] = 0;
-            parts.push((part.shard, part.outcome.map(Vec::into_iter)));
-        }
-        for (position, planned) in self.plan.drain(..).enumerate() {
-            let refused =
-                |refusal| match refusals::is_certain(refusal) && Some(position) < last_write {
-                    true => refusals::OVERTAKEN,
-                    false => refusals::reply(refusal),
-                };
-            let or_refusal = |reply: Result<_, _>| reply.unwrap_or_else(refused);
-            let mut reply = match planned {
-                Planned::One(part) => next(&mut parts[usize::from(part)]).map(or_refusal),
-                Planned::Walk(part) => {
-                    let part = &mut parts[usize::from(part)];
-                    let reply = next(part).map(or_refusal);
-                    reply.map(|reply| split::next_cursor(reply, part.0, &self.slots))
-                }
-                Planned::Several(several) => several.gather(&mut parts).map(or_refusal),
-            };
-            show(reply.as_mut());
-            if reply.is_none() {
-                break;
-            }
-        }
-        self.plan.shrink_to(PLAN_KEPT);
-    }
-}
-
-/// Memory is kept for the plans of so many commands.
-const PLAN_KEPT: usize = 4096;
-
-/// What is left of what became of a part.
-type Outcome = (ShardId, Result<vec::IntoIter<Reply<'static>>, Refusal>);
-
-fn next(part: &mut Outcome) -> Option<Result<Reply<'static>, Refusal>> {
-    match &mut part.1 {
-        Ok(replies) => replies.next().map(Ok),
-        Err(refusal) => Some(Err(*refusal)),
-    }
-}
-
-impl Several {
-    fn gather(self, parts: &mut [Outcome]) -> Option<Result<Reply<'static>, Refusal>> {
-        let (mut replies, mut refused) = (Vec::with_capacity(self.of.len()), Vec::new());
-        for (part, places) in self.of {
-            match next(&mut parts[usize::from(part)])? {
-                Ok(reply) => replies.push((places, reply)),
-                Err(refusal) => refused.push(refusal),
-            }
-        }
-        Some(if refused.is_empty() {
-            Ok(self.gather.gather(replies, self.random))
-        } else {
-            refusals::reply_to_parts(&refused, self.writes && !replies.is_empty())
-        })
-    }
 }
 
 impl Part {
-    fn new(shard: ShardId, pool: &Pool) -> Part {
+    pub(crate) fn new(shard: ShardId, commands: Commands) -> Part {
         Part {
             shard,
-            commands: pool.commands.borrow_mut().pop().unwrap_or_default(),
-            last_write: 0,
+            commands,
             is_incomplete: false,
             outcome: Ok(Vec::new()),
         }
@@ -755,31 +610,10 @@ impl Part {
             .or(last))
     }
 
-    async fn send(&mut self, host: &impl Host) {
+    pub(crate) async fn send(&mut self, host: &impl Host) {
         let commands = std::mem::take(&mut self.commands);
         let response = host.submit(self.shard, commands).await;
         self.commands = response.commands;
         self.outcome = response.outcome;
     }
-
-    async fn submit(&mut self, host: &impl Host) {
-        self.send(host).await;
-        // Only a node that has not learnt of format 2 yet sends a part that can halt.
-        for reply in self.outcome.iter_mut().flatten() {
-            self.is_incomplete |= refuse_halts(reply);
-        }
-    }
-}
-
-/// Replaces a halt, also among the replies of an EXEC, with an error. Returns whether there was one.
-fn refuse_halts(reply: &mut Reply<'static>) -> bool {
-    let replies = match reply {
-        Reply::Array(replies) => &mut replies[..],
-        reply => std::slice::from_mut(reply),
-    };
-    let mut has_halted = false;
-    for reply in replies.iter_mut().filter(|reply| Halt::of(reply).is_some()) {
-        (*reply, has_halted) = (refusals::reply(Refusal::Busy), true);
-    }
-    has_halted
 }

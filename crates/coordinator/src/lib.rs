@@ -19,6 +19,7 @@ pub mod capture;
 pub mod cluster;
 mod cross;
 mod fence;
+mod format1;
 mod host;
 pub mod idle_time;
 pub mod libraries;

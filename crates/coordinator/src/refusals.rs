@@ -20,12 +20,6 @@ pub(crate) const fn text(text: &'static str) -> Reply<'static> {
     Reply::Error(Cow::Borrowed(text))
 }
 
-/// What became of a part of a call that several shards were to take, others having taken theirs.
-const PARTLY: Reply<'static> = text(
-    "UNCERTAIN part of the command took effect and the rest may not have: its keys are in several shards, and not \
-     all of them replied; check the keys before retrying",
-);
-
 /// A command behind one whose outcome is unknown.
 pub(crate) const BEHIND_UNCERTAIN: Reply<'static> =
     text("CLUSTERDOWN not executed: an earlier command of the pipeline has an unknown outcome");
@@ -33,12 +27,6 @@ pub(crate) const BEHIND_UNCERTAIN: Reply<'static> =
 /// A command of a Sentinel client that is about to be disconnected.
 pub const CUT_OFF: Reply<'static> = text(
     "CLUSTERDOWN not executed: this node is cut off from the cluster; reconnect through Sentinel discovery",
-);
-
-/// One shard refused a command while another took a later write. Resending the pipeline would repeat that write.
-pub(crate) const OVERTAKEN: Reply<'static> = text(
-    "UNCERTAIN the shard refused this command, but later writes of the pipeline may have taken effect on other \
-     shards; check their replies before retrying",
 );
 
 /// Shard 0 has changed the libraries, and another shard has not confirmed.
@@ -130,16 +118,6 @@ pub(crate) const fn is_certain(refusal: Refusal) -> bool {
     }
 }
 
-/// The reply to a call of which some parts were refused. `taken` tells whether any part that writes
-/// was taken.
-pub(crate) fn reply_to_parts(refusals: &[Refusal], taken: bool) -> Result<Reply<'static>, Refusal> {
-    let uncertain = refusals.iter().find(|refusal| !is_certain(**refusal));
-    match uncertain.or(refusals.first()) {
-        Some(refusal) if !taken => Err(*refusal),
-        _ => Ok(PARTLY),
-    }
-}
-
 /// The reply to the writes behind a read that got `OOM`. One of them may remove what it was to return.
 pub const BEHIND_LOST_READ: Reply<'static> = text(
     "TRYAGAIN an earlier read of the pipeline got OOM, so this command was not run; ask for less at once",
@@ -160,6 +138,7 @@ pub fn no_shards(why: &str) -> Reply<'static> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format1::reply_to_parts;
 
     const ALL: [Refusal; 6] = [
         Refusal::NotLeader { leader: None },

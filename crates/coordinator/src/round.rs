@@ -10,7 +10,7 @@ use std::rc::Rc;
 use base::{Db, Feature, Format, ShardId, SlotMap};
 use commands::blocking::Wait;
 use commands::import::{IMPORT, IMPORTED};
-use commands::split::{self, Gather, Part, Route};
+use commands::split::{self, Part, Route};
 use commands::transaction::{EXEC, WATCH};
 use commands::watch::Question;
 use commands::{
@@ -33,7 +33,7 @@ pub(crate) const COMMAND_BYTES: usize = (512 << 20) + (1 << 20);
 /// A batch of this size takes no further commands.
 const BATCH_BYTES: usize = 1 << 20;
 
-type Read = for<'k> fn(&'k Keyspace, &[&[u8]], ReadContext) -> Reply<'k>;
+pub(crate) type Read = for<'k> fn(&'k Keyspace, &[&[u8]], ReadContext) -> Reply<'k>;
 
 /// The result of passing a command to a round.
 #[derive(Debug)]
@@ -48,24 +48,22 @@ pub enum Taken<'r> {
 
 /// See the module. `M` marks a position in the front end's input and output.
 pub struct Round<'h, R: Replicas, M> {
-    replicas: &'h R,
+    pub(crate) replicas: &'h R,
     pool: &'h Pool,
-    slots: Rc<SlotMap>,
+    pub(crate) slots: Rc<SlotMap>,
     /// The number of shards that requests can go to; 0 until the node has joined a cluster.
     shards: u32,
     /// There are several shards, and the format has transactions across them.
     spans: bool,
-    batch: Box<Batch>,
+    pub(crate) batch: Box<Batch>,
     /// The batch takes no further commands.
     sealed: bool,
-    /// The batch has a command for this shard, which has no leader. Commands for other shards must not overtake it.
-    stalled: Option<ShardId>,
     reading: Option<Reading<'h, R, M>>,
     rewind: Option<M>,
     may_read: bool,
     /// The estimated cost of the local reads so far.
     effort: usize,
-    validate: fn(&View<'h, R>) -> bool,
+    pub(crate) validate: fn(&View<'h, R>) -> bool,
 }
 
 struct Reading<'h, R: Replicas + 'h, M> {
@@ -90,7 +88,6 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             batch: pool.take_batch(&slots),
             slots,
             sealed: false,
-            stalled: None,
             reading: None,
             rewind: None,
             may_read: true,
@@ -240,12 +237,19 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             Some(_) if self.spans && Wait::of(command, args).is_some() => {
                 cross::first_shard(&command.spec, args, &self.slots)
             }
-            Some(route) if self.spans && command.spec.role != Role::Libraries => {
-                return self.across_shards(session, &route, command, args);
+            Some(_)
+                if command.spec.role == Role::Libraries
+                    && self.replicas.format().has(Feature::SharedLibraries) =>
+            {
+                let spec = command.spec.subcommand(args[1]);
+                let changes = spec.is_some_and(|spec| spec.flags.contains(Flags::WRITE));
+                let alone = changes.then_some(Kind::Libraries);
+                return self.push(META, command, session.db, args, alone);
             }
-            Some(Route::Walk(shard)) => return self.scan(session, shard, command, args),
+            Some(route) if self.spans => return self.across_shards(session, &route, command, args),
+            Some(Route::Walk(shard)) => return self.scatter_scan(session, shard, command, args),
             Some(Route::Several(parts, gather)) => {
-                return self.split(session, parts, gather, command, args);
+                return self.scatter_parts(session, parts, gather, command, args);
             }
             Some(Route::Refused(refusal)) => return self.reply(refusal),
         };
@@ -379,7 +383,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             transaction.shard.unwrap_or(META),
             !transaction.calls.is_empty(),
         );
-        if alone && self.has_batch() || self.stalled.is_some_and(|stalled| stalled != shard) {
+        if alone && self.has_batch() || self.batch.holds_back(Some(shard)) {
             session.transaction = Some(transaction);
             return (Taken::Later, None);
         }
@@ -409,12 +413,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         }
         self.sealed = alone;
         let args = [EXEC.spec.name.as_bytes(), watched.bytes(), &commands];
-        if self.spans {
-            self.batch.push_in_order(&EXEC, session.db, &args);
-        } else {
-            self.enter(shard);
-            self.batch.push(shard, &EXEC, session.db, &args, self.pool);
-        }
+        self.add(shard, &EXEC, session.db, &args);
         (Taken::Batched, Some(transaction.calls))
     }
 
@@ -484,27 +483,22 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         args: &[&[u8]],
         alone: Option<Kind>,
     ) -> Taken<'static> {
-        if self.spans && alone.is_none_or(|kind| kind == Kind::Plain) {
-            return self.push_in_order(command, db, args, alone);
-        }
-        if let Some(taken) = self.admit(Some(shard), args, alone) {
-            return taken;
-        }
-        self.batch.push(shard, command, db, args, self.pool);
-        Taken::Batched
-    }
-
-    fn push_in_order(
-        &mut self,
-        command: &'static Command,
-        db: Db,
-        args: &[&[u8]],
-        alone: Option<Kind>,
-    ) -> Taken<'static> {
-        self.admit(None, args, alone).unwrap_or_else(|| {
-            self.batch.push_in_order(command, db, args);
+        self.admit(Some(shard), args, alone).unwrap_or_else(|| {
+            self.add(shard, command, db, args);
             Taken::Batched
         })
+    }
+
+    /// Adds a command that has been admitted.
+    #[inline(always)]
+    fn add(&mut self, shard: ShardId, command: &'static Command, db: Db, args: &[&[u8]]) {
+        if self.shards <= 1 || self.batch.kind != Kind::Plain {
+            self.batch.push(shard, command, db, args, self.pool);
+        } else if self.spans {
+            self.batch.push_in_order(command, db, args);
+        } else {
+            self.scatter_one(shard, command, db, args);
+        }
     }
 
     /// The slot map, if the keys of MULTI and WATCH must be in one of its shards, as in format 1.
@@ -512,7 +506,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         (self.shards > 1 && !self.spans).then_some(&self.slots)
     }
 
-    /// A command that is not for a single shard, in format 2.
+    /// A command that is not for a single shard.
     fn across_shards(
         &mut self,
         session: &Session,
@@ -526,19 +520,27 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         let is_long =
             |part: &Part<'_>| self.is_long_read(part.shard, command, session.db, &part.args);
         let alone = matches!(route, Route::Several(parts, _) if parts.iter().any(is_long));
-        self.push_in_order(command, session.db, args, alone.then_some(Kind::Plain))
+        self.push(
+            META,
+            command,
+            session.db,
+            args,
+            alone.then_some(Kind::Plain),
+        )
     }
 
     /// `None` if a command for this shard, or for several, joins the batch.
     #[inline(always)]
-    fn admit(
+    pub(crate) fn admit(
         &mut self,
         shard: Option<ShardId>,
         args: &[&[u8]],
         alone: Option<Kind>,
     ) -> Option<Taken<'static>> {
-        let overtakes = self.stalled.is_some() && self.stalled != shard;
-        if !self.end_reading() || overtakes || alone.is_some() && self.has_batch() {
+        if !self.end_reading()
+            || self.batch.holds_back(shard)
+            || alone.is_some() && self.has_batch()
+        {
             return Some(Taken::Later);
         }
         if size_bytes(args) > COMMAND_BYTES {
@@ -548,92 +550,18 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             self.sealed = true;
             self.batch.kind = kind;
         }
-        if let Some(shard) = shard {
-            self.enter(shard);
-        }
         None
-    }
-
-    #[inline(always)]
-    fn enter(&mut self, shard: ShardId) {
-        if self.shards > 1 && !self.batch.has_part(shard) && !self.replicas.has_leader(shard) {
-            self.stalled = Some(shard);
-        }
-    }
-
-    /// A SCAN whose cursor points into `shard`.
-    fn scan(
-        &mut self,
-        session: &Session,
-        shard: ShardId,
-        command: &'static Command,
-        args: &[&[u8]],
-    ) -> Taken<'static> {
-        if self.end_reading()
-            && let Some(reply) = self.read_once(session, shard, command, args)
-        {
-            return Taken::Reply(split::next_cursor(reply, shard, &self.slots));
-        }
-        self.admit(Some(shard), args, None).unwrap_or_else(|| {
-            self.batch
-                .push_scan(shard, command, session.db, args, self.pool);
-            Taken::Batched
-        })
-    }
-
-    /// A command for several shards.
-    fn split(
-        &mut self,
-        session: &Session,
-        parts: Vec<Part<'_>>,
-        gather: Gather,
-        command: &'static Command,
-        args: &[&[u8]],
-    ) -> Taken<'static> {
-        if command.spec.role == Role::Libraries
-            && self.replicas.format().has(Feature::SharedLibraries)
-        {
-            let spec = command.spec.subcommand(args[1]);
-            let changes = spec.is_some_and(|spec| spec.flags.contains(Flags::WRITE));
-            return self.push(
-                META,
-                command,
-                session.db,
-                args,
-                changes.then_some(Kind::Libraries),
-            );
-        }
-        if !self.end_reading() {
-            return Taken::Later;
-        }
-        let random = self.replicas.random();
-        // Checking all leases first is cheaper than reads that are thrown away.
-        let readable = |part: &Part<'_>| self.view(session, part.shard).is_some();
-        let read = |part: &Part<'_>| {
-            let reply = self.read_once(session, part.shard, command, &part.args)?;
-            Some((part.places.clone(), reply))
-        };
-        if self.local_read(command).is_some()
-            && parts.iter().all(readable)
-            && let Some(replies) = parts.iter().map(read).collect()
-        {
-            return Taken::Reply(gather.gather(replies, random));
-        }
-        let alone = parts.iter().any(|part| {
-            !self.replicas.has_leader(part.shard)
-                || self.is_long_read(part.shard, command, session.db, &part.args)
-        });
-        self.admit(None, args, alone.then_some(Kind::Plain))
-            .unwrap_or_else(|| {
-                self.batch
-                    .push_several(parts, gather, command, session.db, random, self.pool);
-                Taken::Batched
-            })
     }
 
     /// Such a read goes alone: batched with a write, it would run while that is applied and hold up the shard.
     #[inline]
-    fn is_long_read(&self, shard: ShardId, command: &Command, db: Db, args: &[&[u8]]) -> bool {
+    pub(crate) fn is_long_read(
+        &self,
+        shard: ShardId,
+        command: &Command,
+        db: Db,
+        args: &[&[u8]],
+    ) -> bool {
         if command.handler.is_write() || command.spec.flags.contains(Flags::FAST) {
             return false;
         }
@@ -646,7 +574,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
 
     /// The command's handler, if it is a read that need not wait for earlier commands.
     #[inline]
-    fn local_read(&self, command: &Command) -> Option<Read> {
+    pub(crate) fn local_read(&self, command: &Command) -> Option<Read> {
         match command.handler {
             Handler::Read(read) if self.may_read && self.batch.is_empty() => Some(read),
             _ => None,
@@ -654,7 +582,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     }
 
     #[inline]
-    fn view(&self, session: &Session, shard: ShardId) -> Option<View<'h, R>> {
+    pub(crate) fn view(&self, session: &Session, shard: ShardId) -> Option<View<'h, R>> {
         let freshness = if session.stale {
             Freshness::Stale
         } else {
@@ -695,25 +623,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         Some(context)
     }
 
-    /// Runs one read with a view of its own; `None` if it cannot run locally.
-    fn read_once(
-        &self,
-        session: &Session,
-        shard: ShardId,
-        command: &Command,
-        args: &[&[u8]],
-    ) -> Option<Reply<'static>> {
-        let read = self.local_read(command)?;
-        let view = self.view(session, shard)?;
-        let context = self.context(session, &view);
-        add_effort(0, session, command, args, &view, context)?;
-        let _no_touch = no_touch(session.no_touch, command);
-        let reply = read(&view, args, context).into_owned();
-        (session.stale || (self.validate)(&view)).then_some(reply)
-    }
-
     #[inline]
-    fn context(&self, session: &Session, view: &View<'h, R>) -> ReadContext {
+    pub(crate) fn context(&self, session: &Session, view: &View<'h, R>) -> ReadContext {
         ReadContext {
             db: session.db,
             now: view.now(),
@@ -738,7 +649,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
 /// Adds the cost of a read. `None` if the total is too much for the connection's thread, if a key is locked or has moved, or if only a log
 /// entry can decide whether one has expired.
 #[inline(always)]
-fn add_effort(
+pub(crate) fn add_effort(
     before: usize,
     session: &Session,
     command: &Command,

@@ -10,11 +10,11 @@
 use std::borrow::Cow;
 
 use base::{Db, ShardId, SlotMap};
-use commands::split::{self, Route};
-use commands::transaction::{WATCH, Watched};
+use commands::transaction::Watched;
 use commands::{Command, Reply, Spec};
 
 use crate::acl::Access;
+use crate::format1;
 use crate::refusals::text;
 use crate::round::{COMMAND_BYTES, size_bytes};
 
@@ -28,11 +28,6 @@ const QUEUE_FULL: Reply<'static> =
     text("ERR the transaction is larger than 513 MiB or 1048576 commands; split it up");
 const WATCHED_FULL: Reply<'static> =
     text("ERR too many watched keys: the limit is 65536 keys or 64 MiB");
-const CROSSSLOT: Reply<'static> = text(
-    "CROSSSLOT Keys in request don't hash to the same slot, and their slots are in different shards: \
-     all keys of a transaction must be in one; give related keys the same {tag}, \
-     or bootstrap the cluster with cluster.shards = 1",
-);
 
 /// A queued command that the front end runs itself.
 pub struct LocalCall {
@@ -76,17 +71,12 @@ impl Transaction {
         args: &[&[u8]],
         confining: Option<&SlotMap>,
     ) -> Result<(), Reply<'static>> {
-        let shard = match confining.map(|slots| split::route(&command.spec, args, slots)) {
-            None => None,
-            Some(Route::One(shard)) => command.spec.key_positions(args).next().map(|_| shard),
-            Some(Route::Refused(refusal)) => return Err(refusal),
-            Some(Route::Walk(_) | Route::Several(..)) => return Err(CROSSSLOT),
+        let shard = match confining {
+            Some(slots) => format1::shard_of_transaction(self.shard, command, args, slots)?,
+            None => self.shard,
         };
-        if shard.is_some() && self.shard.is_some() && shard != self.shard {
-            return Err(CROSSSLOT);
-        }
         self.reserve(args)?;
-        self.shard = self.shard.or(shard);
+        self.shard = shard;
         if !self.aborted {
             commands::log::encode(&mut self.commands, command.id, self.db, &args[1..]);
         }
@@ -164,7 +154,7 @@ impl Transaction {
     }
 }
 
-/// The watched keys, which are all in one shard.
+/// The watched keys.
 #[derive(Default)]
 pub(crate) struct Watch {
     pub(crate) keys: Watched,
@@ -187,10 +177,9 @@ impl Watch {
         args: &[&[u8]],
         confining: Option<&SlotMap>,
     ) -> Result<ShardId, Reply<'static>> {
-        let shard = match confining.map(|slots| split::route(&WATCH.spec, args, slots)) {
+        let shard = match confining {
+            Some(slots) => format1::shard_of_watch(self.shard, args, slots)?,
             None => ShardId(0),
-            Some(Route::One(shard)) if self.shard.is_none_or(|watched| watched == shard) => shard,
-            _ => return Err(CROSSSLOT),
         };
         let keys = &args[1..];
         if self.keys.len() + keys.len() > WATCHED_MAX

@@ -4,6 +4,7 @@ use base::{Db, Timestamp};
 use proptest::prelude::*;
 
 use super::*;
+use crate::format1::next_cursor;
 use crate::{COMMANDS, Handler, ReadContext, WriteContext, apply, by_name};
 
 const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
