@@ -7,12 +7,6 @@ use crate::{Corrupt, Writer};
 pub const CREATED: &[u8] = b"ctime";
 /// `1` in the base file of a multi-part AOF (Redis 7.0 and later).
 pub const AOF_BASE: &[u8] = b"aof-base";
-/// The replication id of the server, in 40 hexadecimal digits.
-pub const REPLICATION_ID: &[u8] = b"repl-id";
-/// The offset in that server's replication stream at which the file was taken.
-pub const REPLICATION_OFFSET: &[u8] = b"repl-offset";
-/// The database that is selected where the replication stream continues.
-pub const REPLICATION_DB: &[u8] = b"repl-stream-db";
 /// Before a stream in the encoding of Redis 7.0, which lacks them: the active time of each consumer in order, as 8 bytes
 /// of Unix milliseconds, little-endian, or -1. [`File`](crate::File) merges them into the value.
 pub(crate) const ACTIVE_TIMES: &[u8] = b"piccolo-active-times";

@@ -59,13 +59,6 @@ pub struct Config {
     pub random_seed: u64,
 }
 
-impl Config {
-    /// The patience where none is configured.
-    pub const DEFAULT_PATIENCE: Duration = Duration::from_secs(2);
-    /// The limit of what is forwarded where none is configured.
-    pub const DEFAULT_FORWARD_LIMIT_BYTES: usize = 256 << 20;
-}
-
 /// A node's shards and the cores that serve them.
 pub struct Store {
     config: Config,
