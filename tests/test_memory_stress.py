@@ -288,6 +288,8 @@ def test_capped_nodes_survive_large_requests_and_stalled_clients(make_cluster, b
     for node in cluster.nodes:
         expected = PROCESS_LIMIT if limit is confine else RESIDENT_WITHIN_CAP
         assert node.client().info("memory")["process_memory_limit"] == expected
+    # On a loaded machine the largest scripts take longer than the default of 5 s. Clients wait for them, so BUSY stays a failure.
+    cluster.nodes[0].client().config_set("busy-reply-threshold", REPLY_SECONDS * 1000)
 
     stress = Stress(cluster, seed)
     try:
