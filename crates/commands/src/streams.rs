@@ -266,7 +266,7 @@ fn add(
             Some(identity) => identity.record(stream, id, stamp),
             None => stream.expire_idmp(None, stamp),
         }
-        let cut = trimming.and_then(|rule| rule.plan(stream.read()));
+        let cut = trimming.and_then(|rule| rule.plan(stream));
         cut.map_or(0, |cut| cut.apply(stream))
     })?;
     keyspace.notice(Class::Stream, "xadd", db, key);

@@ -77,7 +77,7 @@ pub use types::set::{Set, SetMut};
 pub use types::sorted_set::{SortedSet, SortedSetMut};
 pub use types::stream_log::{
     Consumer, Counters, Fields, Group, Idmp, IdmpRecord, IdmpTracked, Pending, StreamEntry,
-    StreamId, Trim, TrimWork,
+    StreamId, StreamLog, Trim, TrimWork,
 };
 pub use types::streams::{Stream, StreamMut};
 pub use types::value::{Encoding, Expiry, Kind, WrongKind};

@@ -23,8 +23,9 @@ use crate::change_times::ChangeTimes;
 use crate::keyspace::Keyspace;
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Place;
+use crate::types::stream_log::HiddenChange;
 use crate::types::streams::watched_version;
-use crate::types::value::Encoding;
+use crate::{Absent, Encoding, StreamMut, WrongKind};
 
 /// Removals are told apart by so many values of their keys' hash.
 pub(crate) const BUCKETS: usize = 4096;
@@ -391,6 +392,36 @@ impl Keyspace {
                 !live && !self.versions.was_there(db, place, since, stale)
             }
         }
+    }
+
+    /// Changes the groups, counters or deduplication state of an existing stream. From format 2 on, WATCH does not
+    /// see such a change. Format 2 achieves that by keeping the key's version, which hides it from validation too.
+    ///
+    /// # Errors
+    /// When the key holds something else.
+    pub fn change_stream_metadata<R>(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        change: impl FnOnce(&mut StreamMut<'_>) -> R,
+    ) -> Result<Option<R>, WrongKind> {
+        let watched = self.entry(db, key).map(watched_version);
+        let (format, version) = (self.format(), self.versions.next());
+        let result = self.change_stream(db, key, Absent::Leave, |stream| {
+            if format.has(Feature::ExactVersions) {
+                stream.hidden = watched.map(|watched| HiddenChange { version, watched });
+            }
+            change(stream)
+        })?;
+        let keeps_version =
+            format.has(Feature::CorrectedStreams) && format.lacks(Feature::ExactVersions);
+        if let Some(version) = watched.filter(|_| keeps_version) {
+            let (place, hasher) = (self.place(key), self.hasher);
+            let spot = self.find_live(db, place, key).expect("streams stay");
+            let database = self.database_mut(db);
+            database.update(hasher, place, spot, |item| item.set_version(version));
+        }
+        Ok(result)
     }
 }
 

@@ -90,11 +90,6 @@ impl Work {
         }
     }
 
-    /// The number of commands.
-    pub fn op_count(&self) -> usize {
-        self.len
-    }
-
     /// The size of the commands.
     pub fn size_bytes(&self) -> usize {
         self.ops.len()

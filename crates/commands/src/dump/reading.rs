@@ -118,7 +118,7 @@ impl StreamBuilder<'_, '_> {
                 let entries_read = match entries_read {
                     EntriesRead::Known(read) => Some(read),
                     EntriesRead::Unknown => None,
-                    EntriesRead::Untold => self.stream.read().counters().entries_up_to(last_id),
+                    EntriesRead::Untold => self.stream.counters().entries_up_to(last_id),
                 };
                 if !self.stream.make_group(name, last_id, entries_read) {
                     return Err(Corrupt("duplicate consumer group"));

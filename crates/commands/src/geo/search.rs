@@ -1,7 +1,7 @@
 //! What is in an area: GEOSEARCH, what stores its result, and the older GEORADIUS and GEORADIUSBYMEMBER.
 
 use base::{Db, Feature, Format, Timestamp};
-use keyspace::{Element, Keyspace, SortedSet};
+use keyspace::{Element, Keyspace, SortedSet, View};
 
 use super::area::{Area, Shape};
 use super::cell::Position;
@@ -427,7 +427,9 @@ impl<'a> Search<'a> {
 
 /// How many members a search looks at; none if it would be refused.
 fn candidates(args: &[&[u8]], keyspace: &Keyspace, db: Db, form: Form) -> Option<usize> {
-    let set = keyspace.sorted_set_of(keyspace.entry(db, args[form.source()])?)?;
+    let View::SortedSet(set) = keyspace.view(keyspace.entry(db, args[form.source()])?) else {
+        return None;
+    };
     let search = Search::parse(form, args, Some(set), keyspace.format()).ok()?;
     let area = search.area()?;
     let cells = area.cells().into_iter().map(|cell| {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use base::{Db, Feature, Format};
-use keyspace::{Absent, Class, Element, Keyspace, SortedSet};
+use keyspace::{Absent, Class, Element, Keyspace, SortedSet, View};
 
 use super::{SORTED_SET, into_owned, members_reply, store};
 use crate::argument::{Outcome, SYNTAX, integer, is};
@@ -375,7 +375,9 @@ fn asked_for(
     is_reversed: Option<bool>,
 ) -> Option<usize> {
     let query = Query::parse(&args[2..], by, is_reversed, false).ok()?;
-    let set = keyspace.sorted_set_of(keyspace.entry(db, args[1])?)?;
+    let View::SortedSet(set) = keyspace.view(keyspace.entry(db, args[1])?) else {
+        return None;
+    };
     Some(query.ranks(set, keyspace.format()).len())
 }
 

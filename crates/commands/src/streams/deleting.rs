@@ -86,8 +86,8 @@ impl References {
         if self != References::Delete {
             return;
         }
-        let groups = stream.read().groups();
-        work::add(stream.read().groups_len(), work::VISIT);
+        let groups = stream.groups();
+        work::add(stream.groups_len(), work::VISIT);
         let groups = groups.filter(|group| group.pending(id).is_some());
         let names: Vec<Vec<u8>> = groups.map(|group| group.name().to_vec()).collect();
         for name in names {
@@ -141,7 +141,7 @@ fn xdelex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     let deletes = doomed.any(|id| stream.get(*id).is_some());
     let delete = |stream: &mut StreamMut<'_>| {
         for id in ids {
-            replies.push(if references.allow(stream.read(), id) {
+            replies.push(if references.allow(stream, id) {
                 references.clean_up(stream, id);
                 if stream.delete(id) {
                     DELETED
@@ -175,9 +175,9 @@ fn xackdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         for id in ids {
             if stream.change_group(group, |group| group.acknowledge(id)) != Some(true) {
                 replies.push(NOT_FOUND);
-            } else if references.allow(stream.read(), id) {
+            } else if references.allow(stream, id) {
                 references.clean_up(stream, id);
-                doomed.extend(stream.read().get(id).map(|entry| entry.id));
+                doomed.extend(stream.get(id).map(|entry| entry.id));
                 replies.push(DELETED);
             } else {
                 replies.push(STILL_REFERENCED);

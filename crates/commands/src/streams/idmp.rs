@@ -124,14 +124,14 @@ impl Identity<'_> {
         // Only when replaying: the primary's record had expired by its clock.
         stream.forget_idmp(self.producer, &self.iid);
         stream.record_idmp(self.producer, &self.iid, id);
-        let idmp = stream.read().idmp();
+        let idmp = stream.idmp();
         let added = idmp.added.saturating_add(1);
         stream.set_idmp(Idmp { added, ..idmp });
     }
 }
 
 pub(super) fn count_duplicate(stream: &mut StreamMut<'_>) {
-    let idmp = stream.read().idmp();
+    let idmp = stream.idmp();
     let duplicates = idmp.duplicates.saturating_add(1);
     stream.set_idmp(Idmp { duplicates, ..idmp });
 }

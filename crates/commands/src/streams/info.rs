@@ -127,9 +127,9 @@ fn counters<'k>(stream: Stream<'k>, format: Format, now: Timestamp) -> Fields<'k
     let counters = stream.counters();
     let mut fields = vec![
         field("length", stream.len()),
-        field("radix-tree-keys", stream.nodes()),
+        field("radix-tree-keys", stream.nodes_len()),
         // Redis has a tree over them with more nodes than keys.
-        field("radix-tree-nodes", stream.nodes() + 1),
+        field("radix-tree-nodes", stream.nodes_len() + 1),
         field("last-generated-id", ids::reply(counters.last_id)),
         field("max-deleted-entry-id", ids::reply(counters.max_deleted_id)),
         field("entries-added", number(counters.entries_added)),

@@ -234,11 +234,10 @@ impl Claim<'_> {
         now: Timestamp,
         made: &mut bool,
     ) -> Claimed {
-        let read = stream.read();
-        let pending = read.group(self.group).and_then(|group| group.pending(id));
+        let pending = stream.group(self.group).and_then(|group| group.pending(id));
         let is_early = pending.is_some_and(|pending| !is_idle(pending, self.min_idle, now));
         let before = pending.map(|pending| pending.deliveries);
-        let Some(entry) = read.get(id) else {
+        let Some(entry) = stream.get(id) else {
             if before.is_none() {
                 return Claimed::No;
             }
@@ -416,7 +415,7 @@ fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
     let next = keyspace.change_stream_metadata(db, key, |stream| {
         made = claim.begin(stream, now);
         let pending_from = |stream: &StreamMut<'_>, from| {
-            let group = stream.read().group(group)?;
+            let group = stream.group(group)?;
             Some(group.pending_from(from).next()?.id)
         };
         let mut next = pending_from(stream, start);

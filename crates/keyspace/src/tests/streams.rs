@@ -208,8 +208,8 @@ fn live_of_nodes(keyspace: &mut Keyspace, key: &[u8]) -> Vec<usize> {
     assert!(keyspace.copy(DB, key, DB, b"copy"));
     let lens = keyspace.change_stream(DB, b"copy", Absent::Leave, |stream| {
         let mut lens = Vec::new();
-        while !stream.read().is_empty() {
-            let most = stream.read().len() as u64;
+        while !stream.is_empty() {
+            let most = stream.len() as u64;
             // One node goes at a time: the first, when what is left without it is asked for.
             let left = (0..most).rev().find_map(|left| {
                 let taken = stream.trim(Trim::MaxLen(left), TrimWork::WholeNodes(0));

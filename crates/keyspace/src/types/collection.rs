@@ -1,6 +1,6 @@
 //! How collections are read and changed, whatever kind they are of.
 //!
-//! A type (`hash`, `set`, ...) has a view to read and one to change, and says here nothing but its [`Kind`].
+//! A type (`hash`, `set`, ...) has a view to read and one to change. Its accessors are a line in each of the two tables here.
 //! What is common: a key is absent or holds a collection of at least one element, another kind is
 //! refused, a running snapshot gets the old form before the first change, sums are kept.
 
@@ -12,10 +12,14 @@ use crate::keyspace::Keyspace;
 use crate::tables::entry::{Entry, Head, Item};
 use crate::tables::hasher::Hasher;
 use crate::types::limits::Limits;
+use crate::types::list::{List, ListMut};
 use crate::types::object::Object;
 use crate::types::packed::{self, COUNT_BYTES, Packed};
+use crate::types::set::{Set, SetMut};
+use crate::types::sorted_set::{SortedSet, SortedSetMut};
 use crate::types::value::{Encoding, Kind, WrongKind};
 use crate::undo::edits::{Edit, Edits};
+use crate::{Hash, Stream, StreamMut, View};
 
 /// What becomes of a change to a key that is absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,7 +167,84 @@ fn is_empty(collection: Entry<'_>) -> bool {
     }
 }
 
+/// Defines the accessor that reads a kind, whose view has the kind's name.
+macro_rules! reader {
+    ($kind:ident, $name:ident) => {
+        /// The collection at a key; none if it is absent at `now`.
+        ///
+        /// # Errors
+        /// When the key holds another kind.
+        pub fn $name(
+            &self,
+            db: Db,
+            key: &[u8],
+            now: Timestamp,
+        ) -> Result<Option<$kind<'_>>, WrongKind> {
+            let Some(entry) = self.get(db, key, now) else {
+                return Ok(None);
+            };
+            let View::$kind(view) = View::of(entry, self.hasher, now) else {
+                return Err(WrongKind);
+            };
+            entry.touch(now);
+            Ok(Some(view))
+        }
+    };
+}
+
+/// Defines the accessors that change and replace a kind. `$wrap` makes its view for changes of a [`ValueMut`].
+macro_rules! writers {
+    ($kind:ident, $change:ident, $put:ident, $view:ident, |$value:pat_param| $wrap:expr) => {
+        /// Changes the collection at a key; none if it is absent and left so. One that is empty afterwards is removed,
+        /// except a stream. A caller that may find nothing to change reads first.
+        ///
+        /// # Errors
+        /// When the key holds another kind.
+        pub fn $change<R>(
+            &mut self,
+            db: Db,
+            key: &[u8],
+            absent: Absent,
+            change: impl FnOnce(&mut $view<'_>) -> R,
+        ) -> Result<Option<R>, WrongKind> {
+            self.change_collection(db, key, Kind::$kind, absent, |$value| change(&mut $wrap))
+        }
+
+        /// Builds a collection and puts it in the place of what the key holds, whatever that is. If it is empty and no
+        /// stream, the key is absent.
+        ///
+        /// # Errors
+        /// That of `build`; then nothing has changed.
+        pub fn $put<E>(
+            &mut self,
+            db: Db,
+            key: &[u8],
+            expires_at: Option<Timestamp>,
+            build: impl FnOnce(&mut $view<'_>) -> Result<(), E>,
+        ) -> Result<(), E> {
+            self.put_collection(db, key, Kind::$kind, expires_at, |$value| build(&mut $wrap))
+        }
+    };
+}
+
 impl Keyspace {
+    reader!(Hash, hash);
+    reader!(List, list);
+    reader!(Set, members);
+    reader!(SortedSet, sorted_set);
+    reader!(Stream, stream);
+
+    // Those of hashes also account for field expiries, in `hash::expiry`.
+    writers! { List, change_list, put_list, ListMut, |it| ListMut(it) }
+    writers! { Set, change_members, put_members, SetMut, |it| SetMut(it) }
+    writers! { SortedSet, change_sorted_set, put_sorted_set, SortedSetMut, |it| SortedSetMut(it) }
+    writers! { Stream, change_stream, put_stream, StreamMut, |mut it| StreamMut::of(&mut it) }
+
+    /// The value of an entry of this keyspace, without the hash fields that have expired by the stamp. Does not count as a use of the key.
+    pub fn view<'k>(&self, entry: Entry<'k>) -> View<'k> {
+        View::of(entry, self.hasher, self.stamp)
+    }
+
     /// The thresholds at which collections leave their packed form.
     pub fn limits(&self) -> &Limits {
         &self.limits
@@ -173,20 +254,6 @@ impl Keyspace {
     #[cfg(test)]
     pub(crate) fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
-    }
-
-    /// The entry of a key that holds that kind; none if it is absent at `now`.
-    pub(crate) fn collection(
-        &self,
-        db: Db,
-        key: &[u8],
-        kind: Kind,
-        now: Timestamp,
-    ) -> Result<Option<Entry<'_>>, WrongKind> {
-        match self.get(db, key, now) {
-            Some(entry) if entry.kind() != kind => Err(WrongKind),
-            found => Ok(found),
-        }
     }
 
     /// Changes the collection at a key. If it is empty afterwards, the key is removed.

@@ -10,9 +10,8 @@ pub(crate) mod expiry;
 pub(crate) mod triples;
 mod write;
 
-use base::{Db, Timestamp};
+use base::Timestamp;
 
-use crate::keyspace::Keyspace;
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
@@ -20,7 +19,7 @@ use crate::types::member::Member;
 use crate::types::members::Members;
 use crate::types::object::Object;
 use crate::types::packed::{Element, Encoded, Packed};
-use crate::types::value::{Encoding, Kind, WrongKind};
+use crate::types::value::Encoding;
 
 pub use write::HashMut;
 
@@ -218,19 +217,5 @@ impl Entry<'_> {
     #[inline]
     pub(crate) fn may_have_field_expiry(&self) -> bool {
         self.encoding_number() >= Encoding::ListpackEx as u8
-    }
-}
-
-impl Keyspace {
-    /// The hash at a key; none if it is absent at `now`.
-    ///
-    /// # Errors
-    /// When the key holds something else.
-    pub fn hash(&self, db: Db, key: &[u8], now: Timestamp) -> Result<Option<Hash<'_>>, WrongKind> {
-        let entry = self.collection(db, key, Kind::Hash, now)?;
-        Ok(entry.map(|entry| {
-            entry.touch(now);
-            Hash::of(entry, self.hasher, now)
-        }))
     }
 }

@@ -5,16 +5,13 @@
 
 use std::ops::{ControlFlow, Range};
 
-use base::{Db, Timestamp};
-
-use crate::keyspace::Keyspace;
 use crate::tables::entry::Entry;
-use crate::types::collection::{Absent, ValueMut};
+use crate::types::collection::ValueMut;
 use crate::types::elements::{Cut, Elements};
 use crate::types::object::Object;
 use crate::types::packed::{Element, Encoded, Packed};
 use crate::types::part::PartLimit;
-use crate::types::value::{Encoding, Kind, WrongKind};
+use crate::types::value::Encoding;
 use crate::undo::edits::Edit;
 
 /// One end of a list.
@@ -164,15 +161,12 @@ fn from_tail<'k>(
     }
 }
 
-/// A list that is being changed; see [`Keyspace::change_list`].
-pub struct ListMut<'a>(ValueMut<'a>);
+/// A list that is being changed; see [`change_list`](crate::Keyspace::change_list).
+pub struct ListMut<'a>(pub(super) ValueMut<'a>);
 
 impl ListMut<'_> {
     fn read(&self) -> List<'_> {
-        List(match self.0.object() {
-            Some(Object::List(elements)) => Form::Parts(elements),
-            _ => Form::Packed(self.0.packed()),
-        })
+        List::of(self.0.entry())
     }
 
     /// How many elements it has.
@@ -371,53 +365,5 @@ impl ListMut<'_> {
             let part = part.clone();
             self.0.set_run(Encoding::Listpack, part.run());
         }
-    }
-}
-
-impl Keyspace {
-    /// The list at a key; none if it is absent at `now`.
-    ///
-    /// # Errors
-    /// When the key holds something else.
-    pub fn list(&self, db: Db, key: &[u8], now: Timestamp) -> Result<Option<List<'_>>, WrongKind> {
-        let entry = self.collection(db, key, Kind::List, now)?;
-        Ok(entry.map(|entry| {
-            entry.touch(now);
-            List::of(entry)
-        }))
-    }
-
-    /// Changes the list at a key; none if it is absent and left so. A list that is empty afterwards is
-    /// removed. Whoever may find nothing to change looks first, with [`Keyspace::list`].
-    ///
-    /// # Errors
-    /// When the key holds something else.
-    pub fn change_list<R>(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        absent: Absent,
-        change: impl FnOnce(&mut ListMut<'_>) -> R,
-    ) -> Result<Option<R>, WrongKind> {
-        self.change_collection(db, key, Kind::List, absent, |value| {
-            change(&mut ListMut(value))
-        })
-    }
-
-    /// Builds a list and puts it in the place of what the key holds, whatever that is. If `build` fails, nothing is
-    /// changed; if it leaves the list empty, the key is absent.
-    ///
-    /// # Errors
-    /// That of `build`.
-    pub fn put_list<E>(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        expires_at: Option<Timestamp>,
-        build: impl FnOnce(&mut ListMut<'_>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        self.put_collection(db, key, Kind::List, expires_at, |value| {
-            build(&mut ListMut(value))
-        })
     }
 }

@@ -14,7 +14,7 @@ use crate::tables::places::Placed;
 use crate::types::elements::Elements;
 use crate::types::members::Members;
 use crate::types::ranking::Ranking;
-use crate::types::stream_log::Log;
+use crate::types::stream_log::StreamLog;
 use crate::types::value::{Encoding, Kind};
 
 /// See the module.
@@ -27,7 +27,7 @@ pub(crate) enum Object {
     Members(Members),
     SortedSet(Box<Ranking>),
     List(Elements),
-    Stream(Box<Log>),
+    Stream(Box<StreamLog>),
 }
 
 // The index of field expiries costs other values nothing.

@@ -3,19 +3,16 @@
 //! A small one of whole numbers is an ordered run of them, another small one is packed in the order in which the
 //! members came, and a large one is a table in the order of the members' hashes.
 
-use base::{Db, Timestamp};
-
-use crate::keyspace::Keyspace;
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
-use crate::types::collection::{Absent, ValueMut};
+use crate::types::collection::ValueMut;
 use crate::types::intset::{self, Intset};
 use crate::types::limits::Limits;
 use crate::types::members::Members;
 use crate::types::object::Object;
 use crate::types::packed::{self, Element, Encoded, Packed, number_of};
-use crate::types::value::{Encoding, Kind, WrongKind};
+use crate::types::value::Encoding;
 
 /// A set, to be read. It is never empty.
 #[derive(Clone, Copy)]
@@ -31,20 +28,13 @@ enum Form<'k> {
     Table(&'k Members),
 }
 
-impl<'k> Form<'k> {
-    fn of_run(encoding: Encoding, run: &'k [u8]) -> Form<'k> {
-        match encoding {
-            Encoding::Intset => Form::Numbers(Intset::new(run)),
-            _ => Form::Packed(Packed::new(run)),
-        }
-    }
-}
-
 impl<'k> Set<'k> {
     pub(crate) fn of(entry: Entry<'k>, hasher: Hasher) -> Set<'k> {
+        let run = || entry.run().expect("a small set is a run");
         let form = match entry.object() {
             Some(Object::Members(members)) => Form::Table(members),
-            _ => Form::of_run(entry.encoding(), entry.run().expect("a small set is a run")),
+            _ if entry.encoding() == Encoding::Intset => Form::Numbers(Intset::new(run())),
+            _ => Form::Packed(Packed::new(run())),
         };
         Set { form, hasher }
     }
@@ -133,8 +123,8 @@ impl<'k> Set<'k> {
     }
 }
 
-/// A set that is being changed; see [`Keyspace::change_members`].
-pub struct SetMut<'a>(ValueMut<'a>);
+/// A set that is being changed; see [`change_members`](crate::Keyspace::change_members).
+pub struct SetMut<'a>(pub(super) ValueMut<'a>);
 
 impl SetMut<'_> {
     /// How many members it has.
@@ -148,17 +138,7 @@ impl SetMut<'_> {
     }
 
     fn read(&self) -> Set<'_> {
-        let form = match self.0.object() {
-            Some(Object::Members(members)) => Form::Table(members),
-            _ => Form::of_run(
-                self.0.encoding(),
-                self.0.run().expect("a small set is a run"),
-            ),
-        };
-        Set {
-            form,
-            hasher: self.0.hasher,
-        }
+        Set::of(self.0.entry(), self.0.hasher)
     }
 
     /// Prepares for so many members that are to be added: if they are too many for a small set, it is made a large
@@ -330,57 +310,4 @@ fn most_numbers(limits: &Limits) -> usize {
     limits
         .set_max_intset_entries
         .min(Limits::PACKED_ELEMENTS_MAX)
-}
-
-impl Keyspace {
-    /// The set at a key; none if it is absent at `now`.
-    ///
-    /// # Errors
-    /// When the key holds something else.
-    pub fn members(
-        &self,
-        db: Db,
-        key: &[u8],
-        now: Timestamp,
-    ) -> Result<Option<Set<'_>>, WrongKind> {
-        let entry = self.collection(db, key, Kind::Set, now)?;
-        Ok(entry.map(|entry| {
-            entry.touch(now);
-            Set::of(entry, self.hasher)
-        }))
-    }
-
-    /// Changes the set at a key; none if it is absent and left so. A set that is empty afterwards is
-    /// removed. Whoever may find nothing to change looks first, with [`Keyspace::members`].
-    ///
-    /// # Errors
-    /// When the key holds something else.
-    pub fn change_members<R>(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        absent: Absent,
-        change: impl FnOnce(&mut SetMut<'_>) -> R,
-    ) -> Result<Option<R>, WrongKind> {
-        self.change_collection(db, key, Kind::Set, absent, |value| {
-            change(&mut SetMut(value))
-        })
-    }
-
-    /// Builds a set and puts it in the place of what the key holds, whatever that is. If `build` fails, nothing is
-    /// changed; if it leaves the set empty, the key is absent.
-    ///
-    /// # Errors
-    /// That of `build`.
-    pub fn put_members<E>(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        expires_at: Option<Timestamp>,
-        build: impl FnOnce(&mut SetMut<'_>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        self.put_collection(db, key, Kind::Set, expires_at, |value| {
-            build(&mut SetMut(value))
-        })
-    }
 }

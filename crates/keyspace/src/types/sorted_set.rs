@@ -7,17 +7,14 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use base::{Db, Timestamp};
-
-use crate::keyspace::Keyspace;
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
-use crate::types::collection::{Absent, ValueMut};
+use crate::types::collection::ValueMut;
 use crate::types::limits::Limits;
 use crate::types::object::Object;
 use crate::types::packed::{Element, Encoded, Packed, number_of};
 use crate::types::ranking::{Ranked, Ranking, compare};
-use crate::types::value::{Encoding, Kind, WrongKind};
+use crate::types::value::Encoding;
 use crate::undo::edits::Edit;
 
 /// A sorted set, to be read. It is never empty.
@@ -269,8 +266,8 @@ impl<'k> SortedSet<'k> {
     }
 }
 
-/// A sorted set that is being changed; see [`Keyspace::change_sorted_set`].
-pub struct SortedSetMut<'a>(ValueMut<'a>);
+/// A sorted set that is being changed; see [`change_sorted_set`](crate::Keyspace::change_sorted_set).
+pub struct SortedSetMut<'a>(pub(super) ValueMut<'a>);
 
 impl SortedSetMut<'_> {
     /// The score of a member.
@@ -302,14 +299,7 @@ impl SortedSetMut<'_> {
     }
 
     fn read(&self) -> SortedSet<'_> {
-        let form = match self.0.object() {
-            Some(Object::SortedSet(ranking)) => Form::Ranking(ranking),
-            _ => Form::Packed(self.0.packed()),
-        };
-        SortedSet {
-            form,
-            hasher: self.0.hasher,
-        }
+        SortedSet::of(self.0.entry(), self.0.hasher)
     }
 
     /// Gives a member a score; the one that it had. One that is equal to the new one stays, be it 0 or -0.
@@ -421,62 +411,4 @@ fn most_packed(limits: &Limits) -> usize {
     limits
         .zset_max_listpack_entries
         .min(Limits::PACKED_ELEMENTS_MAX / 2)
-}
-
-impl Keyspace {
-    /// The sorted set at a key; none if it is absent at `now`.
-    ///
-    /// # Errors
-    /// When the key holds something else.
-    pub fn sorted_set(
-        &self,
-        db: Db,
-        key: &[u8],
-        now: Timestamp,
-    ) -> Result<Option<SortedSet<'_>>, WrongKind> {
-        let entry = self.collection(db, key, Kind::SortedSet, now)?;
-        Ok(entry.map(|entry| {
-            entry.touch(now);
-            SortedSet::of(entry, self.hasher)
-        }))
-    }
-
-    /// The sorted set of an entry, if it has one. Unlike [`Keyspace::sorted_set`], this counts as no use of the key.
-    pub fn sorted_set_of<'k>(&self, entry: Entry<'k>) -> Option<SortedSet<'k>> {
-        (entry.kind() == Kind::SortedSet).then(|| SortedSet::of(entry, self.hasher))
-    }
-
-    /// Changes the sorted set at a key; none if it is absent and left so. One that is empty afterwards is
-    /// removed. Whoever may find nothing to change looks first, with [`Keyspace::sorted_set`].
-    ///
-    /// # Errors
-    /// When the key holds something else.
-    pub fn change_sorted_set<R>(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        absent: Absent,
-        change: impl FnOnce(&mut SortedSetMut<'_>) -> R,
-    ) -> Result<Option<R>, WrongKind> {
-        self.change_collection(db, key, Kind::SortedSet, absent, |value| {
-            change(&mut SortedSetMut(value))
-        })
-    }
-
-    /// Builds a sorted set and puts it in the place of what the key holds, whatever that is. If `build` fails, nothing is
-    /// changed; if it leaves the sorted set empty, the key is absent.
-    ///
-    /// # Errors
-    /// That of `build`.
-    pub fn put_sorted_set<E>(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        expires_at: Option<Timestamp>,
-        build: impl FnOnce(&mut SortedSetMut<'_>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        self.put_collection(db, key, Kind::SortedSet, expires_at, |value| {
-            build(&mut SortedSetMut(value))
-        })
-    }
 }

@@ -24,9 +24,9 @@ pub use idmp::{Idmp, IdmpRecord, IdmpTracked};
 pub use node::{Fields, StreamEntry};
 use node::{Node, NodeEnd};
 
-/// See the module.
+/// The entries, counters and consumer groups of a stream. It may have no entries.
 #[derive(Clone, Default)]
-pub(crate) struct Log {
+pub struct StreamLog {
     nodes: Order<Node>,
     len: usize,
     last_id: StreamId,
@@ -42,19 +42,19 @@ pub(crate) struct Log {
     /// The content of nodes and groups.
     data_bytes: usize,
     /// Once its metadata has changed in format 3 or later.
-    pub(super) hidden: Option<HiddenChange>,
+    pub(crate) hidden: Option<HiddenChange>,
 }
 
 /// A stream's last change that WATCH ignores. Any other change gives the key another version, which makes this void.
 #[derive(Clone, Copy)]
-pub(super) struct HiddenChange {
+pub(crate) struct HiddenChange {
     /// The version that the key got.
-    pub(super) version: u32,
+    pub(crate) version: u32,
     /// The version that WATCH goes on seeing.
-    pub(super) watched: u32,
+    pub(crate) watched: u32,
 }
 
-/// What [`Log::append`] changes.
+/// What [`StreamLog::append`] changes.
 pub(crate) struct Tail {
     len: usize,
     last_id: StreamId,
@@ -126,7 +126,7 @@ pub enum TrimWork {
     WholeNodes(u64),
 }
 
-impl Log {
+impl StreamLog {
     /// See [`crate::memory::budget`].
     pub(crate) fn data_bytes(&self) -> usize {
         let producers = self.producers.as_ref().map_or(0, |all| all.data_bytes);
@@ -136,22 +136,31 @@ impl Log {
     pub(crate) fn memory_bytes(&self) -> usize {
         let groups = self.groups.as_ref().map_or(0, Order::bytes);
         let producers = self.producers.as_ref().map_or(0, |all| all.memory_bytes());
-        size_class(size_of::<Log>()) + self.nodes.bytes() + groups + producers + self.bytes
+        size_class(size_of::<StreamLog>()) + self.nodes.bytes() + groups + producers + self.bytes
     }
 
-    pub(crate) fn len(&self) -> usize {
+    /// How many entries it has.
+    pub fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn nodes_len(&self) -> usize {
+    /// Whether it has none.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// How many nodes its entries stand in.
+    pub fn nodes_len(&self) -> usize {
         self.nodes.len()
     }
 
-    pub(crate) fn last_id(&self) -> StreamId {
+    /// The greatest id that it was ever given.
+    pub fn last_id(&self) -> StreamId {
         self.last_id
     }
 
-    pub(crate) fn counters(&self) -> Counters {
+    /// What it counts.
+    pub fn counters(&self) -> Counters {
         let first = (self.nodes.len() > 0).then(|| self.nodes.get(0).first_live());
         Counters {
             len: self.len,
@@ -162,9 +171,8 @@ impl Log {
         }
     }
 
-    pub(crate) fn entries_by_node(
-        &self,
-    ) -> impl Iterator<Item = impl Iterator<Item = StreamEntry<'_>>> {
+    /// The entries, node by node; none is without entries.
+    pub fn entries_by_node(&self) -> impl Iterator<Item = impl Iterator<Item = StreamEntry<'_>>> {
         self.nodes
             .range(0..self.nodes.len())
             .map(|node| node.entries_from(StreamId::MIN))
@@ -177,16 +185,13 @@ impl Log {
             .checked_sub(1)
     }
 
-    pub(crate) fn get(&self, id: StreamId) -> Option<StreamEntry<'_>> {
+    /// The entry of an id.
+    pub fn get(&self, id: StreamId) -> Option<StreamEntry<'_>> {
         self.nodes.get(self.node_of(id)?).get(id)
     }
 
     /// The entries from one id to another, both included.
-    pub(crate) fn range(
-        &self,
-        from: StreamId,
-        to: StreamId,
-    ) -> impl Iterator<Item = StreamEntry<'_>> {
+    pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
         let start = self.node_of(from).unwrap_or(0);
         let nodes = self.nodes.range(start..self.nodes.len());
         nodes
@@ -195,7 +200,7 @@ impl Log {
     }
 
     /// The same from the last to the first.
-    pub(crate) fn range_reversed(
+    pub fn range_reversed(
         &self,
         from: StreamId,
         to: StreamId,
@@ -205,6 +210,12 @@ impl Log {
         nodes
             .flat_map(move |node| node.entries_reversed(to))
             .take_while(move |entry| entry.id >= from)
+    }
+
+    /// The id of the last entry.
+    pub fn last_entry(&self) -> Option<StreamId> {
+        let mut entries = self.range_reversed(StreamId::MIN, StreamId::MAX);
+        entries.next().map(|entry| entry.id)
     }
 
     fn change_node<R>(&mut self, rank: usize, change: impl FnOnce(&mut Node) -> R) -> R {
@@ -279,7 +290,7 @@ impl Log {
     }
 
     /// Deletes an entry; false if there is none of that id.
-    pub(crate) fn delete(&mut self, id: StreamId) -> bool {
+    pub fn delete(&mut self, id: StreamId) -> bool {
         let was_there = self.trim_entry(id);
         if was_there {
             self.max_deleted_id = self.max_deleted_id.max(id);
@@ -287,8 +298,8 @@ impl Log {
         was_there
     }
 
-    /// Like [`Log::delete`], but leaves the greatest deleted id unchanged.
-    pub(crate) fn trim_entry(&mut self, id: StreamId) -> bool {
+    /// Removes one entry as trimming does: the greatest deleted id stays. False if there is none of that id.
+    pub fn trim_entry(&mut self, id: StreamId) -> bool {
         let Some(rank) = self.node_of(id) else {
             return false;
         };
@@ -336,8 +347,8 @@ impl Log {
         }
     }
 
-    /// Whether trimming would remove anything.
-    pub(crate) fn would_trim(&self, to: Trim, work: TrimWork) -> bool {
+    /// Whether [`StreamMut::trim`](crate::StreamMut::trim) would remove anything.
+    pub fn would_trim(&self, to: Trim, work: TrimWork) -> bool {
         self.next_cut(to, work, 0) > 0
     }
 
@@ -358,24 +369,31 @@ impl Log {
         }
     }
 
-    /// Sets the last id, and the other two where they are told.
-    pub(crate) fn set_last_id(
+    /// Sets the last id, and how many entries were added and which is the greatest deleted id where these are told. Ids that are
+    /// given to entries later are greater, so `id` is not less than that of the last entry.
+    ///
+    /// # Panics
+    /// If it is less.
+    pub fn set_last_id(
         &mut self,
         id: StreamId,
         entries_added: Option<u64>,
         max_deleted_id: Option<StreamId>,
     ) {
+        assert!(self.last_entry() <= Some(id), "ids ascend");
         self.last_id = id;
         self.entries_added = entries_added.unwrap_or(self.entries_added);
         self.max_deleted_id = max_deleted_id.unwrap_or(self.max_deleted_id);
     }
 
-    pub(crate) fn groups(&self) -> impl Iterator<Item = &Group> {
+    /// All groups, in the order of their names.
+    pub fn groups(&self) -> impl Iterator<Item = &Group> {
         let groups = self.groups.iter();
         groups.flat_map(|groups| groups.range(0..groups.len()))
     }
 
-    pub(crate) fn groups_len(&self) -> usize {
+    /// How many groups there are.
+    pub fn groups_len(&self) -> usize {
         self.groups.as_ref().map_or(0, Order::len)
     }
 
@@ -393,12 +411,13 @@ impl Log {
         Some(groups.get(rank))
     }
 
-    pub(crate) fn group(&self, name: &[u8]) -> Option<&Group> {
+    /// The consumer group of that name.
+    pub fn group(&self, name: &[u8]) -> Option<&Group> {
         self.group_at(self.group_rank(name).ok()?)
     }
 
-    /// Makes a group; false if there is one of that name.
-    pub(crate) fn make_group(
+    /// Makes a consumer group that has read up to an id; false if there is one of that name.
+    pub fn make_group(
         &mut self,
         name: &[u8],
         last_id: StreamId,
@@ -414,8 +433,8 @@ impl Log {
         true
     }
 
-    /// Removes a group; false if there is none of that name.
-    pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
+    /// Removes a consumer group; false if there is none of that name.
+    pub fn remove_group(&mut self, name: &[u8]) -> bool {
         let (Ok(rank), Some(groups)) = (self.group_rank(name), &mut self.groups) else {
             return false;
         };
@@ -428,8 +447,8 @@ impl Log {
         true
     }
 
-    /// Changes the group of that name.
-    pub(crate) fn change_group<R>(
+    /// Changes the consumer group of that name; none if there is none.
+    pub fn change_group<R>(
         &mut self,
         name: &[u8],
         change: impl FnOnce(&mut Group) -> R,

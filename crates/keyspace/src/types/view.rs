@@ -4,7 +4,8 @@ use base::Timestamp;
 
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
-use crate::{Hash, Keyspace, Kind, List, Set, SortedSet, Stream};
+use crate::types::object::Object;
+use crate::{Hash, Kind, List, Set, SortedSet, Stream};
 
 /// See the module.
 #[derive(Clone, Copy)]
@@ -24,6 +25,7 @@ pub enum View<'k> {
 }
 
 impl<'k> View<'k> {
+    #[inline(always)]
     pub(crate) fn of(entry: Entry<'k>, hasher: Hasher, now: Timestamp) -> View<'k> {
         match entry.kind() {
             Kind::String => View::String(entry.string().expect("the entry holds a string")),
@@ -31,7 +33,10 @@ impl<'k> View<'k> {
             Kind::Set => View::Set(Set::of(entry, hasher)),
             Kind::SortedSet => View::SortedSet(SortedSet::of(entry, hasher)),
             Kind::Hash => View::Hash(Hash::of(entry, hasher, now)),
-            Kind::Stream => View::Stream(Stream::of(entry)),
+            Kind::Stream => match entry.object() {
+                Some(Object::Stream(log)) => View::Stream(log),
+                _ => unreachable!("a stream is an object of its own"),
+            },
         }
     }
 
@@ -43,14 +48,7 @@ impl<'k> View<'k> {
             View::Set(set) => set.len(),
             View::SortedSet(set) => set.len(),
             View::Hash(hash) => hash.len(),
-            View::Stream(stream) => stream.nodes(),
+            View::Stream(stream) => stream.nodes_len(),
         }
-    }
-}
-
-impl Keyspace {
-    /// The value of an entry of this keyspace, without the hash fields that have expired by the stamp. Does not count as a use of the key.
-    pub fn view<'k>(&self, entry: Entry<'k>) -> View<'k> {
-        View::of(entry, self.hasher, self.stamp)
     }
 }

@@ -83,7 +83,7 @@ fn records_expire_on_time_and_are_freed_in_bounded_steps() {
     for left in [344, 88, 0] {
         let expired = keyspace.change_stream_metadata(DB, b"key", |stream| {
             stream.expire_idmp(Some(b"two"), after(9000));
-            stream.read().idmp_tracked(after(9000)).expired
+            stream.idmp_tracked(after(9000)).expired
         });
         assert_eq!(expired, Ok(Some(left)));
         keyspace.check();

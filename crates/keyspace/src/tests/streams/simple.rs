@@ -239,18 +239,18 @@ impl StreamChange {
         let now = keyspace.stamp();
         let done = keyspace.change_stream(db, key, absent, |stream| {
             let ids = |stream: &crate::StreamMut<'_>| -> Vec<StreamId> {
-                let entries = stream.read().range(StreamId::MIN, StreamId::MAX);
+                let entries = stream.range(StreamId::MIN, StreamId::MAX);
                 entries.map(|entry| entry.id).collect()
             };
             match self {
                 StreamChange::Append(count, ms, field) => {
                     for number in 0..count {
-                        let id = next_id(stream.read().last_id(), ms);
+                        let id = next_id(stream.last_id(), ms);
                         let fields = fields_of(field, number);
                         let fields: Vec<&[u8]> = fields.iter().map(Vec::as_slice).collect();
                         stream.append(id, &fields);
                     }
-                    stream.read().len()
+                    stream.len()
                 }
                 StreamChange::Delete(number) => {
                     let id = nth(ids(stream).into_iter(), number);
@@ -264,7 +264,7 @@ impl StreamChange {
                     stream.trim(Trim::MinId(id), TrimWork::Exact)
                 }
                 StreamChange::RaiseLastId(by) => {
-                    let id = next_id(stream.read().last_id(), by);
+                    let id = next_id(stream.last_id(), by);
                     let added = (by % 2 == 0).then_some(1000);
                     stream.set_last_id(id, added, Some(id).filter(|_| by % 3 == 0));
                     0
@@ -278,7 +278,7 @@ impl StreamChange {
                     usize::from(stream.remove_group(group_name(other)))
                 }
                 StreamChange::Deliver(other, consumer, count) => {
-                    let counters = stream.read().counters();
+                    let counters = stream.counters();
                     let ids = ids(stream);
                     let delivered = stream.change_group(group_name(other), |group| {
                         group.see_consumer(&consumer.bytes(), now);
@@ -314,7 +314,7 @@ impl StreamChange {
                     usize::from(done.is_some())
                 }
                 StreamChange::ConfigureIdmp(max_size) => {
-                    let idmp = stream.read().idmp();
+                    let idmp = stream.idmp();
                     stream.set_idmp(Idmp { max_size, ..idmp });
                     0
                 }
@@ -323,7 +323,7 @@ impl StreamChange {
                 }
                 StreamChange::Expire(ms) => {
                     let now = Timestamp::from_millis(100_000 + ms);
-                    let tracked = stream.read().idmp_tracked(now);
+                    let tracked = stream.idmp_tracked(now);
                     stream.expire_idmp(None, now);
                     100 * tracked.producers + tracked.records
                 }

@@ -1,9 +1,9 @@
-//! Field expiry across the keyspace: when a hash as a whole is gone, the sweep, and the counts.
+//! Field expiry across the keyspace: when a hash as a whole is gone, the sweep, and the writes that schedule or meet expiries.
 //!
 //! Each database indexes its hashes by their earliest field expiry. A hash whose fields have all expired is absent,
 //! like an expired key.
 
-use base::{Db, Timestamp};
+use base::{Db, Feature, Timestamp};
 
 use super::{Form, Hash, HashMut, triples};
 use crate::keyspace::Keyspace;
@@ -12,7 +12,8 @@ use crate::tables::entry::Entry;
 use crate::tables::hasher::Place;
 use crate::tables::places::Placed;
 use crate::tables::table::Spot;
-use crate::types::collection::ValueMut;
+use crate::types::collection::{Absent, ValueMut};
+use crate::types::value::{Encoding, Kind, WrongKind};
 
 impl Entry<'_> {
     /// The earliest expiry of a stored field, which may have passed.
@@ -43,7 +44,7 @@ impl Entry<'_> {
     }
 
     /// Adds the fields of a hash that has only expired ones.
-    pub(super) fn list_fields(&self, names: &mut FieldNames) {
+    fn list_fields(&self, names: &mut FieldNames) {
         let form = Form::of(*self);
         names.push_all(form.len(), |names| match form {
             Form::Pairs(_) => unreachable!("these fields do not expire"),
@@ -150,7 +151,7 @@ impl Keyspace {
     }
 
     /// Changes a hash without counting that as a use of its key. It must not become empty.
-    pub(super) fn rewrite_hash<R>(
+    fn rewrite_hash<R>(
         &mut self,
         db: Db,
         place: Place,
@@ -167,5 +168,81 @@ impl Keyspace {
             let value = ValueMut::new(item, edits, &limits, hasher);
             change(&mut HashMut::new(value, stamp, expired))
         })
+    }
+
+    /// Changes the hash at a key; none if it is absent and left so. A hash that is empty afterwards is
+    /// removed. Whoever may find nothing to change looks first, with [`Keyspace::hash`].
+    ///
+    /// # Errors
+    /// When the key holds something else.
+    pub fn change_hash<R>(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        absent: Absent,
+        change: impl FnOnce(&mut HashMut<'_>) -> R,
+    ) -> Result<Option<R>, WrongKind> {
+        let stamp = self.stamp;
+        let (mut expired, mut scheduled, mut is_stranded) = (self.field_names(), 0, false);
+        let result = self.change_collection(db, key, Kind::Hash, absent, |value| {
+            let mut hash = HashMut::new(value, stamp, std::mem::take(&mut expired));
+            let result = change(&mut hash);
+            is_stranded = !hash.value.entry().is_live(stamp);
+            if is_stranded {
+                hash.value.entry().list_fields(&mut hash.expired);
+            }
+            (expired, scheduled) = (hash.expired, hash.scheduled);
+            result
+        })?;
+        self.scheduled_fields += scheduled;
+        self.notices.fields_expired(db, key, expired);
+        // Only expired fields are left. The caller reports the key's removal, so the sweep must not find it.
+        if is_stranded {
+            let place = self.place(key);
+            let spot = self.database(db).find(self.hasher, place, key);
+            self.discard(db, place, spot.expect("the hash was changed just now"));
+        }
+        Ok(result)
+    }
+
+    /// Builds a hash and puts it in the place of what the key holds, whatever that is. If `build` fails, nothing is
+    /// changed; if it leaves the hash empty, the key is absent.
+    ///
+    /// # Errors
+    /// That of `build`.
+    pub fn put_hash<E>(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        expires_at: Option<Timestamp>,
+        build: impl FnOnce(&mut HashMut<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (stamp, mut scheduled) = (self.stamp, 0);
+        self.put_collection(db, key, Kind::Hash, expires_at, |value| {
+            let mut hash = HashMut::new(value, stamp, FieldNames::default());
+            hash.is_loading = true;
+            build(&mut hash)?;
+            scheduled = hash.scheduled;
+            Ok(())
+        })?;
+        self.scheduled_fields += scheduled;
+        Ok(())
+    }
+
+    /// Gives a small hash the encoding `listpackex`, as Redis does for every attempt to set an expiry, even one that
+    /// changes no field. WATCH does not see it as a change.
+    pub fn allow_field_expiry(&mut self, db: Db, key: &[u8]) {
+        debug_assert!(self.format().has(Feature::FieldExpiry));
+        let is_small_hash = self.entry(db, key).is_some_and(|entry| {
+            (entry.kind(), entry.encoding()) == (Kind::Hash, Encoding::Listpack)
+        });
+        let place = self.place(key);
+        if is_small_hash && let Some(spot) = self.find_live(db, place, key) {
+            if self.format().has(Feature::ExactVersions) {
+                // The key keeps its version, but the shard has changed.
+                self.versions.draw(db);
+            }
+            self.rewrite_hash(db, place, spot, None, |hash| hash.allow_expiry());
+        }
     }
 }

@@ -1,32 +1,31 @@
 //! Changing a hash. A field that has expired by the stamp counts as absent, and is removed when a write meets it.
 
-use base::{Db, Feature, Timestamp};
+use base::Timestamp;
 
 use super::{Form, Hash, triples};
-use crate::keyspace::Keyspace;
 use crate::notices::FieldNames;
 use crate::tables::deadlines::FIELD_EXPIRY_MAX;
 use crate::tables::places::Placed;
-use crate::types::collection::{Absent, ValueMut};
+use crate::types::collection::ValueMut;
 use crate::types::limits::Limits;
 use crate::types::members::Members;
 use crate::types::object::Object;
 use crate::types::packed::{ELEMENTS_MAX, Element, Encoded};
-use crate::types::value::{Encoding, Expiry, Kind, WrongKind};
+use crate::types::value::{Encoding, Expiry};
 
 // One field beyond the limit is added before a hash is unpacked.
 const _: () = assert!((Limits::PACKED_ELEMENTS_MAX / 2 + 1) * 3 <= ELEMENTS_MAX);
 
-/// A hash that is being changed; see [`Keyspace::change_hash`].
+/// A hash that is being changed; see [`change_hash`](crate::Keyspace::change_hash).
 pub struct HashMut<'a> {
-    value: ValueMut<'a>,
+    pub(super) value: ValueMut<'a>,
     stamp: Timestamp,
     /// Fields with equal expiries keep the order in which they are set. Commands put the newest first, as Redis does.
-    is_loading: bool,
+    pub(super) is_loading: bool,
     /// The expired fields that were removed.
     pub(super) expired: FieldNames,
     /// How many expiries were set.
-    scheduled: usize,
+    pub(super) scheduled: usize,
 }
 
 impl<'a> HashMut<'a> {
@@ -224,7 +223,7 @@ impl<'a> HashMut<'a> {
     }
 
     /// Changes to the encoding that can hold expiries. A table takes constant time for that.
-    fn allow_expiry(&mut self) {
+    pub(super) fn allow_expiry(&mut self) {
         if self.value.entry().may_have_field_expiry() {
             return;
         }
@@ -279,82 +278,4 @@ fn most_packed(limits: &Limits) -> usize {
     limits
         .hash_max_listpack_entries
         .min(Limits::PACKED_ELEMENTS_MAX / 2)
-}
-
-impl Keyspace {
-    /// Changes the hash at a key; none if it is absent and left so. A hash that is empty afterwards is
-    /// removed. Whoever may find nothing to change looks first, with [`Keyspace::hash`].
-    ///
-    /// # Errors
-    /// When the key holds something else.
-    pub fn change_hash<R>(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        absent: Absent,
-        change: impl FnOnce(&mut HashMut<'_>) -> R,
-    ) -> Result<Option<R>, WrongKind> {
-        let stamp = self.stamp;
-        let (mut expired, mut scheduled, mut is_stranded) = (self.field_names(), 0, false);
-        let result = self.change_collection(db, key, Kind::Hash, absent, |value| {
-            let mut hash = HashMut::new(value, stamp, std::mem::take(&mut expired));
-            let result = change(&mut hash);
-            is_stranded = !hash.value.entry().is_live(stamp);
-            if is_stranded {
-                hash.value.entry().list_fields(&mut hash.expired);
-            }
-            (expired, scheduled) = (hash.expired, hash.scheduled);
-            result
-        })?;
-        self.scheduled_fields += scheduled;
-        self.notices.fields_expired(db, key, expired);
-        // Only expired fields are left. The caller reports the key's removal, so the sweep must not find it.
-        if is_stranded {
-            let place = self.place(key);
-            let spot = self.database(db).find(self.hasher, place, key);
-            self.discard(db, place, spot.expect("the hash was changed just now"));
-        }
-        Ok(result)
-    }
-
-    /// Builds a hash and puts it in the place of what the key holds, whatever that is. If `build` fails, nothing is
-    /// changed; if it leaves the hash empty, the key is absent.
-    ///
-    /// # Errors
-    /// That of `build`.
-    pub fn put_hash<E>(
-        &mut self,
-        db: Db,
-        key: &[u8],
-        expires_at: Option<Timestamp>,
-        build: impl FnOnce(&mut HashMut<'_>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let (stamp, mut scheduled) = (self.stamp, 0);
-        self.put_collection(db, key, Kind::Hash, expires_at, |value| {
-            let mut hash = HashMut::new(value, stamp, FieldNames::default());
-            hash.is_loading = true;
-            build(&mut hash)?;
-            scheduled = hash.scheduled;
-            Ok(())
-        })?;
-        self.scheduled_fields += scheduled;
-        Ok(())
-    }
-
-    /// Gives a small hash the encoding `listpackex`, as Redis does for every attempt to set an expiry, even one that
-    /// changes no field. WATCH does not see it as a change.
-    pub fn allow_field_expiry(&mut self, db: Db, key: &[u8]) {
-        debug_assert!(self.format().has(Feature::FieldExpiry));
-        let is_small_hash = self.entry(db, key).is_some_and(|entry| {
-            (entry.kind(), entry.encoding()) == (Kind::Hash, Encoding::Listpack)
-        });
-        let place = self.place(key);
-        if is_small_hash && let Some(spot) = self.find_live(db, place, key) {
-            if self.format().has(Feature::ExactVersions) {
-                // The key keeps its version, but the shard has changed.
-                self.versions.draw(db);
-            }
-            self.rewrite_hash(db, place, spot, None, |hash| hash.allow_expiry());
-        }
-    }
 }

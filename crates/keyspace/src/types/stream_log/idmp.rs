@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 use base::Timestamp;
 
 use super::group::{Name, name_bytes};
-use super::{Log, StreamId};
+use super::{StreamId, StreamLog};
 use crate::memory::size_class;
 use crate::types::order::{Keyed, Order};
 
@@ -273,12 +273,17 @@ impl Producers {
     }
 }
 
-impl Log {
-    pub(crate) fn idmp(&self) -> Idmp {
+impl StreamLog {
+    /// The deduplication settings and counters.
+    pub fn idmp(&self) -> Idmp {
         self.idmp
     }
 
-    pub(crate) fn set_idmp(&mut self, idmp: Idmp) {
+    /// Sets the deduplication settings and counters. A change of the settings drops all records. Not for format 1.
+    ///
+    /// # Panics
+    /// Unless [`Idmp::is_valid`].
+    pub fn set_idmp(&mut self, idmp: Idmp) {
         assert!(idmp.is_valid(), "the settings are in range");
         if (idmp.duration_secs, idmp.max_size) != (self.idmp.duration_secs, self.idmp.max_size) {
             self.producers = None;
@@ -286,7 +291,9 @@ impl Log {
         self.idmp = idmp;
     }
 
-    pub(crate) fn producers(
+    /// The producers that have unexpired deduplication records at `now`, in the order of their names: each name, the
+    /// number of those records, and the records from the oldest on. Nothing has expired at [`Timestamp::ZERO`].
+    pub fn producers(
         &self,
         now: Timestamp,
     ) -> impl Iterator<Item = (&[u8], usize, impl Iterator<Item = &IdmpRecord>)> {
@@ -304,7 +311,8 @@ impl Log {
         })
     }
 
-    pub(crate) fn idmp_tracked(&self, now: Timestamp) -> IdmpTracked {
+    /// Counts producers and records, in time proportional to the expired ones.
+    pub fn idmp_tracked(&self, now: Timestamp) -> IdmpTracked {
         let Some(all) = &self.producers else {
             return IdmpTracked::default();
         };
@@ -324,7 +332,8 @@ impl Log {
         }
     }
 
-    pub(crate) fn find_idmp(&self, name: &[u8], iid: &[u8], now: Timestamp) -> Option<StreamId> {
+    /// The entry id that a producer's idempotent id was given, unless its record has expired.
+    pub fn find_idmp(&self, name: &[u8], iid: &[u8], now: Timestamp) -> Option<StreamId> {
         let all = self.producers.as_ref()?;
         let producer = all.by_name.get(all.rank(name).ok()?);
         let id = producer.by_iid.get(producer.rank(iid).ok()?).id;
@@ -336,12 +345,15 @@ impl Log {
         (!has_expired).then_some(id)
     }
 
-    pub(crate) fn record_idmp(&mut self, name: &[u8], iid: &[u8], id: StreamId) -> bool {
+    /// Appends a deduplication record, and drops the producer's oldest if it has too many. The counters stay.
+    /// False if the producer has a record of that iid, even an expired one. Not for format 1.
+    pub fn record_idmp(&mut self, name: &[u8], iid: &[u8], id: StreamId) -> bool {
         let all = self.producers.get_or_insert_default();
         all.insert(name, iid, id, self.idmp.max_size as usize)
     }
 
-    pub(crate) fn forget_idmp(&mut self, name: &[u8], iid: &[u8]) {
+    /// Drops a producer's record of that iid, if it has one, and all its earlier records.
+    pub fn forget_idmp(&mut self, name: &[u8], iid: &[u8]) {
         let Some(all) = &mut self.producers else {
             return;
         };

@@ -21,7 +21,7 @@ use base::{Timestamp, varint};
 
 use super::group::{Consumer, Group, Pending};
 use super::node::Node;
-use super::{HiddenChange, Idmp, Log, StreamId};
+use super::{HiddenChange, Idmp, StreamId, StreamLog};
 use crate::snapshot::encoding::{decode_length, decode_number, encode_length, take};
 use crate::types::object::Progress;
 
@@ -155,7 +155,7 @@ fn headed<T, I: Iterator<Item = T>>(
     head.into_iter().chain(items)
 }
 
-impl Log {
+impl StreamLog {
     /// As [`Object::write_piece`](crate::types::object::Object::write_piece). The first number of the progress tells what is being written:
     /// 0 the stream and its nodes, from then on a group with its consumers and what is pending in it, in turn, and then the
     /// deduplication settings and each producer. The second one counts the records of that.
