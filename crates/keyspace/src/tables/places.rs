@@ -25,6 +25,36 @@ pub(crate) trait Placed: Sized {
     fn prefetch(&self);
 }
 
+pub(crate) const ADDRESS_BITS: u32 = 48;
+pub(crate) const ADDRESS_MASK: u64 = (1 << ADDRESS_BITS) - 1;
+
+/// Implements all of [`Placed`] but the key, for a `u64` with the tag above an address. It is a macro so that the word stays
+/// private to the module whose unsafe code relies on it. It never changes the address.
+macro_rules! tagged_word {
+    () => {
+        const EMPTY: Self = Self(0);
+
+        fn is_empty(&self) -> bool {
+            self.0 == 0
+        }
+
+        fn tag(&self) -> u16 {
+            (self.0 >> $crate::tables::places::ADDRESS_BITS) as u16
+        }
+
+        fn set_tag(&mut self, tag: u16) {
+            debug_assert!(!self.is_empty());
+            self.0 = u64::from(tag) << $crate::tables::places::ADDRESS_BITS | self.0 & ADDRESS_MASK;
+        }
+
+        fn prefetch(&self) {
+            $crate::tables::prefetch::prefetch_two_lines(self.0 & ADDRESS_MASK);
+        }
+    };
+}
+
+pub(crate) use tagged_word;
+
 /// A run of places.
 pub(crate) trait Places: Default + Deref<Target = [Self::Item]> {
     type Item: Placed;

@@ -15,8 +15,7 @@ use base::Timestamp;
 
 use crate::memory::size_class;
 use crate::tables::deadlines::{EXPIRY_BYTES, decode_expiry, encode_expiry};
-use crate::tables::places::Placed;
-use crate::tables::prefetch::prefetch_two_lines;
+use crate::tables::places::{ADDRESS_MASK, Placed, tagged_word};
 
 /// A place of a collection's table: nothing, or an element that it owns, and 16 bits of the hash of its
 /// key.
@@ -34,9 +33,6 @@ use crate::tables::prefetch::prefetch_two_lines;
 ///
 /// It has the size class of all this, so that a value that stays in the class is changed in place.
 pub(crate) struct Member(u64);
-
-const ADDRESS_BITS: u32 = 48;
-const ADDRESS_MASK: u64 = (1 << ADDRESS_BITS) - 1;
 
 /// Flag: an expiry follows the value.
 const EXPIRING: u64 = 1;
@@ -217,28 +213,11 @@ impl Member {
 }
 
 impl Placed for Member {
-    const EMPTY: Member = Member(0);
-
-    fn is_empty(&self) -> bool {
-        self.0 == 0
-    }
-
-    fn tag(&self) -> u16 {
-        (self.0 >> ADDRESS_BITS) as u16
-    }
-
-    fn set_tag(&mut self, tag: u16) {
-        debug_assert!(!self.is_empty());
-        self.0 = u64::from(tag) << ADDRESS_BITS | self.0 & ADDRESS_MASK;
-    }
+    tagged_word!();
 
     fn key(&self) -> &[u8] {
         let shape = self.shape();
         self.bytes(shape.key_at, shape.key_len)
-    }
-
-    fn prefetch(&self) {
-        prefetch_two_lines(self.0 & ADDRESS_MASK);
     }
 }
 

@@ -13,8 +13,7 @@ use std::slice;
 use std::sync::atomic::{AtomicU32, Ordering, fence};
 
 use crate::memory::size_class;
-use crate::tables::places::Placed;
-use crate::tables::prefetch::prefetch_two_lines;
+use crate::tables::places::{ADDRESS_MASK, Placed, tagged_word};
 
 /// A place of a table: nothing, or one of the owners of an element, and 16 bits of the hash of its member.
 ///
@@ -33,9 +32,6 @@ const HEADER: usize = size_of::<Header>();
 
 /// An element takes memory for each place of an owner, so this many cannot be reached by use.
 const OWNERS_MAX: u32 = u32::MAX / 2;
-
-const ADDRESS_BITS: u32 = 48;
-const ADDRESS_MASK: u64 = (1 << ADDRESS_BITS) - 1;
 
 impl Scored {
     /// An element with one owner and tag 0.
@@ -93,27 +89,10 @@ impl Scored {
 }
 
 impl Placed for Scored {
-    const EMPTY: Scored = Scored(0);
-
-    fn is_empty(&self) -> bool {
-        self.0 == 0
-    }
-
-    fn tag(&self) -> u16 {
-        (self.0 >> ADDRESS_BITS) as u16
-    }
-
-    fn set_tag(&mut self, tag: u16) {
-        debug_assert!(!self.is_empty());
-        self.0 = u64::from(tag) << ADDRESS_BITS | self.0 & ADDRESS_MASK;
-    }
+    tagged_word!();
 
     fn key(&self) -> &[u8] {
         self.member()
-    }
-
-    fn prefetch(&self) {
-        prefetch_two_lines(self.0 & ADDRESS_MASK);
     }
 }
 

@@ -13,8 +13,7 @@ use base::Timestamp;
 
 use super::{BOXED, EXPIRING, Entry, HEADER, Head, Header, LONG_KEY};
 use crate::memory::size_class;
-use crate::tables::places::Placed;
-use crate::tables::prefetch::prefetch_two_lines;
+use crate::tables::places::{ADDRESS_MASK, Placed, tagged_word};
 use crate::types::object::Object;
 use crate::types::value::{Encoding, Kind};
 
@@ -38,31 +37,11 @@ pub(super) enum Body<'a> {
 /// The tag stands in the high 16 bits, the address in the low 48; an empty place is 0.
 pub(crate) struct Item(u64);
 
-const ADDRESS_BITS: u32 = 48;
-const ADDRESS_MASK: u64 = (1 << ADDRESS_BITS) - 1;
-
 impl Placed for Item {
-    const EMPTY: Item = Item(0);
-
-    fn is_empty(&self) -> bool {
-        self.0 == 0
-    }
-
-    fn tag(&self) -> u16 {
-        (self.0 >> ADDRESS_BITS) as u16
-    }
-
-    fn set_tag(&mut self, tag: u16) {
-        debug_assert!(!self.is_empty());
-        self.0 = u64::from(tag) << ADDRESS_BITS | self.0 & ADDRESS_MASK;
-    }
+    tagged_word!();
 
     fn key(&self) -> &[u8] {
         self.occupied().key()
-    }
-
-    fn prefetch(&self) {
-        prefetch_two_lines(self.0 & ADDRESS_MASK);
     }
 }
 
