@@ -4,7 +4,7 @@
 
 use commands::log::{BatchHeader, decode, encode};
 use commands::{WriteContext, apply};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -12,7 +12,7 @@ fuzz_target!(|bytes: &[u8]| {
     let Ok(header) = BatchHeader::decode(&mut rest) else { return };
     let mut again = Vec::new();
     header.encode(&mut again);
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     keyspace.set_stamp(header.stamp);
     let mut args = Vec::new();
     while let Ok((command, db)) = decode(&mut rest, &mut args) {

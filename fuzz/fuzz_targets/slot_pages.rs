@@ -2,7 +2,7 @@
 #![no_main]
 
 use base::{ShardId, SlotMap, SlotRange};
-use keyspace::{Keyspace, Pages, SnapshotLoader};
+use keyspace::{Pages, ShardState, SnapshotLoader};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -11,10 +11,10 @@ fuzz_target!(|bytes: &[u8]| {
         map.encode(&mut again);
         assert_eq!(SlotMap::decode(&mut &again[..]), Some(map));
     }
-    let mut target = Keyspace::new(1);
-    target.set_empty_share(ShardId(1));
+    let mut target = ShardState::new(1);
+    target.slots.set_empty(ShardId(1));
     let pages = Pages { nonce: 1, early: 0, staged: 0, last: bytes };
-    if target.accept_slots(&Keyspace::new(1).departure(SlotRange::ALL), pages).is_some() {
+    if target.accept_slots(&ShardState::new(1).departure(SlotRange::ALL), pages).is_some() {
         let mut snapshot = Vec::new();
         target.begin_snapshot();
         while !target.snapshot_step(usize::MAX, &mut snapshot) {}

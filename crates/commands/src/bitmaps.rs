@@ -147,7 +147,7 @@ fn setbit(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     if before != set || at >= string.len() {
         let byte = if set { byte | bit } else { byte & !bit };
         keyspace.set_range(context.db, args[1], at, &[byte])?;
-        keyspace.notice(Class::String, "setbit", context.db, args[1]);
+        keyspace.notify(Class::String, "setbit", context.db, args[1]);
     }
     Ok(before.into())
 }
@@ -405,7 +405,7 @@ fn bitop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
     work::bytes(result.len());
     if !result.is_empty() {
         keyspace.set(context.db, destination, &result, Expiry::Clear);
-        keyspace.notice(Class::String, "set", context.db, destination);
+        keyspace.notify(Class::String, "set", context.db, destination);
     } else {
         delete(keyspace, context.db, destination);
     }

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use base::{Db, Timestamp};
-use keyspace::{Class, Classes, Keyspace, Kind};
+use keyspace::{Class, Classes, Keyspace, Kind, ShardState};
 
 pub use self::probe::{Probe, READY, READY_IN_GROUP};
 use crate::streams::blocking::ends;
@@ -31,9 +31,9 @@ pub static TAKE: Command = Command {
         flags: Flags::WRITE,
         // It may move an element to another list.
         categories: Categories::LIST,
-        cost: Cost::Of(|args, keyspace, db| {
+        cost: Cost::Of(|args, state, db| {
             let taken = by_name(args[1]).filter(|taken| taken.spec.arity_matches(args.len() - 1));
-            taken.map_or(0, |taken| cost::of_data(taken, &args[1..], keyspace, db))
+            taken.map_or(0, |taken| cost::of_data(taken, &args[1..], state, db))
         }),
         ..Spec::EMPTY
     },
@@ -53,7 +53,7 @@ pub static ENDS: Command = Command {
     handler: reads!(ends),
 };
 
-fn take(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply<'static> {
+fn take(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Reply<'static> {
     let call = &args[1..];
     let ready = (call[0] == READY.spec.name.as_bytes()).then_some(&READY);
     let Some(command) = by_name(call[0])
@@ -68,13 +68,13 @@ fn take(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply
     let key = call[wait.keys.start];
     if wait.kind == Kind::Stream
         && command.handler.is_write()
-        && let Some(refusal) = streams::blocking::gone(keyspace, context.db, call, key)
+        && let Some(refusal) = streams::blocking::gone(state, context.db, call, key)
     {
         return refusal;
     }
-    let entry = keyspace.entry(context.db, key);
+    let entry = state.entry(context.db, key);
     match (command.handler, entry.map(|entry| entry.kind())) {
-        (Handler::Write(run), Some(kind)) if kind == wait.kind => run(keyspace, call, context),
+        (Handler::Write(run), Some(kind)) if kind == wait.kind => run(state, call, context),
         _ => Reply::Null,
     }
 }

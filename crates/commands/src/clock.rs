@@ -50,10 +50,12 @@ fn looks_at_unsettled(
 
 #[cfg(test)]
 mod tests {
+    use keyspace::ShardState;
+
     use super::*;
     use crate::{WriteContext, apply, by_name};
 
-    fn run(keyspace: &mut Keyspace, call: &str) {
+    fn run(keyspace: &mut ShardState, call: &str) {
         let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
         let context = WriteContext {
             db: Db::default(),
@@ -64,7 +66,7 @@ mod tests {
         apply(keyspace, command, &args, context);
     }
 
-    fn hangs(keyspace: &Keyspace, call: &str, now: u64) -> bool {
+    fn hangs(keyspace: &ShardState, call: &str, now: u64) -> bool {
         let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
         let command = by_name(args[0]).expect("the command is known");
         let now = Timestamp::from_millis(now);
@@ -73,7 +75,7 @@ mod tests {
 
     #[test]
     fn only_what_looks_at_a_key_that_expires_after_the_stamp_does() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         keyspace.set_stamp(Timestamp::from_millis(1_000));
         run(&mut keyspace, "set a 1 pxat 2000");
         run(&mut keyspace, "set b 1");
@@ -89,7 +91,7 @@ mod tests {
 
     #[test]
     fn only_what_may_see_a_field_that_expires_after_the_stamp_does() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         run(&mut keyspace, "hset h a 1 b 2 c 3");
         run(&mut keyspace, "hpexpireat h 1000 fields 1 a");
         run(&mut keyspace, "hpexpireat h 2000 fields 1 b");

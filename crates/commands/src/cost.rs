@@ -4,7 +4,7 @@
 //! the thread and never change a result, so they are not part of the format. Each record names its [`Cost`].
 
 use base::Db;
-use keyspace::Keyspace;
+use keyspace::ShardState;
 
 use crate::argument::{is, parse_integer};
 use crate::split::Split;
@@ -36,7 +36,7 @@ pub fn is_script(command: &Command) -> bool {
 
 /// The cost of a call of valid arity on the keyspace as it is now, without the run of a script. `args[0]` is the name.
 #[inline]
-pub fn of(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+pub fn of(command: &Command, args: &[&[u8]], state: &ShardState, db: Db) -> usize {
     let bytes: usize = args.iter().map(|arg| arg.len()).sum();
     let data = match command.spec.cost {
         Cost::Digesting
@@ -46,19 +46,19 @@ pub fn of(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usi
         {
             0
         }
-        _ => of_data(command, args, keyspace, db),
+        _ => of_data(command, args, state, db),
     };
     data.saturating_add(ARGUMENT * args.len() + bytes / 4)
 }
 
-pub(crate) fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+pub(crate) fn of_data(command: &Command, args: &[&[u8]], state: &ShardState, db: Db) -> usize {
     let spec = &command.spec;
     if !command.handler.is_write() {
-        return effort(spec, args, keyspace, db);
+        return effort(spec, args, state, db);
     }
     let size = || -> usize {
         let keys = spec.key_positions(args);
-        let entries = keys.filter_map(|key| keyspace.entry(db, args[key]));
+        let entries = keys.filter_map(|key| state.entry(db, args[key]));
         entries.map(|entry| entry.memory_bytes()).sum()
     };
     let elements = |count: &&[u8]| match parse_integer(count) {
@@ -76,15 +76,15 @@ pub(crate) fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db
     match spec.cost {
         Cost::Arguments => 0,
         Cost::Freeing | Cost::Renaming | Cost::Digesting => size() / FREE,
-        Cost::Padding => growth::predict(keyspace, command, db, args),
+        Cost::Padding => growth::predict(state, command, db, args),
         Cost::Popping => args.get(2).map_or(0, elements),
         Cost::Counted => count().map_or(0, elements),
         Cost::CountedOrAll => count().map_or_else(|| size() / FREE, elements),
         Cost::Removing => match size() {
             size @ ..SMALL_BYTES => size / FREE,
-            _ => (spec.members)(args, keyspace, db).unwrap_or(0) * ELEMENT,
+            _ => (spec.members)(args, state, db).unwrap_or(0) * ELEMENT,
         },
-        Cost::Of(estimate) => estimate(args, keyspace, db),
+        Cost::Of(estimate) => estimate(args, state, db),
         // Each pattern looks up one key per element.
         Cost::ByFlags if spec.split == Split::ByPattern => {
             size().saturating_mul(REBUILD * args.len())
@@ -95,7 +95,7 @@ pub(crate) fn of_data(command: &Command, args: &[&[u8]], keyspace: &Keyspace, db
 }
 
 /// A transaction cannot be suspended, so it is estimated before its first command has run.
-pub(crate) fn of_transaction(mut commands: &[u8], keyspace: &Keyspace) -> usize {
+pub(crate) fn of_transaction(mut commands: &[u8], state: &ShardState) -> usize {
     let (mut args, mut total, mut renamed) = (Vec::new(), 0_usize, 0_usize);
     while let Ok((command, db)) = log::decode_listed(&mut commands, &mut args) {
         if is_script(command) {
@@ -106,7 +106,7 @@ pub(crate) fn of_transaction(mut commands: &[u8], keyspace: &Keyspace) -> usize 
                 .saturating_mul(2)
                 .saturating_add(renamed.saturating_mul(FREE * REBUILD));
         }
-        let cost = of(command, &args, keyspace, db);
+        let cost = of(command, &args, state, db);
         if matches!(command.spec.cost, Cost::Renaming) {
             renamed = renamed.saturating_add(cost);
         }
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn cost_follows_the_data_that_a_command_visits() {
         const LIMIT: usize = 10_000;
-        let (mut keyspace, db) = (Keyspace::new(1), Db::default());
+        let (mut keyspace, db) = (ShardState::new(1), Db::default());
         let context = WriteContext {
             db,
             stamp: keyspace.stamp(),
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn malformed_calls_have_a_cost() {
-        let keyspace = Keyspace::new(1);
+        let keyspace = ShardState::new(1);
         for command in crate::COMMANDS.iter() {
             for filler in ["x", "0", "-1", "9223372036854775807", "count"] {
                 for len in (1..9).filter(|len| command.spec.arity_matches(*len)) {

@@ -119,7 +119,7 @@ fn add(
             .checked_add(increment)
             .ok_or_else(|| Reply::refusal("ERR increment or decrement would overflow"))
     })?;
-    keyspace.notice(Class::String, "incrby", context.db, key);
+    keyspace.notify(Class::String, "incrby", context.db, key);
     Ok(Reply::Integer(number))
 }
 
@@ -135,6 +135,6 @@ fn incrbyfloat(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -
     ))?;
     let digits = sum.to_string();
     keyspace.set(context.db, args[1], digits.as_bytes(), Expiry::Keep);
-    keyspace.notice(Class::String, "incrbyfloat", context.db, args[1]);
+    keyspace.notify(Class::String, "incrbyfloat", context.db, args[1]);
     Ok(owned(digits))
 }

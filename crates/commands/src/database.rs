@@ -23,7 +23,7 @@ const FLUSH: Spec = Spec {
     syntax: "[ASYNC | SYNC]",
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     split: Split::Everywhere(Gather::AllOk),
-    cost: Cost::Of(|_, keyspace, _| keyspace.memory_used() / cost::FREE),
+    cost: Cost::Of(|_, state, _| state.memory_used() / cost::FREE),
     steps: Steps::Fixed(500),
     is_audited: Some(|_| true),
     ..SERVER
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             role: Role::FlushDb,
             ..FLUSH
         },
-        handler: Handler::Flush(flushdb),
+        handler: Handler::Flush(|state, args, context| flushdb(state, args, context)),
     },
     Command {
         id: CommandId(47),
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             role: Role::FlushAll,
             ..FLUSH
         },
-        handler: Handler::Flush(flushall),
+        handler: Handler::Flush(|state, args, context| flushall(state, args, context)),
     },
     Command {
         id: CommandId(332),
@@ -108,10 +108,7 @@ fn flush(args: &[&[u8]], take: impl FnOnce() -> Discarded) -> Applied {
         [_] => {}
         [_, mode] if is(mode, "ASYNC") || is(mode, "SYNC") => {}
         _ => {
-            return Applied {
-                reply: SYNTAX,
-                discarded: None,
-            };
+            return SYNTAX.into();
         }
     }
     Applied {

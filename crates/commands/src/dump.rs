@@ -5,7 +5,7 @@ mod reading;
 mod writing;
 
 use base::{Db, Feature, Timestamp};
-use keyspace::{Class, Keyspace};
+use keyspace::{Class, Keyspace, ShardState};
 
 use crate::argument::{Outcome, SYNTAX, has_any, integer, is, owned};
 use crate::keys::delete;
@@ -181,7 +181,7 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     let is_past = expires_at.is_some_and(|at| at <= context.stamp);
     if is_past {
         // What is malformed is refused all the same.
-        let mut scratch = Keyspace::new(0);
+        let mut scratch = ShardState::new(0);
         transient::grant(&mut scratch, limit.saturating_mul(2));
         reading::put(&mut scratch, db, key, None, value).map_err(refusal)?;
         delete(keyspace, db, key);
@@ -200,13 +200,13 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
     }
     if existed {
         // What was there went before, as far as Redis tells.
-        keyspace.notice(Class::New, "new", db, key);
+        keyspace.notify(Class::New, "new", db, key);
     }
-    keyspace.notice(Class::Generic, "restore", db, key);
+    keyspace.notify(Class::Generic, "restore", db, key);
     // Redis restores such fields too, and expires them right afterwards.
     if expired.count() > 0 {
-        keyspace.notice_fields("hexpired", db, key, expired);
-        keyspace.notice_if_gone(db, key);
+        keyspace.notify_fields("hexpired", db, key, expired);
+        keyspace.notify_if_gone(db, key);
     }
     Ok(Reply::Ok)
 }

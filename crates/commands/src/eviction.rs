@@ -5,7 +5,7 @@
 //! says otherwise. Format 2 leaders do not set that flag: their entries carry a budget, which [`admit`] enforces.
 
 use base::Db;
-use keyspace::{Budget, Keyspace};
+use keyspace::{Budget, Keyspace, ShardState};
 
 use crate::spec::{Cost, Flags, KeyFlags, KeySpec, Spec};
 use crate::table::internal;
@@ -57,9 +57,9 @@ pub(crate) fn refusal(keyspace: &Keyspace) -> Reply<'static> {
 /// Enforces the entry's budget before one of its commands. Never called inside a transaction or script, so no key is
 /// evicted in the middle of one.
 #[inline]
-pub fn admit(keyspace: &mut Keyspace, command: &Command, args: &[&[u8]], context: WriteContext) {
-    let growth = growth::predict(keyspace, command, context.db, args);
-    keyspace.enforce_budget(growth, context.seed);
+pub fn admit(state: &mut ShardState, command: &Command, args: &[&[u8]], context: WriteContext) {
+    let growth = growth::predict(state, command, context.db, args);
+    state.enforce_budget(growth, context.seed);
 }
 
 /// Whether a command inside a transaction or script would pass the hard ceiling of the budget.
@@ -78,15 +78,13 @@ pub(crate) fn is_refused(keyspace: &Keyspace, command: &Command) -> bool {
     keyspace.is_full() && command.spec.flags.contains(Flags::DENYOOM)
 }
 
-fn evict(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply<'static> {
-    let evicted = args[1..]
-        .iter()
-        .filter(|key| keyspace.evict(context.db, key));
+fn evict(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Reply<'static> {
+    let evicted = args[1..].iter().filter(|key| state.evict(context.db, key));
     Reply::Integer(evicted.count() as i64)
 }
 
-fn full(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Reply<'static> {
-    keyspace.set_full(args[1] == YES);
+fn full(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Reply<'static> {
+    state.set_full(args[1] == YES);
     Reply::Ok
 }
 
@@ -97,7 +95,7 @@ mod tests {
     use super::*;
     use crate::{apply, by_name, log, transaction};
 
-    fn run(keyspace: &mut Keyspace, command: &Command, args: &[&[u8]]) -> Reply<'static> {
+    fn run(keyspace: &mut ShardState, command: &Command, args: &[&[u8]]) -> Reply<'static> {
         let mut bytes = Vec::new();
         log::encode(&mut bytes, command.id, Db::default(), args);
         let (mut rest, mut args) = (bytes.as_slice(), Vec::new());
@@ -112,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_full_shard_refuses_what_may_add_to_it() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         let named = |name: &str| by_name(name.as_bytes()).unwrap();
         assert_eq!(run(&mut keyspace, named("set"), &[b"a", b"1"]), Reply::Ok);
         assert_eq!(run(&mut keyspace, &FULL, &[YES]), Reply::Ok);

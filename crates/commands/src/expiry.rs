@@ -225,7 +225,7 @@ pub(crate) fn change(
             Some(_) => "expire",
             None => "persist",
         };
-        keyspace.notice(Class::Generic, event, context.db, key);
+        keyspace.notify(Class::Generic, event, context.db, key);
     }
     done
 }

@@ -11,7 +11,7 @@
 use std::borrow::Cow;
 
 use base::{Format, ShardId, SlotMap, SlotRange};
-use keyspace::{Entry, Keyspace, Kind};
+use keyspace::{Entry, Keyspace, Kind, ShardState};
 use script::Limits;
 
 use crate::argument::is;
@@ -185,15 +185,15 @@ const THOROUGH_WRITES: [&str; 13] = [
 pub(crate) fn looked_at(
     spec: &Spec,
     args: &[&[u8]],
-    keyspace: &Keyspace,
+    state: &ShardState,
     context: WriteContext,
 ) -> u64 {
     let bytes: usize = args.iter().map(|arg| arg.len()).sum();
-    let steps = bytes as u64 / 16 + hidden(spec.name, args, keyspace, context);
+    let steps = bytes as u64 / 16 + hidden(spec.name, args, state, context);
     if spec.flags.contains(Flags::FAST) && !THOROUGH_WRITES.contains(&spec.name) {
         return steps;
     }
-    if let Some(members) = (spec.members)(args, keyspace, context.db) {
+    if let Some(members) = (spec.members)(args, state, context.db) {
         return steps + members as u64 * ELEMENT_STEPS;
     }
     if spec.flags.contains(Flags::WRITE) && !THOROUGH_WRITES.contains(&spec.name) {
@@ -202,13 +202,13 @@ pub(crate) fn looked_at(
     let mut last_key = 0;
     let sizes = spec.key_positions(args).filter_map(|key| {
         last_key = key;
-        let entry = keyspace.get(context.db, args[key], context.stamp)?;
+        let entry = state.get(context.db, args[key], context.stamp)?;
         let price = if entry.kind() == Kind::String {
             1
         } else {
             ELEMENT_STEPS
         };
-        Some((size(&entry, keyspace, context) as u64, price))
+        Some((size(&entry, state, context) as u64, price))
     });
     if spec.name == "lcs" {
         // It compares each byte of the one with each of the other. Sizes are in parts of 16.
@@ -218,7 +218,7 @@ pub(crate) fn looked_at(
         all.saturating_add(size.saturating_mul(price))
     });
     if last_key == 0 {
-        all = keyspace.len(context.db) as u64 * ELEMENT_STEPS;
+        all = state.len(context.db) as u64 * ELEMENT_STEPS;
     }
     if is_bounded(spec.reach, args, last_key) {
         all = all.min(asked_for(spec.name, args));

@@ -189,13 +189,15 @@ fn of_call<'a>(
 mod tests {
     use base::Timestamp;
 
+    use keyspace::ShardState;
+
     use super::*;
     use crate::{WriteContext, apply, by_name};
 
     /// Format 2 logs replay differently if one of these numbers changes.
     #[test]
     fn format_2_sizes_and_predictions_are_fixed() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         let db = Db::default();
         let calls = [
             ("set a 1", 0, 40),

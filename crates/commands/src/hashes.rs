@@ -277,9 +277,9 @@ fn notice_pairs(
     pairs: &[[&[u8]; 2]],
     context: WriteContext,
 ) {
-    let mut fields = keyspace.field_names();
+    let mut fields = keyspace.events.field_names();
     pairs.iter().for_each(|[field, _]| fields.push(field));
-    keyspace.notice_fields(event, context.db, key, fields);
+    keyspace.notify_fields(event, context.db, key, fields);
 }
 
 /// Sets all pairs that follow the key; how many fields are new.
@@ -411,14 +411,14 @@ fn hdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     if !args[2..].iter().any(is_there) {
         return Ok(Reply::ZERO);
     }
-    let mut removed = keyspace.field_names();
+    let mut removed = keyspace.events.field_names();
     keyspace.change_hash(context.db, args[1], Absent::Leave, |hash| {
         let fields = args[2..].iter().filter(|field| hash.remove(field));
         fields.for_each(|field| removed.push(field));
     })?;
     let count = removed.count();
-    keyspace.notice_fields("hdel", context.db, args[1], removed);
-    keyspace.notice_if_gone(context.db, args[1]);
+    keyspace.notify_fields("hdel", context.db, args[1], removed);
+    keyspace.notify_if_gone(context.db, args[1]);
     Ok(count.into())
 }
 

@@ -139,7 +139,7 @@ fn put(keyspace: &mut Keyspace, key: &[u8], sketch: SketchMut, context: WriteCon
     let mut string = sketch.into_bytes();
     forget_count(&mut string);
     keyspace.set(context.db, key, &string, Expiry::Keep);
-    keyspace.notice(Class::String, "pfadd", context.db, key);
+    keyspace.notify(Class::String, "pfadd", context.db, key);
 }
 
 fn pfadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
@@ -158,7 +158,7 @@ fn pfadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
             }
             forget_count(string);
         })?;
-        keyspace.notice(Class::String, "pfadd", context.db, key);
+        keyspace.notify(Class::String, "pfadd", context.db, key);
         return Ok(Reply::ONE);
     }
     let mut changed = found.is_none();
@@ -348,10 +348,12 @@ fn pfselftest<'k>(_: &'k Keyspace, _: &[&[u8]], _: ReadContext) -> Outcome<'k> {
 mod tests {
     use base::Db;
 
+    use keyspace::ShardState;
+
     use super::*;
     use crate::{apply, by_name};
 
-    fn call(keyspace: &mut Keyspace, args: &[&[u8]]) -> Reply<'static> {
+    fn call(keyspace: &mut ShardState, args: &[&[u8]]) -> Reply<'static> {
         let context = WriteContext {
             db: Db::default(),
             stamp: keyspace.stamp(),
@@ -363,7 +365,7 @@ mod tests {
     /// CVE-2025-32023: runs whose lengths add up beyond what the sum can hold led to writes out of bounds.
     #[test]
     fn runs_of_more_registers_than_there_are_are_refused() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         let head = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80";
         for (runs, count) in [
             (&b"\x7f\xff"[..], 131_072 + 1000),

@@ -15,7 +15,7 @@
 //! Two commands exist only here: `FLUSHSLOTS bitmap`, and `REFUSE reason key`, which counts what the importer left out.
 
 use base::{Db, ShardId, Slot, SlotMap, Timestamp, varint};
-use keyspace::{Discarded, Import, Keyspace};
+use keyspace::{Discarded, Import, Keyspace, ShardState};
 
 use crate::argument::{SYNTAX, is, parse_integer};
 use crate::spec::{Categories, Cost, Flags, Growth, KeyFlags, Role, Spec, Traits};
@@ -48,7 +48,7 @@ pub static IMPORTED: Command = Command {
         split: Split::Everywhere(Gather::Append),
         ..Spec::EMPTY
     },
-    handler: Handler::Read(|keyspace, args, _| state(&keyspace.import(args[2]))),
+    handler: Handler::Read(|state, args, _| progress(&state.imports.get(args[2], state))),
 };
 
 /// Option: the import starts over; see [`Import::restart`].
@@ -136,11 +136,11 @@ fn key_groups(command: &Command) -> Option<usize> {
 }
 
 /// See [`cost::of`].
-fn cost(args: &[&[u8]], keyspace: &Keyspace, _: Db) -> usize {
+fn cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
     let mut words = Vec::new();
     let cost = |encoded| match decode(encoded, &mut words).map(|db| (db, known(&words))) {
         Some((_, Some(command))) if cost::is_script(command) => usize::MAX,
-        Some((db, Some(command))) => cost::of(command, &words, keyspace, db),
+        Some((db, Some(command))) => cost::of(command, &words, state, db),
         Some(_) if is(words[0], "flushslots") => usize::MAX,
         _ => 0,
     };
@@ -149,7 +149,7 @@ fn cost(args: &[&[u8]], keyspace: &Keyspace, _: Db) -> usize {
 }
 
 /// `[[sequence, position, foreign databases, is stale, held until, [[reason, count, key] ...]]]`
-fn state(import: &Import) -> Reply<'static> {
+fn progress(import: &Import) -> Reply<'static> {
     let bulk = |bytes: &[u8]| Reply::Bulk(bytes.to_vec().into());
     let refusals = import.refusals.iter().map(|(reason, (count, key))| {
         Reply::Array(vec![bulk(reason), Reply::Integer(*count as i64), bulk(key)])
@@ -164,23 +164,23 @@ fn state(import: &Import) -> Reply<'static> {
     ])])
 }
 
-fn import(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Applied {
+fn import(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Applied {
     let (name, token, mut discarded) = (args[2], args[4], None);
     let held_until = Timestamp::from_millis(context.stamp.millis().saturating_add(HOLD_MILLIS));
     let outcome = if token.is_empty() || name.len().max(token.len()) > NAME_BYTES_MAX {
         Err(SYNTAX)
     } else if is(args[3], "claim") && args.len() == 5 {
-        keyspace.change_import(name, |_, import| import.token = token.to_vec());
+        state.change_import(name, |_, import| import.token = token.to_vec());
         Ok(())
     } else if is(args[3], "apply") && args.len() >= FIRST_COMMAND {
         let (options, position) = (args[7], args[8]);
-        admit(keyspace, args).map(|sequence| {
+        admit(state, args).map(|sequence| {
             let Some(sequence) = sequence else { return };
-            keyspace.change_import(name, |keyspace, import| {
+            state.change_import(name, |state, import| {
                 if options.contains(&RESTART) {
-                    import.restart(keyspace, options.contains(&MERGE));
+                    import.restart(state, options.contains(&MERGE));
                 }
-                discarded = run_all(keyspace, import, args, context);
+                discarded = run_all(state, import, args, context);
                 (import.sequence, import.position) = (sequence, position.to_vec());
                 import.held_until = match options.contains(&END) {
                     true => context.stamp,
@@ -192,18 +192,21 @@ fn import(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> App
         Err(SYNTAX)
     };
     Applied {
-        reply: outcome.map_or_else(|refusal| refusal, |()| state(&keyspace.import(name))),
+        reply: outcome.map_or_else(
+            |refusal| refusal,
+            |()| progress(&state.imports.get(name, state)),
+        ),
         discarded,
     }
 }
 
 /// Checks a whole batch before any of it runs. Returns its sequence number, unless it was applied already.
-fn admit(keyspace: &Keyspace, args: &[&[u8]]) -> Result<Option<u64>, Reply<'static>> {
+fn admit(state: &ShardState, args: &[&[u8]]) -> Result<Option<u64>, Reply<'static>> {
     let number = |arg| parse_integer(arg).and_then(|number| u64::try_from(number).ok());
     let (after, sequence) = number(args[5]).zip(number(args[6])).ok_or(SYNTAX)?;
-    let mut import = keyspace.import(args[2]);
+    let mut import = state.imports.get(args[2], state);
     if args[7].contains(&RESTART) {
-        import.restart(keyspace, args[7].contains(&MERGE));
+        import.restart(state, args[7].contains(&MERGE));
     }
     if args[8].len() > POSITION_BYTES_MAX {
         return Err(SYNTAX);
@@ -227,8 +230,8 @@ fn admit(keyspace: &Keyspace, args: &[&[u8]]) -> Result<Option<u64>, Reply<'stat
             wiped = dbs
                 .filter(|&db| db < 16)
                 .fold(wiped, |all, db| all | 1 << db);
-        } else if known(&words).is_some_and(|command| eviction::is_refused(keyspace, command)) {
-            return Err(eviction::refusal(keyspace));
+        } else if known(&words).is_some_and(|command| eviction::is_refused(state, command)) {
+            return Err(eviction::refusal(state));
         }
     }
     match wiped & import.foreign != 0 && !args[7].contains(&FORCE) {
@@ -238,7 +241,7 @@ fn admit(keyspace: &Keyspace, args: &[&[u8]]) -> Result<Option<u64>, Reply<'stat
 }
 
 fn run_all(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     import: &mut Import,
     args: &[&[u8]],
     mut context: WriteContext,
@@ -249,8 +252,8 @@ fn run_all(
         context.seed = context.seed.wrapping_add(0xd134_2543_de82_ef95);
         match words[..] {
             [name, reason, key] if is(name, "refuse") => import.refuse(reason, key),
-            [name, slots] if is(name, "flushslots") => flush_slots(keyspace, context.db, slots),
-            _ => match run(keyspace, import, &words, args[7].contains(&MERGE), context) {
+            [name, slots] if is(name, "flushslots") => flush_slots(state, context.db, slots),
+            _ => match run(state, import, &words, args[7].contains(&MERGE), context) {
                 Ok(more) => match (&mut discarded, more) {
                     (Some(all), Some(more)) => all.join(*more),
                     (all, more) => *all = all.take().or(more),
@@ -266,7 +269,7 @@ fn run_all(
             },
         }
         // A database that was emptied holds only the import's keys from here on.
-        if import.foreign != 0 && keyspace.len(context.db) == 0 {
+        if import.foreign != 0 && state.len(context.db) == 0 {
             import.foreign &= !(1 << context.db.number());
         }
     }
@@ -274,19 +277,20 @@ fn run_all(
 }
 
 fn run(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     import: &Import,
     words: &[&[u8]],
     merges: bool,
     context: WriteContext,
 ) -> Result<Option<Box<Discarded>>, String> {
-    let command = by_name_in(keyspace.format(), words[0]).ok_or("not supported")?;
+    let command = by_name_in(state.format(), words[0]).ok_or("not supported")?;
     command.spec.check(words).or(Err("unsupported arguments"))?;
     let (count, hidden);
     let (command, mut words) = (crate::replayed(command), words.to_vec());
     let keys: Vec<usize> = command.spec.key_positions(&words).collect();
-    let (own, others): (Vec<usize>, Vec<usize>) =
-        keys.iter().partition(|&&key| keyspace.is_for(words[key]));
+    let (own, others): (Vec<usize>, Vec<usize>) = keys
+        .iter()
+        .partition(|&&key| state.slots.is_for(words[key]));
     let keys: Vec<&[u8]> = own.iter().map(|&key| words[key]).collect();
     if !others.is_empty() {
         let group = key_groups(command).ok_or(CROSS_SHARD)?;
@@ -304,29 +308,29 @@ fn run(
     }
     let db = context.db;
     if merges {
-        hidden = keyspace.backdated(Timestamp::ZERO, |keyspace| {
-            hide_older_keys(keyspace, import, command, &words, db)
+        hidden = state.at_time(Timestamp::ZERO, |state| {
+            hide_older_keys(state, import, command, &words, db)
         });
         for (position, name) in &hidden {
             words[*position] = name;
         }
     }
-    let stamp = keyspace.backdated(Timestamp::ZERO, |keyspace| {
+    let stamp = state.at_time(Timestamp::ZERO, |state| {
         if !reads_clock(command, &words) {
             return Timestamp::ZERO;
         }
         // The source ran it before any of its keys expired.
         let expiries = keys
             .iter()
-            .filter_map(|key| keyspace.entry(db, key)?.expires_at());
+            .filter_map(|key| state.entry(db, key)?.expires_at());
         let last_live = expiries.map(|at| Timestamp::from_millis(at.millis().saturating_sub(1)));
         last_live.fold(context.stamp, Timestamp::min)
     });
-    let applied = keyspace.backdated(stamp, |keyspace| {
+    let applied = state.at_time(stamp.min(state.stamp()), |state| {
         let context = WriteContext { stamp, ..context };
-        apply_if_full(keyspace, command, &words, context)
+        apply_if_full(state, command, &words, context)
     });
-    for entry in keys.iter().filter_map(|key| keyspace.entry(db, key)) {
+    for entry in keys.iter().filter_map(|key| state.entry(db, key)) {
         entry.touch(context.stamp);
     }
     match applied.reply {
@@ -384,11 +388,11 @@ fn reads_clock(command: &Command, words: &[&[u8]]) -> bool {
 }
 
 /// Removes the keys of the slots whose bits are set, the lowest bit of the first byte being slot 0.
-fn flush_slots(keyspace: &mut Keyspace, db: Db, slots: &[u8]) {
-    keyspace.backdated(Timestamp::ZERO, |keyspace| {
+fn flush_slots(state: &mut ShardState, db: Db, slots: &[u8]) {
+    state.at_time(Timestamp::ZERO, |state| {
         let (mut cursor, mut keys) = (0, Vec::new());
         loop {
-            cursor = keyspace.scan(db, cursor, 1000, Timestamp::ZERO, &mut |entry| {
+            cursor = state.scan(db, cursor, 1000, Timestamp::ZERO, &mut |entry| {
                 let slot = Slot::of_key(entry.key()).index();
                 if slots
                     .get(slot / 8)
@@ -398,7 +402,7 @@ fn flush_slots(keyspace: &mut Keyspace, db: Db, slots: &[u8]) {
                 }
             });
             for key in keys.drain(..) {
-                crate::keys::delete(keyspace, db, &key);
+                crate::keys::delete(state, db, &key);
             }
             if cursor == 0 {
                 return;

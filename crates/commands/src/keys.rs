@@ -185,7 +185,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 pub(crate) fn delete(keyspace: &mut Keyspace, db: Db, key: &[u8]) -> bool {
     let removed = keyspace.remove(db, key);
     if removed {
-        keyspace.notice(Class::Generic, "del", db, key);
+        keyspace.notify(Class::Generic, "del", db, key);
     }
     removed
 }
@@ -256,8 +256,8 @@ fn rename_to(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> 
     let (from, to) = (args[1], args[2]);
     let done = keyspace.rename(context.db, from, to);
     if done {
-        keyspace.notice(Class::Generic, "rename_from", context.db, from);
-        keyspace.notice(Class::Generic, "rename_to", context.db, to);
+        keyspace.notify(Class::Generic, "rename_from", context.db, from);
+        keyspace.notify(Class::Generic, "rename_to", context.db, to);
     }
     done
 }
@@ -295,7 +295,7 @@ fn copy(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     }
     let done = keyspace.copy(context.db, from, to_db, to);
     if done {
-        keyspace.notice(Class::Generic, "copy_to", to_db, to);
+        keyspace.notify(Class::Generic, "copy_to", to_db, to);
     }
     Ok(done.into())
 }
@@ -311,8 +311,8 @@ fn move_key(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> O
     let moved = keyspace.copy(context.db, key, to_db, key);
     if moved {
         keyspace.remove(context.db, key);
-        keyspace.notice(Class::Generic, "move_from", context.db, key);
-        keyspace.notice(Class::Generic, "move_to", to_db, key);
+        keyspace.notify(Class::Generic, "move_from", context.db, key);
+        keyspace.notify(Class::Generic, "move_to", to_db, key);
     }
     Ok(moved.into())
 }

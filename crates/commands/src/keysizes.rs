@@ -21,7 +21,7 @@ pub static KEYSIZES: Command = Command {
         split: Split::Everywhere(Gather::KeySizes),
         ..Spec::EMPTY
     },
-    handler: Handler::Read(count),
+    handler: Handler::Read(|state, args, context| count(state, args, context)),
 };
 
 /// The histograms of a database, in their order.

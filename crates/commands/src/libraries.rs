@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use base::Feature;
 use base::field::{DecodeError, Fields, put_record, put_u64};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 
 use crate::argument::{Outcome, SYNTAX, is, owned};
 use crate::scripts::functions::function_names;
@@ -26,14 +26,14 @@ pub static STATE: Command = internal(
     402,
     "libraries-state",
     -1,
-    Handler::Read(|keyspace, _, _| state(keyspace)),
+    Handler::Read(|state, _, _| encode_state(state)),
 );
 /// Returns the generation as an integer.
 pub static GENERATION: Command = internal(
     403,
     "libraries-generation",
     -1,
-    Handler::Read(|keyspace, _, _| Reply::Integer(keyspace.libraries_generation() as i64)),
+    Handler::Read(|state, _, _| Reply::Integer(state.scripts.generation() as i64)),
 );
 
 /// See [`ADOPT`]. It is shorter than a generation.
@@ -73,30 +73,28 @@ pub fn reply_if_in_effect(args: &[&[u8]], listed: &Reply<'_>) -> Option<Reply<'s
     }
 }
 
-fn state(keyspace: &Keyspace) -> Reply<'static> {
+fn encode_state(state: &ShardState) -> Reply<'static> {
     let mut out = Vec::new();
-    put_u64(&mut out, keyspace.libraries_generation());
-    for (name, source) in keyspace.libraries() {
+    put_u64(&mut out, state.scripts.generation());
+    for (name, source) in state.scripts.libraries() {
         put_record(&mut out, |out| out.extend_from_slice(name));
         put_record(&mut out, |out| out.extend_from_slice(source));
     }
     Reply::Bulk(out.into())
 }
 
-fn advance(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
+fn advance(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let floor = args
         .get(1)
         .map_or(Ok(0), |floor| Fields(floor).u64("floor"))
         .map_err(|_| SYNTAX)?;
-    keyspace.raise_libraries_generation(floor);
-    Ok(Reply::Integer(
-        keyspace.libraries_generation().cast_signed(),
-    ))
+    state.scripts.raise_generation(floor, state.stamp());
+    Ok(Reply::Integer(state.scripts.generation().cast_signed()))
 }
 
-fn adopt(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
+fn adopt(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let one = match *args {
-        [_, DELETE, before, after, name] if keyspace.format().has(Feature::Deltas) => {
+        [_, DELETE, before, after, name] if state.format().has(Feature::Deltas) => {
             Some((before, after, name, None))
         }
         [_, before, after, name, source] => Some((before, after, name, Some(source))),
@@ -105,10 +103,10 @@ fn adopt(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'s
     if let Some((before, after, name, source)) = one {
         let number = |bytes: &[u8]| Fields(bytes).u64("generation").map_err(|_| SYNTAX);
         let (before, after) = (number(before)?, number(after)?);
-        if keyspace.libraries_generation() == before && before < after {
-            keyspace.adopt_library(after, name, source.map(Into::into), function_names);
+        if state.scripts.generation() == before && before < after {
+            state.adopt_library(after, name, source.map(Into::into), function_names);
         }
-        return Ok(match keyspace.libraries_generation() >= after {
+        return Ok(match state.scripts.generation() >= after {
             true => Reply::Ok,
             false => Reply::Null,
         });
@@ -119,7 +117,8 @@ fn adopt(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'s
             let name = fields.record("name")?.rest().to_vec();
             let source = fields.record("source")?.rest();
             // Compiled libraries are cached by the address of their source.
-            let unchanged = keyspace
+            let unchanged = state
+                .scripts
                 .libraries()
                 .get(&name)
                 .filter(|kept| ***kept == *source);
@@ -128,6 +127,6 @@ fn adopt(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'s
         Ok((generation, libraries))
     };
     let (generation, libraries) = decode(Fields(args.get(1).ok_or(SYNTAX)?)).map_err(|_| SYNTAX)?;
-    keyspace.adopt_libraries(generation, libraries);
+    state.scripts.adopt_libraries(generation, libraries);
     Ok(Reply::Ok)
 }

@@ -269,7 +269,7 @@ fn push(
         list.len()
     })?;
     if len.is_some() {
-        keyspace.notice(Class::List, pushed(end), context.db, args[1]);
+        keyspace.notify(Class::List, pushed(end), context.db, args[1]);
     }
     Ok(len.unwrap_or(0).into())
 }
@@ -308,7 +308,7 @@ fn pop_several(
         keyspace.change_list(context.db, key, Absent::Leave, |list| list.remove(range))?;
     }
     if count > 0 {
-        keyspace.notice_change(Class::List, popped_from(end), context.db, key);
+        keyspace.notify_change(Class::List, popped_from(end), context.db, key);
     }
     Ok(Some(popped))
 }
@@ -351,7 +351,7 @@ fn pop(
         [_, key] => {
             let popped = pop_one(keyspace, key, context, end)?;
             if popped.is_some() {
-                keyspace.notice_change(Class::List, popped_from(end), context.db, key);
+                keyspace.notify_change(Class::List, popped_from(end), context.db, key);
             }
             Ok(popped.map_or(Reply::Null, owned))
         }
@@ -447,7 +447,7 @@ fn lset(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     keyspace.change_list(context.db, args[1], Absent::Leave, |list| {
         list.set(place, args[3]);
     })?;
-    keyspace.notice(Class::List, "lset", context.db, args[1]);
+    keyspace.notify(Class::List, "lset", context.db, args[1]);
     Ok(Reply::Ok)
 }
 
@@ -474,7 +474,7 @@ fn linsert(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
         list.insert(pivot + behind, args[4]);
         list.len()
     })?;
-    keyspace.notice(Class::List, "linsert", context.db, args[1]);
+    keyspace.notify(Class::List, "linsert", context.db, args[1]);
     Ok(len.unwrap_or(0).into())
 }
 
@@ -515,7 +515,7 @@ fn lrem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
             list.remove_equal(args[3], from, found);
         }
     })?;
-    keyspace.notice_change(Class::List, "lrem", context.db, args[1]);
+    keyspace.notify_change(Class::List, "lrem", context.db, args[1]);
     Ok(found.into())
 }
 
@@ -543,7 +543,7 @@ fn ltrim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
             list.remove(0..kept.start);
         })?;
     }
-    keyspace.notice_change(Class::List, "ltrim", context.db, args[1]);
+    keyspace.notify_change(Class::List, "ltrim", context.db, args[1]);
     Ok(Reply::Ok)
 }
 

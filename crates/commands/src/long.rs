@@ -5,7 +5,7 @@
 //! what it looks at, by the memory that this takes, is a bound that costs nothing to know.
 
 use base::Db;
-use keyspace::Keyspace;
+use keyspace::ShardState;
 
 use crate::argument::is;
 use crate::{Categories, Flags, Reach, Spec};
@@ -21,20 +21,20 @@ pub(crate) const SHORT_COUNT: u64 = 10_000;
 
 /// How many bytes of the data a read may look at, 0 if they are few at any rate. `args[0]` is the name.
 #[inline]
-pub fn effort(spec: &Spec, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+pub fn effort(spec: &Spec, args: &[&[u8]], state: &ShardState, db: Db) -> usize {
     match spec.flags.contains(Flags::FAST) {
         true => 0,
-        false => looked_at(spec, args, keyspace, db),
+        false => looked_at(spec, args, state, db),
     }
 }
 
-fn looked_at(spec: &Spec, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
+fn looked_at(spec: &Spec, args: &[&[u8]], state: &ShardState, db: Db) -> usize {
     // How long a script takes is not to be seen from its keys.
     if spec.categories.contains(Categories::SCRIPTING) {
         return usize::MAX;
     }
     if let Reach::Of(estimate) = spec.reach {
-        return estimate(args, keyspace, db);
+        return estimate(args, state, db);
     }
     let last_key = spec.key_positions(args).last().unwrap_or(0);
     // Most say so, and then no key is looked up for it.
@@ -42,15 +42,15 @@ fn looked_at(spec: &Spec, args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize 
         return 0;
     }
     let keys = spec.key_positions(args);
-    let entries = keys.filter_map(|key| keyspace.entry(db, args[key]));
+    let entries = keys.filter_map(|key| state.entry(db, args[key]));
     let sizes = entries.map(|entry| entry.memory_bytes());
     let bytes = match spec.reach {
-        _ if last_key == 0 => keyspace.memory_used(),
+        _ if last_key == 0 => state.memory_used(),
         Reach::Product => sizes.fold(1, usize::saturating_mul),
         _ => sizes.fold(0, usize::saturating_add),
     };
     let is_short = || {
-        let members = (spec.members)(args, keyspace, db);
+        let members = (spec.members)(args, state, db);
         members.is_some_and(|members| members as u64 <= SHORT_COUNT)
     };
     if bytes <= SMALL_BYTES || is_short() {
@@ -115,14 +115,14 @@ mod tests {
 
     const LIMIT: usize = 64 << 10;
 
-    fn is_long(keyspace: &Keyspace, call: &str, limit: usize) -> bool {
+    fn is_long(keyspace: &ShardState, call: &str, limit: usize) -> bool {
         let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
         let command = by_name(args[0]).expect("the command is known");
         effort(&command.spec, &args, keyspace, Db::default()) > limit
     }
 
-    fn filled() -> Keyspace {
-        let mut keyspace = Keyspace::new(1);
+    fn filled() -> ShardState {
+        let mut keyspace = ShardState::new(1);
         let mut run = |args: &[&[u8]]| {
             let context = WriteContext {
                 db: Db::default(),

@@ -129,11 +129,11 @@ fn set_all(keyspace: &mut Keyspace, pairs: &[[&[u8]; 2]], expiry: Expiry, contex
     for [key, value] in pairs {
         keyspace.set(context.db, key, value, expiry);
         if matches!(expiry, Expiry::At(_)) {
-            keyspace.notice(Class::Generic, "expire", context.db, key);
+            keyspace.notify(Class::Generic, "expire", context.db, key);
         }
-        keyspace.notice(Class::String, "set", context.db, key);
+        keyspace.notify(Class::String, "set", context.db, key);
         if matches!(expiry, Expiry::At(at) if at <= context.stamp) {
-            keyspace.notice(Class::Expired, "expired", context.db, key);
+            keyspace.notify(Class::Expired, "expired", context.db, key);
         }
     }
 }

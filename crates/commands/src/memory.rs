@@ -58,11 +58,13 @@ mod tests {
     use base::{Db, Timestamp};
     use keyspace::Expiry;
 
+    use keyspace::ShardState;
+
     use super::*;
 
     #[test]
     fn a_key_takes_more_than_its_bytes() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         keyspace.set(Db::default(), b"k", &[b'x'; 1000], Expiry::Clear);
         let ask = |args: &[&[u8]]| {
             let context = ReadContext {

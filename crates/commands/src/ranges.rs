@@ -105,14 +105,14 @@ fn append(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     let (key, tail) = (args[1], args[2]);
     let Some(entry) = keyspace.entry(context.db, key) else {
         keyspace.set(context.db, key, tail, Expiry::Clear);
-        keyspace.notice(Class::String, "append", context.db, key);
+        keyspace.notify(Class::String, "append", context.db, key);
         return Ok(tail.len().into());
     };
     if string_of(&entry)?.len().saturating_add(tail.len()) > STRING_BYTES_MAX {
         return Err(TOO_LONG);
     }
     let len = keyspace.append(context.db, key, tail)?;
-    keyspace.notice(Class::String, "append", context.db, key);
+    keyspace.notify(Class::String, "append", context.db, key);
     Ok(len.into())
 }
 
@@ -168,6 +168,6 @@ fn setrange(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> O
         return Err(TOO_LONG);
     }
     let len = keyspace.set_range(context.db, key, offset, bytes)?;
-    keyspace.notice(Class::String, "setrange", context.db, key);
+    keyspace.notify(Class::String, "setrange", context.db, key);
     Ok(len.into())
 }

@@ -1,7 +1,7 @@
 //! Internal commands of a resize (format 2). Each has one argument, whose numbers are varints.
 
 use base::{Feature, SlotRange, varint};
-use keyspace::{Keyspace, ShardLimit};
+use keyspace::{ShardLimit, ShardState};
 
 use crate::argument::{Outcome, SYNTAX, owned};
 use crate::table::{internal, writes};
@@ -18,10 +18,10 @@ pub static SIZES: Command = internal(
     481,
     "slot-sizes",
     -1,
-    Handler::Read(|keyspace, args, _| sizes(keyspace, args).unwrap_or(SYNTAX)),
+    Handler::Read(|state, args, _| sizes(state, args).unwrap_or(SYNTAX)),
 );
 
-fn limit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
+fn limit(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let decode = |mut bytes: &[u8]| {
         Some(ShardLimit {
             number: varint::take(&mut bytes).ok()?,
@@ -29,31 +29,31 @@ fn limit(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'s
         })
     };
     let limit = args.get(1).and_then(|bytes| decode(bytes)).ok_or(SYNTAX)?;
-    if keyspace.format().lacks(Feature::Resize) {
+    if state.format().lacks(Feature::Resize) {
         return Err(Reply::refusal("TRYAGAIN the shard still uses format 1"));
     }
-    let present = &mut keyspace.locks_mut().limit;
+    let present = &mut state.locks.limit;
     if present.is_none_or(|present| present.number <= limit.number) {
         *present = Some(limit);
     }
-    let (own, locks) = (keyspace.shard(), keyspace.locks());
+    let (own, locks) = (state.slots.shard(), &state.locks);
     let mut involved = locks
         .holders()
         .map(|holder| holder.id.home)
         .chain((locks.decisions.values()).flat_map(|decision| decision.shards.iter().copied()));
     let is_clear = match own.0 < limit.shards {
         true => involved.all(|shard| shard.0 < limit.shards),
-        false => involved.next().is_none() && keyspace.slot_map().ranges_of(own).next().is_none(),
+        false => involved.next().is_none() && state.slots.map().ranges_of(own).next().is_none(),
     };
     Ok(Reply::Integer(is_clear.into()))
 }
 
-fn sizes(keyspace: &Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
+fn sizes(state: &ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
     let first = varint::take(&mut { *args.get(1)? }).ok()?.try_into().ok()?;
     let (mut out, mut visited) = (Vec::new(), 0);
-    varint::put(&mut out, keyspace.memory_used() as u64);
+    varint::put(&mut out, state.memory_used() as u64);
     for slot in SlotRange::new(first, SlotRange::ALL.last.number())?.slots() {
-        let (bytes, visits) = keyspace.slot_bytes(slot);
+        let (bytes, visits) = state.slot_bytes(slot);
         varint::put(&mut out, bytes as u64);
         visited += visits;
         if visited >= VISITS {
@@ -72,7 +72,11 @@ mod tests {
     use crate::cross::Outcome;
     use crate::cross::protocol::{LOCK, RELEASE, ids_argument, lock_argument};
 
-    fn call(keyspace: &mut Keyspace, command: &'static Command, argument: &[u8]) -> Reply<'static> {
+    fn call(
+        keyspace: &mut ShardState,
+        command: &'static Command,
+        argument: &[u8],
+    ) -> Reply<'static> {
         let context = WriteContext {
             db: Db::default(),
             stamp: Timestamp::ZERO,
@@ -86,16 +90,16 @@ mod tests {
         TransactionId { nonce, home, epoch }
     }
 
-    fn enters(keyspace: &mut Keyspace, id: TransactionId) -> bool {
+    fn enters(keyspace: &mut ShardState, id: TransactionId) -> bool {
         let vote = call(keyspace, &LOCK, &lock_argument(id, 100, &Claim::default()));
         matches!(Outcome::of(&LOCK, vote), Outcome::Yes(..))
     }
 
     #[test]
     fn a_limit_waits_for_old_transactions_and_refuses_new_ones() {
-        let keyspace = &mut Keyspace::new(1);
+        let keyspace = &mut ShardState::new(1);
         keyspace.set_format(Format::V2);
-        keyspace.set_share(ShardId(0), 3);
+        keyspace.slots.set_initial(ShardId(0), 3);
         assert!(enters(keyspace, id(1, 2)));
         assert_eq!(call(keyspace, &LIMIT, &[5, 2]), Reply::Integer(0));
         assert!(!enters(keyspace, id(2, 2)) && enters(keyspace, id(3, 1)));
@@ -109,11 +113,11 @@ mod tests {
 
     #[test]
     fn a_shard_with_slots_does_not_consent_to_its_removal() {
-        let keyspace = &mut Keyspace::new(1);
+        let keyspace = &mut ShardState::new(1);
         keyspace.set_format(Format::V2);
-        keyspace.set_share(ShardId(2), 3);
+        keyspace.slots.set_initial(ShardId(2), 3);
         assert_eq!(call(keyspace, &LIMIT, &[1, 2]), Reply::Integer(0));
-        keyspace.set_empty_share(ShardId(2));
+        keyspace.slots.set_empty(ShardId(2));
         assert_eq!(call(keyspace, &LIMIT, &[1, 2]), Reply::Integer(1));
         assert!(!enters(keyspace, id(1, 0)));
     }

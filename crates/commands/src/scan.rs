@@ -1,7 +1,7 @@
 //! Finding keys: SCAN, KEYS, RANDOMKEY.
 
 use base::{Feature, Format};
-use keyspace::{Keyspace, Kind};
+use keyspace::{Keyspace, Kind, ShardState};
 
 use crate::argument::{Outcome, SYNTAX, integer, is, owned};
 use crate::keys::kind_name;
@@ -174,13 +174,13 @@ pub(crate) fn page<'k>(next: u64, found: Vec<Reply<'k>>) -> Reply<'k> {
     Reply::Array(vec![next, Reply::Array(found)])
 }
 
-fn scan<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
+fn scan<'k>(state: &'k ShardState, args: &[&[u8]], context: ReadContext) -> Outcome<'k> {
     let cursor = cursor(args[1])?;
-    let options = Options::parse(&args[2..], None, keyspace.format())?;
+    let options = Options::parse(&args[2..], None, state.format())?;
     // The walk also passes expired keys, which it does not show.
-    work::add(options.count.min(keyspace.len(context.db)), work::VISIT);
-    let mut found = transient::Elements::new(keyspace);
-    let next = keyspace.scan(
+    work::add(options.count.min(state.len(context.db)), work::VISIT);
+    let mut found = transient::Elements::new(state);
+    let next = state.scan(
         context.db,
         cursor,
         options.count,

@@ -25,7 +25,7 @@ use std::sync::Arc;
 pub(crate) use speculation::speculate;
 
 use base::Feature;
-use keyspace::{Digest, Discarded, Keyspace};
+use keyspace::{Digest, Discarded, ShardState};
 use script::{Failure, Host, Interpreter, Limits, Run, Value, hex, sha1};
 
 use self::flags::ScriptFlags;
@@ -98,9 +98,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             cost: Cost::Of(|args, _, _| args[1].len() * cost::COMPILED),
             ..EVAL
         },
-        handler: Handler::Flush(|keyspace, args, context| {
-            eval(keyspace, args, context, Caller::UNBOUND)
-        }),
+        handler: Handler::Flush(|state, args, context| eval(state, args, context, Caller::UNBOUND)),
     },
     Command {
         id: CommandId(231),
@@ -111,8 +109,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             role: Role::EvalSha,
             ..EVAL
         },
-        handler: Handler::Flush(|keyspace, args, context| {
-            evalsha(keyspace, args, context, Caller::UNBOUND)
+        handler: Handler::Flush(|state, args, context| {
+            evalsha(state, args, context, Caller::UNBOUND)
         }),
     },
     Command {
@@ -218,13 +216,6 @@ const TOO_LONG: Reply<'static> =
 const NOT_FOR_READS: Reply<'static> =
     Reply::refusal("ERR Can not execute a script with write flag using *_ro command.");
 
-fn refused(reply: Reply<'static>) -> Applied {
-    Applied {
-        reply,
-        discarded: None,
-    }
-}
-
 /// The digest that a text of 40 digits stands for.
 fn digest(text: &[u8]) -> Option<Digest> {
     let text: &[u8; 40] = text.try_into().ok()?;
@@ -239,15 +230,15 @@ fn digest(text: &[u8]) -> Option<Digest> {
 }
 
 /// The cached script with that digest, in 40 digits.
-pub(crate) fn cached<'k>(keyspace: &'k Keyspace, digits: &[u8]) -> Option<&'k Arc<[u8]>> {
-    keyspace.script(&digest(digits)?)
+pub(crate) fn cached<'k>(state: &'k ShardState, digits: &[u8]) -> Option<&'k Arc<[u8]>> {
+    state.scripts.get(&digest(digits)?)
 }
 
 /// Caches a script that has compiled.
-pub(crate) fn cache(keyspace: &mut Keyspace, text: &[u8]) {
+pub(crate) fn cache(state: &mut ShardState, text: &[u8]) {
     let digest = sha1(text);
-    if keyspace.script(&digest).is_none() {
-        keyspace.keep_called_script(digest, text);
+    if state.scripts.get(&digest).is_none() {
+        state.scripts.keep_called(digest, text);
     }
 }
 
@@ -267,58 +258,58 @@ fn split_args<'a>(args: Args<'a>) -> Result<(Args<'a>, Args<'a>), Reply<'static>
 }
 
 fn eval(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     args: &[&[u8]],
     context: WriteContext,
     caller: Caller<'_>,
 ) -> Applied {
     let script = (sha1(args[1]), Some(args[1]));
-    call(keyspace, script, args, context, caller)
+    call(state, script, args, context, caller)
 }
 
 fn evalsha(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     args: &[&[u8]],
     context: WriteContext,
     caller: Caller<'_>,
 ) -> Applied {
     match digest(args[1]) {
-        Some(digest) => call(keyspace, (digest, None), args, context, caller),
-        None => refused(NOSCRIPT),
+        Some(digest) => call(state, (digest, None), args, context, caller),
+        None => NOSCRIPT.into(),
     }
 }
 
 /// Runs a script as a write.
 fn call(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     (digest, text): (Digest, Option<&[u8]>),
     args: &[&[u8]],
     context: WriteContext,
     caller: Caller<'_>,
 ) -> Applied {
     let prepared = split_args(args).and_then(|(keys, args)| {
-        let kept = keyspace.script(&digest).cloned();
+        let kept = state.scripts.get(&digest).cloned();
         let (text, is_new) = match (kept, text) {
             (Some(kept), _) => (kept, false),
             (None, Some(text)) => (text.into(), true),
             // Another shard may have it.
-            (None, None) if running::may_halt(keyspace) => return Err(Halt::Foreign.reply()),
+            (None, None) if running::may_halt(state) => return Err(Halt::Foreign.reply()),
             (None, None) => return Err(NOSCRIPT),
         };
         let flags = check(digest, &text, is_new)?;
-        flags.check_room(keyspace)?;
+        flags.check_room(state)?;
         Ok((keys, args, text, flags, is_new))
     });
     let (keys, args, text, flags, is_new) = match prepared {
         Ok(prepared) => prepared,
-        Err(refusal) => return refused(refusal),
+        Err(refusal) => return refusal.into(),
     };
     match is_new {
         _ if attempt::is_second() => {}
-        true => keyspace.keep_called_script(digest, &text),
-        false => keyspace.use_script(&digest),
+        true => state.scripts.keep_called(digest, &text),
+        false => state.scripts.note_use(&digest),
     }
-    let mut running = Running::new(Access::Write(keyspace), context, flags, caller);
+    let mut running = Running::new(Access::Write(state), context, flags, caller);
     let run = Run {
         digest,
         text: &text,
@@ -350,7 +341,7 @@ fn check(digest: Digest, text: &[u8], is_new: bool) -> Result<ScriptFlags, Reply
 fn limits(running: &Running<'_>) -> Limits {
     /// Scripts that delete must run on a full node.
     const LEAST_HEAP_BYTES: usize = 64 << 20;
-    let (keyspace, headroom) = (running.keyspace(), running.headroom());
+    let (keyspace, headroom) = (running.state(), running.headroom());
     let slice = watch::slice().filter(|_| running.changes_state());
     match keyspace.format() {
         format if format.lacks(Feature::ScriptLimits) => format1::SCRIPT_LIMITS,
@@ -380,7 +371,7 @@ fn interpret(
     start: impl FnOnce(&mut Interpreter, Limits, &mut dyn Host) -> Result<Value, Failure>,
 ) -> Reply<'static> {
     running.begin();
-    let function = || Some(functions::RunningFunction::new(running.keyspace(), fcall?));
+    let function = || Some(functions::RunningFunction::new(running.state(), fcall?));
     running.watched = Watched::begin(running.changes_state(), function);
     INTERPRETER.with_borrow_mut(|interpreter| {
         let Some((result, limits)) = attempt::run(interpreter, running, start) else {
@@ -390,10 +381,10 @@ fn interpret(
         };
         let is_exhausted = attempt::is_exhausted(interpreter, &result, running);
         let interrupted = running.watched.take().filter(|_| is_exhausted).and_then(|it| it.ended());
-        if is_exhausted && limits.format.has(Feature::LongScripts) && limits.steps < running.keyspace().limits().script_max_steps {
+        if is_exhausted && limits.format.has(Feature::LongScripts) && limits.steps < running.state().limits().script_max_steps {
             running.halt = Some(Halt::Slow);
         }
-        let result = result.map(|value| reply::of_value(interpreter.heap(), value, running.resp3, running.keyspace()));
+        let result = result.map(|value| reply::of_value(interpreter.heap(), value, running.resp3, running.state()));
         // The reply may be all that is left of what the script removed.
         let loses_reply = matches!(result, Ok(None)) && limits.format.has(Feature::ResultBudgets);
         running.finish(loses_reply || interrupted.is_some() || running.limit.is_some() || matches!(result, Err(Failure::Time | Failure::Memory)));
@@ -402,7 +393,7 @@ fn interpret(
             return reply;
         }
         let is_clamped = limits.format.has(Feature::MemoryBudgets)
-            && limits.memory_bytes < running.keyspace().limits().script_max_memory;
+            && limits.memory_bytes < running.state().limits().script_max_memory;
         let reply = match (result, running.limit) {
             (_, Some(Limit::NodeMemory)) => out_of_memory("more memory than", &name()),
             (_, Some(Limit::Messages)) => Reply::error(format_args!(
@@ -410,7 +401,7 @@ fn interpret(
                  script: {}",
                 name()
             )),
-            (Ok(reply), _) => reply.unwrap_or_else(|| reply::too_large(running.keyspace())),
+            (Ok(reply), _) => reply.unwrap_or_else(|| reply::too_large(running.state())),
             (Err(Failure::Memory), _) if is_clamped => {
                 let need = format!("more than the {} MiB that", limits.memory_bytes >> 20);
                 out_of_memory(&need, &name())
@@ -462,14 +453,14 @@ fn ended(failure: &Failure, name: &str, limits: Limits) -> Reply<'static> {
 
 /// Runs a script as a read.
 fn read(
-    keyspace: &Keyspace,
+    state: &ShardState,
     (digest, text): (Digest, &[u8]),
     args: &[&[u8]],
     context: ReadContext,
     caller: Caller<'_>,
 ) -> Outcome<'static> {
     let (keys, args) = split_args(args)?;
-    let flags = check(digest, text, keyspace.script(&digest).is_none())?;
+    let flags = check(digest, text, state.scripts.get(&digest).is_none())?;
     if flags.has_flags && !flags.no_writes {
         return Err(NOT_FOR_READS);
     }
@@ -479,7 +470,7 @@ fn read(
         seed: context.random,
     };
     let mut running = Running::new(
-        Access::Read(keyspace),
+        Access::Read(state),
         write_context,
         ScriptFlags::NO_WRITES,
         caller,
@@ -495,41 +486,41 @@ fn read(
 }
 
 fn eval_ro(
-    keyspace: &Keyspace,
+    state: &ShardState,
     args: &[&[u8]],
     context: ReadContext,
     caller: Caller<'_>,
 ) -> Outcome<'static> {
     let script = (sha1(args[1]), args[1]);
-    read(keyspace, script, args, context, caller)
+    read(state, script, args, context, caller)
 }
 
 fn evalsha_ro(
-    keyspace: &Keyspace,
+    state: &ShardState,
     args: &[&[u8]],
     context: ReadContext,
     caller: Caller<'_>,
 ) -> Outcome<'static> {
     let digest = digest(args[1]).ok_or(NOSCRIPT)?;
-    let text = keyspace.script(&digest).ok_or(NOSCRIPT)?;
-    read(keyspace, (digest, text), args, context, caller)
+    let text = state.scripts.get(&digest).ok_or(NOSCRIPT)?;
+    read(state, (digest, text), args, context, caller)
 }
 
-fn script(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
+fn script(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let subcommand = args[1];
     if is(subcommand, "LOAD") {
         let text = args[2];
         let digest = sha1(text);
-        if keyspace.script(&digest).is_none() {
+        if state.scripts.get(&digest).is_none() {
             check(digest, text, true)?;
         }
-        match keyspace.load_script(digest, text) {
+        match state.scripts.keep_loaded(digest, text) {
             true => Ok(owned(hex(&digest))),
             false => Err(NO_ROOM),
         }
     } else if is(subcommand, "EXISTS") {
         let is_there = |text: &&[u8]| {
-            let script = digest(text).and_then(|digest| keyspace.script(&digest));
+            let script = digest(text).and_then(|digest| state.scripts.get(&digest));
             Reply::from(script.is_some())
         };
         Ok(Reply::Array(args[2..].iter().map(is_there).collect()))
@@ -543,7 +534,7 @@ fn script(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'
                 ));
             }
         }
-        keyspace.forget_scripts();
+        state.scripts.forget();
         Ok(Reply::Ok)
     } else if is(subcommand, "KILL") {
         Err(watch::NOTBUSY)
@@ -557,12 +548,12 @@ fn script(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'
             _ => Err(Reply::refusal("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
         }
     } else if is(subcommand, "SHOW") {
-        let text = digest(args[2]).and_then(|digest| keyspace.script(&digest));
+        let text = digest(args[2]).and_then(|digest| state.scripts.get(&digest));
         let text = text.ok_or(Reply::refusal("NOSCRIPT No matching script."))?;
         Ok(owned(text.to_vec()))
     } else {
-        let mut help = help::in_format(args[0], keyspace.format());
-        if keyspace.format().lacks(Feature::CommandOptions)
+        let mut help = help::in_format(args[0], state.format());
+        if state.format().lacks(Feature::CommandOptions)
             && let Reply::Array(lines) = &mut help
         {
             // Without the two lines of SHOW.

@@ -205,7 +205,7 @@ fn sadd(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
         set.expect(members.len(), members[0]);
         members.iter().filter(|member| set.add(member)).count()
     })?;
-    keyspace.notice(Class::Set, "sadd", context.db, key);
+    keyspace.notify(Class::Set, "sadd", context.db, key);
     Ok(added.unwrap_or(0).into())
 }
 
@@ -218,7 +218,7 @@ fn srem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     let removed = keyspace.change_members(context.db, key, Absent::Leave, |set| {
         members.iter().filter(|member| set.remove(member)).count()
     })?;
-    keyspace.notice_change(Class::Set, "srem", context.db, key);
+    keyspace.notify_change(Class::Set, "srem", context.db, key);
     Ok(removed.unwrap_or(0).into())
 }
 
@@ -284,7 +284,7 @@ fn spop(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
             });
         })?;
     }
-    keyspace.notice_change(Class::Set, "spop", context.db, key);
+    keyspace.notify_change(Class::Set, "spop", context.db, key);
     let mut popped = members.into_iter().map(|member| Reply::Bulk(member.into()));
     Ok(match count {
         Some(_) => Reply::Set(popped.collect()),
@@ -325,10 +325,10 @@ fn smove(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outc
     }
     let is_there = destination.is_some_and(|set| set.contains(member));
     keyspace.change_members(context.db, from, Absent::Leave, |set| set.remove(member))?;
-    keyspace.notice_change(Class::Set, "srem", context.db, from);
+    keyspace.notify_change(Class::Set, "srem", context.db, from);
     if !is_there {
         keyspace.change_members(context.db, to, Absent::Make, |set| set.add(member))?;
-        keyspace.notice(Class::Set, "sadd", context.db, to);
+        keyspace.notify(Class::Set, "sadd", context.db, to);
     }
     Ok(Reply::ONE)
 }

@@ -5,7 +5,7 @@
 //! session to check; the shards keep what they are given.
 
 use base::Feature;
-use keyspace::{Keyspace, Settings, SettingsFull};
+use keyspace::{Settings, SettingsFull, ShardState};
 
 use crate::argument::{Outcome, SYNTAX};
 use crate::table::{internal, writes};
@@ -40,17 +40,17 @@ pub fn text(text: &[u8]) -> Vec<u8> {
     [&[SET], text].concat()
 }
 
-fn configure(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
+fn configure(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let (mut pairs, []) = args[1..].as_chunks::<2>() else {
         return Err(SYNTAX);
     };
-    let (version, mut is_known) = (keyspace.settings().version(), false);
+    let (version, mut is_known) = (state.settings().version(), false);
     if let Some((&[name, expected], rest)) = pairs.split_first()
         && name == IF_VERSION.as_bytes()
     {
         let (is_at_version, has_deltas) = (
             expected == text(version.to_string().as_bytes()),
-            keyspace.format().has(Feature::Deltas),
+            state.format().has(Feature::Deltas),
         );
         let mut has_text = false;
         pairs = rest;
@@ -59,11 +59,11 @@ fn configure(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcom
             && has_deltas
         {
             let name = std::str::from_utf8(name).map_err(|_| SYNTAX)?;
-            let present = keyspace.settings().get(name);
+            let present = state.settings().get(name);
             (pairs, has_text) = (&rest[1..], expected == present.map_or(Vec::new(), text));
         }
         if !is_at_version && !has_text {
-            return Ok(Reply::Array(vec![all_settings(keyspace)]));
+            return Ok(Reply::Array(vec![all_settings(state)]));
         }
         is_known = is_at_version && has_deltas;
     }
@@ -77,22 +77,20 @@ fn configure(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcom
         };
         changes.push((name, text));
     }
-    let changed = keyspace.change_settings(&changes);
+    let changed = state.change_settings(&changes);
     changed.map_err(|SettingsFull| FULL)?;
     Ok(match is_known {
         true => Reply::Ok,
-        false => all_settings(keyspace),
+        false => all_settings(state),
     })
 }
 
-fn all_settings(keyspace: &Keyspace) -> Reply<'static> {
-    let mut all = Vec::new();
-    keyspace.settings().encode(&mut all);
-    Reply::Bulk(all.into())
+fn all_settings(state: &ShardState) -> Reply<'static> {
+    Reply::Bulk(state.settings().encoded().to_vec().into())
 }
 
-fn adopt(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
-    keyspace.adopt_settings(Settings::decode(args[1]).map_err(|_| SYNTAX)?);
+fn adopt(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
+    state.adopt_settings(Settings::decode(args[1]).map_err(|_| SYNTAX)?);
     Ok(Reply::Ok)
 }
 
@@ -104,7 +102,7 @@ mod tests {
     use crate::{apply, log};
 
     /// Through the form that it has in the log.
-    fn run(keyspace: &mut Keyspace, command: &Command, args: &[&[u8]]) -> Reply<'static> {
+    fn run(keyspace: &mut ShardState, command: &Command, args: &[&[u8]]) -> Reply<'static> {
         let mut bytes = Vec::new();
         log::encode(&mut bytes, command.id, Db::default(), args);
         let (mut rest, mut args) = (bytes.as_slice(), Vec::new());
@@ -119,7 +117,7 @@ mod tests {
 
     #[test]
     fn all_are_changed_or_none_and_other_shards_adopt_them() {
-        let (mut first, mut other) = (Keyspace::new(1), Keyspace::new(1));
+        let (mut first, mut other) = (ShardState::new(1), ShardState::new(1));
         let entries = b"set-max-intset-entries";
         let args: [&[u8]; 4] = [entries, &text(b"3"), b"timeout", &text(b"")];
         let Reply::Bulk(all) = run(&mut first, &CONFIGURE, &args) else {

@@ -406,6 +406,6 @@ fn sort(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
         list.push(End::Tail, &elements);
         Ok::<_, Infallible>(())
     });
-    keyspace.notice(Class::List, "sortstore", db, destination);
+    keyspace.notify(Class::List, "sortstore", db, destination);
     Ok(elements.len().into())
 }

@@ -251,7 +251,7 @@ pub(crate) fn store(
         }
         Ok::<_, Infallible>(())
     });
-    keyspace.notice(Class::SortedSet, event, db, key);
+    keyspace.notify(Class::SortedSet, event, db, key);
     members.len().into()
 }
 
@@ -371,7 +371,7 @@ impl Adding {
         let (added, changed, last) = done.unwrap_or(Ok((0, 0, None)))?;
         if changed > 0 {
             let event = if self.increment { "zincr" } else { "zadd" };
-            keyspace.notice(Class::SortedSet, event, context.db, key);
+            keyspace.notify(Class::SortedSet, event, context.db, key);
         }
         Ok(if self.increment {
             last.map_or(Reply::Null, Reply::Double)
@@ -417,7 +417,7 @@ fn zrem(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
             .filter(|member| set.remove(member).is_some());
         removed.count()
     })?;
-    keyspace.notice_change(Class::SortedSet, "zrem", context.db, args[1]);
+    keyspace.notify_change(Class::SortedSet, "zrem", context.db, args[1]);
     Ok(removed.unwrap_or(0).into())
 }
 

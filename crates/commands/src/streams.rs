@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(1), and O(N) where N entries are trimmed",
             syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
             tips: &["nondeterministic_output"],
-            cost: Cost::Of(trimming::cost),
+            cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
             traits: Traits::ADDS_ONE,
             ..STREAM
         },
@@ -110,7 +110,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             complexity: "O(N), N being the number of entries deleted; whole stream nodes are freed at once",
             syntax: "key <<MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]>",
             tips: &["nondeterministic_output"],
-            cost: Cost::Of(trimming::cost),
+            cost: Cost::Of(|args, state, db| trimming::cost(args, state, db)),
             ..STREAM
         },
         handler: writes!(trim, Sender::Client),
@@ -269,9 +269,9 @@ fn add(
         let cut = trimming.and_then(|rule| rule.plan(stream));
         cut.map_or(0, |cut| cut.apply(stream))
     })?;
-    keyspace.notice(Class::Stream, "xadd", db, key);
+    keyspace.notify(Class::Stream, "xadd", db, key);
     if trimmed > Some(0) {
-        keyspace.notice(Class::Stream, "xtrim", db, key);
+        keyspace.notify(Class::Stream, "xtrim", db, key);
     }
     Ok(ids::reply(id))
 }
@@ -331,7 +331,7 @@ fn xdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outco
     let deleted = keyspace.change_stream(context.db, args[1], Absent::Leave, |stream| {
         ids.iter().filter(|id| stream.delete(**id)).count()
     })?;
-    keyspace.notice(Class::Stream, "xdel", context.db, args[1]);
+    keyspace.notify(Class::Stream, "xdel", context.db, args[1]);
     Ok(deleted.unwrap_or(0).into())
 }
 
@@ -359,7 +359,7 @@ fn trim(
         stream.expire_idmp(None, context.stamp);
         cut.apply(stream)
     })?;
-    keyspace.notice(Class::Stream, "xtrim", context.db, args[1]);
+    keyspace.notify(Class::Stream, "xtrim", context.db, args[1]);
     Ok(trimmed.unwrap_or(0).into())
 }
 
@@ -414,7 +414,7 @@ fn set_id(
     keyspace.change_stream_metadata(context.db, args[1], |stream| {
         stream.set_last_id(last_id, entries_added, max_deleted_id);
     })?;
-    keyspace.notice(Class::Stream, "xsetid", context.db, args[1]);
+    keyspace.notify(Class::Stream, "xsetid", context.db, args[1]);
     Ok(Reply::Ok)
 }
 

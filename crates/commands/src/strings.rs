@@ -187,11 +187,11 @@ fn put(keyspace: &mut Keyspace, key: &[u8], value: &[u8], expiry: Expiry, contex
         return;
     }
     keyspace.set(context.db, key, value, expiry);
-    keyspace.notice(Class::String, "set", context.db, key);
+    keyspace.notify(Class::String, "set", context.db, key);
     if let Expiry::At(at) = expiry {
-        keyspace.notice(Class::Generic, "expire", context.db, key);
+        keyspace.notify(Class::Generic, "expire", context.db, key);
         if at <= context.stamp {
-            keyspace.notice(Class::Expired, "expired", context.db, key);
+            keyspace.notify(Class::Expired, "expired", context.db, key);
         }
     }
 }

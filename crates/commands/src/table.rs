@@ -1,7 +1,7 @@
 //! The table of all data commands.
 
 use base::{Db, Format, Timestamp};
-use keyspace::{Discarded, Keyspace, Lookups};
+use keyspace::{Discarded, Keyspace, Lookups, ShardState};
 
 use crate::database::SWAPDB_FORMAT1;
 use crate::transient;
@@ -80,11 +80,11 @@ pub(crate) const fn internal(id: u16, name: &'static str, arity: i16, handler: H
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
     /// Changes nothing; runs where the data is, through no log.
-    Read(for<'k> fn(&'k Keyspace, &[&[u8]], ReadContext) -> Reply<'k>),
+    Read(for<'k> fn(&'k ShardState, &[&[u8]], ReadContext) -> Reply<'k>),
     /// Runs as part of a committed entry, the same on every replica.
-    Write(fn(&mut Keyspace, &[&[u8]], WriteContext) -> Reply<'static>),
+    Write(fn(&mut ShardState, &[&[u8]], WriteContext) -> Reply<'static>),
     /// A write that may take so much out of the keyspace that freeing it is worth a thread.
-    Flush(fn(&mut Keyspace, &[&[u8]], WriteContext) -> Applied),
+    Flush(fn(&mut ShardState, &[&[u8]], WriteContext) -> Applied),
 }
 
 impl Handler {
@@ -95,11 +95,12 @@ impl Handler {
 }
 
 /// Makes a [`Handler::Read`] of a function whose [`Outcome`](crate::argument::Outcome) may be a refusal.
+/// It takes the [`Keyspace`], or the [`ShardState`] if it needs more than keys and values.
 /// Further arguments are passed after the context, so that a family of commands shares one function.
 macro_rules! reads {
     ($run:ident $(, $more:expr)*) => {
-        $crate::Handler::Read(|keyspace, args, context| {
-            $run(keyspace, args, context $(, $more)*).unwrap_or_else(|refusal| refusal)
+        $crate::Handler::Read(|state, args, context| {
+            $run(state, args, context $(, $more)*).unwrap_or_else(|refusal| refusal)
         })
     };
 }
@@ -107,8 +108,8 @@ macro_rules! reads {
 /// Makes a [`Handler::Write`] in the same way.
 macro_rules! writes {
     ($run:ident $(, $more:expr)*) => {
-        $crate::Handler::Write(|keyspace, args, context| {
-            $run(keyspace, args, context $(, $more)*).unwrap_or_else(|refusal| refusal)
+        $crate::Handler::Write(|state, args, context| {
+            $run(state, args, context $(, $more)*).unwrap_or_else(|refusal| refusal)
         })
     };
 }
@@ -116,7 +117,7 @@ macro_rules! writes {
 /// Makes an [`Estimate`] of a function that takes further arguments.
 macro_rules! estimates {
     ($run:ident $(, $more:expr)*) => {
-        |args, keyspace, db| $run(args, keyspace, db $(, $more)*)
+        |args, state, db| $run(args, state, db $(, $more)*)
     };
 }
 
@@ -144,6 +145,17 @@ pub struct WriteContext {
     pub seed: u64,
 }
 
+impl WriteContext {
+    /// For a read within an entry, which sees the stamp as the time.
+    pub(crate) fn for_read(self) -> ReadContext {
+        ReadContext {
+            db: self.db,
+            now: self.stamp,
+            random: self.seed,
+        }
+    }
+}
+
 /// What became of a command that was applied.
 pub struct Applied {
     /// The answer.
@@ -154,6 +166,7 @@ pub struct Applied {
 }
 
 impl From<Reply<'static>> for Applied {
+    #[inline]
     fn from(reply: Reply<'static>) -> Applied {
         Applied {
             reply,
@@ -166,81 +179,64 @@ impl From<Reply<'static>> for Applied {
 /// stamp as the time.
 #[inline]
 pub fn apply(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     command: &'static Command,
     args: &[&[u8]],
     context: WriteContext,
 ) -> Applied {
     debug_assert_eq!(
-        keyspace.stamp(),
+        state.stamp(),
         context.stamp,
         "the entry's stamp is set before its commands"
     );
-    if eviction::is_refused(keyspace, command) {
-        return Applied {
-            reply: eviction::refusal(keyspace),
-            discarded: None,
-        };
+    if eviction::is_refused(state, command) {
+        return eviction::refusal(state).into();
     }
-    run_handler(keyspace, command, args, context)
+    run_handler(state, command, args, context)
 }
 
 /// The same inside a transaction or script that was admitted: only the hard ceiling of the budget refuses it.
 pub(crate) fn apply_if_full(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     command: &'static Command,
     args: &[&[u8]],
     context: WriteContext,
 ) -> Applied {
-    if eviction::exceeds_headroom(keyspace, command, context.db, args) {
-        return Applied {
-            reply: eviction::NO_MEMORY,
-            discarded: None,
-        };
+    if eviction::exceeds_headroom(state, command, context.db, args) {
+        return eviction::NO_MEMORY.into();
     }
-    run_within(keyspace, command, args, context, transient::limit)
+    run_within(state, command, args, context, transient::limit)
 }
 
 /// Runs a command, whatever its predicted growth.
 pub(crate) fn run_handler(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     command: &'static Command,
     args: &[&[u8]],
     context: WriteContext,
 ) -> Applied {
-    run_within(keyspace, command, args, context, |_| usize::MAX)
+    run_within(state, command, args, context, |_| usize::MAX)
 }
 
 /// The same, with a limit on the reply of a read.
 #[inline]
 pub(crate) fn run_within(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     command: &'static Command,
     args: &[&[u8]],
     context: WriteContext,
     read_limit: fn(&Keyspace) -> usize,
 ) -> Applied {
-    let WriteContext { db, stamp, seed } = context;
     match command.handler {
-        Handler::Write(run) => Applied {
-            reply: run(keyspace, args, context),
-            discarded: None,
-        },
+        Handler::Write(run) => run(state, args, context).into(),
         Handler::Read(run) => {
-            let context = ReadContext {
-                db,
-                now: stamp,
-                random: seed,
-            };
             let before = Lookups::of_thread();
-            let reply = run(keyspace, args, context).into_owned_within(|| read_limit(keyspace));
-            keyspace.note_lookups_of_entry(Lookups::of_thread().since(before));
-            Applied {
-                reply,
-                discarded: None,
-            }
+            let reply =
+                run(state, args, context.for_read()).into_owned_within(|| read_limit(state));
+            state.metrics.note_reads_in_entry(before);
+            reply.into()
         }
-        Handler::Flush(run) => run(keyspace, args, context),
+        Handler::Flush(run) => run(state, args, context),
     }
 }
 

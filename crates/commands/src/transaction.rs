@@ -14,7 +14,7 @@
 //! replies grow too large, later commands fail instead.
 
 use base::{Db, Feature, Format, field, varint};
-use keyspace::{Discarded, Keyspace, Lookups, Version};
+use keyspace::{Discarded, Keyspace, Lookups, ShardState, Version};
 
 use crate::argument::Outcome;
 use crate::cross::{self, Halt};
@@ -48,7 +48,7 @@ pub static EXEC: Command = Command {
         name: "exec",
         arity: 3,
         flags: Flags::WRITE,
-        cost: Cost::Of(|args, keyspace, _| cost::of_transaction(args[2], keyspace)),
+        cost: Cost::Of(|args, state, _| cost::of_transaction(args[2], state)),
         growth: Growth::Of(|args, keyspace| growth::of_transaction(keyspace, args[2])),
         returns: Returns::Data,
         ..Spec::EMPTY
@@ -275,14 +275,14 @@ fn bytes_behind_writes(mut commands: &[u8]) -> Option<usize> {
 /// Runs a read that a write follows, and returns its reply with the memory of that; `None` if it takes more than its limit. The result is
 /// the same on all replicas, but only one that `needs_reply` copies it.
 fn run_pinned(
-    keyspace: &mut Keyspace,
-    read: impl FnOnce(&Keyspace) -> Reply<'_>,
+    state: &mut ShardState,
+    read: impl FnOnce(&ShardState) -> Reply<'_>,
     (limit, string_limit): (usize, usize),
     needs_reply: bool,
 ) -> Option<(Reply<'static>, usize)> {
-    transient::within(keyspace, limit, |keyspace| {
+    transient::within(state, limit, |state| {
         let before = Lookups::of_thread();
-        let reply = read(keyspace);
+        let reply = read(state);
         let bytes = reply.memory_bytes();
         if transient::is_too_large(&reply)
             || reply.size_bytes() > Reply::OWNED_BYTES_MAX
@@ -299,13 +299,13 @@ fn run_pinned(
             return Some((Reply::Null, bytes));
         }
         let reply = reply.into_owned();
-        keyspace.note_lookups_of_entry(Lookups::of_thread().since(before));
+        state.metrics.note_reads_in_entry(before);
         Some((reply, bytes))
     })
 }
 
-fn exec(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Applied {
-    run_all(keyspace, args, context, Some(&mut ReadBudget::default())).0
+fn exec(state: &mut ShardState, args: &[&[u8]], context: WriteContext) -> Applied {
+    run_all(state, args, context, Some(&mut ReadBudget::default())).0
 }
 
 /// What was committed has to be run, or replicas would differ.
@@ -319,7 +319,7 @@ fn unfit(error: LogError) -> ! {
 ///
 /// Without a budget for `reads`, their replies are left out.
 pub fn run_all(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     args: &[&[u8]],
     context: WriteContext,
     mut reads: Option<&mut ReadBudget>,
@@ -327,20 +327,20 @@ pub fn run_all(
     let (mut watched, mut commands) = (args[1], args[2]);
     while !watched.is_empty() {
         let (db, version, key) = take_watched(&mut watched).unwrap_or_else(|error| unfit(error));
-        if !keyspace.is_watched_at(db, key, version) {
+        if !state.is_watched_at(db, key, version) {
             return (Reply::NullArray.into(), 0);
         }
     }
-    if keyspace.is_full() && adds_something(keyspace, commands) {
+    if state.is_full() && adds_something(state, commands) {
         return (FULL.into(), 0);
     }
-    let mut all = Collected::new(keyspace.format());
-    let write_limit = REPLY_BYTES + commands.len() + keyspace.data_bytes();
+    let mut all = Collected::new(state.format());
+    let write_limit = REPLY_BYTES + commands.len() + state.data_bytes();
     let (mut written, mut memory_bytes, mut behind_writes) = (0, 0, None);
     let (mut has_written, mut has_lost_read) = (false, false);
     // One string can always be read, and does not count against the others.
     let mut long_string_bytes = 0;
-    let has_budgets = keyspace.format().has(Feature::ResultBudgets);
+    let has_budgets = state.format().has(Feature::ResultBudgets);
     // A call takes about so much of them.
     all.replies.reserve((commands.len() / 16).min(64));
     let mut seed = context.seed;
@@ -380,9 +380,9 @@ pub fn run_all(
             (false, budget) => budget,
         };
         let is_stopped = has_lost_read
-            || written > REPLY_BYTES && written + keyspace.data_bytes() > write_limit
-            || transient::is_exhausted(keyspace, memory_bytes);
-        let is_spent = budget.as_mut().is_some_and(|it| it.is_spent(keyspace));
+            || written > REPLY_BYTES && written + state.data_bytes() > write_limit
+            || transient::is_exhausted(state, memory_bytes);
+        let is_spent = budget.as_mut().is_some_and(|it| it.is_spent(state));
         if (is_stopped || is_spent) && has_budgets {
             if !has_written && command.handler.is_write() {
                 return (TOO_LARGE.into(), 0);
@@ -391,12 +391,7 @@ pub fn run_all(
             continue;
         }
         if let Some(read) = pinned {
-            let context = ReadContext {
-                db,
-                now: context.stamp,
-                random: seed,
-            };
-            let limit = transient::transaction_limit(keyspace).saturating_sub(memory_bytes);
+            let limit = transient::transaction_limit(state).saturating_sub(memory_bytes);
             let limits = (
                 limit,
                 if long_string_bytes == 0 {
@@ -406,8 +401,8 @@ pub fn run_all(
                 },
             );
             let ran = run_pinned(
-                keyspace,
-                |keyspace| read(keyspace, &args, context),
+                state,
+                |state| read(state, &args, context.for_read()),
                 limits,
                 reads.is_some(),
             );
@@ -423,10 +418,10 @@ pub fn run_all(
             }
             continue;
         }
-        let run = |keyspace: &mut Keyspace| apply_if_full(keyspace, command, &args, context);
-        let mut applied = run(keyspace);
+        let run = |state: &mut ShardState| apply_if_full(state, command, &args, context);
+        let mut applied = run(state);
         if is_before_write && transient::is_refusal(&applied.reply) {
-            applied = transient::read_again(keyspace, run);
+            applied = transient::read_again(state, run);
         }
         match budget {
             Some(budget) => budget.spend(&applied.reply),
@@ -444,7 +439,7 @@ pub fn run_all(
 /// As [`run_all`], in an entry with a [slice](crate::watch::with_slice). If a script needs more than that, or a rollback of its own, the
 /// whole transaction is rolled back and halts.
 pub fn run_sliced(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     args: &[&[u8]],
     context: WriteContext,
     reads: Option<&mut ReadBudget>,
@@ -458,25 +453,25 @@ pub fn run_sliced(
         is_undoable &= command.spec.subcommands.is_empty() || command.spec.group != "scripting";
     }
     if slice_steps == 0 || !has_script {
-        return run_all(keyspace, args, context, reads);
+        return run_all(state, args, context, reads);
     }
     if !is_undoable {
         return (Halt::Slow.reply().into(), 0);
     }
     // The next attempt checks the same watches, which must not see this one.
-    let removals = (!args[1].is_empty()).then(|| keyspace.removals());
-    keyspace.pin_undo();
-    let run = || run_all(keyspace, args, context, reads);
+    let removals = (!args[1].is_empty()).then(|| state.removals());
+    state.pin_undo();
+    let run = || run_all(state, args, context, reads);
     let (mut applied, mut written) = scripts::watch::with_slice(slice_steps, run);
-    let closed = if keyspace.wants_rollback() {
+    let closed = if state.wants_rollback() {
         (applied.reply, written) = (Halt::Slow.reply(), 0);
-        let closed = keyspace.roll_back_pinned();
+        let closed = state.roll_back_pinned();
         if let Some(removals) = removals {
-            keyspace.restore_removals(removals);
+            state.restore_removals(removals);
         }
         closed
     } else {
-        keyspace.keep_pinned()
+        state.keep_pinned()
     };
     if let Some(closed) = closed {
         applied.discarded.get_or_insert_default().join(closed);
@@ -540,8 +535,8 @@ mod tests {
     use crate::{apply, by_name};
     use base::Timestamp;
 
-    fn keyspace() -> Keyspace {
-        let mut keyspace = Keyspace::new(1);
+    fn keyspace() -> ShardState {
+        let mut keyspace = ShardState::new(1);
         keyspace.set_stamp(Timestamp::from_millis(1_000));
         keyspace
     }
@@ -556,7 +551,7 @@ mod tests {
         commands
     }
 
-    fn watch_key(keyspace: &Keyspace, key: &str) -> Watched {
+    fn watch_key(keyspace: &ShardState, key: &str) -> Watched {
         let context = ReadContext {
             db: Db::default(),
             now: keyspace.stamp(),
@@ -569,7 +564,7 @@ mod tests {
     }
 
     /// Through the form that it has in the log.
-    fn run(keyspace: &mut Keyspace, watched: &Watched, commands: &[u8]) -> Applied {
+    fn run(keyspace: &mut ShardState, watched: &Watched, commands: &[u8]) -> Applied {
         let mut bytes = Vec::new();
         log::encode(
             &mut bytes,

@@ -5,7 +5,7 @@
 //! from its budget, which makes them the same on every replica, and part of format 3. Other reads go by the node's free memory.
 
 use base::Feature;
-use keyspace::{Budget, Element, Keyspace};
+use keyspace::{Budget, Element, Keyspace, ShardState};
 
 use crate::eviction::NO_MEMORY;
 use crate::reply::TOO_LONG;
@@ -65,10 +65,10 @@ pub(crate) fn last_resort_bytes(keyspace: &Keyspace) -> usize {
 /// Runs a read of an entry again that was refused for its memory, because a later write may remove what it reads. Its limit covers
 /// half of the node's free memory, or all data of the shard.
 #[cold]
-pub fn read_again<R>(keyspace: &mut Keyspace, read: impl FnOnce(&mut Keyspace) -> R) -> R {
-    let of_node = last_resort_bytes(keyspace) / 2 + LEAST_BYTES / 2;
-    let of_shard = keyspace.data_bytes() + LEAST_BYTES;
-    within(keyspace, of_node.max(of_shard), read)
+pub fn read_again<R>(state: &mut ShardState, read: impl FnOnce(&mut ShardState) -> R) -> R {
+    let of_node = last_resort_bytes(state) / 2 + LEAST_BYTES / 2;
+    let of_shard = state.data_bytes() + LEAST_BYTES;
+    within(state, of_node.max(of_shard), read)
 }
 
 /// The memory that the replies of a transaction may take, for its writes and for the reads before them.
@@ -83,11 +83,11 @@ pub(crate) fn admitted_limit(keyspace: &Keyspace) -> usize {
 
 /// Runs `work` with a [`limit`] of that many bytes.
 pub(crate) fn within<R>(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     bytes: usize,
-    work: impl FnOnce(&mut Keyspace) -> R,
+    work: impl FnOnce(&mut ShardState) -> R,
 ) -> R {
-    keyspace.with_headroom(bytes.saturating_mul(2), work)
+    state.with_headroom(bytes.saturating_mul(2), work)
 }
 
 /// Whether a read got no reply because of its size. A write behind it must not run: it may remove what the read was to return.

@@ -11,7 +11,7 @@ use commands::transaction::EXEC;
 use commands::{
     Argument, ArgumentKind, COMMANDS, Command, Reply, WriteContext, apply, by_name, eviction, log,
 };
-use keyspace::{Budget, Keyspace};
+use keyspace::{Budget, ShardState};
 use peak_alloc::PeakAlloc;
 
 #[global_allocator]
@@ -31,7 +31,7 @@ const FILL: &str = "
     redis.call('rpush', 'generic', big) redis.call('xadd', 'stream', 1, 1, big)
     redis.call('xgroup', 'create', 'stream', 1, 0) redis.call('xreadgroup', 'group', 1, 1, 'streams', 'stream', '>')";
 
-fn run(keyspace: &mut Keyspace, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
+fn run(keyspace: &mut ShardState, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
     let context = WriteContext {
         db: Db::default(),
         stamp: Timestamp::ZERO,
@@ -41,28 +41,29 @@ fn run(keyspace: &mut Keyspace, command: &'static Command, args: &[&[u8]]) -> Re
     apply(keyspace, command, args, context).reply
 }
 
-fn eval(keyspace: &mut Keyspace, script: &str, args: &[&[u8]]) -> Reply<'static> {
+fn eval(keyspace: &mut ShardState, script: &str, args: &[&[u8]]) -> Reply<'static> {
     let call = [&[b"eval", script.as_bytes(), b"0"], args].concat();
     run(keyspace, by_name(b"eval").unwrap(), &call)
 }
 
-fn filled(format: Format, more: &str) -> Keyspace {
-    let mut keyspace = Keyspace::new(1);
+fn filled(format: Format, more: &str) -> ShardState {
+    let mut keyspace = ShardState::new(1);
     keyspace.set_format(format);
     assert_eq!(
         eval(&mut keyspace, &[FILL, more].join(" "), &[]),
         Reply::Null
     );
     keyspace.set_free_memory(FREE_BYTES);
+    let hard_bytes = keyspace.data_bytes() + FREE_BYTES;
     keyspace.set_budget(Budget {
-        hard_bytes: keyspace.data_bytes() + FREE_BYTES,
+        hard_bytes,
         ..Budget::UNLIMITED
     });
     keyspace
 }
 
 /// Runs a call in a transaction or in a script, within the free memory. Returns whether it was refused for memory, without effect.
-fn is_refused(keyspace: &mut Keyspace, call: &[String], in_script: bool) -> bool {
+fn is_refused(keyspace: &mut ShardState, call: &[String], in_script: bool) -> bool {
     let args: Vec<&[u8]> = call.iter().map(String::as_bytes).collect();
     let (data, before) = (keyspace.data_bytes(), ALLOCATOR.current_usage());
     ALLOCATOR.reset_peak_usage();

@@ -5,7 +5,7 @@ use base::{Db, Timestamp};
 use commands::log::{self, BatchHeader};
 use commands::transaction::{EXEC, Watched};
 use commands::{Reply, WriteContext, apply, by_name, eviction};
-use keyspace::{Budget, Keyspace, SnapshotLoader};
+use keyspace::{Budget, ShardState, SnapshotLoader};
 
 use crate::random_calls::{Random, RandomCalls};
 
@@ -75,7 +75,7 @@ fn queued(random: &mut Random, calls: &mut RandomCalls) -> Vec<u8> {
 }
 
 /// Applies an entry and gives its replies as text.
-fn apply_entry(keyspace: &mut Keyspace, mut entry: &[u8]) -> String {
+fn apply_entry(keyspace: &mut ShardState, mut entry: &[u8]) -> String {
     let header = BatchHeader::decode(&mut entry).unwrap();
     keyspace.set_stamp(header.stamp);
     keyspace.set_budget(header.budget);
@@ -97,7 +97,7 @@ fn apply_entry(keyspace: &mut Keyspace, mut entry: &[u8]) -> String {
     replies
 }
 
-pub(crate) fn snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
+pub(crate) fn snapshot(keyspace: &mut ShardState) -> Vec<u8> {
     let mut bytes = Vec::new();
     keyspace.begin_snapshot();
     while !keyspace.snapshot_step(4096, &mut bytes) {}
@@ -105,7 +105,7 @@ pub(crate) fn snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
 }
 
 /// What another replica makes of a snapshot that comes in pieces of any size.
-pub(crate) fn load(bytes: &[u8], random: &mut Random) -> Keyspace {
+pub(crate) fn load(bytes: &[u8], random: &mut Random) -> ShardState {
     let mut loader = SnapshotLoader::new();
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -122,7 +122,7 @@ fn replicas_agree_whether_they_came_through_a_snapshot_or_not() {
         let mut random = Random::new(seed);
         let entries = entries(seed, 400);
         let cut = random.below(entries.len());
-        let mut whole = Keyspace::new(7);
+        let mut whole = ShardState::new(7);
         for entry in &entries[..cut] {
             apply_entry(&mut whole, entry);
         }
@@ -147,7 +147,7 @@ fn replicas_agree_whether_they_came_through_a_snapshot_or_not() {
 #[test]
 fn the_same_entries_give_the_same_bytes() {
     for seed in 100..110 {
-        let mut replicas = [Keyspace::new(9), Keyspace::new(9)];
+        let mut replicas = [ShardState::new(9), ShardState::new(9)];
         for entry in entries(seed, 400) {
             let [one, other] = replicas
                 .each_mut()
@@ -203,7 +203,7 @@ fn replicas_refuse_and_evict_alike_although_their_memory_differs() {
         let mut random = Random::new(seed);
         let policy =
             ["noeviction", "allkeys-lru", "volatile-lfu", "volatile-ttl"][seed as usize % 4];
-        let mut whole = Keyspace::new(7);
+        let mut whole = ShardState::new(7);
         whole
             .change_settings(&[("maxmemory-policy", Some(policy.as_bytes()))])
             .unwrap();
@@ -234,7 +234,7 @@ fn replicas_refuse_and_evict_alike_although_their_memory_differs() {
             refused += one.0.matches("OOM").count();
             differed += usize::from(whole.memory_used() != restored.memory_used());
         }
-        evicted += whole.evicted_keys();
+        evicted += whole.metrics.evicted_keys;
         whole.abandon_snapshot();
         assert!(
             snapshot(&mut whole) == snapshot(&mut restored),

@@ -78,9 +78,9 @@ fn fields_that_have_expired_are_reported_and_left_out() {
     ] {
         let mut session = session(Format::V2, now_ms);
         session.call(&["SET", "key", "before"]);
-        session.keyspace.want_notices(Classes::ALL);
+        session.keyspace.events.want(Classes::ALL);
         assert_eq!(restore(&mut session, &hash), "OK");
-        let notices = session.keyspace.take_notices();
+        let notices = session.keyspace.events.take();
         let found: Vec<_> = notices.iter().map(|notice| notice.event).collect();
         assert_eq!(found, events);
         let found = session.call(&["HLEN", "key"]).to_string();

@@ -63,7 +63,7 @@ fn a_script_that_leaves_its_shard_fails_in_format_1() {
     let caught = |format, call: &str| {
         let mut session = InProcess::new(START);
         session.keyspace.set_format(format);
-        session.keyspace.set_share(ShardId(0), 1024);
+        session.keyspace.slots.set_initial(ShardId(0), 1024);
         session
             .call(&["EVAL", &format!("return redis.pcall({call})"), "0"])
             .to_string()

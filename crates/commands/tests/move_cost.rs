@@ -25,7 +25,7 @@ fn shard_with_list(shard: u32, length: usize) -> InProcess {
     let key = LISTS[shard as usize];
     assert_eq!(Slot::of_key(key).shard(2), ShardId(shard));
     let mut store = InProcess::new(NOW);
-    store.keyspace.set_share(ShardId(shard), 2);
+    store.keyspace.slots.set_initial(ShardId(shard), 2);
     let push = [&[&b"RPUSH"[..], key][..], &[&b"element"[..]; 1000]].concat();
     for _ in 0..length / 1000 {
         store.call(&push);

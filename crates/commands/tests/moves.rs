@@ -10,7 +10,7 @@ use commands::cross::handover::{
 use commands::cross::protocol::{self, COMMIT, RESOLVE};
 use commands::cross::{EXPECT, GUARD, Guard, Halt, belief};
 use commands::{Command, Reply, WriteContext, apply, by_name, log};
-use keyspace::{Budget, Keyspace, PageCursor, TransactionId};
+use keyspace::{Budget, Keyspace, PageCursor, ShardState, TransactionId};
 
 use crate::determinism::{load, snapshot};
 use crate::random_calls::{Random, RandomCalls};
@@ -19,7 +19,7 @@ const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
 const TARGET: ShardId = ShardId(1);
 
 /// Applies the commands as one entry, from their log encoding.
-fn entry(keyspace: &mut Keyspace, calls: &[(&Command, Db, &[&[u8]])]) -> Vec<Reply<'static>> {
+fn entry(keyspace: &mut ShardState, calls: &[(&Command, Db, &[&[u8]])]) -> Vec<Reply<'static>> {
     let (mut guard, mut replies) = (Guard::default(), Vec::new());
     for (command, db, args) in calls {
         let (mut bytes, mut decoded) = (Vec::new(), Vec::new());
@@ -41,12 +41,12 @@ fn entry(keyspace: &mut Keyspace, calls: &[(&Command, Db, &[&[u8]])]) -> Vec<Rep
     replies
 }
 
-fn run(keyspace: &mut Keyspace, command: &Command, args: &[&[u8]]) -> Reply<'static> {
+fn run(keyspace: &mut ShardState, command: &Command, args: &[&[u8]]) -> Reply<'static> {
     entry(keyspace, &[(command, Db::default(), args)]).remove(0)
 }
 
 /// Runs a client's command behind a guard.
-fn call(keyspace: &mut Keyspace, call: &str) -> Reply<'static> {
+fn call(keyspace: &mut ShardState, call: &str) -> Reply<'static> {
     let (args, db): (Vec<&[u8]>, _) = (call.split(' ').map(str::as_bytes).collect(), Db::default());
     let guard: [&[u8]; 2] = [&1_u32.to_le_bytes(), b""];
     let calls = [
@@ -56,34 +56,34 @@ fn call(keyspace: &mut Keyspace, call: &str) -> Reply<'static> {
     entry(keyspace, &calls).remove(1)
 }
 
-fn pair() -> (Keyspace, Keyspace) {
-    let mut pair = (Keyspace::new(5), Keyspace::new(5));
-    pair.1.set_empty_share(TARGET);
+fn pair() -> (ShardState, ShardState) {
+    let mut pair = (ShardState::new(5), ShardState::new(5));
+    pair.1.slots.set_empty(TARGET);
     pair.0.set_stamp(NOW);
     pair.1.set_stamp(NOW);
     pair
 }
 
-fn batch(number: u64, from: &Keyspace, to: &Keyspace, range: SlotRange) -> Batch {
+fn batch(number: u64, from: &ShardState, to: &ShardState, range: SlotRange) -> Batch {
     let id = TransactionId {
         nonce: NONCE_MARK | number,
-        home: to.shard(),
+        home: to.slots.shard(),
         epoch: 0,
     };
     Batch {
         id,
         number,
-        from: from.shard(),
+        from: from.slots.shard(),
         range,
     }
 }
 
 /// Reads the pages of a pass, and the departure. `between` runs after each page.
 fn read_pass(
-    source: &mut Keyspace,
+    source: &mut ShardState,
     batch: Batch,
     pass: Pass,
-    mut between: impl FnMut(&mut Keyspace),
+    mut between: impl FnMut(&mut ShardState),
 ) -> (Vec<Vec<u8>>, Vec<u8>) {
     let (mut pages, mut cursor) = (Vec::new(), PageCursor::default().encode());
     loop {
@@ -103,7 +103,7 @@ fn read_pass(
     }
 }
 
-fn leave(source: &mut Keyspace, batch: Batch) -> Outcome {
+fn leave(source: &mut ShardState, batch: Batch) -> Outcome {
     Outcome::of(
         &LEAVE,
         run(source, &LEAVE, &[&batch.encode(), &numbers([1500])]),
@@ -111,7 +111,7 @@ fn leave(source: &mut Keyspace, batch: Batch) -> Outcome {
 }
 
 fn accept(
-    target: &mut Keyspace,
+    target: &mut ShardState,
     batch: Batch,
     early: &[Vec<u8>],
     late: &(Vec<Vec<u8>>, Vec<u8>),
@@ -137,7 +137,7 @@ fn locked(since: Option<u64>) -> Pass {
     }
 }
 
-fn move_slots(number: u64, source: &mut Keyspace, target: &mut Keyspace, range: SlotRange) {
+fn move_slots(number: u64, source: &mut ShardState, target: &mut ShardState, range: SlotRange) {
     let batch = batch(number, source, target, range);
     assert!(matches!(leave(source, batch), Outcome::Yes(..)));
     let pages = read_pass(source, batch, locked(None), |_| {});
@@ -153,7 +153,7 @@ fn move_slots(number: u64, source: &mut Keyspace, target: &mut Keyspace, range: 
 }
 
 /// Each key with all of its state.
-fn content(keyspace: &Keyspace) -> BTreeMap<(Db, Vec<u8>), (String, Vec<u8>)> {
+fn content(keyspace: &ShardState) -> BTreeMap<(Db, Vec<u8>), (String, Vec<u8>)> {
     let mut all = BTreeMap::new();
     for db in Db::all() {
         keyspace.for_each(db, NOW, &mut |entry| {
@@ -167,7 +167,7 @@ fn content(keyspace: &Keyspace) -> BTreeMap<(Db, Vec<u8>), (String, Vec<u8>)> {
     all
 }
 
-fn fill_with_large_values(keyspace: &mut Keyspace) {
+fn fill_with_large_values(keyspace: &mut ShardState) {
     call(keyspace, "xgroup create stream group $ mkstream");
     call(keyspace, "setrange string 20000 end");
     for number in 0..700 {
@@ -196,7 +196,7 @@ fn every_key_arrives_as_it_is_while_writes_and_leaders_change() {
     for seed in 0..12 {
         let (mut random, mut calls) = (Random::new(seed), RandomCalls::new(seed));
         let (mut source, mut target) = (load(&filled, &mut random), pair().1);
-        let mut write = |keyspace: &mut Keyspace| {
+        let mut write = |keyspace: &mut ShardState| {
             let words = calls.generated(|spec| {
                 !["swapdb", "flushall", "flushdb", "function"].contains(&spec.name)
             });
@@ -214,10 +214,7 @@ fn every_key_arrives_as_it_is_while_writes_and_leaders_change() {
             }
         };
         (0..300).for_each(|_| write(&mut source));
-        let (batch, since) = (
-            batch(1, &source, &target, SlotRange::ALL),
-            source.last_version(),
-        );
+        let (batch, since) = (batch(1, &source, &target, SlotRange::ALL), source.changes());
         let unlocked = Pass {
             is_locked: false,
             ..locked(None)
@@ -236,7 +233,7 @@ fn every_key_arrives_as_it_is_while_writes_and_leaders_change() {
             &[&protocol::commit_argument(batch.id, NOW)],
         );
         assert_eq!((source.data_bytes(), source.next_expiry()), (0, None));
-        assert!(target.is_whole() && source.slot_map() == target.slot_map());
+        assert!(target.slots.is_whole() && source.slots.map() == target.slots.map());
     }
 }
 
@@ -308,7 +305,7 @@ fn an_old_belief_is_corrected_although_the_next_batch_has_begun() {
     move_slots(1, &mut source, &mut target, first);
     let batch = batch(2, &source, &target, second);
     leave(&mut source, batch);
-    let present = source.slot_map().clone();
+    let present = source.slots.map().clone();
     let mut expect = |slots| run(&mut source, &EXPECT, &[&belief(slots, ShardId(0))]);
     let (old, ahead) = (SlotMap::even(1), present.with_owner(second, TARGET));
     assert_eq!(Halt::of(&expect(&old)), Some(Halt::Moved(present.clone())));
@@ -352,7 +349,7 @@ fn an_old_move_and_an_aborted_one_take_no_slots() {
     move_slots(9, &mut target, &mut source, SlotRange::ALL);
     let old = batch(7, &source, &target, SlotRange::ALL);
     assert!(matches!(leave(&mut source, old), Outcome::Refused(_)));
-    assert!(source.locks().is_empty());
+    assert!(source.locks.is_empty());
 
     let aborted = batch(10, &source, &target, SlotRange::ALL);
     leave(&mut source, aborted);
@@ -360,7 +357,7 @@ fn an_old_move_and_an_aborted_one_take_no_slots() {
     let id = protocol::ids_argument([aborted.id]);
     assert_eq!(run(&mut target, &RESOLVE, &[&id]), Reply::Null);
     assert_eq!(accept(&mut target, aborted, &[], &pages), Outcome::Stale(1));
-    assert!(!target.is_for(b"key"));
+    assert!(!target.slots.is_for(b"key"));
 }
 
 #[test]

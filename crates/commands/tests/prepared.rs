@@ -5,7 +5,7 @@ use commands::cross::protocol::{self, HOLDING, LOCK, PREPARE, Proposal, Terms};
 use commands::cross::{self, EXPECT, Halt, Work};
 use commands::transaction::WATCH;
 use commands::{Command, Reply, WriteContext, apply, by_name};
-use keyspace::{Keyspace, TransactionId};
+use keyspace::{ShardState, TransactionId};
 
 fn id(nonce: u64) -> TransactionId {
     TransactionId {
@@ -15,7 +15,7 @@ fn id(nonce: u64) -> TransactionId {
     }
 }
 
-fn run(keyspace: &mut Keyspace, command: &'static Command, argument: &[u8]) -> Reply<'static> {
+fn run(keyspace: &mut ShardState, command: &'static Command, argument: &[u8]) -> Reply<'static> {
     let (args, db) = ([command.spec.name.as_bytes(), argument], Db::default());
     let (stamp, seed) = (keyspace.stamp(), 0);
     cross::blocked(keyspace, command, &args)
@@ -23,12 +23,12 @@ fn run(keyspace: &mut Keyspace, command: &'static Command, argument: &[u8]) -> R
 }
 
 /// Transaction 1 is prepared and reads, 2 is prepared and writes, and 3 has only its lock.
-fn shard() -> Keyspace {
+fn shard() -> ShardState {
     holding(&["get read", "incr written", "incr locked"])
 }
 
-fn holding(calls: &[&str]) -> Keyspace {
-    let mut keyspace = Keyspace::new(1);
+fn holding(calls: &[&str]) -> ShardState {
+    let mut keyspace = ShardState::new(1);
     for (nonce, call) in (1..).zip(calls) {
         let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
         let mut work = Work::default();
@@ -47,7 +47,7 @@ fn holding(calls: &[&str]) -> Keyspace {
         };
         run(&mut keyspace, command, &argument);
     }
-    assert_eq!(keyspace.locks().holders().len(), calls.len());
+    assert_eq!(keyspace.locks.holders().len(), calls.len());
     keyspace
 }
 

@@ -5,7 +5,7 @@ use commands::cross::Outcome;
 use commands::cross::Work;
 use commands::cross::protocol::{self, COMMIT, PREPARE, Proposal, RELEASE, Terms};
 use commands::{Command, Reply, WriteContext, apply, by_name, eviction};
-use keyspace::{Budget, Keyspace, TransactionId};
+use keyspace::{Budget, ShardState, TransactionId};
 
 use crate::determinism::{load, snapshot};
 use crate::random_calls::Random;
@@ -21,7 +21,7 @@ fn id(nonce: u64) -> TransactionId {
 }
 
 /// Applies a command with `maxmemory` at 5 MB and the hard ceiling at 20 MB.
-fn run(keyspace: &mut Keyspace, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
+fn run(keyspace: &mut ShardState, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
     keyspace.set_budget(Budget {
         refuse_bytes: 5 * MB,
         hard_bytes: 20 * MB,
@@ -37,7 +37,7 @@ fn run(keyspace: &mut Keyspace, command: &'static Command, args: &[&[u8]]) -> Re
 }
 
 /// Whether the shard prepares the calls.
-fn prepares(keyspace: &mut Keyspace, nonce: u64, calls: &str) -> bool {
+fn prepares(keyspace: &mut ShardState, nonce: u64, calls: &str) -> bool {
     let mut work = Work::default();
     for call in calls.split(", ") {
         let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
@@ -61,7 +61,7 @@ fn prepares(keyspace: &mut Keyspace, nonce: u64, calls: &str) -> bool {
 
 #[test]
 fn prepared_transactions_fill_the_shard_until_they_end() {
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     assert!(prepares(&mut keyspace, 1, "setrange a 3000000 x"));
     assert!(prepares(&mut keyspace, 2, "setrange b 3000000 x"));
     let mut keyspace = load(&snapshot(&mut keyspace), &mut Random::new(1));
@@ -91,6 +91,10 @@ fn the_prediction_follows_results_through_a_transaction() {
         ("sort a store b, zrangestore c b 0 -1", false),
     ] {
         let calls = format!("setrange a 8000000 x, {calls}");
-        assert_eq!(prepares(&mut Keyspace::new(1), 1, &calls), fits, "{calls}");
+        assert_eq!(
+            prepares(&mut ShardState::new(1), 1, &calls),
+            fits,
+            "{calls}"
+        );
     }
 }

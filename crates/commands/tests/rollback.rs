@@ -1,7 +1,7 @@
 //! A script that a budget ends leaves the keyspace as it was, and one that finishes is not affected by its undo log.
 
 use base::{Db, Format, Timestamp};
-use keyspace::{Budget, Classes, Keyspace, StateDigest};
+use keyspace::{Budget, Classes, ShardState, StateDigest};
 
 use crate::determinism::load;
 use crate::in_process::InProcess;
@@ -62,7 +62,7 @@ fn eval(process: &mut InProcess, script: &str, calls: &[Call]) -> String {
 }
 
 /// All keys as snapshots hold them, also the expired ones.
-fn state(keyspace: &Keyspace) -> (Vec<(String, Vec<u8>)>, usize) {
+fn state(keyspace: &ShardState) -> (Vec<(String, Vec<u8>)>, usize) {
     let mut keys = Vec::new();
     for db in Db::all() {
         keyspace.for_each(db, Timestamp::ZERO, &mut |entry| {
@@ -86,8 +86,8 @@ fn random_scripts_are_rolled_back_or_kept_during_snapshots() {
     for seed in 0..6 {
         let (mut random, mut any) = (Random::new(seed), RandomCalls::new(seed));
         let mut process = process();
-        process.keyspace.want_notices(Classes::EVERY);
-        process.keyspace.heed(Classes::EVERY);
+        process.keyspace.events.want(Classes::EVERY);
+        process.keyspace.events.heed(Classes::EVERY);
         for round in 0..100 {
             let rarity = random.pick(&[3, 20, 1000]);
             let calls: Vec<Call> = (0..random.pick(&[1, 4, 30, 100]))
@@ -115,13 +115,13 @@ fn random_scripts_are_rolled_back_or_kept_during_snapshots() {
                 state(&process.keyspace) == before,
                 "seed {seed}, round {round}"
             );
-            assert_eq!(process.keyspace.take_notices(), []);
-            assert_eq!(process.keyspace.take_touched(), []);
+            assert_eq!(process.keyspace.events.take(), []);
+            assert_eq!(process.keyspace.events.take_touched(), []);
 
             if random.one_in(2) {
                 assert_eq!(eval(&mut process, RUN, &calls), "(nil)");
-                process.keyspace.take_notices();
-                process.keyspace.take_touched();
+                process.keyspace.events.take();
+                process.keyspace.events.take_touched();
             }
             if let Some(mut bytes) = snapshot {
                 while !is_complete {
@@ -135,7 +135,7 @@ fn random_scripts_are_rolled_back_or_kept_during_snapshots() {
 }
 
 /// What a consistency check compares.
-fn digest(keyspace: &mut Keyspace) -> u64 {
+fn digest(keyspace: &mut ShardState) -> u64 {
     let mut digest = StateDigest::begin(keyspace);
     digest.step(keyspace, usize::MAX);
     digest.value()

@@ -5,13 +5,13 @@ use commands::cross::Outcome;
 use commands::cross::Work;
 use commands::cross::protocol::{self, COMMIT, DECIDE, LOCK, PREPARE, Proposal, Terms};
 use commands::{Command, Reply, WriteContext, apply, by_name};
-use keyspace::{Keyspace, Mode, TransactionId};
+use keyspace::{Mode, ShardState, TransactionId};
 
 const NOW: u64 = 100;
 const EXPIRY: u64 = 200;
 const VALUE: Reply<'static> = Reply::Bulk(std::borrow::Cow::Borrowed(b"value"));
 
-struct Shard(Keyspace);
+struct Shard(ShardState);
 
 fn id(nonce: u64) -> TransactionId {
     TransactionId {
@@ -29,7 +29,7 @@ fn read() -> Work {
 
 impl Shard {
     fn new() -> Shard {
-        let mut shard = Shard(Keyspace::new(1));
+        let mut shard = Shard(ShardState::new(1));
         shard.0.set_stamp(Timestamp::from_millis(NOW));
         let expiry = EXPIRY.to_string();
         let args = [&b"key"[..], b"value", b"pxat", expiry.as_bytes()];

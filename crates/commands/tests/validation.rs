@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base::{Db, ShardId, SlotRange, Timestamp};
-use keyspace::{Keyspace, PageCursor, Pages};
+use keyspace::{PageCursor, Pages, ShardState};
 
 use crate::determinism::load;
 use crate::in_process::InProcess;
@@ -12,7 +12,7 @@ use crate::random_calls::{Random, RandomCalls};
 type Digests = BTreeMap<(Db, Vec<u8>), Vec<u8>>;
 
 /// All that a consistency check hashes of each live key, except its version.
-fn digests(keyspace: &Keyspace) -> Digests {
+fn digests(keyspace: &ShardState) -> Digests {
     let mut digests = Digests::new();
     for db in Db::all() {
         keyspace.for_each(db, keyspace.stamp(), &mut |entry| {
@@ -25,17 +25,17 @@ fn digests(keyspace: &Keyspace) -> Digests {
     digests
 }
 
-fn page(keyspace: &Keyspace, since: Option<u64>) -> Vec<u8> {
+fn page(keyspace: &ShardState, since: Option<u64>) -> Vec<u8> {
     let (page, next) = keyspace.page(SlotRange::ALL, since, PageCursor::default(), 1 << 30);
     assert!(next.is_none());
     page
 }
 
 /// The keys at the target of a move that began with an early copy; `None` if it refuses them, and the move starts over.
-fn moved(source: &Keyspace, early: &[u8], since: u64) -> Option<Digests> {
-    let mut target = Keyspace::new(0x5eed);
-    target.set_empty_share(ShardId(1));
-    assert!(target.stage_page(1, 0, early));
+fn moved(source: &ShardState, early: &[u8], since: u64) -> Option<Digests> {
+    let mut target = ShardState::new(0x5eed);
+    target.slots.set_empty(ShardId(1));
+    assert!(target.staging.stage(1, 0, early));
     let pages = Pages {
         nonce: 1,
         early: 1,
@@ -47,7 +47,7 @@ fn moved(source: &Keyspace, early: &[u8], since: u64) -> Option<Digests> {
 }
 
 /// What a cut compares.
-fn mark(keyspace: &Keyspace) -> (u64, usize) {
+fn mark(keyspace: &ShardState) -> (u64, usize) {
     let keys = Db::all().map(|db| keyspace.len(db));
     (keyspace.changes(), keys.sum())
 }
@@ -67,7 +67,7 @@ fn no_change_of_a_key_is_hidden_from_validation() {
             });
             let keyspace = &process.keyspace;
             let (before, marked, now) = (digests(keyspace), mark(keyspace), process.now);
-            let (early, since) = (page(keyspace, None), keyspace.last_version());
+            let (early, since) = (page(keyspace, None), keyspace.changes());
             let version = |(db, key): &(Db, Vec<u8>)| keyspace.version(*db, key, now);
             let versions: Vec<_> = before.keys().map(version).collect();
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base::{Clock, Db, Format, NodeId, ShardId, SlotMap};
 use commands::{Command, Reply};
-use keyspace::{Keyspace, Settings, TransactionId};
+use keyspace::{Settings, ShardState, TransactionId};
 use node::{Fsync, Position, ReadView, SnapshotFailure};
 use shard::{Commands, Response};
 
@@ -38,7 +38,7 @@ pub type View<'r, R> = ReadView<'r, <R as Replicas>::Guard<'r>, <R as Replicas>:
 /// The state of this node that is available without waiting.
 pub trait Replicas {
     /// Keeps writes away from a keyspace.
-    type Guard<'r>: Deref<Target = Keyspace>
+    type Guard<'r>: Deref<Target = ShardState>
     where
         Self: 'r;
     /// The clock of leases and expiry.

@@ -2,7 +2,7 @@
 
 use base::{Db, ShardId, Timestamp, varint};
 use commands::{Command, Reply, Role};
-use keyspace::{Keyspace, Version};
+use keyspace::{ShardState, Version};
 
 use crate::message::Message;
 use crate::{Freshness, Host, Replicas};
@@ -52,9 +52,9 @@ impl IdleTime {
 
 /// A replica's answer to [`Message::IdleTime`]: its log index, the key's version, and its idle seconds or `u64::MAX` if it has not
 /// been used since a snapshot was loaded. It is empty without the key.
-pub fn answer(keyspace: &Keyspace, db: Db, key: &[u8], now: Timestamp) -> Vec<u8> {
+pub fn answer(keyspace: &ShardState, db: Db, key: &[u8], now: Timestamp) -> Vec<u8> {
     let mut out = Vec::new();
-    if let (Some(position), Some(entry)) = (keyspace.position(), keyspace.entry(db, key))
+    if let (Some(position), Some(entry)) = (keyspace.position, keyspace.entry(db, key))
         && let Version::Present(version) = keyspace.version(db, key, keyspace.stamp())
     {
         let idle = entry.idle_seconds(now);

@@ -175,10 +175,8 @@ impl Repair {
             .filter(|shard| replicas.leads(*shard))
         {
             if let Some(view) = replicas.read(shard, Freshness::Estimate) {
-                repair
-                    .generations
-                    .push((shard, view.libraries_generation()));
-                repair.has_libraries |= !view.libraries().is_empty();
+                repair.generations.push((shard, view.scripts.generation()));
+                repair.has_libraries |= !view.scripts.libraries().is_empty();
             }
         }
         (!repair.generations.is_empty()).then_some(repair)

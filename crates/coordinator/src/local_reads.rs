@@ -17,7 +17,7 @@ use base::{Db, NodeId, ShardId, SlotMap, Timestamp};
 use commands::cross::{halts_local_read, runs_script};
 use commands::split::{self, Gather, Part, Route, Split};
 use commands::{Command, Handler, ReadContext, Reply, SHORT_BYTES, effort, hangs_on_clock};
-use keyspace::{Keyspace, Located, LogPosition, Lookups, Policy, Sought, Version};
+use keyspace::{Keyspace, Located, LogPosition, Lookups, Policy, ShardState, Sought, Version};
 
 use crate::host::join_all;
 use crate::read_index::{ReadHost, ReadIndex, ReadIndexes, within};
@@ -106,9 +106,10 @@ impl<'b> Calls<'b> {
     fn prefetch<'s>(
         &self,
         first: usize,
-        keyspace: impl Fn(usize) -> &'s Keyspace,
+        keyspace: impl Fn(usize) -> &'s ShardState,
         located: &mut [Located<'b>],
     ) {
+        let keyspace = |at| &**keyspace(at);
         Keyspace::prefetch_across(located, keyspace, |at| {
             let (_, db, args) = &self.calls[first + at];
             Sought::of_call(*db, &self.args[args.clone()])
@@ -275,16 +276,16 @@ impl LocalReads {
         self.sources.push(Source {
             shard,
             leader,
-            began: view.position()?,
+            began: view.position?,
             index: None,
         });
         Some(view)
     }
 
-    fn note_versions(&mut self, keys: &[Key<'_>], views: &[impl Deref<Target = Keyspace>]) {
+    fn note_versions(&mut self, keys: &[Key<'_>], views: &[impl Deref<Target = ShardState>]) {
         let mut located = [Located::NONE; Keyspace::PREFETCHED];
         for keys in keys.chunks(Keyspace::PREFETCHED) {
-            let keyspace = |at: usize| &*views[position_of(&self.sources, keys[at].0)];
+            let keyspace = |at: usize| &**views[position_of(&self.sources, keys[at].0)];
             Keyspace::prefetch_across(&mut located[..keys.len()], keyspace, |at| {
                 let (_, db, key) = keys[at];
                 Sought { db, key, next: &[] }
@@ -406,8 +407,8 @@ impl LocalReads {
 
 impl Source {
     /// Whether the keyspace has all that clients had seen. Equal terms rule out a log that has forked or was replaced.
-    fn is_reached(&self, keyspace: &Keyspace) -> bool {
-        (self.index.zip(keyspace.position())).is_some_and(|(ReadIndex { position, .. }, own)| {
+    fn is_reached(&self, keyspace: &ShardState) -> bool {
+        (self.index.zip(keyspace.position)).is_some_and(|(ReadIndex { position, .. }, own)| {
             [self.began.term, own.term] == [position.term; 2] && own.index >= position.index
         })
     }
@@ -432,18 +433,18 @@ impl Reader<'_> {
         &mut self,
         call: Call<'_>,
         source: &Source,
-        keyspace: &Keyspace,
+        keyspace: &ShardState,
     ) -> Option<bool> {
         let versions = self.versions.split_off(..call.keys().count())?;
         let is_at = |(key, version): (_, &Version)| keyspace.is_at(call.db, key, *version);
-        Some(keyspace.position() == Some(source.began) || call.keys().zip(versions).all(is_at))
+        Some(keyspace.position == Some(source.began) || call.keys().zip(versions).all(is_at))
     }
 
     /// `None` if the read needs the leader: it is long, its key is locked or has moved, or only an entry can judge its expiry.
     fn read(
         &mut self,
         call: Call<'_>,
-        keyspace: &Keyspace,
+        keyspace: &ShardState,
         now: Timestamp,
         random: u64,
     ) -> Option<Reply<'static>> {
@@ -464,7 +465,9 @@ impl Reader<'_> {
         }
         let before = Lookups::of_thread();
         let reply = read(keyspace, args, ReadContext { db, now, random });
-        keyspace.note_lookups(Lookups::of_thread().since(before));
+        keyspace
+            .metrics
+            .note_lookups(Lookups::of_thread().since(before));
         self.reply_room = self.reply_room.checked_sub(reply.size_bytes())?;
         self.effort = spent;
         Some(reply.into_owned())

@@ -14,7 +14,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use base::{Clock, NodeId, ShardId, Timestamp, varint};
-use keyspace::{Keyspace, LogPosition};
+use keyspace::{LogPosition, ShardState};
 use node::ReadView;
 
 use crate::host::until;
@@ -47,10 +47,10 @@ impl ReadIndex {
     /// `view` is for linearizable reads.
     pub(crate) fn of<K, C>(view: &ReadView<'_, K, C>) -> Option<ReadIndex>
     where
-        K: Deref<Target = Keyspace>,
+        K: Deref<Target = ShardState>,
         C: Clock,
     {
-        let (position, now) = (view.position()?, view.now());
+        let (position, now) = (view.position?, view.now());
         view.still_valid().then_some(ReadIndex { position, now })
     }
 }
@@ -61,7 +61,7 @@ pub fn answer<'l, K, C>(
     read: impl Fn(ShardId) -> Option<ReadView<'l, K, C>>,
 ) -> Vec<u8>
 where
-    K: Deref<Target = Keyspace>,
+    K: Deref<Target = ShardState>,
     C: Clock,
 {
     let mut out = Vec::new();

@@ -17,7 +17,7 @@ use commands::{
     Command, Flags, Handler, ReadContext, Reply, SHORT_BYTES, Spec, effort, hangs_on_clock,
 };
 use commands::{Role, Traits, cross};
-use keyspace::{Keyspace, NoTouch};
+use keyspace::{NoTouch, ShardState};
 use shard::Refusal;
 
 use crate::batch::Kind;
@@ -33,7 +33,7 @@ pub(crate) const COMMAND_BYTES: usize = (512 << 20) + (1 << 20);
 /// A batch of this size takes no further commands.
 const BATCH_BYTES: usize = 1 << 20;
 
-pub(crate) type Read = for<'k> fn(&'k Keyspace, &[&[u8]], ReadContext) -> Reply<'k>;
+pub(crate) type Read = for<'k> fn(&'k ShardState, &[&[u8]], ReadContext) -> Reply<'k>;
 
 /// The result of passing a command to a round.
 #[derive(Debug)]
@@ -110,7 +110,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
 
     /// Shows the keyspace to `prefetch`, if all keys are in one and it can be read here.
     #[inline]
-    pub fn peek(&self, session: &Session, prefetch: impl FnOnce(&Keyspace)) {
+    pub fn peek(&self, session: &Session, prefetch: impl FnOnce(&ShardState)) {
         if self.shards != 1 {
             return;
         }
@@ -654,7 +654,7 @@ pub(crate) fn add_effort(
     session: &Session,
     command: &Command,
     args: &[&[u8]],
-    keyspace: &Keyspace,
+    keyspace: &ShardState,
     context: ReadContext,
 ) -> Option<usize> {
     if !session.stale && hangs_on_clock(command, args, keyspace, context.db, context.now)

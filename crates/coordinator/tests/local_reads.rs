@@ -17,7 +17,7 @@ use coordinator::idle_time;
 use coordinator::message::Message;
 use coordinator::read_index::{self, ReadHost, ReadIndexes};
 use coordinator::{Batch, Freshness, Host, Pool, Replicas, Round, Session, Taken, View};
-use keyspace::{Keyspace, LogPosition, Settings};
+use keyspace::{LogPosition, Settings, ShardState};
 use node::Lease;
 use shard::{Commands, Refusal, Response, Ticket};
 
@@ -40,8 +40,8 @@ impl Clock for At {
 
 /// Shard 0 has the key `b`, and shard 1 has `a` and `d`. Each has a leader on a node of its own.
 struct Cluster {
-    leaders: [RefCell<Keyspace>; 2],
-    followers: [RefCell<Keyspace>; 2],
+    leaders: [RefCell<ShardState>; 2],
+    followers: [RefCell<ShardState>; 2],
     logs: [RefCell<Vec<&'static str>>; 2],
     shards: u32,
     /// The outcome of each request to a leader.
@@ -61,7 +61,7 @@ fn words(call: &str) -> Vec<&[u8]> {
     call.split(' ').map(str::as_bytes).collect()
 }
 
-fn run(keyspace: &RefCell<Keyspace>, call: &str) {
+fn run(keyspace: &RefCell<ShardState>, call: &str) {
     let (keyspace, args) = (&mut *keyspace.borrow_mut(), words(call));
     let (db, stamp) = (Db::default(), Timestamp::from_millis(START));
     keyspace.set_stamp(stamp);
@@ -72,8 +72,8 @@ fn run(keyspace: &RefCell<Keyspace>, call: &str) {
         &args,
         WriteContext { db, stamp, seed: 1 },
     );
-    let index = keyspace.position().map_or(0, |it| it.index) + 1;
-    keyspace.set_position(Some(LogPosition { term: 1, index }));
+    let index = keyspace.position.map_or(0, |it| it.index) + 1;
+    keyspace.position = Some(LogPosition { term: 1, index });
 }
 
 fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {
@@ -95,8 +95,8 @@ async fn polls(mut left: u32) {
 impl Cluster {
     fn new() -> Cluster {
         let cluster = Cluster {
-            leaders: [0, 1].map(|seed| Keyspace::new(seed).into()),
-            followers: [0, 1].map(|seed| Keyspace::new(seed).into()),
+            leaders: [0, 1].map(|seed| ShardState::new(seed).into()),
+            followers: [0, 1].map(|seed| ShardState::new(seed).into()),
             logs: Default::default(),
             shards: 2,
             outcome: Err(Refusal::Unreachable).into(),
@@ -170,7 +170,7 @@ impl Cluster {
 }
 
 impl Replicas for Cluster {
-    type Guard<'r> = Ref<'r, Keyspace>;
+    type Guard<'r> = Ref<'r, ShardState>;
     type Clock = At;
 
     fn shards(&self) -> u32 {
@@ -326,7 +326,7 @@ fn reads_need_a_lease_and_a_replica_of_the_leaders_term() {
     assert_eq!(cluster.read_all(&["get a", "get a"]), "");
     let cluster = Cluster::new();
     let later = LogPosition { term: 2, index: 1 };
-    cluster.leaders[1].borrow_mut().set_position(Some(later));
+    cluster.leaders[1].borrow_mut().position = Some(later);
     assert_eq!(cluster.read_all(&["get a", "get a"]), "");
 }
 

@@ -18,7 +18,7 @@ use commands::{Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
 use coordinator::moves::{BATCH_BYTES, Move, move_slots};
 use coordinator::{Freshness, Host, Pool, Replicas, Round, Session, Taken, View};
-use keyspace::{Budget, Keyspace, Settings};
+use keyspace::{Budget, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
 
 const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
@@ -29,7 +29,7 @@ static USERS: LazyLock<Users> = LazyLock::new(|| Users::new(&CATALOG));
 
 /// Shards of one replica each, without a log.
 struct Cluster {
-    shards: RefCell<Vec<Keyspace>>,
+    shards: RefCell<Vec<ShardState>>,
     rng: RefCell<Rng>,
     moves: Cell<u64>,
     /// The slot map of the node that moves slots.
@@ -54,10 +54,10 @@ impl Cluster {
     /// Shard 0 owns all slots.
     fn new(seed: u64) -> Cluster {
         let keyspace = |shard| {
-            let mut keyspace = Keyspace::new(1);
+            let mut keyspace = ShardState::new(1);
             keyspace.set_stamp(NOW);
             if shard > 0 {
-                keyspace.set_empty_share(ShardId(shard));
+                keyspace.slots.set_empty(ShardId(shard));
             }
             keyspace
         };
@@ -100,7 +100,7 @@ impl Cluster {
         assert!(!moved || self.truth.borrow().owner(slot) == to);
         let shards = self.shards.borrow();
         for keyspace in &*shards {
-            mover.adopt_slots(keyspace.slot_map());
+            mover.adopt_slots(keyspace.slots.map());
         }
     }
 }
@@ -170,7 +170,7 @@ impl Clock for Stopped {
 
 impl Replicas for Node<'_> {
     type Guard<'r>
-        = &'r Keyspace
+        = &'r ShardState
     where
         Self: 'r;
     type Clock = Stopped;

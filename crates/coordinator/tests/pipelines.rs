@@ -17,7 +17,7 @@ use commands::cross::{self, Guard};
 use commands::{Reply, WriteContext, apply, eviction};
 use coordinator::acl::{Catalog, Users};
 use coordinator::{Event, Freshness, Host, Pool, Replicas, Round, Session, Taken, View};
-use keyspace::{Budget, Keyspace, Settings};
+use keyspace::{Budget, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
 
 const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
@@ -31,7 +31,7 @@ type Fault = Box<dyn Fn(&Cluster, ShardId, &str, &Commands) -> Option<Refusal>>;
 
 /// Shards of one replica each, without a log.
 struct Cluster {
-    shards: RefCell<[Keyspace; 2]>,
+    shards: RefCell<[ShardState; 2]>,
     rng: RefCell<Rng>,
     fault: Fault,
     format: Format,
@@ -44,9 +44,9 @@ struct Cluster {
 impl Cluster {
     fn new() -> Cluster {
         let keyspace = |shard| {
-            let mut keyspace = Keyspace::new(1);
+            let mut keyspace = ShardState::new(1);
             keyspace.set_stamp(NOW);
-            keyspace.set_share(ShardId(shard), 2);
+            keyspace.slots.set_initial(ShardId(shard), 2);
             keyspace
         };
         Cluster {
@@ -197,7 +197,7 @@ impl Clock for Stopped {
 }
 
 impl Replicas for Cluster {
-    type Guard<'r> = &'r Keyspace;
+    type Guard<'r> = &'r ShardState;
     type Clock = Stopped;
 
     fn shards(&self) -> u32 {
@@ -414,7 +414,7 @@ fn a_full_disk_of_a_former_owner_refuses_nothing() {
     let mut cluster = Cluster::new();
     let moved = Rc::new(SlotMap::even(2).with_owner(SlotRange::ALL, ShardId(0)));
     let routing = cluster.routing();
-    cluster.shards.get_mut()[0] = Keyspace::new(1);
+    cluster.shards.get_mut()[0] = ShardState::new(1);
     cluster.shards.get_mut()[0].set_stamp(NOW);
     // The node learns of the move while the request is in flight.
     cluster.fault = Box::new(move |cluster, shard, _, _| {

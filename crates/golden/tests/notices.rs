@@ -72,7 +72,7 @@ impl Watched {
 
 fn ours(session: &mut InProcess, args: &[Vec<u8>]) -> Vec<String> {
     session.call(args);
-    let notices = session.keyspace.take_notices().into_iter();
+    let notices = session.keyspace.events.take().into_iter();
     let notices = notices.filter(|notice| notice.event != "expired");
     let line = |notice: keyspace::Notice| {
         let key = String::from_utf8_lossy(&notice.key).into_owned();
@@ -99,7 +99,7 @@ fn calls_say_what_redis_says() {
         watched.client.call(&["FLUSHALL"]).unwrap();
         watched.client.call(&["SELECT", "0"]).unwrap();
         let mut session = InProcess::new(wall_clock());
-        session.keyspace.want_notices(Classes::ALL.with(Class::New));
+        session.keyspace.events.want(Classes::ALL.with(Class::New));
         for step in parse(&script).unwrap() {
             let Action::Call(call) = step.action else {
                 continue;

@@ -8,7 +8,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use base::{Db, Timestamp};
-use keyspace::{Expiry, Keyspace, SnapshotLoader};
+use keyspace::{Expiry, ShardState, SnapshotLoader};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -115,7 +115,7 @@ fn main() {
     });
 
     let before = resident_bytes();
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     let value = [b'x'; 64];
     bench.each("set, new", |key| {
         keyspace.set(DB, key, &value, Expiry::Clear);
@@ -195,7 +195,7 @@ fn main() {
     assert_eq!(keyspace.sweep(usize::MAX), keys as usize);
     println!("{:<34} {:>8.0} ns", "sweep", start.each(keys));
 
-    let mut hot = Keyspace::new(7);
+    let mut hot = ShardState::new(7);
     let (start, mut slowest) = (CpuTime::now(), Duration::ZERO);
     let mut last = Instant::now();
     for number in 0..keys {
@@ -229,7 +229,7 @@ fn main() {
 }
 
 /// Takes a snapshot in steps of 1 MiB and gives the keyspace that it loads.
-fn snapshot(mut keyspace: Keyspace, keys: u64) -> Keyspace {
+fn snapshot(mut keyspace: ShardState, keys: u64) -> ShardState {
     let mut chunks = Vec::new();
     let mut slowest = Duration::ZERO;
     let start = CpuTime::now();

@@ -5,10 +5,9 @@
 //!
 //! Not part of the state. Only reads use it, and a replica that has loaded a snapshot knows nothing about the time before it.
 
-use base::{Db, Timestamp};
+use base::Timestamp;
 
-use crate::keyspace::Keyspace;
-use crate::versions::{BUCKETS, Version, bucket};
+use crate::versions::BUCKETS;
 
 /// With this many marks, every other one of the older half is dropped.
 const MARKS_MAX: usize = 256;
@@ -20,10 +19,10 @@ pub(crate) struct ChangeTimes {
     now: Timestamp,
     /// Earlier stamps in ascending order, each with the number of changes by its end.
     marks: Vec<(Timestamp, u64)>,
-    /// The last removal of a key, by [`bucket`]; empty before the first.
+    /// The last removal of a key, by [`bucket`](crate::versions::bucket); empty before the first.
     removed_at: Vec<Timestamp>,
     /// The last flush, swap or arrival of slots, which counts as a change of all keys.
-    all_changed_at: Timestamp,
+    pub(crate) all_changed_at: Timestamp,
 }
 
 impl ChangeTimes {
@@ -52,47 +51,26 @@ impl ChangeTimes {
         self.all_changed_at = self.now;
     }
 
+    pub(crate) fn has_removed_after(&self, bucket: usize, time: Timestamp) -> bool {
+        self.removed_at.get(bucket).is_some_and(|at| *at > time)
+    }
+
     /// No version up to this one was drawn after `time`.
-    fn changes_by(&self, time: Timestamp) -> u64 {
+    pub(crate) fn changes_by(&self, time: Timestamp) -> u64 {
         let earlier = &self.marks[..self.marks.partition_point(|mark| mark.0 <= time)];
         earlier.last().map_or(0, |mark| mark.1)
     }
 }
 
-impl Keyspace {
-    /// As [`Keyspace::version`], for a reader whose time may be before the stamp. If the key may have changed after that time,
-    /// the version is one that [`Keyspace::is_at`] rejects.
-    pub fn version_as_of(&self, db: Db, key: &[u8], time: Timestamp) -> Version {
-        let version = self.version(db, key, time);
-        match version {
-            _ if !self.may_have_changed_after(db, key, time) => version,
-            Version::Present(_) => Version::Absent(0),
-            Version::Absent(_) => Version::Present(0),
-        }
-    }
-
-    fn may_have_changed_after(&self, db: Db, key: &[u8], time: Timestamp) -> bool {
-        let (times, place) = (&self.versions.times, self.place(key));
-        if time >= self.stamp {
-            return false;
-        }
-        let removed_at = times.removed_at.get(bucket(db, place.hash));
-        time < self.loaded_at.max(times.all_changed_at)
-            || match self.database(db).get(self.hasher, place, key) {
-                Some(entry) => self.versions.whole(entry.version()) > times.changes_by(time),
-                None => removed_at.is_some_and(|at| *at > time),
-            }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use base::Rng;
+    use base::{Db, Rng};
 
     use super::*;
+    use crate::ShardState;
     use crate::{Expiry, SnapshotLoader};
 
-    fn is_valid(keyspace: &Keyspace, key: &[u8], millis: u64) -> bool {
+    fn is_valid(keyspace: &ShardState, key: &[u8], millis: u64) -> bool {
         let (db, time) = (Db::default(), Timestamp::from_millis(millis));
         keyspace.is_at(db, key, keyspace.version_as_of(db, key, time))
     }
@@ -100,7 +78,7 @@ mod tests {
     #[test]
     fn a_reader_is_rejected_before_the_last_change_and_accepted_at_a_recent_one() {
         let (mut rng, db) = (Rng::new(1), Db::default());
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         let mut changed_at = [0; 200];
         for now in 1..3000 {
             keyspace.set_stamp(Timestamp::from_millis(now));
@@ -122,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_flush_and_a_snapshot_hide_when_keys_changed() {
-        let (mut keyspace, db) = (Keyspace::new(1), Db::default());
+        let (mut keyspace, db) = (ShardState::new(1), Db::default());
         keyspace.set_stamp(Timestamp::from_millis(10));
         keyspace.set(db, b"key", b"value", Expiry::Clear);
         keyspace.set_stamp(Timestamp::from_millis(20));

@@ -78,9 +78,58 @@ impl Import {
 
 /// The imports of a shard, by name.
 #[derive(Default)]
-pub(crate) struct Imports(BTreeMap<Vec<u8>, Import>);
+pub struct Imports(BTreeMap<Vec<u8>, Import>);
 
 impl Imports {
+    /// The import of that name, updated with what others did since it was stored; a new one if there is none.
+    pub fn get(&self, name: &[u8], keyspace: &Keyspace) -> Import {
+        let mut import = self.0.get(name).cloned().unwrap_or_default();
+        for db in Db::all() {
+            let (written, flushed) = keyspace.versions.marks(db);
+            let bit = 1 << db.number();
+            if import.written & bit != 0 && flushed != import.flushed[usize::from(db.number())] {
+                import.token.clear();
+                import.position.clear();
+            }
+            if keyspace.len(db) == 0 {
+                import.foreign &= !bit;
+            } else if written > import.seen {
+                import.foreign |= bit;
+            }
+        }
+        import.is_stale |= import.held_until <= keyspace.stamp
+            && import.next_expiry.is_some_and(|at| at <= keyspace.stamp);
+        import
+    }
+
+    /// Stores an import. The writes after `before` changes count as its own.
+    pub(crate) fn store(
+        &mut self,
+        name: &[u8],
+        mut import: Import,
+        keyspace: &Keyspace,
+        before: u64,
+    ) {
+        for db in Db::all() {
+            let (written, flushed) = keyspace.versions.marks(db);
+            import.written |= u16::from(written > before) << db.number();
+            import.flushed[usize::from(db.number())] = flushed;
+        }
+        (import.seen, import.next_expiry) = (keyspace.changes(), keyspace.next_expiry());
+        if self.0.len() >= IMPORTS_MAX && !self.0.contains_key(name) {
+            let oldest = self.0.iter().min_by_key(|(_, import)| import.held_until);
+            let oldest = oldest.map(|(name, _)| name.clone()).unwrap_or_default();
+            self.0.remove(&oldest);
+        }
+        self.0.insert(name.to_vec(), import);
+    }
+
+    /// No sweep removes anything before this time.
+    pub fn expiry_held_until(&self) -> Timestamp {
+        let holds = self.0.values().map(|import| import.held_until);
+        holds.max().unwrap_or(Timestamp::ZERO)
+    }
+
     /// No importer can go on where it was.
     pub(crate) fn invalidate(&mut self) {
         for import in self.0.values_mut() {
@@ -89,8 +138,10 @@ impl Imports {
         }
     }
 
-    /// Appends nothing if there are none. Numbers and lengths are varints.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    /// Empty if there are none. Numbers and lengths are varints.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        let out = &mut encoded;
         for (name, import) in &self.0 {
             for bytes in [name, &import.token, &import.position] {
                 varint::put_bytes(out, bytes);
@@ -115,6 +166,7 @@ impl Imports {
                 varint::put_bytes(out, key);
             }
         }
+        encoded
     }
 
     pub(crate) fn decode(mut bytes: &[u8]) -> Result<Imports, VarintError> {
@@ -147,67 +199,5 @@ impl Imports {
             imports.0.insert(name, import);
         }
         Ok(imports)
-    }
-}
-
-impl Keyspace {
-    /// The import of that name, updated with what others did since it was stored; a new one if there is none.
-    pub fn import(&self, name: &[u8]) -> Import {
-        let mut import = self.imports.0.get(name).cloned().unwrap_or_default();
-        for db in Db::all() {
-            let (written, flushed) = self.versions.marks(db);
-            let bit = 1 << db.number();
-            if import.written & bit != 0 && flushed != import.flushed[usize::from(db.number())] {
-                import.token.clear();
-                import.position.clear();
-            }
-            if self.len(db) == 0 {
-                import.foreign &= !bit;
-            } else if written > import.seen {
-                import.foreign |= bit;
-            }
-        }
-        import.is_stale |= import.held_until <= self.stamp
-            && import.next_expiry.is_some_and(|at| at <= self.stamp);
-        import
-    }
-
-    /// Runs `act` on the import of that name and stores it; the writes in between count as the import's own.
-    pub fn change_import<R>(
-        &mut self,
-        name: &[u8],
-        act: impl FnOnce(&mut Keyspace, &mut Import) -> R,
-    ) -> R {
-        let (mut import, before) = (self.import(name), self.versions.changes());
-        let result = act(self, &mut import);
-        for db in Db::all() {
-            let (written, flushed) = self.versions.marks(db);
-            import.written |= u16::from(written > before) << db.number();
-            import.flushed[usize::from(db.number())] = flushed;
-        }
-        (import.seen, import.next_expiry) = (self.versions.changes(), self.next_expiry());
-        let imports = &mut self.imports.0;
-        if imports.len() >= IMPORTS_MAX && !imports.contains_key(name) {
-            let oldest = imports.iter().min_by_key(|(_, import)| import.held_until);
-            let oldest = oldest.map(|(name, _)| name.clone()).unwrap_or_default();
-            imports.remove(&oldest);
-        }
-        imports.insert(name.to_vec(), import);
-        result
-    }
-
-    /// No sweep removes anything before this time.
-    pub fn expiry_held_until(&self) -> Timestamp {
-        let holds = self.imports.0.values().map(|import| import.held_until);
-        holds.max().unwrap_or(Timestamp::ZERO)
-    }
-
-    /// Runs `act` with an earlier stamp, at which keys that have expired since are live again.
-    pub fn backdated<R>(&mut self, stamp: Timestamp, act: impl FnOnce(&mut Keyspace) -> R) -> R {
-        let now = self.stamp;
-        self.stamp = stamp.min(now);
-        let result = act(self);
-        self.stamp = now;
-        result
     }
 }

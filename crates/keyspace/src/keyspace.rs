@@ -4,16 +4,10 @@ use std::sync::atomic::AtomicUsize;
 
 use base::{Db, Feature, Format, Rng, Slot, Timestamp};
 
-use crate::figures::{Figures, Lookups};
-use crate::imports::Imports;
-use crate::locks::Locks;
+use crate::events::Events;
 use crate::memory::budget::Budget;
 use crate::memory::eviction::Eviction;
-use crate::moves::Staging;
-use crate::notices::Notices;
-use crate::scripts::Scripts;
-use crate::settings::Settings;
-use crate::share::Share;
+use crate::metrics::Lookups;
 use crate::snapshot::Snapshot;
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Item};
@@ -22,7 +16,7 @@ use crate::types::limits::Limits;
 use crate::undo::Undo;
 use crate::versions::Versions;
 
-/// All slots and databases of a shard; see the crate.
+/// The keys and values of a shard, in all slots and databases. It is one part of a [`ShardState`](crate::ShardState).
 pub struct Keyspace {
     pub(crate) hasher: Hasher,
     pub(crate) stamp: Timestamp,
@@ -45,7 +39,6 @@ pub struct Keyspace {
     pub(crate) discarded: Vec<Item>,
     /// What those take that were removed by entries.
     pub(crate) discarded_bytes: usize,
-    pub(crate) settings: Settings,
     /// As the settings say.
     pub(crate) limits: Limits,
     /// Likewise.
@@ -60,23 +53,14 @@ pub struct Keyspace {
     pub(crate) is_over_budget: bool,
     /// Not part of the state: each entry takes it. See [`Keyspace::take_scheduled_fields`].
     pub(crate) scheduled_fields: usize,
-    /// How many keys were evicted. Not part of the state.
-    pub(crate) evicted: u64,
+    /// The memory that prepared transactions have reserved. Budgets count it as used.
+    pub(crate) reserved_bytes: usize,
     pub(crate) versions: Versions,
-    pub(crate) scripts: Scripts,
-    pub(crate) share: Share,
-    pub(crate) staging: Staging,
-    pub(crate) imports: Imports,
-    pub(crate) locks: Locks,
-    /// Not part of the state.
-    pub(crate) position: Option<crate::LogPosition>,
     /// Not part of the state.
     pub(crate) loaded_at: Timestamp,
     pub(crate) undo: Undo,
     /// Not part of the state.
-    pub(crate) notices: Notices,
-    /// Nor are these.
-    pub(crate) figures: Figures,
+    pub events: Events,
 }
 
 /// What was removed and is large. Dropping it frees the memory, which takes long where much was there; it
@@ -113,22 +97,23 @@ impl Discarded {
 
 const _: () = {
     const fn is_send_and_sync<T: Send + Sync>() {}
-    is_send_and_sync::<Keyspace>();
+    is_send_and_sync::<crate::ShardState>();
     is_send_and_sync::<Discarded>();
     is_send_and_sync::<Entry<'_>>();
 };
 
 /// A SCAN cursor is a slot and this many of the first bits of a hash. All in all it has 53 bits, for
 /// some clients keep cursors in a double.
-const CURSOR_HASH_BITS: u32 = 39;
+pub(crate) const CURSOR_HASH_BITS: u32 = 39;
 
 /// After this many draws of expired keys, [`Keyspace::random`] takes the next live one.
 const RANDOM_DRAWS: u64 = 64;
 
+/// The expiries of so many keys stand for those of a database.
+const TTL_SAMPLE: usize = 1000;
+
 impl Keyspace {
-    /// An empty keyspace. The seed decides the order of its walks and stands in its snapshots; keys
-    /// that collide cannot be made without knowing it.
-    pub fn new(hash_seed: u64) -> Keyspace {
+    pub(crate) fn new(hash_seed: u64) -> Keyspace {
         Keyspace {
             hasher: Hasher { seed: hash_seed },
             stamp: Timestamp::ZERO,
@@ -142,7 +127,6 @@ impl Keyspace {
             leftovers: Vec::new(),
             discarded: Vec::new(),
             discarded_bytes: 0,
-            settings: Settings::default(),
             limits: Limits::default(),
             eviction: Eviction::default(),
             full: false,
@@ -150,18 +134,11 @@ impl Keyspace {
             free_memory: AtomicUsize::new(usize::MAX),
             is_over_budget: false,
             scheduled_fields: 0,
-            evicted: 0,
+            reserved_bytes: 0,
             versions: Versions::default(),
-            scripts: Scripts::default(),
-            share: Share::default(),
-            staging: Staging::default(),
-            imports: Imports::default(),
-            locks: Locks::default(),
-            position: None,
             loaded_at: Timestamp::ZERO,
             undo: Undo::default(),
-            notices: Notices::default(),
-            figures: Figures::default(),
+            events: Events::default(),
         }
     }
 
@@ -170,28 +147,9 @@ impl Keyspace {
         self.format
     }
 
-    /// An entry of that format begins.
-    pub fn set_format(&mut self, format: Format) {
-        (self.logged_format, self.is_applying) = (format, true);
-        self.follow_format(format);
-    }
-
-    /// The entry has ended.
-    pub fn reset_format(&mut self) {
-        self.is_applying = false;
-        self.follow_format(Format::LATEST);
-    }
-
     /// Whether an entry has begun and not ended, so that commands must have the same results on all replicas.
     pub fn is_applying(&self) -> bool {
         self.is_applying
-    }
-
-    fn follow_format(&mut self, format: Format) {
-        if format != self.format {
-            self.scripts.forget_functions();
-        }
-        self.format = format;
     }
 
     /// The shard's time: the latest stamp of an entry, or of a transaction or move that it has taken part in. Part of the state.
@@ -291,7 +249,9 @@ impl Keyspace {
 
     #[inline]
     pub(crate) fn live(&self, db: Db, key: &[u8], now: Timestamp) -> Option<Entry<'_>> {
-        let entry = self.database(db).get(self.hasher, self.place(key), key)?;
+        let entry = self
+            .database(db)
+            .get(self.hasher, self.hasher.locate(key), key)?;
         entry.is_live(now).then_some(entry)
     }
 
@@ -324,52 +284,6 @@ impl Keyspace {
         } else {
             None
         }
-    }
-
-    /// Visits about `count` entries of a database from a cursor on, and gives the cursor to go on from; 0
-    /// stands for the start and for the end. Entries that were there from the first call to the last are
-    /// visited exactly once if none has been renamed; the walk is in the order of (slot, hash), which
-    /// no growth changes. Expired entries are passed over but count as work.
-    ///
-    /// A call stops where the shard's range of slots ends, and before slots that are leaving: the cursor then points there.
-    pub fn scan(
-        &self,
-        db: Db,
-        cursor: u64,
-        count: usize,
-        now: Timestamp,
-        visit: &mut dyn FnMut(Entry<'_>),
-    ) -> u64 {
-        let Some(start) = Keyspace::slot_of_cursor(cursor) else {
-            return 0;
-        };
-        let leaving = self.locks.leaving().map(|(range, _)| range.first);
-        let ends = leaving.chain(self.slot_map().range_at(start).next());
-        let end = ends.filter(|end| *end > start).min();
-        let tables = self.database(db).slots_from(start.index());
-        let mut low = cursor << (u64::BITS - CURSOR_HASH_BITS);
-        let mut work = 0;
-        let mut last = None;
-        for (slot, table) in tables.take_while(|(slot, _)| end.is_none_or(|end| *slot < end)) {
-            if slot != start {
-                low = 0;
-            }
-            for (_, item) in table.table.range(self.hasher, low, u64::MAX) {
-                let entry = item.occupied();
-                let hash = self.hasher.hash(entry.key());
-                let position = Keyspace::cursor_at(slot) | hash >> (u64::BITS - CURSOR_HASH_BITS);
-                // Entries that share a position share a call, or a cursor could not tell them apart.
-                if work >= count.max(1) && last != Some(position) {
-                    return position;
-                }
-                work += 1;
-                last = Some(position);
-                if entry.is_live(now) {
-                    visit(entry);
-                }
-            }
-        }
-        end.map_or(0, Keyspace::cursor_at)
     }
 
     /// Visits every entry of a database, in the order of (slot, hash).
@@ -426,27 +340,26 @@ impl Keyspace {
         self.database(db).expiring_len()
     }
 
-    /// The memory in use, in bytes, by the allocator's size classes. Not part of the state: it depends on
-    /// how tables and strings came to their size. It includes what prepared transactions have reserved.
-    pub fn memory_used(&self) -> usize {
-        let databases = self.databases.iter();
-        size_of::<Keyspace>()
-            + databases.map(Database::memory_used).sum::<usize>()
-            + self.scripts.memory_used()
-            + self.locks.reserved_bytes()
-            + self.staging.bytes()
-            + self.retained_bytes()
+    /// The average time that keys with an expiry have left, in milliseconds: exactly for few of them, and of those in
+    /// the first slots, which are as good as any others, for many.
+    pub fn average_ttl_millis(&self, db: Db, now: Timestamp) -> u64 {
+        let (mut count, mut sum) = (0, 0_u128);
+        for (_, table) in self.database(db).slots_from(0) {
+            for expires_at in table.expiries() {
+                count += 1;
+                sum += expires_at.since(now).as_millis();
+            }
+            if count >= TTL_SAMPLE {
+                break;
+            }
+        }
+        u64::try_from(sum / (count.max(1) as u128)).unwrap_or(u64::MAX)
     }
 
-    /// The part of [`Keyspace::memory_used`] that is deleted or overwritten, and only kept for a snapshot or not freed since.
+    /// The part of [`memory_used`](crate::ShardState::memory_used) that is deleted or overwritten, and only kept for a snapshot or not freed since.
     pub fn retained_bytes(&self) -> usize {
         let leftovers: usize = self.leftovers.iter().map(Database::memory_used).sum();
         leftovers + self.snapshot.as_deref().map_or(0, Snapshot::memory_used)
-    }
-
-    /// The rest of [`Keyspace::memory_used`], to which `maxmemory` applies.
-    pub fn live_bytes(&self) -> usize {
-        self.memory_used() - self.retained_bytes()
     }
 
     /// The earliest `expires_at` among all keys and hash fields, leaving out those that no sweep will remove.

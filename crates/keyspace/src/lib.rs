@@ -1,7 +1,10 @@
-//! The keyspace: what a shard holds, as a pure function of what was applied to it.
+//! The state of a shard, as a pure function of what was applied to it.
+//!
+//! A [`ShardState`] consists of a [`Keyspace`], which is the keys and values, and of [`Locks`], [`Scripts`], [`Settings`],
+//! [`Imports`], [`SlotOwnership`] and the [`Staging`] of moves.
 //!
 //! It reads no clock and draws no randomness: writes are judged at the stamp of the log entry that is
-//! being applied, reads at the time that the reader hands in. Two keyspaces to which the same was
+//! being applied, reads at the time that the reader hands in. Two states to which the same was
 //! applied are equal, whatever snapshots one of them went through.
 //!
 //! From the outside in: a [`Keyspace`] has a `Database` for each number of SELECT; a database has a
@@ -19,21 +22,19 @@
 //! Left out: what commands mean (`commands`), where snapshots go and when (`shard`).
 
 mod change_times;
-mod figures;
+mod events;
 mod imports;
 mod keyspace;
 mod locks;
 mod memory;
+mod metrics;
 mod moves;
-mod notices;
-mod position;
+mod ownership;
 mod scripts;
 mod settings;
-mod share;
-mod slot_sizes;
 mod snapshot;
+mod state;
 mod tables;
-mod tentative;
 mod trial;
 mod types;
 mod undo;
@@ -43,8 +44,11 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub use figures::{CallCounts, Lookups, ScriptCalls};
-pub use imports::Import;
+pub use events::{
+    ALL_CHANGED, CLIENT_EVENT, Class, Classes, Events, FieldNames, Notice, REPLICA_GONE,
+    called_args, noticed_client,
+};
+pub use imports::{Import, Imports};
 pub use keyspace::{Discarded, Keyspace};
 pub use locks::{
     Claim, Decision, Holder, Locks, Mode, RESERVED_BYTES_MAX, ShardLimit, TransactionId,
@@ -52,17 +56,15 @@ pub use locks::{
 pub use memory::access::NoTouch;
 pub use memory::budget::Budget;
 pub use memory::eviction::{Among, Coldness, Eviction, Policy, Relief};
-pub use moves::{Departure, PageCursor, Pages};
-pub use notices::{
-    ALL_CHANGED, CLIENT_EVENT, Class, Classes, FieldNames, Notice, REPLICA_GONE, called_args,
-    noticed_client,
-};
-pub use position::LogPosition;
-pub use scripts::{Digest, FunctionIndex, ListFunctions};
+pub use metrics::{CallCounts, Lookups, Metrics, ScriptCalls};
+pub use moves::{Departure, PageCursor, Pages, Staging};
+pub use ownership::SlotOwnership;
+pub use scripts::{Digest, FunctionIndex, ListFunctions, Scripts};
 pub use settings::{Settings, SettingsFull};
 pub use snapshot::digest::StateDigest;
 pub use snapshot::loader::{SnapshotError, SnapshotLoader};
 pub use snapshot::scan::{Fragment, Scanned, scan_snapshot};
+pub use state::{LogPosition, ShardState};
 pub use tables::deadlines::FIELD_EXPIRY_MAX;
 pub use tables::entry::Entry;
 pub use tables::hasher::{Located, Reuse};

@@ -8,8 +8,6 @@ use std::sync::Arc;
 
 use base::{ShardId, Slot, SlotRange, Timestamp, varint};
 
-use crate::keyspace::Keyspace;
-
 /// The most that a transaction reserves, so that no sum overflows.
 pub const RESERVED_BYTES_MAX: u64 = 1 << 40;
 
@@ -204,7 +202,6 @@ pub struct Locks {
     positions: BTreeMap<TransactionId, u64>,
     by_key: BTreeMap<Vec<u8>, BTreeMap<u64, Mode>>,
     of_all: BTreeMap<u64, Mode>,
-    reserved_bytes: usize,
     of_slots: BTreeMap<u64, SlotRange>,
     /// The decisions that are not forgotten yet.
     pub decisions: BTreeMap<TransactionId, Decision>,
@@ -224,12 +221,6 @@ impl Locks {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.holders.is_empty()
-    }
-
-    /// The sum of [`Holder::reserved_bytes`].
-    #[inline]
-    pub fn reserved_bytes(&self) -> usize {
-        self.reserved_bytes
     }
 
     /// The transactions, in order of arrival.
@@ -328,8 +319,8 @@ impl Locks {
             .copied()
     }
 
-    /// Adds a transaction behind all others. One that is here keeps its position, gains the locks and stages other commands.
-    pub fn insert(&mut self, holder: Holder) {
+    /// See [`ShardState::lock`](crate::ShardState::lock). Returns what the transaction had reserved before.
+    pub(crate) fn insert(&mut self, holder: Holder) -> usize {
         let next = self
             .holders
             .last_key_value()
@@ -343,7 +334,6 @@ impl Locks {
             let held = locks.entry(position).or_insert(mode);
             *held = mode.max(*held);
         }
-        self.reserved_bytes += holder.reserved_bytes;
         if let Some(range) = holder.claim.slots {
             self.of_slots.insert(position, range);
         }
@@ -356,10 +346,12 @@ impl Locks {
                 }
                 earlier.claim.all = earlier.claim.all.max(holder.claim.all);
                 earlier.staged = holder.staged;
-                self.reserved_bytes -=
-                    std::mem::replace(&mut earlier.reserved_bytes, holder.reserved_bytes);
+                std::mem::replace(&mut earlier.reserved_bytes, holder.reserved_bytes)
             }
-            None => drop(self.holders.insert(position, holder)),
+            None => {
+                self.holders.insert(position, holder);
+                0
+            }
         }
     }
 
@@ -372,12 +364,10 @@ impl Locks {
             .is_some()
     }
 
-    /// Releases the locks of a transaction.
-    pub fn remove(&mut self, id: TransactionId) -> Option<Holder> {
+    pub(crate) fn remove(&mut self, id: TransactionId) -> Option<Holder> {
         let position = self.positions.remove(&id)?;
         let holder = self.holders.remove(&position)?;
         self.of_all.remove(&position);
-        self.reserved_bytes -= holder.reserved_bytes;
         self.of_slots.remove(&position);
         for key in holder.claim.keys.keys() {
             let locks = self
@@ -449,18 +439,20 @@ impl Locks {
         let bytes = &mut record;
         match bytes.split_off_first()? {
             0 => self.epoch = number(bytes)?,
-            1 => self.insert(Holder {
-                id: TransactionId::decode(bytes)?,
-                since: Timestamp::from_millis(number(bytes)?),
-                timeout_ms: number(bytes)?,
-                renewals: number(bytes)?,
-                reserved_bytes: number(bytes)
-                    .filter(|bytes| *bytes <= RESERVED_BYTES_MAX)?
-                    .try_into()
-                    .ok()?,
-                claim: Claim::decode(bytes)?,
-                staged: std::mem::take(bytes).into(),
-            }),
+            1 => {
+                _ = self.insert(Holder {
+                    id: TransactionId::decode(bytes)?,
+                    since: Timestamp::from_millis(number(bytes)?),
+                    timeout_ms: number(bytes)?,
+                    renewals: number(bytes)?,
+                    reserved_bytes: number(bytes)
+                        .filter(|bytes| *bytes <= RESERVED_BYTES_MAX)?
+                        .try_into()
+                        .ok()?,
+                    claim: Claim::decode(bytes)?,
+                    staged: std::mem::take(bytes).into(),
+                });
+            }
             2 => {
                 while !bytes.is_empty() {
                     let id = TransactionId::decode(bytes)?;
@@ -491,38 +483,12 @@ fn shard(bytes: &mut &[u8]) -> Option<ShardId> {
     number(bytes)?.try_into().ok().map(ShardId)
 }
 
-impl Keyspace {
-    /// The transactions that span shards.
-    #[inline]
-    pub fn locks(&self) -> &Locks {
-        &self.locks
-    }
-
-    /// The same, to be changed. Format 1 cannot hold any.
-    pub fn locks_mut(&mut self) -> &mut Locks {
-        &mut self.locks
-    }
-
-    /// Runs `act` with another time than the stamp. No key that it uses may have been removed for expiring after that time.
-    pub fn at_time<R>(&mut self, time: Timestamp, act: impl FnOnce(&mut Keyspace) -> R) -> R {
-        let stamp = std::mem::replace(&mut self.stamp, time);
-        let result = act(self);
-        self.stamp = stamp;
-        result
-    }
-
-    /// Whether a sweep at `now` would remove something.
-    pub fn can_sweep(&self, now: Timestamp) -> bool {
-        let until = self.locks.sweep_horizon().unwrap_or(now);
-        self.expiry_held_until() <= now && self.next_expiry().is_some_and(|next| next <= until)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use base::Db;
 
     use super::*;
+    use crate::ShardState;
     use crate::{Expiry, SnapshotLoader};
 
     fn id(nonce: u64) -> TransactionId {
@@ -587,13 +553,13 @@ mod tests {
 
     #[test]
     fn a_snapshot_holds_locks_and_decisions() {
-        let mut keyspace = Keyspace::new(1);
-        let locks = keyspace.locks_mut();
-        locks.insert(holder(1, &[(Some("a"), Mode::Exclusive)]));
-        locks.insert(holder(
+        let mut keyspace = ShardState::new(1);
+        keyspace.lock(holder(1, &[(Some("a"), Mode::Exclusive)]));
+        keyspace.lock(holder(
             2,
             &[(Some("b"), Mode::Exclusive), (None, Mode::Shared)],
         ));
+        let locks = &mut keyspace.locks;
         locks.decisions.insert(
             id(3),
             Decision {
@@ -611,22 +577,20 @@ mod tests {
         while !keyspace.snapshot_step(1, &mut bytes) {}
         let mut loader = SnapshotLoader::new();
         loader.feed(&bytes).unwrap();
-        assert_eq!(loader.finish().unwrap().locks(), keyspace.locks());
+        assert_eq!(loader.finish().unwrap().locks, keyspace.locks);
     }
 
     #[test]
     fn a_key_stays_while_a_transaction_may_run_before_its_expiry() {
-        let (mut keyspace, db) = (Keyspace::new(1), Db::default());
+        let (mut keyspace, db) = (ShardState::new(1), Db::default());
         keyspace.set(db, b"a", b"1", Expiry::At(Timestamp::from_millis(150)));
-        keyspace
-            .locks_mut()
-            .insert(holder(1, &[(Some("a"), Mode::Exclusive)]));
+        keyspace.lock(holder(1, &[(Some("a"), Mode::Exclusive)]));
         keyspace.set_stamp(Timestamp::from_millis(200));
         assert_eq!(keyspace.sweep(10), 0);
         assert!(keyspace.at_time(Timestamp::from_millis(120), |keyspace| {
             keyspace.entry(db, b"a").is_some()
         }));
-        keyspace.locks_mut().remove(id(1));
+        keyspace.unlock(id(1));
         assert_eq!(keyspace.sweep(10), 1);
     }
 }

@@ -10,33 +10,48 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::{Db, ShardId, SlotMap, SlotRange, Timestamp, varint};
+use base::{Db, ShardId, Slot, SlotMap, SlotRange, Timestamp, varint};
 
+use pages::Decoded;
 pub use pages::PageCursor;
 
-use crate::keyspace::Keyspace;
-use crate::tables::entry::Item;
-use crate::tables::places::Placed;
+use crate::ShardState;
 use crate::versions::History;
 
 /// The size of a slot with more keys is estimated from this many.
 const SAMPLE_KEYS: usize = 4096;
+/// The same for the plan of a resize. A table's entries are in the order of their hashes, so its first ones are a random sample.
+const SAMPLE_ENTRIES: usize = 64;
 
 /// The pages of one attempt to move slots here. Part of the state.
 #[derive(Default)]
-pub(crate) struct Staging {
+pub struct Staging {
     /// The attempt's nonce, little-endian, and then the pages; empty without an attempt. Snapshots have a slice for each.
     pub(crate) records: Vec<Arc<[u8]>>,
     bytes: usize,
 }
 
 impl Staging {
+    /// Stages the page of that number. Page 0 replaces the pages of any other attempt. False if earlier ones are missing.
+    pub fn stage(&mut self, nonce: u64, number: usize, page: &[u8]) -> bool {
+        if number == 0 {
+            *self = Staging::default();
+            self.push(&nonce.to_le_bytes());
+        }
+        let is_next = self.pages_of(nonce) == number;
+        if is_next {
+            self.push(page);
+        }
+        is_next
+    }
+
     pub(crate) fn push(&mut self, record: &[u8]) {
         self.bytes += record.len();
         self.records.push(record.into());
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    /// The size of the staged pages.
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 
@@ -100,7 +115,7 @@ pub struct Pages<'p> {
     pub last: &'p [u8],
 }
 
-impl Keyspace {
+impl ShardState {
     /// The longest start of `range` with at most `limit_bytes` of data, but at least one slot; and about how much data that is.
     pub fn batch_of(&self, range: SlotRange, limit_bytes: usize) -> (SlotRange, usize) {
         let (mut batch, mut total) = (range, 0);
@@ -130,39 +145,17 @@ impl Keyspace {
         of_all.map(|(_, slot)| slot.table.len()).sum()
     }
 
-    /// A key that changes later gets a higher version than this.
-    pub fn last_version(&self) -> u64 {
-        self.versions.changes()
-    }
-
     /// What the target of a move of these slots needs beside the keys.
     pub fn departure(&self, range: SlotRange) -> Departure {
         Departure {
             range,
             time: self.stamp,
             // Libraries that were never copied have no generation yet.
-            libraries: (self.libraries_generation()).max((!self.libraries().is_empty()).into()),
+            libraries: (self.scripts.generation())
+                .max((!self.scripts.libraries().is_empty()).into()),
             history: self.versions.history(range),
-            slots: self.slot_map().clone(),
+            slots: self.slots.map().clone(),
         }
-    }
-
-    /// Stages the page of that number. Page 0 replaces the pages of any other attempt. False if earlier ones are missing.
-    pub fn stage_page(&mut self, nonce: u64, number: usize, page: &[u8]) -> bool {
-        if number == 0 {
-            self.staging = Staging::default();
-            self.staging.push(&nonce.to_le_bytes());
-        }
-        let is_next = self.staging.pages_of(nonce) == number;
-        if is_next {
-            self.staging.push(page);
-        }
-        is_next
-    }
-
-    /// The size of the staged pages.
-    pub fn staged_bytes(&self) -> usize {
-        self.staging.bytes
     }
 
     /// Takes over slots that this shard does not own, and returns the number of their keys. `None` if the pages are incomplete;
@@ -173,11 +166,11 @@ impl Keyspace {
             return None;
         }
         let mut staged = staging.records.into_iter().skip(1).take(pages.staged);
-        let early = self.decode_pages(range, staged.by_ref().take(pages.early))?;
-        let last = self.decode_pages(range, staged.chain([pages.last.into()]))?;
+        let early = Decoded::of(self, range, staged.by_ref().take(pages.early))?;
+        let last = Decoded::of(self, range, staged.chain([pages.last.into()]))?;
         let mut kept: BTreeSet<(Db, u64)> = last.kept.into_iter().collect();
         let mut items = early.items;
-        items.retain(|(db, item)| kept.remove(&(*db, self.identity(item.occupied()))));
+        items.retain(|(db, item)| kept.remove(&(*db, pages::identity(self, item.occupied()))));
         if !kept.is_empty() || last.has_gaps {
             return None;
         }
@@ -186,32 +179,14 @@ impl Keyspace {
         self.catch_up(departure.time);
         self.versions.inherit(range, &departure.history);
         // In format 2 this shard's time may still be behind: what has expired at the source must not come back.
-        self.at_time(departure.time.max(self.stamp), |keyspace| {
+        self.at_time(departure.time.max(self.stamp), |state| {
             for (db, item) in items {
-                keyspace.insert_moved(db, item);
+                state.insert_moved(db, item);
             }
         });
-        let moved = departure.slots.with_owner(range, self.shard());
-        self.change_owners(self.slot_map().merged_within(range, &moved));
+        let moved = departure.slots.with_owner(range, self.slots.shard());
+        self.change_owners(self.slots.map().merged_within(range, &moved));
         Some(count)
-    }
-
-    fn insert_moved(&mut self, db: Db, item: Item) {
-        let (hasher, place, entry) = (self.hasher, self.place(item.key()), item.occupied());
-        self.versions.note_arrival(db);
-        if !entry.is_live(self.stamp) {
-            self.notices.entry_expired(db, entry, self.stamp);
-            self.versions.note_removal(db, place.hash, entry.version());
-            return self.drop_item(item);
-        }
-        let has_expired_field = (entry.first_field_expiry()).is_some_and(|at| at <= self.stamp);
-        let database = self.database_mut(db);
-        if let Err(spot) = database.find(hasher, place, item.key()) {
-            let spot = database.insert(hasher, place, spot, item);
-            if has_expired_field {
-                self.sweep_hash(db, place, spot, usize::MAX);
-            }
-        }
     }
 
     /// Gives slots away: removes their keys without any notification. Blocked clients look at their keys again.
@@ -230,13 +205,25 @@ impl Keyspace {
             }
         }
         self.versions.note_departure();
-        self.notices.touch_all();
-        self.change_owners(self.slot_map().with_owner(range, to));
+        self.events.touch_all();
+        self.change_owners(self.slots.map().with_owner(range, to));
     }
 
     fn change_owners(&mut self, slots: SlotMap) {
         // An import's position says which writes this shard has applied to the slots that it owned then.
         self.imports.invalidate();
-        self.share.set_map(slots);
+        self.slots.set_map(slots);
+    }
+
+    /// The estimated memory of a slot in all databases, and the number of entries that were looked at.
+    pub fn slot_bytes(&self, slot: Slot) -> (usize, usize) {
+        let tables = Db::all().filter_map(|db| Some(&self.database(db).slot(slot)?.table));
+        tables.fold((0, 0), |(bytes, visited), table| {
+            let sample = table.iter().take(SAMPLE_ENTRIES);
+            let sampled: usize = sample.map(|item| item.occupied().memory_bytes()).sum();
+            let count = table.len().min(SAMPLE_ENTRIES);
+            let entries = sampled * table.len() / count.max(1);
+            (bytes + entries + table.bytes(), visited + count)
+        })
     }
 }

@@ -6,14 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use crate::keyspace::Keyspace;
+use base::Timestamp;
+
+use crate::ShardState;
 use crate::snapshot::encoding::{decode_length, encode_length, take};
 
 /// The name of a script.
 pub type Digest = [u8; 20];
 
 /// The names of the functions that a library registers, given its name and text; `None` if it does not load in the current format.
-pub type ListFunctions = fn(&[u8], &Arc<[u8]>, &Keyspace) -> Option<Vec<Vec<u8>>>;
+pub type ListFunctions = fn(&[u8], &Arc<[u8]>, &ShardState) -> Option<Vec<Vec<u8>>>;
 
 /// Finds libraries by the names of their functions, in any case.
 #[derive(Clone, Default)]
@@ -75,14 +77,14 @@ const BYTES: usize = 64 << 20;
 /// What a text takes beside its bytes.
 const OVERHEAD: usize = 128;
 
-/// See the module.
+/// The cached scripts and the function libraries of a shard.
 #[derive(Clone, Default)]
-pub(crate) struct Scripts {
+pub struct Scripts {
     scripts: BTreeMap<Digest, Script>,
     /// The scripts that are not loaded, by [`Script::used`]: the order of eviction.
     called: BTreeMap<u64, Digest>,
     libraries: BTreeMap<Vec<u8>, Arc<[u8]>>,
-    /// See [`Keyspace::libraries_generation`].
+    /// See [`Scripts::generation`].
     generation: u64,
     /// How often a script was kept or used: who was last has the greatest number.
     uses: u64,
@@ -213,6 +215,124 @@ impl Scripts {
         }
         Ok(())
     }
+
+    /// The text of a script.
+    pub fn get(&self, digest: &Digest) -> Option<&Arc<[u8]>> {
+        self.scripts.get(digest).map(|script| &script.text)
+    }
+
+    /// Each script with its digest, and whether it was loaded rather than called.
+    pub fn cached(&self) -> impl Iterator<Item = (&Digest, bool, &[u8])> {
+        let scripts = self.scripts.iter();
+        scripts.map(|(digest, script)| (digest, script.is_loaded, &*script.text))
+    }
+
+    /// How many scripts are known.
+    pub fn count(&self) -> usize {
+        self.scripts.len()
+    }
+
+    /// Notes that a script is used, so that others give way before it.
+    pub fn note_use(&mut self, digest: &Digest) {
+        if let Some(script) = self.scripts.get_mut(digest)
+            && !script.is_loaded
+        {
+            self.uses += 1;
+            self.called.remove(&script.used);
+            self.called.insert(self.uses, *digest);
+            script.used = self.uses;
+        }
+    }
+
+    /// Keeps a script that came with a call, as long as there is room.
+    pub fn keep_called(&mut self, digest: Digest, text: &[u8]) {
+        if self.scripts.contains_key(&digest) {
+            return self.note_use(&digest);
+        }
+        if self.called.len() >= CALLED {
+            self.drop_oldest();
+        }
+        if self.make_room(text.len()) {
+            self.add(digest, text.into(), false);
+        }
+    }
+
+    /// Keeps a script until all are forgotten; false if there is no room for it.
+    pub fn keep_loaded(&mut self, digest: Digest, text: &[u8]) -> bool {
+        if let Some(script) = self.scripts.get_mut(&digest) {
+            self.called.remove(&script.used);
+            script.is_loaded = true;
+            return true;
+        }
+        let has_room = self.make_room(text.len());
+        if has_room {
+            self.add(digest, text.into(), true);
+        }
+        has_room
+    }
+
+    /// Forgets all scripts, but not the libraries.
+    pub fn forget(&mut self) {
+        self.called.clear();
+        let scripts = std::mem::take(&mut self.scripts);
+        let sizes = scripts.values().map(|script| script.text.len() + OVERHEAD);
+        self.bytes -= sizes.sum::<usize>();
+    }
+
+    /// The libraries with their texts, by name.
+    pub fn libraries(&self) -> &BTreeMap<Vec<u8>, Arc<[u8]>> {
+        &self.libraries
+    }
+
+    /// Orders the copies of shard 0's libraries; 0 until one was made, and raised by every change from then on.
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Starts a new generation unless the current one is above `floor`.
+    pub fn raise_generation(&mut self, floor: u64, now: Timestamp) {
+        if self.generation <= floor {
+            // With the time in it, a generation that was lost in a power failure is not used again.
+            self.generation = floor.max(now.millis()).saturating_add(1);
+        }
+    }
+
+    /// Replaces all libraries if `generation` is later. Shard 0 has accepted them, so the size limit cannot refuse them here.
+    pub fn adopt_libraries(&mut self, generation: u64, libraries: BTreeMap<Vec<u8>, Arc<[u8]>>) {
+        if generation > self.generation {
+            self.bytes = self.bytes - self.library_bytes + size(libraries.values());
+            self.generation = generation;
+            self.replace_libraries(libraries);
+            self.make_room(0);
+        }
+    }
+
+    /// The memory that the cached scripts take, and that the libraries take.
+    pub fn sizes(&self) -> (usize, usize) {
+        (self.bytes - self.library_bytes, self.library_bytes)
+    }
+
+    /// Puts others in the place of all libraries; false if there is no room for them.
+    pub fn set_libraries(
+        &mut self,
+        libraries: BTreeMap<Vec<u8>, Arc<[u8]>>,
+        now: Timestamp,
+    ) -> bool {
+        let before = self.library_bytes;
+        self.bytes -= before;
+        let new = size(libraries.values());
+        let has_room = self.make_room(new);
+        if has_room {
+            self.replace_libraries(libraries);
+            self.bytes += new;
+            if let generation @ 1.. = self.generation {
+                self.raise_generation(generation, now);
+            }
+        } else {
+            self.bytes += before;
+        }
+        has_room
+    }
 }
 
 impl Text {
@@ -247,103 +367,9 @@ fn size<'t>(texts: impl IntoIterator<Item = &'t Arc<[u8]>>) -> usize {
     texts.into_iter().map(|text| text.len() + OVERHEAD).sum()
 }
 
-impl Keyspace {
-    /// The text of a script.
-    pub fn script(&self, digest: &Digest) -> Option<&Arc<[u8]>> {
-        self.scripts.scripts.get(digest).map(|script| &script.text)
-    }
-
-    /// Each script with its digest, and whether it was loaded rather than called.
-    pub fn cached_scripts(&self) -> impl Iterator<Item = (&Digest, bool, &[u8])> {
-        let scripts = self.scripts.scripts.iter();
-        scripts.map(|(digest, script)| (digest, script.is_loaded, &*script.text))
-    }
-
-    /// How many scripts are known.
-    pub fn script_count(&self) -> usize {
-        self.scripts.scripts.len()
-    }
-
-    /// Notes that a script is used, so that others give way before it.
-    pub fn use_script(&mut self, digest: &Digest) {
-        let scripts = &mut self.scripts;
-        if let Some(script) = scripts.scripts.get_mut(digest)
-            && !script.is_loaded
-        {
-            scripts.uses += 1;
-            scripts.called.remove(&script.used);
-            scripts.called.insert(scripts.uses, *digest);
-            script.used = scripts.uses;
-        }
-    }
-
-    /// Keeps a script that came with a call, as long as there is room.
-    pub fn keep_called_script(&mut self, digest: Digest, text: &[u8]) {
-        let scripts = &mut self.scripts;
-        if scripts.scripts.contains_key(&digest) {
-            return self.use_script(&digest);
-        }
-        if scripts.called.len() >= CALLED {
-            scripts.drop_oldest();
-        }
-        if scripts.make_room(text.len()) {
-            scripts.add(digest, text.into(), false);
-        }
-    }
-
-    /// Keeps a script until all are forgotten; false if there is no room for it.
-    pub fn load_script(&mut self, digest: Digest, text: &[u8]) -> bool {
-        let scripts = &mut self.scripts;
-        if let Some(script) = scripts.scripts.get_mut(&digest) {
-            scripts.called.remove(&script.used);
-            script.is_loaded = true;
-            return true;
-        }
-        let has_room = scripts.make_room(text.len());
-        if has_room {
-            scripts.add(digest, text.into(), true);
-        }
-        has_room
-    }
-
-    /// Forgets all scripts, but not the libraries.
-    pub fn forget_scripts(&mut self) {
-        self.scripts.called.clear();
-        let scripts = std::mem::take(&mut self.scripts.scripts);
-        let sizes = scripts.values().map(|script| script.text.len() + OVERHEAD);
-        self.scripts.bytes -= sizes.sum::<usize>();
-    }
-
-    /// The libraries with their texts, by name.
-    pub fn libraries(&self) -> &BTreeMap<Vec<u8>, Arc<[u8]>> {
-        &self.scripts.libraries
-    }
-
-    /// Orders the copies of shard 0's libraries; 0 until one was made, and raised by every change from then on.
-    pub fn libraries_generation(&self) -> u64 {
-        self.scripts.generation
-    }
-
-    /// Starts a new generation unless the current one is above `floor`.
-    pub fn raise_libraries_generation(&mut self, floor: u64) {
-        if self.scripts.generation <= floor {
-            // With the time in it, a generation that was lost in a power failure is not used again.
-            self.scripts.generation = floor.max(self.stamp().millis()).saturating_add(1);
-        }
-    }
-
-    /// Replaces all libraries if `generation` is later. Shard 0 has accepted them, so the size limit cannot refuse them here.
-    pub fn adopt_libraries(&mut self, generation: u64, libraries: BTreeMap<Vec<u8>, Arc<[u8]>>) {
-        let scripts = &mut self.scripts;
-        if generation > scripts.generation {
-            scripts.bytes = scripts.bytes - scripts.library_bytes + size(libraries.values());
-            scripts.generation = generation;
-            scripts.replace_libraries(libraries);
-            scripts.make_room(0);
-        }
-    }
-
-    /// As [`Keyspace::adopt_libraries`], for the one library in which `generation` differs from the current one.
+// Listing the functions of a library runs it, which takes the whole state.
+impl ShardState {
+    /// As [`Scripts::adopt_libraries`], for the one library in which `generation` differs from the current one.
     pub fn adopt_library(
         &mut self,
         generation: u64,
@@ -373,21 +399,11 @@ impl Keyspace {
         scripts.library_bytes = scripts.library_bytes + added - removed;
     }
 
-    /// The memory that the cached scripts take, and that the libraries take.
-    pub fn script_bytes(&self) -> (usize, usize) {
-        let Scripts {
-            bytes,
-            library_bytes,
-            ..
-        } = self.scripts;
-        (bytes - library_bytes, library_bytes)
-    }
-
     /// The index of the libraries' functions. It is built on the first call after all libraries were replaced.
     pub fn function_index(&self, list: ListFunctions) -> &FunctionIndex {
         self.scripts.functions.get_or_init(|| {
             let mut index = FunctionIndex::default();
-            for (name, text) in self.libraries() {
+            for (name, text) in &self.scripts.libraries {
                 index.insert(name, list(name, text, self));
             }
             index
@@ -409,27 +425,9 @@ impl Keyspace {
         if has_room {
             self.store_library(name, text, list);
             if let generation @ 1.. = self.scripts.generation {
-                self.raise_libraries_generation(generation);
+                self.scripts
+                    .raise_generation(generation, self.keyspace.stamp);
             }
-        }
-        has_room
-    }
-
-    /// Puts others in the place of all libraries; false if there is no room for them.
-    pub fn set_libraries(&mut self, libraries: BTreeMap<Vec<u8>, Arc<[u8]>>) -> bool {
-        let scripts = &mut self.scripts;
-        let before = scripts.library_bytes;
-        scripts.bytes -= before;
-        let new = size(libraries.values());
-        let has_room = scripts.make_room(new);
-        if has_room {
-            scripts.replace_libraries(libraries);
-            scripts.bytes += new;
-            if let generation @ 1.. = scripts.generation {
-                self.raise_libraries_generation(generation);
-            }
-        } else {
-            scripts.bytes += before;
         }
         has_room
     }
@@ -440,7 +438,7 @@ mod tests {
     use super::*;
     use crate::SnapshotLoader;
 
-    fn restored(keyspace: &mut Keyspace) -> Keyspace {
+    fn restored(keyspace: &mut ShardState) -> ShardState {
         let mut bytes = Vec::new();
         keyspace.begin_snapshot();
         while !keyspace.snapshot_step(1, &mut bytes) {}
@@ -457,63 +455,67 @@ mod tests {
 
     #[test]
     fn called_scripts_give_way_to_newer_ones_and_loaded_ones_stay() {
-        let mut keyspace = Keyspace::new(1);
-        assert!(keyspace.load_script(digest(0), b"loaded"));
+        let mut keyspace = ShardState::new(1);
+        assert!(keyspace.scripts.keep_loaded(digest(0), b"loaded"));
         for number in 1..=CALLED {
-            keyspace.keep_called_script(digest(number), b"called");
+            keyspace.scripts.keep_called(digest(number), b"called");
         }
-        keyspace.use_script(&digest(1));
+        keyspace.scripts.note_use(&digest(1));
         // A snapshot changes nothing about who is next.
         for mut keyspace in [restored(&mut keyspace), keyspace] {
-            keyspace.keep_called_script(digest(1000), b"called");
-            assert!(keyspace.script(&digest(0)).is_some());
-            assert!(keyspace.script(&digest(1)).is_some());
-            assert!(keyspace.script(&digest(2)).is_none());
-            assert!(keyspace.script(&digest(3)).is_some());
-            keyspace.forget_scripts();
-            assert!(keyspace.script(&digest(0)).is_none());
+            keyspace.scripts.keep_called(digest(1000), b"called");
+            assert!(keyspace.scripts.get(&digest(0)).is_some());
+            assert!(keyspace.scripts.get(&digest(1)).is_some());
+            assert!(keyspace.scripts.get(&digest(2)).is_none());
+            assert!(keyspace.scripts.get(&digest(3)).is_some());
+            keyspace.scripts.forget();
+            assert!(keyspace.scripts.get(&digest(0)).is_none());
             assert_eq!(keyspace.scripts.bytes, 0);
         }
     }
 
     #[test]
     fn a_called_script_that_is_loaded_later_stays_and_frees_its_place() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         for number in 0..CALLED {
-            keyspace.keep_called_script(digest(number), b"called");
+            keyspace.scripts.keep_called(digest(number), b"called");
         }
-        assert!(keyspace.load_script(digest(0), b"called"));
-        keyspace.keep_called_script(digest(CALLED), b"called");
-        assert_eq!(keyspace.script_count(), CALLED + 1);
-        keyspace.keep_called_script(digest(CALLED + 1), b"called");
-        assert!(keyspace.script(&digest(0)).is_some());
-        assert!(keyspace.script(&digest(1)).is_none());
-        keyspace.forget_scripts();
+        assert!(keyspace.scripts.keep_loaded(digest(0), b"called"));
+        keyspace.scripts.keep_called(digest(CALLED), b"called");
+        assert_eq!(keyspace.scripts.count(), CALLED + 1);
+        keyspace.scripts.keep_called(digest(CALLED + 1), b"called");
+        assert!(keyspace.scripts.get(&digest(0)).is_some());
+        assert!(keyspace.scripts.get(&digest(1)).is_none());
+        keyspace.scripts.forget();
         assert!(keyspace.scripts.called.is_empty());
     }
 
     #[test]
     fn texts_take_no_more_than_they_may() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         let large = vec![b'x'; BYTES / 4];
         for number in 0..3 {
-            assert!(keyspace.load_script(digest(number), &large));
+            assert!(keyspace.scripts.keep_loaded(digest(number), &large));
         }
-        keyspace.keep_called_script(digest(3), &large[..BYTES / 8]);
-        keyspace.keep_called_script(digest(4), &large[..BYTES / 8]);
-        assert!(keyspace.script(&digest(3)).is_none());
-        assert!(!keyspace.load_script(digest(5), &large));
+        keyspace.scripts.keep_called(digest(3), &large[..BYTES / 8]);
+        keyspace.scripts.keep_called(digest(4), &large[..BYTES / 8]);
+        assert!(keyspace.scripts.get(&digest(3)).is_none());
+        assert!(!keyspace.scripts.keep_loaded(digest(5), &large));
         let library = BTreeMap::from([(b"l".to_vec(), large.into())]);
-        assert!(!keyspace.set_libraries(library));
+        assert!(!keyspace.scripts.set_libraries(library, Timestamp::ZERO));
         assert!(keyspace.scripts.bytes <= BYTES);
     }
 
     #[test]
     fn libraries_are_in_snapshots() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         let libraries = BTreeMap::from([(b"lib".to_vec(), b"text"[..].into())]);
-        assert!(keyspace.set_libraries(libraries.clone()));
-        assert_eq!(restored(&mut keyspace).libraries(), &libraries);
+        assert!(
+            keyspace
+                .scripts
+                .set_libraries(libraries.clone(), Timestamp::ZERO)
+        );
+        assert_eq!(restored(&mut keyspace).scripts.libraries(), &libraries);
     }
 
     #[test]
@@ -533,7 +535,7 @@ mod tests {
             (!text.is_empty()).then(|| vec![text.to_vec()])
         };
         let text = |text: &str| Some(Arc::from(text.as_bytes()));
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         for (name, function) in [("a", "f"), ("b", "F"), ("c", ""), ("d", "")] {
             assert!(keyspace.set_library(name.as_bytes(), text(function), list));
         }
@@ -551,6 +553,6 @@ mod tests {
             keyspace.adopt_library(2, name, None, list);
         }
         assert!(keyspace.function_index(list).by_function.is_empty());
-        assert_eq!(keyspace.script_bytes(), (0, 0));
+        assert_eq!(keyspace.scripts.sizes(), (0, 0));
     }
 }

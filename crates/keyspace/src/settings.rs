@@ -18,7 +18,6 @@ use std::sync::Arc;
 
 use base::varint;
 
-use crate::keyspace::Keyspace;
 use crate::memory::eviction::Eviction;
 use crate::snapshot::encoding::{decode_length, decode_number, encode_length, take};
 use crate::types::limits::Limits;
@@ -300,50 +299,18 @@ impl fmt::Debug for Settings {
     }
 }
 
-impl Keyspace {
-    /// The settings as of the last entry.
-    pub fn settings(&self) -> &Settings {
-        &self.settings
-    }
-
-    /// Sets some settings and takes others away, for the cluster; on shard 0.
-    ///
-    /// # Errors
-    /// [`SettingsFull`]: nothing is different.
-    pub fn change_settings(
-        &mut self,
-        changes: &[(&str, Option<&[u8]>)],
-    ) -> Result<(), SettingsFull> {
-        self.settings = self.settings.changed(changes)?;
-        self.follow_settings();
-        Ok(())
-    }
-
-    /// Goes by what shard 0 says, unless something newer is known.
-    pub fn adopt_settings(&mut self, of_data: Settings) {
-        if of_data.data_version > self.settings.data_version {
-            self.settings = of_data;
-            self.follow_settings();
-        }
-    }
-
-    pub(crate) fn follow_settings(&mut self) {
-        self.limits = Limits::of(&self.settings);
-        self.eviction = Eviction::of(&self.settings);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ShardState;
     use crate::SnapshotLoader;
 
-    fn set(keyspace: &mut Keyspace, name: &str, text: &str) {
+    fn set(keyspace: &mut ShardState, name: &str, text: &str) {
         let changed = keyspace.change_settings(&[(name, Some(text.as_bytes()))]);
         assert_eq!(changed, Ok(()));
     }
 
-    fn through_a_snapshot(keyspace: &mut Keyspace) -> Keyspace {
+    fn through_a_snapshot(keyspace: &mut ShardState) -> ShardState {
         let mut bytes = Vec::new();
         keyspace.begin_snapshot();
         assert!(keyspace.snapshot_step(usize::MAX, &mut bytes));
@@ -354,7 +321,7 @@ mod tests {
 
     #[test]
     fn thresholds_follow_and_stand_in_snapshots() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         set(&mut keyspace, "hash-max-listpack-entries", "7");
         set(&mut keyspace, "list-max-listpack-size", "-4");
         set(&mut keyspace, "slowlog-max-len", "3");
@@ -370,8 +337,8 @@ mod tests {
 
     #[test]
     fn versions_tell_what_changed() {
-        let mut keyspace = Keyspace::new(1);
-        let versions = |keyspace: &Keyspace| {
+        let mut keyspace = ShardState::new(1);
+        let versions = |keyspace: &ShardState| {
             let settings = keyspace.settings();
             (settings.version(), settings.data_version())
         };
@@ -386,8 +353,8 @@ mod tests {
 
     #[test]
     fn other_shards_have_what_matters_to_data_and_never_go_back() {
-        let mut first = Keyspace::new(1);
-        let mut other = Keyspace::new(1);
+        let mut first = ShardState::new(1);
+        let mut other = ShardState::new(1);
         set(&mut first, "requirepass", "secret");
         set(&mut first, "set-max-intset-entries", "9");
         let older = first.settings().of_data();
@@ -402,7 +369,7 @@ mod tests {
 
     #[test]
     fn what_is_too_much_changes_nothing() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         let text = vec![b'x'; Settings::BYTES_MAX];
         let changes = [("timeout", Some(&b"1"[..])), ("x", Some(&text))];
         assert_eq!(keyspace.change_settings(&changes), Err(SettingsFull));
@@ -411,7 +378,7 @@ mod tests {
 
     #[test]
     fn they_read_back_and_nothing_else_does() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         set(&mut keyspace, "requirepass", "secret");
         set(&mut keyspace, "timeout", "");
         let settings = keyspace.settings();

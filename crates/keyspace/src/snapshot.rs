@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use base::{Db, Slot};
 
-use crate::keyspace::Keyspace;
+use crate::ShardState;
 use crate::memory::size_class;
 use crate::scripts::Text;
 use crate::snapshot::encoding::{
@@ -42,16 +42,10 @@ pub(crate) struct Snapshot {
     epoch: u8,
     /// Until it is written.
     header: Option<StreamHeader>,
-    /// As they were at the beginning, encoded; until they are written.
-    versions: Vec<u8>,
-    /// Likewise.
-    settings: Vec<u8>,
+    /// The kinds and bodies of the slices that are written with the header.
+    parts: Vec<(u8, Vec<u8>)>,
     /// Whether the shard was full.
     full: bool,
-    /// Encoded, until they are written.
-    share: Vec<u8>,
-    imports: Vec<u8>,
-    locks: Vec<Vec<u8>>,
     /// Those that are not written yet.
     texts: std::vec::IntoIter<Text>,
     staged: std::vec::IntoIter<Arc<[u8]>>,
@@ -223,31 +217,12 @@ impl Snapshot {
             self.crc = crc32c::crc32c(&bytes);
             out.extend_from_slice(&bytes);
             out.extend_from_slice(&self.crc.to_le_bytes());
-            let parts = [
-                (VERSIONS, &mut self.versions),
-                (SETTINGS, &mut self.settings),
-            ];
-            for (kind, part) in parts {
+            for (kind, part) in std::mem::take(&mut self.parts) {
                 let mut slice = Slice::open(kind, Db::default(), 0, out);
                 slice.header.count = u32::from(self.full && kind == SETTINGS);
-                out.extend_from_slice(&std::mem::take(part));
+                out.extend_from_slice(&part);
                 slice.finish(&mut self.crc, out);
             }
-        }
-        if !self.share.is_empty() {
-            let slice = Slice::open(SHARE, Db::default(), 0, out);
-            out.append(&mut self.share);
-            slice.finish(&mut self.crc, out);
-        }
-        if !self.imports.is_empty() {
-            let slice = Slice::open(IMPORTS, Db::default(), 0, out);
-            out.append(&mut self.imports);
-            slice.finish(&mut self.crc, out);
-        }
-        for record in std::mem::take(&mut self.locks) {
-            let slice = Slice::open(LOCKS, Db::default(), 0, out);
-            out.extend_from_slice(&record);
-            slice.finish(&mut self.crc, out);
         }
         for text in self.texts.by_ref() {
             let slice = Slice::open(TEXT, Db::default(), 0, out);
@@ -421,7 +396,7 @@ fn has_parts(entry: Entry<'_>) -> bool {
     entry.object().is_some_and(|object| object.has_parts())
 }
 
-impl Keyspace {
+impl ShardState {
     /// Marks this moment: the snapshot that the following steps write is of the state as it is now.
     ///
     /// # Panics
@@ -443,18 +418,23 @@ impl Keyspace {
         self.stale_epochs += 1;
         let mut versions = Vec::new();
         self.versions.encode(&mut versions);
-        let mut settings = Vec::new();
-        self.settings.encode(&mut settings);
-        let mut imports = Vec::new();
-        self.imports.encode(&mut imports);
-        self.snapshot = Some(Box::new(Snapshot {
-            imports,
+        let mut parts = vec![
+            (VERSIONS, versions),
+            (SETTINGS, self.settings.encoded().to_vec()),
+            (SHARE, self.slots.encode()),
+            (IMPORTS, self.imports.encode()),
+        ];
+        parts.retain(|(_, part)| !part.is_empty());
+        parts.extend(
+            self.locks
+                .records()
+                .into_iter()
+                .map(|record| (LOCKS, record)),
+        );
+        self.keyspace.snapshot = Some(Box::new(Snapshot {
             epoch: self.epoch,
-            versions,
-            settings,
+            parts,
             full: self.full,
-            share: self.share.encode(),
-            locks: self.locks.records(),
             texts: self.scripts.texts().into_iter(),
             staged: self.staging.records.clone().into_iter(),
             header: Some(StreamHeader {
@@ -483,13 +463,14 @@ impl Keyspace {
     /// # Panics
     /// If no snapshot is running.
     pub fn snapshot_step(&mut self, budget_bytes: usize, out: &mut Vec<u8>) -> bool {
-        let snapshot = self.snapshot.as_mut().expect("a snapshot is running");
-        if self.undo.is_open() {
+        let keyspace = &mut self.keyspace;
+        let snapshot = keyspace.snapshot.as_mut().expect("a snapshot is running");
+        if keyspace.undo.is_open() {
             // A suspended script may hold entries that the snapshot lacks.
             return false;
         }
-        let complete = snapshot.step(&self.databases, self.hasher, budget_bytes, out);
-        self.discarded.append(&mut snapshot.written);
+        let complete = snapshot.step(&keyspace.databases, keyspace.hasher, budget_bytes, out);
+        keyspace.discarded.append(&mut snapshot.written);
         if !complete {
             return false;
         }

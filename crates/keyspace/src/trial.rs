@@ -5,6 +5,7 @@
 
 use base::{Format, Timestamp};
 
+use crate::ShardState;
 use crate::keyspace::{Discarded, Keyspace};
 use crate::memory::budget::Budget;
 use crate::scripts::Scripts;
@@ -18,33 +19,41 @@ pub struct Checkpoint {
     scripts: Scripts,
 }
 
-impl Keyspace {
+impl ShardState {
     /// Begins a trial between two entries, and [pins](Keyspace::pin_undo) the undo log.
     ///
-    /// [`Keyspace::undo_trial`] or [`Keyspace::keep_pinned`] ends it.
+    /// [`ShardState::undo_trial`] or [`Keyspace::keep_pinned`] ends it.
     pub fn begin_trial(&mut self) -> Checkpoint {
         self.pin_undo();
         // No `..`: a new field needs a decision here.
+        let ShardState {
+            keyspace,
+            scripts,
+            // Only internal commands change these.
+            locks: _,
+            settings: _,
+            imports: _,
+            slots: _,
+            staging: _,
+            // These are not part of the state.
+            metrics: _,
+            position: _,
+        } = self;
         let Keyspace {
             stamp,
             logged_format,
             versions,
-            scripts,
             // The undo log covers these.
             databases: _,
             undo: _,
-            notices: _,
+            events: _,
             snapshot: _,
             // Only internal commands change these.
             hasher: _,
-            settings: _,
             limits: _,
             eviction: _,
             full: _,
-            share: _,
-            staging: _,
-            imports: _,
-            locks: _,
+            reserved_bytes: _,
             // These last for one entry.
             format: _,
             is_applying: _,
@@ -58,11 +67,8 @@ impl Keyspace {
             discarded: _,
             discarded_bytes: _,
             free_memory: _,
-            evicted: _,
-            position: _,
             loaded_at: _,
-            figures: _,
-        } = self;
+        } = keyspace;
         Checkpoint {
             stamp: *stamp,
             logged_format: *logged_format,

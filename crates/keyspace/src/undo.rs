@@ -15,8 +15,8 @@ use std::hash::BuildHasherDefault;
 use base::Db;
 
 use self::edits::Edits;
+use crate::events::EventMark;
 use crate::keyspace::{Discarded, Keyspace};
-use crate::notices::NoticeMark;
 use crate::tables::database::Database;
 use crate::tables::entry::{Entry, Head, Item};
 use crate::tables::hasher::Hasher;
@@ -43,7 +43,7 @@ const LEAST_ALLOCATED_BYTES: usize = 64 << 20;
 #[derive(Default)]
 pub(crate) struct Undo {
     /// Set while the log is open.
-    notices: Option<NoticeMark>,
+    events: Option<EventMark>,
     records: Vec<Record>,
     /// The last record for each [`Record::id`], once there are more than [`FEW_RECORDS`].
     index: HashMap<u64, usize, BuildHasherDefault<Prehashed>>,
@@ -126,7 +126,7 @@ fn head_of(entry: Entry<'_>, epoch: u8) -> Item {
 impl Undo {
     #[inline]
     pub(crate) fn is_open(&self) -> bool {
-        self.notices.is_some()
+        self.events.is_some()
     }
 
     /// The memory that budgets count for the log.
@@ -290,7 +290,7 @@ impl Undo {
         if !self.index.is_empty() {
             self.index = HashMap::default();
         }
-        (self.notices, self.allocated_bytes, self.removed_bytes) = (None, 0, 0);
+        (self.events, self.allocated_bytes, self.removed_bytes) = (None, 0, 0);
         self.databases.take()
     }
 }
@@ -309,7 +309,7 @@ impl Keyspace {
     #[inline]
     pub fn begin_undo(&mut self) {
         if !self.undo.is_open() {
-            self.undo.notices = Some(self.notices.mark());
+            self.undo.events = Some(self.events.mark());
         }
     }
 
@@ -415,7 +415,7 @@ impl Keyspace {
             pin.wants_rollback = true;
             return None;
         }
-        self.notices.rewind(self.undo.notices?);
+        self.events.rewind(self.undo.events?);
         let discarded = self.undo.databases.take();
         let discarded = discarded.map(|all| self.restore_databases(*all));
         while let Some(record) = self.undo.records.pop() {
@@ -448,7 +448,7 @@ impl Keyspace {
         let Record {
             db, item, before, ..
         } = record;
-        let (hasher, place) = (self.hasher, self.place(item.key()));
+        let (hasher, place) = (self.hasher, self.hasher.locate(item.key()));
         let database = self.database_mut(db);
         let spot = database.find(hasher, place, item.key()).ok();
         let mut current = spot.map(|spot| database.remove(hasher, place, spot));
@@ -470,7 +470,7 @@ impl Keyspace {
             self.drop_item(current);
         }
         if let Some(former) = former {
-            let place = self.place(former.key());
+            let place = self.hasher.locate(former.key());
             let database = self.database_mut(db);
             let gap = database.find(hasher, place, former.key());
             database.insert(hasher, place, gap.expect_err("the key is absent"), former);
@@ -483,17 +483,18 @@ mod tests {
     use base::Timestamp;
 
     use super::*;
+    use crate::ShardState;
     use crate::{Absent, Class, Classes, End, Expiry, StreamId};
 
     /// One large value of each type.
-    fn filled() -> Keyspace {
-        let mut keyspace = Keyspace::new(1);
+    fn filled() -> ShardState {
+        let mut keyspace = ShardState::new(1);
         keyspace.set(Db::default(), b"string", &vec![1; 1 << 20], Expiry::Clear);
         (1..5000).for_each(|number| change_all(&mut keyspace, number));
         keyspace
     }
 
-    fn change_all(keyspace: &mut Keyspace, number: u16) {
+    fn change_all(keyspace: &mut ShardState, number: u16) {
         let (db, make, text) = (Db::default(), Absent::Make, format!("element {number}"));
         let (text, ms) = (text.as_bytes(), u64::from(number));
         let changes = [
@@ -522,7 +523,7 @@ mod tests {
     #[test]
     fn small_changes_to_large_values_copy_none_of_them() {
         let (mut keyspace, db) = (filled(), Db::default());
-        let address = |keyspace: &Keyspace| {
+        let address = |keyspace: &ShardState| {
             keyspace
                 .entry(db, b"string")
                 .unwrap()
@@ -531,7 +532,7 @@ mod tests {
                 .as_ptr()
         };
         let before = (keyspace.data_bytes(), address(&keyspace));
-        keyspace.want_notices(Classes::ALL.with(Class::New));
+        keyspace.events.want(Classes::ALL.with(Class::New));
         keyspace.begin_undo();
         change_all(&mut keyspace, 5000);
         keyspace.rename(db, b"string", b"other");
@@ -544,7 +545,7 @@ mod tests {
         keyspace.roll_back();
         keyspace.check();
         assert_eq!((keyspace.data_bytes(), address(&keyspace)), before);
-        assert_eq!(keyspace.take_notices(), []);
+        assert_eq!(keyspace.events.take(), []);
     }
 
     #[test]

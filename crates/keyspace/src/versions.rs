@@ -307,7 +307,8 @@ impl Keyspace {
         self.versions.removed = removals.0;
     }
 
-    /// The number of changes so far. Every write counts, except one that only removes keys.
+    /// The number of changes so far. Every write counts, except one that only removes keys. A key that changes later gets a
+    /// higher version.
     pub fn changes(&self) -> u64 {
         self.versions.changes
     }
@@ -376,7 +377,7 @@ impl Keyspace {
         version: Version,
         carried: impl Fn(Entry<'_>) -> u32,
     ) -> bool {
-        let place = self.place(key);
+        let place = self.hasher.locate(key);
         let entry = self.database(db).get(self.hasher, place, key);
         let live = entry.is_some_and(|entry| entry.is_live(self.stamp));
         match version {
@@ -416,18 +417,42 @@ impl Keyspace {
         let keeps_version =
             format.has(Feature::CorrectedStreams) && format.lacks(Feature::ExactVersions);
         if let Some(version) = watched.filter(|_| keeps_version) {
-            let (place, hasher) = (self.place(key), self.hasher);
+            let (place, hasher) = (self.hasher.locate(key), self.hasher);
             let spot = self.find_live(db, place, key).expect("streams stay");
             let database = self.database_mut(db);
             database.update(hasher, place, spot, |item| item.set_version(version));
         }
         Ok(result)
     }
+
+    /// As [`Keyspace::version`], for a reader whose time may be before the stamp. If the key may have changed after that time,
+    /// the version is one that [`Keyspace::is_at`] rejects.
+    pub fn version_as_of(&self, db: Db, key: &[u8], time: Timestamp) -> Version {
+        let version = self.version(db, key, time);
+        match version {
+            _ if !self.may_have_changed_after(db, key, time) => version,
+            Version::Present(_) => Version::Absent(0),
+            Version::Absent(_) => Version::Present(0),
+        }
+    }
+
+    fn may_have_changed_after(&self, db: Db, key: &[u8], time: Timestamp) -> bool {
+        let (times, place) = (&self.versions.times, self.hasher.locate(key));
+        if time >= self.stamp {
+            return false;
+        }
+        time < self.loaded_at.max(times.all_changed_at)
+            || match self.database(db).get(self.hasher, place, key) {
+                Some(entry) => self.versions.whole(entry.version()) > times.changes_by(time),
+                None => times.has_removed_after(bucket(db, place.hash), time),
+            }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ShardState;
     use crate::{Absent, Expiry, SnapshotLoader};
 
     const KEY: &[u8] = b"key";
@@ -436,19 +461,19 @@ mod tests {
         Db::default()
     }
 
-    fn set(keyspace: &mut Keyspace, key: &[u8], expires_at: Option<u64>) {
+    fn set(keyspace: &mut ShardState, key: &[u8], expires_at: Option<u64>) {
         let expiry = expires_at.map_or(Expiry::Clear, |at| Expiry::At(Timestamp::from_millis(at)));
         keyspace.set(db(), key, b"value", expiry);
     }
 
-    fn at(keyspace: &mut Keyspace, millis: u64) {
+    fn at(keyspace: &mut ShardState, millis: u64) {
         keyspace.set_stamp(Timestamp::from_millis(millis));
     }
 
     /// Whether a key that was looked at after `before` is as it was once `after` has run; asked of a copy that went
     /// through a snapshot in between as well.
-    fn stays(before: impl Fn(&mut Keyspace), after: impl Fn(&mut Keyspace)) -> bool {
-        let mut keyspace = Keyspace::new(7);
+    fn stays(before: impl Fn(&mut ShardState), after: impl Fn(&mut ShardState)) -> bool {
+        let mut keyspace = ShardState::new(7);
         at(&mut keyspace, 1000);
         before(&mut keyspace);
         let version = keyspace.version(db(), KEY, keyspace.stamp());
@@ -467,7 +492,7 @@ mod tests {
 
     #[test]
     fn a_key_that_is_there_stays_as_it_was_until_it_changes() {
-        let made = |keyspace: &mut Keyspace| set(keyspace, KEY, None);
+        let made = |keyspace: &mut ShardState| set(keyspace, KEY, None);
         assert!(stays(made, |_| {}));
         assert!(stays(made, |keyspace| set(keyspace, b"other", None)));
         assert!(!stays(made, |keyspace| set(keyspace, KEY, None)));
@@ -503,7 +528,7 @@ mod tests {
 
     #[test]
     fn a_collection_changes_as_a_whole() {
-        let add = |keyspace: &mut Keyspace| {
+        let add = |keyspace: &mut ShardState| {
             let changed = keyspace.change_hash(db(), KEY, Absent::Make, |hash| {
                 hash.set(b"field", b"value");
             });
@@ -516,9 +541,9 @@ mod tests {
 
     #[test]
     fn what_expires_changes_and_what_had_expired_does_not() {
-        let short = |keyspace: &mut Keyspace| set(keyspace, KEY, Some(2000));
+        let short = |keyspace: &mut ShardState| set(keyspace, KEY, Some(2000));
         assert!(!stays(short, |keyspace| at(keyspace, 2000)));
-        let stale = |keyspace: &mut Keyspace| {
+        let stale = |keyspace: &mut ShardState| {
             set(keyspace, KEY, Some(2000));
             at(keyspace, 3000);
         };
@@ -574,7 +599,7 @@ mod tests {
             }
         ));
         // What was there before is no news.
-        let others = |keyspace: &mut Keyspace| set(keyspace, b"other", None);
+        let others = |keyspace: &mut ShardState| set(keyspace, b"other", None);
         assert!(stays(others, |keyspace| drop(keyspace.flush_all())));
         assert!(stays(others, |keyspace| assert!(
             keyspace.remove(db(), b"other")
@@ -583,7 +608,7 @@ mod tests {
 
     #[test]
     fn versions_that_cannot_be_are_refused() {
-        let mut keyspace = Keyspace::new(7);
+        let mut keyspace = ShardState::new(7);
         set(&mut keyspace, KEY, None);
         keyspace.remove(db(), KEY);
         let mut bytes = Vec::new();

@@ -3,8 +3,8 @@
 
 use base::{Db, Slot, Timestamp};
 
+use crate::events::Class;
 use crate::keyspace::{Discarded, Keyspace};
-use crate::notices::Class;
 use crate::tables::entry::{Entry, Head, Item};
 use crate::tables::hasher::Place;
 use crate::tables::places::Placed;
@@ -24,11 +24,11 @@ impl Keyspace {
         {
             // It was there for no time at all.
             if !self.remove(db, key) {
-                self.notices.new_key(db, key);
+                self.events.new_key(db, key);
             }
             return;
         }
-        let place = self.place(key);
+        let place = self.hasher.locate(key);
         let found = self.database(db).find(self.hasher, place, key);
         if !found.is_ok_and(|spot| self.overwrite(db, place, spot, key, value, expiry)) {
             self.set_at(db, place, found, key, value, expiry);
@@ -45,7 +45,7 @@ impl Keyspace {
         key: &[u8],
         next: impl FnOnce(Option<Entry<'_>>) -> Result<i64, E>,
     ) -> Result<i64, E> {
-        let place = self.place(key);
+        let place = self.hasher.locate(key);
         let database = self.database(db);
         let found = database.find(self.hasher, place, key);
         let entry = found.map(|spot| database.item(place, spot).occupied());
@@ -82,7 +82,7 @@ impl Keyspace {
                 .as_ref()
                 .is_some_and(|snapshot| snapshot.lacks(entry))
             || self.undo.is_open()
-            || self.notices.wants_overwrites()
+            || self.events.wants_overwrites()
         {
             return false;
         }
@@ -129,7 +129,7 @@ impl Keyspace {
         let database = &mut self.databases[usize::from(db.number())];
         match found {
             Err(spot) => {
-                self.notices.new_key(db, key);
+                self.events.new_key(db, key);
                 let item = Item::string(&head, value);
                 self.undo.before_insert(db, place.hash, &item);
                 database.insert(self.hasher, place, spot, item);
@@ -137,11 +137,11 @@ impl Keyspace {
             Ok(spot) => {
                 let old = database.item(place, spot).occupied();
                 if !old.is_live(stamp) {
-                    self.notices.entry_expired(db, old, stamp);
-                    self.notices.new_key(db, key);
-                } else if self.notices.wants_overwrites() {
+                    self.events.entry_expired(db, old, stamp);
+                    self.events.new_key(db, key);
+                } else if self.events.wants_overwrites() {
                     let kind = database.item(place, spot).occupied().kind();
-                    self.notices.replacing(db, key, kind);
+                    self.events.replacing(db, key, kind);
                 }
                 let is_for_undo = self.undo.lacks(db, place.hash, key);
                 let old = database.update(self.hasher, place, spot, |item| {
@@ -183,7 +183,7 @@ impl Keyspace {
     /// # Panics
     /// If the string would be 4 GiB or longer.
     pub fn append(&mut self, db: Db, key: &[u8], tail: &[u8]) -> Result<usize, WrongKind> {
-        let place = self.place(key);
+        let place = self.hasher.locate(key);
         let Some(spot) = self.find_live(db, place, key) else {
             self.set(db, key, tail, Expiry::Clear);
             return Ok(tail.len());
@@ -215,7 +215,7 @@ impl Keyspace {
         offset: usize,
         bytes: &[u8],
     ) -> Result<usize, WrongKind> {
-        let place = self.place(key);
+        let place = self.hasher.locate(key);
         let found = self.find_live(db, place, key);
         let old_len = match found {
             Some(spot) => {
@@ -254,7 +254,7 @@ impl Keyspace {
         key: &[u8],
         change: impl FnOnce(&mut [u8]) -> R,
     ) -> Result<Option<R>, WrongKind> {
-        let place = self.place(key);
+        let place = self.hasher.locate(key);
         let Some(spot) = self.find_live(db, place, key) else {
             return Ok(None);
         };
@@ -270,7 +270,7 @@ impl Keyspace {
 
     /// Removes a key; false when it is absent.
     pub fn remove(&mut self, db: Db, key: &[u8]) -> bool {
-        let place = self.place(key);
+        let place = self.hasher.locate(key);
         let Some(spot) = self.find_live(db, place, key) else {
             return false;
         };
@@ -280,13 +280,13 @@ impl Keyspace {
 
     /// Removes a key if it has expired.
     pub fn remove_expired(&mut self, db: Db, key: &[u8]) {
-        self.find_live(db, self.place(key), key);
+        self.find_live(db, self.hasher.locate(key), key);
     }
 
     /// Sets or clears the expiry of a key; at or before the stamp, the key is removed. False when it
     /// is absent.
     pub fn set_expiry(&mut self, db: Db, key: &[u8], expires_at: Option<Timestamp>) -> bool {
-        let place = self.place(key);
+        let place = self.hasher.locate(key);
         let Some(spot) = self.find_live(db, place, key) else {
             return false;
         };
@@ -308,7 +308,7 @@ impl Keyspace {
     /// Moves a value to another key with its expiry, in the place of what that held; false when `from`
     /// is absent.
     pub fn rename(&mut self, db: Db, from: &[u8], to: &[u8]) -> bool {
-        let place = self.place(from);
+        let place = self.hasher.locate(from);
         let Some(spot) = self.find_live(db, place, from) else {
             return false;
         };
@@ -341,7 +341,7 @@ impl Keyspace {
     /// Copies a value to another key with its expiry, in the place of what that held; false when
     /// `from` is absent. A copy onto itself changes nothing.
     pub fn copy(&mut self, from_db: Db, from: &[u8], to_db: Db, to: &[u8]) -> bool {
-        let place = self.place(from);
+        let place = self.hasher.locate(from);
         let Some(spot) = self.find_live(from_db, place, from) else {
             return false;
         };
@@ -363,6 +363,19 @@ impl Keyspace {
         true
     }
 
+    /// Copies a key of another keyspace into `db`, if it is live there at this one's stamp. A large collection shares its parts
+    /// with the original.
+    pub fn copy_from(&mut self, other: &Keyspace, from: Db, db: Db, key: &[u8]) {
+        if let Some(entry) = other.live(from, key, self.stamp) {
+            let head = Head {
+                epoch: self.epoch,
+                version: self.versions.draw(db),
+                ..entry.head()
+            };
+            self.replace(db, key, Item::copy_of(entry, &head));
+        }
+    }
+
     /// Empties a database; what was there, for the caller to drop. While a snapshot runs, it keeps
     /// what it has yet to write, and frees it bit by bit.
     pub fn flush_db(&mut self, db: Db) -> Discarded {
@@ -377,7 +390,7 @@ impl Keyspace {
             self.versions.note_flush(db);
         }
         // Clients also cache that a key is absent, and Redis has them drop that too.
-        self.notice(Class::Flushed, "flushdb", db, b"");
+        self.notify(Class::Flushed, "flushdb", db, b"");
         Discarded {
             _databases: database.into_iter().collect(),
             ..Discarded::default()
@@ -409,23 +422,11 @@ impl Keyspace {
             snapshot.note_swap(numbers);
         }
         self.versions.note_swap(numbers);
-        self.notices.swapped(one);
+        self.events.swapped(one);
     }
 
-    /// Removes at most `limit` of the keys that expired at or before the stamp, in the order of
-    /// (`expires_at`, slot, database, hash, key), and at most as many hash fields; how many of both it removed. A key
-    /// that expires in the year 2527 or later is never swept.
-    pub fn sweep(&mut self, limit: usize) -> usize {
-        if self.expiry_held_until() > self.stamp {
-            return 0;
-        }
-        match self.locks.sweep_horizon() {
-            Some(horizon) => self.at_time(horizon, |keyspace| keyspace.sweep_due(limit)),
-            None => self.sweep_due(limit),
-        }
-    }
-
-    fn sweep_due(&mut self, limit: usize) -> usize {
+    /// See [`ShardState::sweep`](crate::ShardState::sweep).
+    pub(crate) fn sweep_due(&mut self, limit: usize) -> usize {
         let mut removed = 0;
         while removed < limit
             && let Some((db, slot)) = self.first_due()
@@ -437,7 +438,7 @@ impl Keyspace {
             let hash = self.hasher.hash(item.key());
             let version = item.occupied().version();
             self.versions.note_removal(db, hash, version);
-            self.notices.expired(db, item.key());
+            self.events.expired(db, item.key());
             // A sweep adds no data, so all large values that it removes can wait to be freed elsewhere.
             let waiting_bytes = std::mem::take(&mut self.discarded_bytes);
             self.keep_or_drop(db, item);
@@ -472,7 +473,7 @@ impl Keyspace {
         if entry.is_live(self.stamp) {
             return Ok(spot);
         }
-        self.notices.entry_expired(db, entry, self.stamp);
+        self.events.entry_expired(db, entry, self.stamp);
         self.discard(db, place, spot);
         self.database(db).find(self.hasher, place, key)
     }
@@ -528,12 +529,31 @@ impl Keyspace {
         })
     }
 
+    /// Adds a key that arrives from another shard, with its version.
+    pub(crate) fn insert_moved(&mut self, db: Db, item: Item) {
+        let (hasher, place, entry) = (self.hasher, self.hasher.locate(item.key()), item.occupied());
+        self.versions.note_arrival(db);
+        if !entry.is_live(self.stamp) {
+            self.events.entry_expired(db, entry, self.stamp);
+            self.versions.note_removal(db, place.hash, entry.version());
+            return self.drop_item(item);
+        }
+        let has_expired_field = (entry.first_field_expiry()).is_some_and(|at| at <= self.stamp);
+        let database = self.database_mut(db);
+        if let Err(spot) = database.find(hasher, place, item.key()) {
+            let spot = database.insert(hasher, place, spot, item);
+            if has_expired_field {
+                self.sweep_hash(db, place, spot, usize::MAX);
+            }
+        }
+    }
+
     /// Puts an item in the place of what its key holds.
     pub(crate) fn replace(&mut self, db: Db, key: &[u8], item: Item) {
-        let place = self.place(key);
+        let place = self.hasher.locate(key);
         match self.find_live(db, place, key) {
             Some(spot) => self.discard(db, place, spot),
-            None => self.notices.new_key(db, key),
+            None => self.events.new_key(db, key),
         }
         self.undo.before_insert(db, place.hash, &item);
         let hasher = self.hasher;
@@ -548,9 +568,9 @@ impl Keyspace {
     pub(crate) fn discard(&mut self, db: Db, place: Place, spot: Spot) {
         let database = &mut self.databases[usize::from(db.number())];
         let item = database.remove(self.hasher, place, spot);
-        if self.notices.wants_overwrites() && item.occupied().is_live(self.stamp) {
+        if self.events.wants_overwrites() && item.occupied().is_live(self.stamp) {
             let kind = item.occupied().kind();
-            self.notices.replacing(db, item.key(), kind);
+            self.events.replacing(db, item.key(), kind);
         }
         let version = item.occupied().version();
         self.versions.note_removal(db, place.hash, version);

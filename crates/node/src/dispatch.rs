@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId, ShardId};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::{Shard, SnapshotMeta};
 use tracing::debug;
 use wal::{Disk, SnapshotError, Wal, WalError};
@@ -42,13 +42,13 @@ pub trait Storage: Driver {
     fn between_turns<R>(
         &mut self,
         shard: ShardId,
-        work: impl FnOnce(Option<&Shard>, &mut Keyspace) -> R,
+        work: impl FnOnce(Option<&Shard>, &mut ShardState) -> R,
     ) -> R;
     /// Runs `work` with the keyspace and the time spent waiting for its lock.
     fn with_keyspace<R>(
         &mut self,
         shard: ShardId,
-        work: impl FnOnce(&mut Keyspace, Duration) -> R,
+        work: impl FnOnce(&mut ShardState, Duration) -> R,
     ) -> R;
     /// What a snapshot of the shard would save and cost.
     fn replay_cost(&self, shard: ShardId) -> ReplayCost;

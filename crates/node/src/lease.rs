@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use base::{Clock, Timestamp};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 
 /// The end of a shard's lease as of its last turn, in nanoseconds of the monotonic clock. Shared between threads.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ impl Lease {
     /// A view for linearizable reads, if the lease holds now. Check [`ReadView::still_valid`] after them.
     pub fn read<K, C>(&self, keyspace: K, clock: C) -> Option<ReadView<'_, K, C>>
     where
-        K: Deref<Target = Keyspace>,
+        K: Deref<Target = ShardState>,
         C: Clock,
     {
         self.holds(&clock).then(|| self.read_stale(keyspace, clock))
@@ -40,7 +40,7 @@ impl Lease {
     /// A view that may be out of date.
     pub fn read_stale<K, C>(&self, keyspace: K, clock: C) -> ReadView<'_, K, C>
     where
-        K: Deref<Target = Keyspace>,
+        K: Deref<Target = ShardState>,
         C: Clock,
     {
         ReadView {
@@ -81,10 +81,10 @@ impl<K, C: Clock> ReadView<'_, K, C> {
     }
 }
 
-impl<K: Deref<Target = Keyspace>, C> Deref for ReadView<'_, K, C> {
-    type Target = Keyspace;
+impl<K: Deref<Target = ShardState>, C> Deref for ReadView<'_, K, C> {
+    type Target = ShardState;
 
-    fn deref(&self) -> &Keyspace {
+    fn deref(&self) -> &ShardState {
         &self.keyspace
     }
 }

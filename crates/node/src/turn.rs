@@ -690,12 +690,12 @@ impl Turn {
                 let allowance = self.config.apply_allowance;
                 let subscribed = self.subscribers.classes();
                 out.job = outside.apply(|keyspace| {
-                    let own = keyspace.wanted_notices();
-                    keyspace.want_notices(own.and(subscribed));
+                    let own = keyspace.events.wanted();
+                    keyspace.events.want(own.and(subscribed));
                     let job =
                         shard.apply(keyspace, allowance, |id| routes.commands_of(id), effects);
                     if job.is_none() {
-                        keyspace.want_notices(own);
+                        keyspace.events.want(own);
                     }
                     job
                 });

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use base::{Clock, Db, Moment, NodeId, Rng, ShardId};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use meta::ReplicaStatus;
 use node::dispatch::Dispatched;
 use node::{
@@ -116,7 +116,7 @@ impl Share {
 struct Inbox {
     inputs: Inputs,
     /// The result of a job, and the keyspace that it had.
-    job: Option<(JobDone, Arc<Keyspace>)>,
+    job: Option<(JobDone, Arc<ShardState>)>,
     /// Callers of [`Cell::position`].
     probes: Vec<oneshot::Sender<Position>>,
 }
@@ -167,7 +167,7 @@ pub struct ShardStatus {
 }
 
 impl Cell {
-    pub(crate) fn new(turn: Turn, keyspace: Keyspace, random: Rng, waiting: Share) -> Cell {
+    pub(crate) fn new(turn: Turn, keyspace: ShardState, random: Rng, waiting: Share) -> Cell {
         Cell {
             shard: turn.config().shard,
             keyspace: SharedKeyspace::new(keyspace),
@@ -253,7 +253,7 @@ impl Cell {
     pub(crate) fn with_keyspace<R>(
         &self,
         log: &LogWriter,
-        work: impl FnOnce(&mut Keyspace) -> R,
+        work: impl FnOnce(&mut ShardState) -> R,
     ) -> R {
         let (result, has_waited) = self.after_job(|| (), |(), keyspace| work(keyspace));
         if has_waited {
@@ -267,12 +267,12 @@ impl Cell {
     fn after_job<G, R>(
         &self,
         lock: impl Fn() -> G,
-        work: impl FnOnce(&G, &mut Keyspace) -> R,
+        work: impl FnOnce(&G, &mut ShardState) -> R,
     ) -> (R, bool) {
         let mut work = Some(work);
         let mut attempt = || {
             let guard = lock();
-            let work = |keyspace: &mut Keyspace| Some(work.take()?(&guard, keyspace));
+            let work = |keyspace: &mut ShardState| Some(work.take()?(&guard, keyspace));
             self.keyspace.write(work, |_| false)?
         };
         if let Some(result) = attempt() {
@@ -296,9 +296,9 @@ impl Cell {
     /// has one taken after this.
     pub(crate) fn between_turns<R>(
         &self,
-        work: impl FnOnce(Option<&Shard>, &mut Keyspace) -> R,
+        work: impl FnOnce(Option<&Shard>, &mut ShardState) -> R,
     ) -> R {
-        let work = |holder: &MutexGuard<'_, Holder>, keyspace: &mut Keyspace| {
+        let work = |holder: &MutexGuard<'_, Holder>, keyspace: &mut ShardState| {
             work(holder.turn.shard(), keyspace)
         };
         self.after_job(|| lock(&self.turn), work).0
@@ -333,7 +333,7 @@ impl Cell {
     }
 
     /// The next turn takes the result of the job, and the keyspace.
-    pub(crate) fn end_job(&self, done: JobDone, keyspace: Arc<Keyspace>) {
+    pub(crate) fn end_job(&self, done: JobDone, keyspace: Arc<ShardState>) {
         self.inbox().job = Some((done, keyspace));
         self.note_work();
     }
@@ -650,12 +650,12 @@ impl Outside for Surroundings<'_> {
         self.log.fail(failure);
     }
 
-    fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut Keyspace) -> R) -> R {
+    fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut ShardState) -> R) -> R {
         self.cell.keyspace.write(work, |_| false).expect(NO_JOB)
     }
 
-    fn apply(&mut self, work: impl FnOnce(&mut Keyspace) -> Option<Job>) -> Option<Job> {
-        let work = |keyspace: &mut Keyspace| self.cell.count_replay_cost(|| work(keyspace));
+    fn apply(&mut self, work: impl FnOnce(&mut ShardState) -> Option<Job>) -> Option<Job> {
+        let work = |keyspace: &mut ShardState| self.cell.count_replay_cost(|| work(keyspace));
         self.cell
             .keyspace
             .write(work, Option::is_some)
@@ -670,7 +670,7 @@ impl Outside for Surroundings<'_> {
         self.notices.interest.get()
     }
 
-    fn read_keyspace<R>(&mut self, work: impl FnOnce(&Keyspace) -> R) -> R {
+    fn read_keyspace<R>(&mut self, work: impl FnOnce(&ShardState) -> R) -> R {
         work(&self.cell.keyspace.read().expect(NO_JOB))
     }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use base::{Rng, ShardId};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use meta::SHARDS_MAX;
 use node::{NodeMemory, Turn, TurnConfig};
 
@@ -25,7 +25,7 @@ pub(crate) struct Cells {
 }
 
 impl Cells {
-    pub(crate) fn new(shards: Vec<(Turn, Keyspace)>, mut random: Rng) -> Cells {
+    pub(crate) fn new(shards: Vec<(Turn, ShardState)>, mut random: Rng) -> Cells {
         let (len, waiting) = (shards.len(), Arc::default());
         let cells = shards.into_iter().map(|(turn, keyspace)| {
             let cell = Cell::new(turn, keyspace, Rng::new(random.draw()), Share::of(&waiting));
@@ -63,7 +63,7 @@ impl Cells {
             place.get_or_init(|| {
                 let mut turn = Turn::new(config(shard));
                 turn.share_memory(Arc::clone(memory));
-                let keyspace = Keyspace::new(turn.config().hash_seed);
+                let keyspace = ShardState::new(turn.config().hash_seed);
                 let (random, waiting) = (Rng::new(random.draw()), Share::of(&self.waiting));
                 Box::new(Cell::new(turn, keyspace, random, waiting))
             });

@@ -140,7 +140,7 @@ mod tests {
 
     use base::{NodeId, ReplicaId, Timestamp};
     use commands::log::BatchHeader;
-    use keyspace::Keyspace;
+    use keyspace::ShardState;
     use shard::{Config, Recovery};
     use wal::Body;
 
@@ -162,7 +162,8 @@ mod tests {
         BatchHeader::new(Timestamp::ZERO, 0).encode(&mut payload);
         payload.extend([0xff, 0x7f, 0, 0]);
         let replayed = catch_unwind(|| {
-            let (mut recovery, payload) = (Recovery::unfilled(config, Keyspace::new(1)), &payload);
+            let (mut recovery, payload) =
+                (Recovery::unfilled(config, ShardState::new(1)), &payload);
             recovery.record(&Body::Entry {
                 term,
                 index,

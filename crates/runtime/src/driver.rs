@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use base::{ReplicaId, ShardId};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use node::dispatch::{Driver, Storage};
 use node::transfer::Input;
 use node::wire::Parcel;
@@ -115,7 +115,7 @@ impl Storage for StoreDriver<'_> {
     fn between_turns<R>(
         &mut self,
         shard: ShardId,
-        work: impl FnOnce(Option<&Shard>, &mut Keyspace) -> R,
+        work: impl FnOnce(Option<&Shard>, &mut ShardState) -> R,
     ) -> R {
         let outcome = self.cell(shard).between_turns(work);
         self.log().wake_shards();
@@ -125,7 +125,7 @@ impl Storage for StoreDriver<'_> {
     fn with_keyspace<R>(
         &mut self,
         shard: ShardId,
-        work: impl FnOnce(&mut Keyspace, Duration) -> R,
+        work: impl FnOnce(&mut ShardState, Duration) -> R,
     ) -> R {
         let (cell, began) = (self.cell(shard), Instant::now());
         cell.with_keyspace(self.log(), |keyspace| work(keyspace, began.elapsed()))

@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle, Thread};
 use std::time::Duration;
 
 use base::{Clock, ReplicaId, ShardId};
-use keyspace::{Discarded, Keyspace};
+use keyspace::{Discarded, ShardState};
 pub(crate) use node::Woken;
 use node::{LogCursor, LogStep, NodeLog};
 use tokio::sync::{Notify, oneshot};
@@ -44,7 +44,7 @@ enum Chore {
     Drop(Vec<Discarded>, usize),
     /// Wakes a task that waits for the earlier chores.
     Wake(oneshot::Sender<()>),
-    DropState(Box<Keyspace>),
+    DropState(Box<ShardState>),
     PurgeMemory(crate::purge::Purge),
     Upkeep,
     Purge(ShardId, ReplicaId, u64),
@@ -164,7 +164,7 @@ impl LogWriter {
     }
 
     /// Does the same with whole states.
-    pub(crate) fn drop_states_elsewhere(&self, states: &mut Vec<Keyspace>) {
+    pub(crate) fn drop_states_elsewhere(&self, states: &mut Vec<ShardState>) {
         for state in states.drain(..) {
             self.ask(Chore::DropState(Box::new(state)));
         }

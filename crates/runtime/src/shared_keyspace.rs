@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use base::{Db, Timestamp};
-use keyspace::{Classes, Keyspace, Lookups};
+use keyspace::{Classes, Lookups, ShardState};
 
 pub(crate) struct SharedKeyspace {
     slot: RwLock<Slot>,
@@ -19,11 +19,11 @@ pub(crate) struct SharedKeyspace {
 }
 
 enum Slot {
-    Present(Arc<Keyspace>),
+    Present(Arc<ShardState>),
     /// An entry is partly applied.
     Withdrawn {
         /// Until it is lent to the worker.
-        keyspace: Option<Arc<Keyspace>>,
+        keyspace: Option<Arc<ShardState>>,
         metrics: Box<KeyspaceMetrics>,
     },
 }
@@ -32,10 +32,10 @@ enum Slot {
 pub struct KeyspaceGuard<'k>(RwLockReadGuard<'k, Slot>);
 
 impl Deref for KeyspaceGuard<'_> {
-    type Target = Keyspace;
+    type Target = ShardState;
 
     #[inline]
-    fn deref(&self) -> &Keyspace {
+    fn deref(&self) -> &ShardState {
         match &*self.0 {
             Slot::Present(keyspace) => keyspace,
             Slot::Withdrawn { .. } => unreachable!("a withdrawn keyspace has no guard"),
@@ -50,27 +50,27 @@ pub struct KeyspaceMetrics {
     pub keys: [usize; Db::COUNT],
     /// The number of keys with an expiry, by database.
     pub expiring: [usize; Db::COUNT],
-    /// See [`Keyspace::hashes_with_expiry`], by database.
+    /// See [`keyspace::Keyspace::hashes_with_expiry`], by database.
     pub hashes_with_expiry: [usize; Db::COUNT],
-    /// See [`Keyspace::live_bytes`].
+    /// See [`ShardState::live_bytes`].
     pub memory_used: usize,
-    /// See [`Keyspace::retained_bytes`].
+    /// See [`keyspace::Keyspace::retained_bytes`].
     pub retained_bytes: usize,
-    /// See [`Keyspace::lookups`].
+    /// See [`keyspace::Metrics::lookups`].
     pub lookups: Lookups,
-    /// See [`Keyspace::expired_keys`].
+    /// See [`keyspace::Events::expired_keys`].
     pub expired_keys: u64,
-    /// See [`Keyspace::expired_fields`].
+    /// See [`keyspace::Events::expired_fields`].
     pub expired_fields: u64,
-    /// See [`Keyspace::evicted_keys`].
+    /// See [`keyspace::Metrics::evicted_keys`].
     pub evicted_keys: u64,
     /// The number of cached scripts.
     pub scripts: usize,
     /// The number of function libraries.
     pub libraries: usize,
-    /// See [`Keyspace::script_bytes`].
+    /// See [`keyspace::Scripts::sizes`].
     pub script_bytes: (usize, usize),
-    /// See [`Keyspace::script_calls`].
+    /// See [`keyspace::Metrics::script_calls`].
     pub script_calls: Arc<std::sync::Mutex<keyspace::ScriptCalls>>,
     /// Whether a snapshot is being written.
     pub snapshot_running: bool,
@@ -81,7 +81,7 @@ pub struct KeyspaceMetrics {
 }
 
 impl KeyspaceMetrics {
-    fn of(keyspace: &Keyspace) -> KeyspaceMetrics {
+    fn of(keyspace: &ShardState) -> KeyspaceMetrics {
         let (mut keys, mut expiring) = ([0; Db::COUNT], [0; Db::COUNT]);
         let mut hashes_with_expiry = [0; Db::COUNT];
         for (at, db) in Db::all().enumerate() {
@@ -94,23 +94,23 @@ impl KeyspaceMetrics {
             hashes_with_expiry,
             memory_used: keyspace.live_bytes(),
             retained_bytes: keyspace.retained_bytes(),
-            lookups: keyspace.lookups(),
-            expired_keys: keyspace.expired_keys(),
-            expired_fields: keyspace.expired_fields(),
-            evicted_keys: keyspace.evicted_keys(),
-            scripts: keyspace.script_count(),
-            libraries: keyspace.libraries().len(),
-            script_bytes: keyspace.script_bytes(),
-            script_calls: Arc::clone(keyspace.script_calls()),
+            lookups: keyspace.metrics.lookups(),
+            expired_keys: keyspace.events.expired_keys,
+            expired_fields: keyspace.events.expired_fields,
+            evicted_keys: keyspace.metrics.evicted_keys,
+            scripts: keyspace.scripts.count(),
+            libraries: keyspace.scripts.libraries().len(),
+            script_bytes: keyspace.scripts.sizes(),
+            script_calls: Arc::clone(&keyspace.metrics.script_calls),
             snapshot_running: keyspace.snapshot_running(),
-            lock_holders: keyspace.locks().holders().len(),
-            decision_records: keyspace.locks().decisions.len(),
+            lock_holders: keyspace.locks.holders().len(),
+            decision_records: keyspace.locks.decisions.len(),
         }
     }
 }
 
 impl SharedKeyspace {
-    pub(crate) fn new(keyspace: Keyspace) -> SharedKeyspace {
+    pub(crate) fn new(keyspace: ShardState) -> SharedKeyspace {
         SharedKeyspace {
             slot: RwLock::new(Slot::Present(Arc::new(keyspace))),
             notices: AtomicU16::default(),
@@ -134,7 +134,7 @@ impl SharedKeyspace {
     /// result, no reader sees the keyspace until [`SharedKeyspace::restore`].
     pub(crate) fn write<R>(
         &self,
-        work: impl FnOnce(&mut Keyspace) -> R,
+        work: impl FnOnce(&mut ShardState) -> R,
         withdraws: impl FnOnce(&R) -> bool,
     ) -> Option<R> {
         let mut slot = self.write_slot();
@@ -142,7 +142,9 @@ impl SharedKeyspace {
             return None;
         };
         let keyspace = Arc::get_mut(shared)?;
-        keyspace.want_notices(Classes::of_bits(self.notices.load(Ordering::Acquire)));
+        keyspace
+            .events
+            .want(Classes::of_bits(self.notices.load(Ordering::Acquire)));
         let result = work(keyspace);
         if withdraws(&result) {
             *slot = Slot::Withdrawn {
@@ -154,7 +156,7 @@ impl SharedKeyspace {
     }
 
     /// The keyspace for a job, until [`SharedKeyspace::restore`].
-    pub(crate) fn lend(&self) -> Arc<Keyspace> {
+    pub(crate) fn lend(&self) -> Arc<ShardState> {
         match &mut *self.write_slot() {
             Slot::Present(keyspace) => Arc::clone(keyspace),
             Slot::Withdrawn { keyspace, .. } => keyspace.take().expect("one job runs at a time"),
@@ -172,12 +174,12 @@ impl SharedKeyspace {
     }
 
     /// Takes the keyspace back from a job.
-    pub(crate) fn restore(&self, keyspace: Arc<Keyspace>) {
+    pub(crate) fn restore(&self, keyspace: Arc<ShardState>) {
         *self.write_slot() = Slot::Present(keyspace);
     }
 
     /// Takes the keyspace back from a job, for the next job alone.
-    pub(crate) fn park(&self, returned: Arc<Keyspace>) {
+    pub(crate) fn park(&self, returned: Arc<ShardState>) {
         let Slot::Withdrawn { keyspace, .. } = &mut *self.write_slot() else {
             unreachable!("it was withdrawn for the job");
         };

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::Job;
 use tracing::warn;
 
@@ -69,7 +69,7 @@ fn send(queue: &Sender<Task>, task: Task) {
 /// Starts the job of a shard. The caller holds the shard's turn.
 pub(crate) fn start(running: &Arc<Running>, shard: usize, job: Job) {
     let cell = &running.cells[shard];
-    let mut keyspace: Arc<Keyspace> = cell.keyspace.lend();
+    let mut keyspace: Arc<ShardState> = cell.keyspace.lend();
     let running = Arc::clone(running);
     cell.worker.run(Box::new(move || {
         let cell = &running.cells[shard];

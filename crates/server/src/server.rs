@@ -12,7 +12,7 @@ use commands::Reply;
 use coordinator::Pool;
 use coordinator::acl::Users;
 use coordinator::message::{self, Message};
-use keyspace::{Keyspace, ScriptCalls};
+use keyspace::{ScriptCalls, ShardState};
 use resp::Limits;
 use runtime::{Core, Store, SystemClock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -538,7 +538,7 @@ impl Shared {
 
     /// What the data takes while there is none.
     pub(crate) fn memory_at_start(&self) -> u64 {
-        (size_of::<Keyspace>() * self.store.shards()) as u64
+        (size_of::<ShardState>() * self.store.shards()) as u64
     }
 
     pub(crate) fn placement(&self) -> &Placement {

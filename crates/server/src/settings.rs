@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     fn known(pairs: &[(&str, &str)]) -> Arc<keyspace::Settings> {
-        let mut keyspace = keyspace::Keyspace::new(1);
+        let mut keyspace = keyspace::ShardState::new(1);
         let changes: Vec<_> = pairs
             .iter()
             .map(|(name, text)| (*name, Some(text.as_bytes())))

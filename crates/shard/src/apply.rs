@@ -17,7 +17,8 @@ use commands::{
     WriteContext, apply, attempt_script, cost, eviction, transient, watch,
 };
 use keyspace::{
-    ALL_CHANGED, Budget, Class, Classes, Keyspace, Located, Lookups, NoTouch, Notice, Sought,
+    ALL_CHANGED, Budget, Class, Classes, Keyspace, Located, Lookups, NoTouch, Notice, ShardState,
+    Sought,
 };
 use raft::eraftpb::Entry;
 
@@ -114,7 +115,7 @@ impl ApplyQueue {
 
 /// Tells those who have copies of keys, if there are any, that all may be others now.
 pub(crate) fn tell_all_changed(index: u64, keyspace: &Keyspace, effects: &mut Effects) {
-    if keyspace.wanted_notices().contains(Class::Flushed) {
+    if keyspace.events.wanted().contains(Class::Flushed) {
         tell_all(index, ALL_CHANGED, effects);
     }
 }
@@ -135,13 +136,13 @@ pub(crate) fn tell_all(index: u64, event: &'static str, effects: &mut Effects) {
 pub(crate) fn replay(
     index: u64,
     bytes: &[u8],
-    keyspace: &mut Keyspace,
+    keyspace: &mut ShardState,
     effects: &mut Effects,
     slow: SlowEntries<'_>,
 ) {
     let (mut batch, shard) = (
         Batch::begin(index, bytes, Vec::new(), keyspace),
-        keyspace.shard(),
+        keyspace.slots.shard(),
     );
     let mut run = |batch: &mut Batch, mut allowance| {
         batch.run(bytes, std::iter::empty(), &mut allowance, keyspace, effects)
@@ -221,7 +222,7 @@ impl Batch {
         index: u64,
         mut bytes: &[u8],
         requests: Vec<Request>,
-        keyspace: &mut Keyspace,
+        keyspace: &mut ShardState,
     ) -> Batch {
         let header = BatchHeader::decode(&mut bytes)
             .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
@@ -254,10 +255,10 @@ impl Batch {
         payload: &[u8],
         forwarded: impl Iterator<Item = (u32, u64, &'c Commands)>,
         allowance: &mut usize,
-        keyspace: &mut Keyspace,
+        keyspace: &mut ShardState,
         effects: &mut Effects,
     ) -> Option<()> {
-        applying::within(keyspace.shard(), self.index, || {
+        applying::within(keyspace.slots.shard(), self.index, || {
             self.run_commands(payload, forwarded, allowance, keyspace, effects)?;
             self.finish(keyspace, effects);
             Some(())
@@ -280,7 +281,7 @@ impl Batch {
         payload: &[u8],
         forwarded: impl Iterator<Item = (u32, u64, &'c Commands)>,
         allowance: &mut usize,
-        keyspace: &mut Keyspace,
+        keyspace: &mut ShardState,
         effects: &mut Effects,
     ) -> Option<()> {
         let decoder = &mut Decoder {
@@ -324,7 +325,7 @@ impl Batch {
         commands: &Commands,
         decoder: &mut Decoder<'_>,
         allowance: &mut usize,
-        keyspace: &mut Keyspace,
+        keyspace: &mut ShardState,
         effects: &mut Effects,
     ) -> Option<Vec<Reply<'static>>> {
         let mut answer = self.answer.take().unwrap_or_else(|| Answer {
@@ -333,7 +334,7 @@ impl Batch {
         });
         let _observing = commands.caller.scripts.as_ref().map(ScriptObserver::begin);
         if let Some(client) = commands.caller.marks_writes {
-            keyspace.notice_client(client);
+            keyspace.events.mark_client(client);
         }
         let (mut args, keeps_replies) =
             (Vec::new(), self.header.format.has(Feature::ResultBudgets));
@@ -368,7 +369,7 @@ impl Batch {
                         }
                         let (now, random) = (keyspace.stamp(), self.header.seed);
                         let context = ReadContext { db, now, random };
-                        let read = |keyspace: &mut Keyspace| {
+                        let read = |keyspace: &mut ShardState| {
                             run(
                                 command,
                                 &args,
@@ -403,13 +404,13 @@ impl Batch {
             }
         }
         if commands.caller.marks_writes.is_some() {
-            keyspace.notice_client(0);
+            keyspace.events.mark_client(0);
         }
         self.read_reply_bytes += answer.reads.memory_bytes();
         Some(answer.replies)
     }
 
-    fn finish(&self, keyspace: &mut Keyspace, effects: &mut Effects) {
+    fn finish(&self, keyspace: &mut ShardState, effects: &mut Effects) {
         effects.discarded.extend(keyspace.keep_pinned());
         let scheduled = self.position as usize + keyspace.take_scheduled_fields();
         keyspace.sweep(SWEEP_LIMIT.max(2 * scheduled));
@@ -417,7 +418,7 @@ impl Batch {
         keyspace.set_budget(Budget::UNLIMITED);
         keyspace.reset_format();
         effects.discarded.extend(keyspace.take_discarded());
-        let notices = keyspace.take_notices();
+        let notices = keyspace.events.take();
         if !notices.is_empty() {
             effects.notices.push((self.index, notices));
         }
@@ -436,7 +437,7 @@ impl Batch {
         &mut self,
         decoder: &mut Decoder<'_>,
         allowance: &mut usize,
-        keyspace: &mut Keyspace,
+        keyspace: &mut ShardState,
         reads: Option<&mut ReadBudget>,
         effects: &mut Effects,
     ) -> Option<Reply<'static>> {
@@ -540,7 +541,7 @@ fn charge(
     allowance: &mut usize,
     command: &Command,
     args: &[&[u8]],
-    keyspace: &Keyspace,
+    keyspace: &ShardState,
     db: Db,
 ) -> Option<()> {
     if *allowance != UNLIMITED {
@@ -596,7 +597,7 @@ fn sought<'a, 'e>(command: &Command, db: Db, args: &'a [&'e [u8]]) -> Sought<'a,
 /// it is taken otherwise. With [`UNLIMITED`] there are always replies. Without spare memory, the only one is [`SHORT_OF_MEMORY`].
 pub(crate) fn read_all(
     commands: &Commands,
-    keyspace: &Keyspace,
+    keyspace: &ShardState,
     now: Timestamp,
     random: u64,
     short_bytes: &mut usize,
@@ -638,7 +639,7 @@ pub(crate) fn read_all(
 }
 
 /// How many bytes of the data they may look at.
-pub(crate) fn effort(commands: &Commands, keyspace: &Keyspace) -> usize {
+pub(crate) fn effort(commands: &Commands, keyspace: &ShardState) -> usize {
     let mut reads: &[u8] = &commands.reads;
     let (mut args, mut bytes) = (Vec::new(), 0_usize);
     while !reads.is_empty() {
@@ -664,7 +665,7 @@ pub(crate) fn hang_on_clock(commands: &Commands, keyspace: &Keyspace, now: Times
 fn run(
     command: &Command,
     args: &[&[u8]],
-    keyspace: &Keyspace,
+    keyspace: &ShardState,
     context: ReadContext,
     no_touch: bool,
     can_wait: bool,
@@ -678,7 +679,9 @@ fn run(
     let _no_touch = (no_touch && !command.spec.has(Traits::TOUCHES)).then(NoTouch::begin);
     let before = Lookups::of_thread();
     let reply = transient::own_read(keyspace, command, run(keyspace, args, context), can_wait);
-    keyspace.note_lookups(Lookups::of_thread().since(before));
+    keyspace
+        .metrics
+        .note_lookups(Lookups::of_thread().since(before));
     reply
 }
 

@@ -4,7 +4,7 @@
 //! equal state get equal digests. The progress is in memory only: a replica that restarts or installs a snapshot
 //! during a check has no result for it. Comparing the results is left to the node.
 
-use keyspace::{Keyspace, StateDigest};
+use keyspace::{ShardState, StateDigest};
 use meta::ReplicaDigest;
 
 /// An entry of a consistency check. Format 2 and later.
@@ -81,7 +81,7 @@ impl Check {
         })
     }
 
-    pub(crate) fn apply(&mut self, index: u64, entry: CheckEntry, keyspace: &mut Keyspace) {
+    pub(crate) fn apply(&mut self, index: u64, entry: CheckEntry, keyspace: &mut ShardState) {
         match (entry, &mut self.running) {
             (CheckEntry::Begin(step_bytes), running) => {
                 let mut digest = StateDigest::begin(keyspace);

@@ -3,7 +3,7 @@
 use base::{Db, NodeId, ReplicaId};
 use bytes::Bytes;
 use commands::Reply;
-use keyspace::{Discarded, Keyspace, Notice};
+use keyspace::{Discarded, Notice, ShardState};
 use meta::{Outcome, Rejected};
 
 use crate::request::{Refusal, Response, Ticket};
@@ -34,7 +34,7 @@ pub struct Effects {
     /// What a flush left behind. Dropping it can take long, so it is best dropped elsewhere.
     pub discarded: Vec<Discarded>,
     /// The keyspace that a snapshot from another replica has replaced, to be dropped elsewhere too.
-    pub replaced: Option<Box<Keyspace>>,
+    pub replaced: Option<Box<ShardState>>,
     /// Messages for the replicas on other nodes, each for [`Shard::step`](crate::Shard::step) there. One
     /// that is lost does no harm. Each is its two parts joined; the second is empty, or a large entry that the log shares.
     pub messages: Vec<(NodeId, Vec<u8>, Bytes)>,

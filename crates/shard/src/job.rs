@@ -3,7 +3,7 @@
 use base::{ShardId, Timestamp};
 use commands::Reply;
 use commands::watch::Watch;
-use keyspace::{Discarded, Keyspace};
+use keyspace::{Discarded, ShardState};
 use raft::eraftpb::Entry;
 
 use crate::apply::{Batch, UNLIMITED, read_all};
@@ -42,7 +42,7 @@ impl JobDone {
 
 impl Job {
     /// Runs it on a keyspace that no other thread shares.
-    pub fn run(self, keyspace: &mut Keyspace) -> JobDone {
+    pub fn run(self, keyspace: &mut ShardState) -> JobDone {
         match self {
             Job::Read(reads) => reads.run(keyspace),
             Job::Apply(entry) => entry.run(keyspace),
@@ -71,7 +71,7 @@ impl LongApply {
     }
 
     /// Applies it.
-    pub fn run(mut self: Box<Self>, keyspace: &mut Keyspace) -> JobDone {
+    pub fn run(mut self: Box<Self>, keyspace: &mut ShardState) -> JobDone {
         let forwarded = self.forwarded.iter();
         let forwarded = forwarded.map(|(before, id, commands)| (*before, *id, commands));
         let (payload, mut allowance) = (&self.entry.data, UNLIMITED);
@@ -117,11 +117,11 @@ impl LongReads {
     }
 
     /// Runs them.
-    pub fn run(self, keyspace: &Keyspace) -> JobDone {
+    pub fn run(self, keyspace: &ShardState) -> JobDone {
         self.watch.clone().over(|| self.run_some(keyspace))
     }
 
-    fn run_some(self, keyspace: &Keyspace) -> JobDone {
+    fn run_some(self, keyspace: &ShardState) -> JobDone {
         /// The replies of one job take no more than this and those of one request.
         const REPLY_BYTES: usize = 16 << 20;
         let (mut requests, mut answers, mut bytes) = (self.requests.into_iter(), Vec::new(), 0);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::Timestamp;
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use meta::{ClusterMap, Membership};
 use raft::eraftpb::HardState;
 use thiserror::Error;
@@ -23,7 +23,7 @@ use crate::snapshot::SnapshotMeta;
 pub struct Recovery {
     config: Config,
     log: LogStore,
-    keyspace: Keyspace,
+    keyspace: ShardState,
     map: Option<ClusterMap>,
     applied: u64,
     /// The log goes on from another entry than the snapshot's last: it was written before the snapshot
@@ -86,7 +86,7 @@ pub enum RecoveryError {
 
 impl Recovery {
     /// Begins with the newest snapshot of the replica.
-    pub fn new(config: Config, snapshot: &SnapshotMeta, keyspace: Keyspace) -> Recovery {
+    pub fn new(config: Config, snapshot: &SnapshotMeta, keyspace: ShardState) -> Recovery {
         Recovery {
             config,
             log: LogStore::new(snapshot.index, snapshot.term, snapshot.membership.clone()),
@@ -104,7 +104,7 @@ impl Recovery {
 
     /// Begins with a replica that was made empty and has had no snapshot yet. Its log holds no entries, but
     /// maybe a vote.
-    pub fn unfilled(config: Config, keyspace: Keyspace) -> Recovery {
+    pub fn unfilled(config: Config, keyspace: ShardState) -> Recovery {
         let nothing = SnapshotMeta {
             term: 0,
             index: 0,
@@ -115,7 +115,7 @@ impl Recovery {
     }
 
     /// Supplies the snapshot's content late. Must precede the first entry after the snapshot.
-    pub fn set_keyspace(&mut self, keyspace: Keyspace) {
+    pub fn set_keyspace(&mut self, keyspace: ShardState) {
         assert_eq!(self.replayed.entries, 0, "no entry was replayed yet");
         self.keyspace = keyspace;
     }
@@ -240,7 +240,7 @@ impl Recovery {
     ///
     /// # Errors
     /// Those of [`Recovery::settle`], if that was not called.
-    pub fn finish(mut self, now: Duration) -> Result<(Shard, Keyspace), RecoveryError> {
+    pub fn finish(mut self, now: Duration) -> Result<(Shard, ShardState), RecoveryError> {
         if !self.is_settled {
             self.settle()?;
         }

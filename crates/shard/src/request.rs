@@ -11,7 +11,7 @@ use commands::cross::{EXPECT, GUARD, protocol};
 use commands::log::{LogError, decode};
 use commands::watch::{ASK, Question};
 use commands::{Command, Flags, Reply, ScriptEvent, ScriptObserver, growth, returned};
-use keyspace::Keyspace;
+use keyspace::{Keyspace, ShardState};
 use thiserror::Error;
 
 use crate::Priority;
@@ -361,14 +361,14 @@ impl Commands {
     }
 
     /// Their claim to the last space of a full log. `keyspace` is the leader's.
-    pub fn priority(&self, keyspace: &Keyspace) -> Priority {
+    pub fn priority(&self, keyspace: &ShardState) -> Priority {
         if self.grows {
             return Priority::Data;
         }
         let mut releases_locks = true;
         self.for_each_write(|command, _, args| {
             // Coordinators also release what a full disk has refused to lock, as often as their clients retry.
-            let is_held = |id| keyspace.locks().holder(id).is_some();
+            let is_held = |id| keyspace.locks.holder(id).is_some();
             releases_locks &= command.id == protocol::RESOLVE.id
                 || [protocol::COMMIT.id, protocol::RELEASE.id].contains(&command.id)
                     && protocol::ids(args[1]).next().is_some_and(is_held);

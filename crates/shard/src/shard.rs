@@ -22,7 +22,7 @@ use base::{Feature, Format, Moment, NodeId, ReplicaId, ShardId, Timestamp};
 use bytes::Bytes;
 use commands::log::BatchHeader;
 use commands::watch::Watch;
-use keyspace::{Budget, Classes, Keyspace, REPLICA_GONE};
+use keyspace::{Budget, Classes, REPLICA_GONE, ShardState};
 use meta::{Change, ClusterMap, Member, Membership, Outcome, Rejected, ReplicaDigest, Role};
 use raft::eraftpb::{HardState, Message};
 use raft::{NO_LIMIT, RawNode, StateRole};
@@ -647,17 +647,17 @@ impl Shard {
     /// its log.
     pub fn apply<'c>(
         &mut self,
-        keyspace: &mut Keyspace,
+        keyspace: &mut ShardState,
         mut allowance: usize,
         forwarded: impl Fn(u64) -> Option<&'c Commands>,
         effects: &mut Effects,
     ) -> Option<Job> {
         assert!(!self.is_applying(), "entries are applied in order");
         self.finish_install(keyspace, effects);
-        keyspace.heed(self.committed.heeded);
+        keyspace.events.heed(self.committed.heeded);
         self.thrift.is_watched =
-            keyspace.wanted_notices() != Classes::default() || self.has_waiting_reads();
-        keyspace.answer_clients(self.is_leader());
+            keyspace.events.wanted() != Classes::default() || self.has_waiting_reads();
+        keyspace.metrics.answers_clients = self.is_leader();
         let data_bytes = keyspace.data_bytes();
         let mut job = None;
         while let Some(entry) = self.committed.pop() {
@@ -721,7 +721,7 @@ impl Shard {
     }
 
     /// Takes the result of the outstanding job. One that [is open](JobDone::is_open) goes to [`Shard::hold_trial`] instead.
-    pub fn finish_job(&mut self, done: JobDone, keyspace: &mut Keyspace, effects: &mut Effects) {
+    pub fn finish_job(&mut self, done: JobDone, keyspace: &mut ShardState, effects: &mut Effects) {
         let mut data_bytes = keyspace.data_bytes();
         match done.0 {
             Done::Read(reads) => {
@@ -740,7 +740,7 @@ impl Shard {
         self.note_applied(data_bytes, keyspace, effects);
     }
 
-    fn finish_apply(&mut self, mut job: LongApply, keyspace: &Keyspace, effects: &mut Effects) {
+    fn finish_apply(&mut self, mut job: LongApply, keyspace: &ShardState, effects: &mut Effects) {
         if self.is_quarantined {
             for response in &mut job.effects.responses {
                 response.outcome = Err(Refusal::Uncertain);
@@ -755,7 +755,12 @@ impl Shard {
     }
 
     /// Follows up on applied entries, before which the data took `data_bytes`.
-    fn note_applied(&mut self, data_bytes: usize, keyspace: &mut Keyspace, effects: &mut Effects) {
+    fn note_applied(
+        &mut self,
+        data_bytes: usize,
+        keyspace: &mut ShardState,
+        effects: &mut Effects,
+    ) {
         if self.commit_unrecorded && keyspace.data_bytes() + FREED_BYTES < data_bytes {
             self.record_hard_state(effects);
             effects.mark = Some(self.handed_out);
@@ -770,10 +775,10 @@ impl Shard {
         if !effects.notices.is_empty() {
             self.thrift.note_notices(self.now);
         }
-        effects.touched.append(&mut keyspace.take_touched());
-        effects.swapped |= keyspace.take_swapped();
+        effects.touched.append(&mut keyspace.events.take_touched());
+        effects.swapped |= keyspace.events.take_swapped();
         self.time.note(keyspace.stamp());
-        keyspace.set_position(self.readable_position());
+        keyspace.position = self.readable_position();
         self.raft.advance_apply_to(self.applied);
         self.compact();
         effects.map_changed |= std::mem::take(&mut self.map_changed);
@@ -817,7 +822,7 @@ impl Shard {
     }
 
     /// Whether an entry should be proposed only to sweep expired keys.
-    pub fn wants_sweep(&self, keyspace: &Keyspace, now: Moment) -> bool {
+    pub fn wants_sweep(&self, keyspace: &ShardState, now: Moment) -> bool {
         self.is_leader() && self.in_flight.is_empty() && keyspace.can_sweep(self.time.at(now))
     }
 
@@ -887,7 +892,7 @@ pub(crate) fn is_sole_voter(membership: &Membership, replica: ReplicaId) -> bool
 }
 
 /// Has the map tell the settings of shard 0 as they are now; whether they are others than before.
-pub(crate) fn follow_settings(map: Option<&mut ClusterMap>, keyspace: &Keyspace) -> bool {
+pub(crate) fn follow_settings(map: Option<&mut ClusterMap>, keyspace: &ShardState) -> bool {
     let settings = keyspace.settings();
     let Some(map) = map.filter(|map| map.settings.version != settings.version()) else {
         return false;

@@ -6,7 +6,7 @@
 //! Invariant: a trial that is kept leaves the state that applying its entry would leave, and any other leaves no trace.
 
 use commands::watch::Watch;
-use keyspace::{Checkpoint, Keyspace};
+use keyspace::{Checkpoint, ShardState};
 
 use crate::apply::{Batch, UNLIMITED};
 use crate::effects::Effects;
@@ -40,7 +40,7 @@ pub(crate) struct Open {
 }
 
 impl Trial {
-    pub(crate) fn run(mut self: Box<Self>, keyspace: &mut Keyspace) -> JobDone {
+    pub(crate) fn run(mut self: Box<Self>, keyspace: &mut ShardState) -> JobDone {
         let Some(request) = self.request.take() else {
             self.undo(keyspace);
             return JobDone(Done::Undone(self.effects.discarded));
@@ -67,7 +67,7 @@ impl Trial {
         JobDone(Done::Tried(self))
     }
 
-    fn undo(&mut self, keyspace: &mut Keyspace) {
+    fn undo(&mut self, keyspace: &mut ShardState) {
         let open = self.open.take().expect("the trial has run");
         let discarded = keyspace.undo_trial(open.checkpoint);
         self.effects.discarded.extend(discarded);

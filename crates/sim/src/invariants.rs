@@ -32,7 +32,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use base::{ClusterId, ReplicaId, ShardId};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::Shard;
 use wal::{Body, Record};
 
@@ -279,7 +279,7 @@ impl Witness {
     pub fn turned(
         &mut self,
         shard: &Shard,
-        keyspace: &Keyspace,
+        keyspace: &ShardState,
         home: Home,
     ) -> Result<(), Violation> {
         let key = key_of(shard);

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Moment, NodeId, ReplicaId, Rng, ShardId};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use node::dispatch::Dispatched;
 use node::{
     ControlInput, FromPeer, Inputs, KnownSettings, Lease, Order, Outputs, Supervisor, Turn,
@@ -105,7 +105,7 @@ impl Settings {
 struct ShardHost {
     turn: Turn,
     inputs: Inputs,
-    keyspace: Keyspace,
+    keyspace: ShardState,
     /// Under way elsewhere.
     job: Option<Job>,
     dispatched: Dispatched,
@@ -213,13 +213,13 @@ impl Process {
     }
 
     /// The turn of a shard and the state of its replica.
-    pub fn shard(&self, shard: ShardId) -> Option<(&Turn, &Keyspace)> {
+    pub fn shard(&self, shard: ShardId) -> Option<(&Turn, &ShardState)> {
         let host = self.shards.get(&shard)?;
         Some((&host.turn, &host.keyspace))
     }
 
     /// All replicas.
-    pub fn replicas(&self) -> impl Iterator<Item = (&shard::Shard, &Keyspace)> {
+    pub fn replicas(&self) -> impl Iterator<Item = (&shard::Shard, &ShardState)> {
         self.shards
             .values()
             .filter_map(|host| Some((host.turn.shard()?, &host.keyspace)))
@@ -399,14 +399,14 @@ impl Process {
             let (hash_seed, memory) = self.started.clone()?;
             let mut turn = Turn::new(self.turn_config(shard, hash_seed));
             turn.share_memory(memory);
-            self.add_shard(shard, turn, Keyspace::new(hash_seed));
+            self.add_shard(shard, turn, ShardState::new(hash_seed));
             let settings = Order::Settings(Arc::new(self.known.get().of_data()));
             self.host(shard).inputs.orders.push(settings);
         }
         self.shards.get_mut(&shard)
     }
 
-    fn add_shard(&mut self, shard: ShardId, turn: Turn, keyspace: Keyspace) {
+    fn add_shard(&mut self, shard: ShardId, turn: Turn, keyspace: ShardState) {
         let host = ShardHost {
             replay_from: turn.shard().map_or(0, shard::Shard::snapshot_index),
             turn,

@@ -155,7 +155,7 @@ impl Register {
 
 #[cfg(test)]
 mod tests {
-    use keyspace::Keyspace;
+    use keyspace::ShardState;
 
     use super::*;
     use crate::op::key_name;
@@ -166,7 +166,7 @@ mod tests {
     fn the_model_answers_as_the_commands_do() {
         for seed in 0..200 {
             let mut chance = Rng::new(seed);
-            let mut keyspace = Keyspace::new(1);
+            let mut keyspace = ShardState::new(1);
             let mut register = Register::default();
             for number in 1..60 {
                 let value = chance.below(1_000_000_000);
@@ -197,7 +197,7 @@ mod tests {
         }
     }
 
-    fn run(keyspace: &mut Keyspace, op: Op, stamp: u64) -> Answer {
+    fn run(keyspace: &mut ShardState, op: Op, stamp: u64) -> Answer {
         let command = commands::by_name(op.name().as_bytes()).unwrap();
         let mut words = vec![op.name().as_bytes().to_vec(), key_name(0)];
         words.extend(op.args());

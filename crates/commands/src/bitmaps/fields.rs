@@ -276,7 +276,7 @@ fn bitfield(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> O
         .map(&mut run)
         .collect::<Result<Vec<_>, Reply<'static>>>()?;
     if has_changed {
-        keyspace.notice(Class::String, "setbit", context.db, key);
+        keyspace.notify(Class::String, "setbit", context.db, key);
     }
     Ok(Reply::Array(replies))
 }

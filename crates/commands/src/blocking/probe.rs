@@ -46,7 +46,7 @@ pub static READY_IN_GROUP: Command = Command {
         waits: |args| streams::wait(args, true),
         ..Spec::EMPTY
     },
-    handler: Handler::Write(ready_in_group),
+    handler: Handler::Write(|state, args, context| ready_in_group(state, args, context)),
 };
 
 fn ready_in_group(

@@ -236,7 +236,7 @@ fn add<N: Number>(
         delete(keyspace, context.db, key);
     } else {
         keyspace.set(context.db, key, after.text().as_bytes(), Expiry::Keep);
-        keyspace.notice(Class::String, N::EVENT, context.db, key);
+        keyspace.notify(Class::String, N::EVENT, context.db, key);
         if expires_at.is_some() {
             expiry::change(keyspace, key, expires_at, context);
         } else if matches!(options.lifetime, Some(Lifetime::Persist)) {

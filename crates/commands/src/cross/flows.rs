@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use base::{Db, ShardId};
-use keyspace::{Class, Classes, Keyspace};
+use keyspace::{Class, Classes, Keyspace, ShardState};
 
 use super::claim_order::CLAIM_ORDER;
 use super::ops::{PUT, RAW};
@@ -28,7 +28,7 @@ struct Call<'c, 'k> {
     command: &'static Command,
     db: Db,
     args: &'c [&'c [u8]],
-    scratch: Keyspace,
+    scratch: ShardState,
 }
 
 pub(super) fn run(
@@ -272,9 +272,9 @@ impl Call<'_, '_> {
         let predicted = growth::predict(&self.scratch, self.command, self.db, args);
         self.check_memory(predicted)?;
         transient::grant(&mut self.scratch, super::step::memory_limit(self.run.base));
-        self.scratch.want_notices(Classes::ALL);
+        self.scratch.events.want(Classes::ALL);
         let reply = self.dry_run();
-        let notices = self.scratch.take_notices();
+        let notices = self.scratch.events.take();
         for ((shard, db, key), version) in keys.keys().zip(versions) {
             let events = notices.iter().filter(|notice| {
                 (notice.db, &notice.key) == (*db, key) && notice.class != Class::New

@@ -1,7 +1,7 @@
 //! Keeps ordinary commands away from locked keys, and from slots of other shards.
 
 use base::{Db, Feature};
-use keyspace::{Holder, Keyspace, Locks, Mode, TransactionId};
+use keyspace::{Holder, Locks, Mode, ShardState, TransactionId};
 
 use super::{EXPECT, Halt, owner, runs_script, work};
 use crate::blocking::{ENDS, TAKE};
@@ -39,11 +39,11 @@ pub(crate) fn keys_of<'a>(
 
 /// The transaction that keeps a call from running. Reads of the whole keyspace are never blocked: their coordinator waits.
 pub(crate) fn blocker(
-    keyspace: &Keyspace,
+    state: &ShardState,
     command: &Command,
     args: &[&[u8]],
 ) -> Option<TransactionId> {
-    let (locks, spec) = (keyspace.locks(), &command.spec);
+    let (locks, spec) = (&state.locks, &command.spec);
     let mode = match command.handler.is_write() {
         true => Mode::Exclusive,
         false => Mode::Shared,
@@ -51,11 +51,11 @@ pub(crate) fn blocker(
     if command.id == EXEC.id {
         let mut watched = transaction::watched(args[1]);
         let of_watched = watched.find_map(|(_, _, key)| locks.blocker(Some(key), Mode::Shared));
-        return of_watched.or_else(|| blocker_of_any(keyspace, args[2]));
+        return of_watched.or_else(|| blocker_of_any(state, args[2]));
     }
     if command.id == TAKE.id {
         let taken = by_name(args[1]).filter(|taken| taken.spec.check(&args[1..]).is_ok())?;
-        return blocker(keyspace, taken, &args[1..]);
+        return blocker(state, taken, &args[1..]);
     }
     if (spans_keyspace(spec) || command.id == IMPORT.id) && mode == Mode::Exclusive
         || spec.split == Split::ByPattern && sort::patterns(args).next().is_some()
@@ -64,7 +64,7 @@ pub(crate) fn blocker(
     }
     if matches!(spec.role, Role::Libraries | Role::ScriptCache) {
         return blocker_of_scripts(locks, spec, args)
-            .filter(|_| keyspace.format().has(Feature::WaitForCommit));
+            .filter(|_| state.format().has(Feature::WaitForCommit));
     }
     // Scripts check each of their calls, and eviction each key. The coordinator waits for ENDS.
     if runs_script(spec) || [eviction::EVICT.id, ENDS.id].contains(&command.id) {
@@ -73,7 +73,7 @@ pub(crate) fn blocker(
     let mut keys = spec.key_positions(args).map(|key| args[key]);
     // It only notes where EXEC starts from, which must be after all that has committed.
     if command.id == WATCH.id {
-        let waits = keyspace.format().has(Feature::WaitForCommit);
+        let waits = state.format().has(Feature::WaitForCommit);
         return keys.find_map(|key| locks.writer(key)).filter(|_| waits);
     }
     keys.find_map(|key| locks.blocker(Some(key), mode))
@@ -99,10 +99,10 @@ fn blocker_of_scripts(locks: &Locks, spec: &Spec, args: &[&[u8]]) -> Option<Tran
     locks.holders().find(uses_cache).map(|holder| holder.id)
 }
 
-fn blocker_of_any(keyspace: &Keyspace, mut commands: &[u8]) -> Option<TransactionId> {
+fn blocker_of_any(state: &ShardState, mut commands: &[u8]) -> Option<TransactionId> {
     let mut args = Vec::new();
     while let Ok((command, _)) = log::decode_listed(&mut commands, &mut args) {
-        if let Some(id) = blocker(keyspace, command, &args) {
+        if let Some(id) = blocker(state, command, &args) {
             return Some(id);
         }
     }
@@ -111,52 +111,52 @@ fn blocker_of_any(keyspace: &Keyspace, mut commands: &[u8]) -> Option<Transactio
 
 /// The reply to a call that must not run now.
 #[inline]
-pub fn blocked(keyspace: &Keyspace, command: &Command, args: &[&[u8]]) -> Option<Reply<'static>> {
-    if keyspace.locks().is_empty() && !keyspace.checks_owners() {
+pub fn blocked(state: &ShardState, command: &Command, args: &[&[u8]]) -> Option<Reply<'static>> {
+    if state.locks.is_empty() && !state.slots.checks_owners() {
         return None;
     }
-    halt(keyspace, command, args)
+    halt(state, command, args)
 }
 
-fn halt(keyspace: &Keyspace, command: &Command, args: &[&[u8]]) -> Option<Reply<'static>> {
-    if owner::is_misrouted(keyspace, command, args) {
-        return Some(Halt::Moved(keyspace.slot_map().clone()).reply());
+fn halt(state: &ShardState, command: &Command, args: &[&[u8]]) -> Option<Reply<'static>> {
+    if owner::is_misrouted(state, command, args) {
+        return Some(Halt::Moved(state.slots.map().clone()).reply());
     }
-    if keyspace.locks().is_empty() {
+    if state.locks.is_empty() {
         return None;
     }
-    let id = blocker(keyspace, command, args).or_else(|| owner::leaving(keyspace, command, args));
+    let id = blocker(state, command, args).or_else(|| owner::leaving(state, command, args));
     id.map(|id| Halt::Locked(id).reply())
 }
 
 /// Whether a read must go to the shard as a request, instead of running on a local view. A `stale` one ignores locks.
 #[inline]
 pub fn halts_local_read(
-    keyspace: &Keyspace,
+    state: &ShardState,
     command: &Command,
     args: &[&[u8]],
     stale: bool,
 ) -> bool {
-    if keyspace.locks().is_empty() && !keyspace.checks_owners() {
+    if state.locks.is_empty() && !state.slots.checks_owners() {
         return false;
     }
     // In format 2, only a node that knows a single shard reads the whole keyspace locally.
     spans_keyspace(&command.spec)
         || match stale {
-            true => owner::is_misrouted(keyspace, command, args),
-            false => halt(keyspace, command, args).is_some(),
+            true => owner::is_misrouted(state, command, args),
+            false => halt(state, command, args).is_some(),
         }
 }
 
 /// The halt of the first of these encoded reads that has one.
-fn halt_of_reads(keyspace: &Keyspace, mut reads: &[u8]) -> Option<Reply<'static>> {
+fn halt_of_reads(state: &ShardState, mut reads: &[u8]) -> Option<Reply<'static>> {
     let mut args = Vec::new();
-    while (keyspace.has_moved() || !keyspace.locks().is_empty())
+    while (state.slots.has_moved() || !state.locks.is_empty())
         && let Ok((command, _)) = log::decode(&mut reads, &mut args)
     {
         let reply = match command.id == EXPECT.id {
-            true => owner::contradict(keyspace, args[1]),
-            false => blocked(keyspace, command, &args),
+            true => owner::contradict(state, args[1]),
+            false => blocked(state, command, &args),
         };
         if reply.is_some() {
             return reply;
@@ -175,9 +175,7 @@ pub static GUARD: Command = Command {
         flags: Flags::WRITE.with(Flags::FAST),
         ..Spec::EMPTY
     },
-    handler: Handler::Write(|keyspace, args, _| {
-        halt_of_reads(keyspace, args[2]).unwrap_or(Reply::Ok)
-    }),
+    handler: Handler::Write(|state, args, _| halt_of_reads(state, args[2]).unwrap_or(Reply::Ok)),
 };
 
 /// Follows the [`GUARD`]s while an entry is applied.
@@ -193,18 +191,18 @@ impl Guard {
     #[inline]
     pub fn check(
         &self,
-        keyspace: &Keyspace,
+        state: &ShardState,
         command: &Command,
         args: &[&[u8]],
     ) -> Option<Reply<'static>> {
         if self.is_halted && self.left > 0 {
             Some(Reply::Null)
-        } else if keyspace.locks().is_empty() && !keyspace.checks_owners() {
+        } else if state.locks.is_empty() && !state.slots.checks_owners() {
             None
-        } else if self.left == 0 && owner::lacks_guard(keyspace, command, args) {
-            Some(Halt::Moved(keyspace.slot_map().clone()).reply())
+        } else if self.left == 0 && owner::lacks_guard(state, command, args) {
+            Some(Halt::Moved(state.slots.map().clone()).reply())
         } else {
-            halt(keyspace, command, args)
+            halt(state, command, args)
         }
     }
 

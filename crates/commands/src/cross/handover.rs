@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use base::{Db, ShardId, Slot, SlotMap, SlotRange, varint};
 use keyspace::{
-    Claim, Decision, Departure, Digest, Holder, Keyspace, PageCursor, Pages, TransactionId,
+    Claim, Decision, Departure, Digest, Holder, PageCursor, Pages, ShardState, TransactionId,
 };
 
 use super::protocol::{self, COMMIT, MALFORMED, RESOLVE, may_enter, number};
@@ -57,14 +57,14 @@ pub static SURVEY: Command = internal(
     461,
     "slots-survey",
     2,
-    Handler::Read(|keyspace, args, _| survey(keyspace, args[1]).unwrap_or(MALFORMED)),
+    Handler::Read(|state, args, _| survey(state, args[1]).unwrap_or(MALFORMED)),
 );
 /// Takes [`Batch::encode`], and the lock's timeout in ms. Returns a [`Outcome`] as [`protocol::LOCK`] does.
 pub static LEAVE: Command = internal(
     462,
     "slots-leave",
     3,
-    Handler::Write(|keyspace, args, _| leave(keyspace, args).unwrap_or(MALFORMED)),
+    Handler::Write(|state, args, _| leave(state, args).unwrap_or(MALFORMED)),
 );
 /// Takes [`Batch::encode`], [`Pass::encode`] and a [`PageCursor`]. Returns the page; then the next cursor, or null and the
 /// [`Departure`].
@@ -72,14 +72,14 @@ pub static PAGE: Command = internal(
     463,
     "slots-page",
     4,
-    Handler::Read(|keyspace, args, _| page(keyspace, args).unwrap_or(MALFORMED)),
+    Handler::Read(|state, args, _| page(state, args).unwrap_or(MALFORMED)),
 );
 /// Takes [`Batch::encode`], the page's number, and the page.
 pub static STAGE: Command = internal(
     464,
     "slots-stage",
     4,
-    Handler::Write(|keyspace, args, _| stage(keyspace, args).unwrap_or(MALFORMED)),
+    Handler::Write(|state, args, _| stage(state, args).unwrap_or(MALFORMED)),
 );
 /// Takes [`Batch::encode`]; the numbers of early and of staged pages; the last page; and the [`Departure`]. Returns a [`Outcome`]
 /// whose one reply is the number of keys, or halts.
@@ -87,24 +87,24 @@ pub static ACCEPT: Command = internal(
     465,
     "slots-accept",
     5,
-    Handler::Write(|keyspace, args, _| accept(keyspace, args).unwrap_or(MALFORMED)),
+    Handler::Write(|state, args, _| accept(state, args).unwrap_or(MALFORMED)),
 )
-.costing(|args, keyspace, _| (keyspace.staged_bytes() + args[3].len()).saturating_mul(4));
+.costing(|args, state, _| (state.staging.bytes() + args[3].len()).saturating_mul(4));
 /// Takes [`Batch::encode`]. Only [`LEAVE`] stages it.
 pub(super) static DROP: Command = internal(
     466,
     "slots-drop",
     2,
-    Handler::Write(|keyspace, args, _| match Batch::decode(args[1]) {
+    Handler::Write(|state, args, _| match Batch::decode(args[1]) {
         Some(batch) => {
-            keyspace.drop_slots(batch.range, batch.id.home);
+            state.drop_slots(batch.range, batch.id.home);
             Reply::Ok
         }
         None => MALFORMED,
     }),
 )
-.costing(|args, keyspace, _| {
-    Batch::decode(args[1]).map_or(0, |batch| keyspace.keys_in(batch.range) * FREED_KEY)
+.costing(|args, state, _| {
+    Batch::decode(args[1]).map_or(0, |batch| state.keys_in(batch.range) * FREED_KEY)
 });
 /// Takes a [`Survey::scripts`] and a byte. Returns the loaded scripts that this lacks, and unless the byte is 0 also those that
 /// came with a call: for each a byte that is 1 if it is loaded, its digest, and its text behind its length.
@@ -112,14 +112,14 @@ pub static SCRIPTS: Command = internal(
     467,
     "slots-scripts",
     3,
-    Handler::Read(|keyspace, args, _| missing_scripts(keyspace, args[1], args[2] != [0])),
+    Handler::Read(|state, args, _| missing_scripts(state, args[1], args[2] != [0])),
 );
 /// Takes the reply to [`SCRIPTS`].
 pub static KEEP_SCRIPTS: Command = internal(
     468,
     "slots-keep-scripts",
     2,
-    Handler::Write(|keyspace, args, _| keep_scripts(keyspace, args[1]).unwrap_or(MALFORMED)),
+    Handler::Write(|state, args, _| keep_scripts(state, args[1]).unwrap_or(MALFORMED)),
 );
 
 pub(super) const COMMANDS: [&Command; 7] = [
@@ -166,17 +166,17 @@ impl Batch {
     }
 
     /// Whether it may change this shard, which is its source or its target.
-    fn admit(self, keyspace: &mut Keyspace) -> Result<(), Reply<'static>> {
-        may_enter(keyspace, self.id).map_err(Outcome::reply)?;
-        if !keyspace.note_move(self.number) {
+    fn admit(self, state: &mut ShardState) -> Result<(), Reply<'static>> {
+        may_enter(state, self.id).map_err(Outcome::reply)?;
+        if !state.slots.note_move(self.number) {
             return Err(SUPERSEDED);
         }
         // An import applies each of its batches shard by shard, and repeats it where it is missing.
-        if keyspace.expiry_held_until() > keyspace.stamp() {
+        if state.imports.expiry_held_until() > state.stamp() {
             return Err(IMPORTING);
         }
-        let owned = first_owned(keyspace, self.range);
-        match owned == (keyspace.shard() != self.id.home).then_some(self.range) {
+        let owned = first_owned(state, self.range);
+        match owned == (state.slots.shard() != self.id.home).then_some(self.range) {
             true => Ok(()),
             false => Err(NOT_OWNER),
         }
@@ -196,8 +196,8 @@ fn size(bytes: &mut &[u8]) -> Option<usize> {
     number(bytes)?.try_into().ok()
 }
 
-fn first_owned(keyspace: &Keyspace, range: SlotRange) -> Option<SlotRange> {
-    let mut owned = keyspace.slot_map().ranges_of(keyspace.shard());
+fn first_owned(state: &ShardState, range: SlotRange) -> Option<SlotRange> {
+    let mut owned = state.slots.map().ranges_of(state.slots.shard());
     owned.find_map(|owned| owned.intersection(range))
 }
 
@@ -218,7 +218,7 @@ pub struct Survey {
     pub batch: Option<(SlotRange, usize)>,
     /// The moves that hold or await the lock of slots in the range.
     pub leaving: Vec<TransactionId>,
-    /// See [`Keyspace::last_version`].
+    /// See [`keyspace::Keyspace::changes`].
     pub version: u64,
     /// The least epoch of a transaction that has its home there.
     pub epoch: u64,
@@ -226,17 +226,17 @@ pub struct Survey {
     pub scripts: Vec<u8>,
 }
 
-fn survey(keyspace: &Keyspace, mut bytes: &[u8]) -> Option<Reply<'static>> {
+fn survey(state: &ShardState, mut bytes: &[u8]) -> Option<Reply<'static>> {
     let (range, limit) = (SlotRange::decode(&mut bytes)?, size(&mut bytes)?);
-    let mut head = numbers([keyspace.last_version(), keyspace.locks().epoch]);
-    keyspace.slot_map().encode(&mut head);
-    if let Some(owned) = first_owned(keyspace, range).filter(|_| limit > 0) {
-        let (batch, bytes) = keyspace.batch_of(owned, limit);
+    let mut head = numbers([state.changes(), state.locks.epoch]);
+    state.slots.map().encode(&mut head);
+    if let Some(owned) = first_owned(state, range).filter(|_| limit > 0) {
+        let (batch, bytes) = state.batch_of(owned, limit);
         head.extend(survey_argument(batch, bytes));
     }
-    let leaving = keyspace.locks().leaving();
+    let leaving = state.locks.leaving();
     let leaving = leaving.filter_map(|(slots, id)| slots.intersection(range).map(|_| id));
-    let scripts = keyspace.cached_scripts().filter(|_| limit == 0);
+    let scripts = state.scripts.cached().filter(|_| limit == 0);
     let scripts =
         scripts.flat_map(|(digest, is_loaded, _)| [u8::from(is_loaded)].into_iter().chain(*digest));
     let parts = [head, protocol::ids_argument(leaving), scripts.collect()];
@@ -271,18 +271,18 @@ impl Survey {
     }
 }
 
-fn leave(keyspace: &mut Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
+fn leave(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
     let (batch, timeout_ms) = (Batch::decode(args[1])?, number(&mut { args[2] })?);
-    let (id, since) = (batch.id, keyspace.stamp());
-    if id.home == keyspace.shard() {
+    let (id, since) = (batch.id, state.stamp());
+    if id.home == state.slots.shard() {
         return None;
     }
-    if let Err(refusal) = batch.admit(keyspace) {
+    if let Err(refusal) = batch.admit(state) {
         return Some(refusal);
     }
     let mut staged = Vec::new();
     log::encode(&mut staged, DROP.id, Db::default(), &[args[1]]);
-    keyspace.locks_mut().insert(Holder {
+    state.lock(Holder {
         id,
         since,
         timeout_ms,
@@ -291,7 +291,7 @@ fn leave(keyspace: &mut Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
         staged: staged.into(),
         reserved_bytes: 0,
     });
-    let vote = match keyspace.locks().is_granted(id) {
+    let vote = match state.locks.is_granted(id) {
         true => Outcome::Yes(since, Vec::new()),
         false => Outcome::Conflict,
     };
@@ -317,48 +317,48 @@ impl Pass {
     }
 }
 
-fn page(keyspace: &Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
+fn page(state: &ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
     let (Batch { id, range, .. }, pass) = (Batch::decode(args[1])?, &mut { args[2] });
     let (page_bytes, is_locked, since) = (size(pass)?, number(pass)? != 0, number(pass));
-    if is_locked && !keyspace.locks().is_granted(id) {
+    if is_locked && !state.locks.is_granted(id) {
         return Some(LOCK_LOST);
     }
     // Another attempt may have been ahead in the queue.
-    if first_owned(keyspace, range) != Some(range) {
+    if first_owned(state, range) != Some(range) {
         return Some(NOT_OWNER);
     }
-    let (page, next) = keyspace.page(range, since, PageCursor::decode(args[3])?, page_bytes);
+    let (page, next) = state.page(range, since, PageCursor::decode(args[3])?, page_bytes);
     let mut parts = vec![Reply::Bulk(page.into())];
     match next {
         Some(next) => parts.push(owned(next.encode())),
-        None => parts.extend([Reply::Null, owned(keyspace.departure(range).encode())]),
+        None => parts.extend([Reply::Null, owned(state.departure(range).encode())]),
     }
     Some(Reply::Array(parts))
 }
 
 /// `maxmemory` does not count: a move adds nothing to the cluster, and may be the way out of a full one.
-fn admit_page(keyspace: &mut Keyspace, batch: Batch, page: &[u8]) -> Result<(), Reply<'static>> {
-    if batch.id.home != keyspace.shard() {
+fn admit_page(state: &mut ShardState, batch: Batch, page: &[u8]) -> Result<(), Reply<'static>> {
+    if batch.id.home != state.slots.shard() {
         return Err(MALFORMED);
     }
-    batch.admit(keyspace)?;
-    let free = (keyspace.memory_headroom()).saturating_sub(LEAST_HEADROOM_BYTES);
+    batch.admit(state)?;
+    let free = (state.memory_headroom()).saturating_sub(LEAST_HEADROOM_BYTES);
     match page.len() > SMALL_PAGE_BYTES.max(free / 2) {
         true => Err(LACKS_MEMORY),
         false => Ok(()),
     }
 }
 
-fn stage(keyspace: &mut Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
+fn stage(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
     let (batch, number) = (Batch::decode(args[1])?, size(&mut { args[2] })?);
-    Some(match admit_page(keyspace, batch, args[3]) {
+    Some(match admit_page(state, batch, args[3]) {
         Err(refusal) => refusal,
-        Ok(()) if keyspace.stage_page(batch.id.nonce, number, args[3]) => Reply::Ok,
+        Ok(()) if state.staging.stage(batch.id.nonce, number, args[3]) => Reply::Ok,
         Ok(()) => INCOMPLETE,
     })
 }
 
-fn accept(keyspace: &mut Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
+fn accept(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
     let (batch, counts) = (Batch::decode(args[1])?, &mut { args[2] });
     let pages = Pages {
         nonce: batch.id.nonce,
@@ -367,28 +367,28 @@ fn accept(keyspace: &mut Keyspace, args: &[&[u8]]) -> Option<Reply<'static>> {
         last: args[3],
     };
     let departure = Departure::decode(args[4]).filter(|it| it.range == batch.range)?;
-    if let Err(refusal) = admit_page(keyspace, batch, pages.last) {
+    if let Err(refusal) = admit_page(state, batch, pages.last) {
         return Some(refusal);
     }
-    if let Some(blocker) = keyspace.locks().blocker_of_slots(batch.range) {
+    if let Some(blocker) = state.locks.blocker_of_slots(batch.range) {
         return Some(Halt::Locked(blocker).reply());
     }
-    if keyspace.libraries_generation() < departure.libraries {
+    if state.scripts.generation() < departure.libraries {
         return Some(LACKS_LIBRARIES);
     }
-    let Some(keys) = keyspace.accept_slots(&departure, pages) else {
+    let Some(keys) = state.accept_slots(&departure, pages) else {
         return Some(INCOMPLETE);
     };
     let (time, shards) = (departure.time, vec![batch.from]);
-    let decisions = &mut keyspace.locks_mut().decisions;
+    let decisions = &mut state.locks.decisions;
     decisions.insert(batch.id, Decision { time, shards });
     Some(Outcome::Yes(time, vec![Reply::Integer(keys.try_into().ok()?)]).reply())
 }
 
-fn missing_scripts(keyspace: &Keyspace, known: &[u8], wants_called: bool) -> Reply<'static> {
+fn missing_scripts(state: &ShardState, known: &[u8], wants_called: bool) -> Reply<'static> {
     let known: BTreeSet<&[u8]> = known.chunks(1 + size_of::<Digest>()).collect();
     let mut out = Vec::new();
-    for (digest, is_loaded, text) in keyspace.cached_scripts() {
+    for (digest, is_loaded, text) in state.scripts.cached() {
         let record = |is_loaded: bool| [&[u8::from(is_loaded)][..], digest].concat();
         let is_known = known.contains(&record(true)[..]) || known.contains(&record(is_loaded)[..]);
         if !is_known && (is_loaded || wants_called) {
@@ -400,14 +400,14 @@ fn missing_scripts(keyspace: &Keyspace, known: &[u8], wants_called: bool) -> Rep
 }
 
 /// A script that does not fit is left out, as after `SCRIPT FLUSH`.
-fn keep_scripts(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Reply<'static>> {
+fn keep_scripts(state: &mut ShardState, mut bytes: &[u8]) -> Option<Reply<'static>> {
     while let Some(is_loaded) = bytes.split_off_first() {
         let digest = base::field::take(&mut bytes)?;
         let text = varint::take_bytes(&mut bytes).ok()?;
         if *is_loaded == 0 {
-            keyspace.keep_called_script(digest, text);
+            state.scripts.keep_called(digest, text);
         } else {
-            keyspace.load_script(digest, text);
+            state.scripts.keep_loaded(digest, text);
         }
     }
     Some(Reply::Ok)

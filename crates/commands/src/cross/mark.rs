@@ -1,7 +1,7 @@
 //! The state of a whole shard in brief, from which a reader of all shards learns that it saw them at one moment.
 
 use base::{Db, SlotMap, Timestamp, varint};
-use keyspace::{Keyspace, TransactionId};
+use keyspace::{ShardState, TransactionId};
 
 use super::protocol::{self, MALFORMED, number, time};
 use crate::argument::owned;
@@ -13,11 +13,9 @@ pub static MARK: Command = internal(
     450,
     "mark",
     2,
-    Handler::Read(|keyspace, args, context| {
+    Handler::Read(|state, args, context| {
         let id = protocol::ids(args[1]).next();
-        id.map_or(MALFORMED, |id| {
-            Mark::take(keyspace, id, context.now).reply()
-        })
+        id.map_or(MALFORMED, |id| Mark::take(state, id, context.now).reply())
     }),
 );
 
@@ -34,21 +32,21 @@ pub struct Mark {
     pub epoch: u64,
     /// The shard's time.
     pub now: Timestamp,
-    /// See [`Keyspace::slot_map`].
+    /// See [`keyspace::SlotOwnership::map`].
     pub slots: SlotMap,
 }
 
 impl Mark {
-    fn take(keyspace: &Keyspace, id: TransactionId, now: Timestamp) -> Mark {
-        let locks = keyspace.locks();
-        let keys: usize = Db::all().map(|db| keyspace.len(db)).sum();
+    fn take(state: &ShardState, id: TransactionId, now: Timestamp) -> Mark {
+        let locks = &state.locks;
+        let keys: usize = Db::all().map(|db| state.len(db)).sum();
         Mark {
-            version: (keyspace.changes(), keys as u64),
+            version: (state.changes(), keys as u64),
             is_locked: locks.is_granted(id),
             has_prepared: locks.holders().any(|holder| !holder.staged.is_empty()),
             epoch: locks.epoch,
             now,
-            slots: keyspace.slot_map().clone(),
+            slots: state.slots.map().clone(),
         }
     }
 

@@ -27,7 +27,7 @@ pub(super) static PUT: Command = Command {
         shortcut: Shortcut::IgnoresValue(|_| true),
         ..Spec::EMPTY
     },
-    handler: Handler::Write(put),
+    handler: Handler::Write(|state, args, context| put(state, args, context)),
 };
 
 /// The one encoding that does not follow from a string's content.
@@ -38,8 +38,8 @@ pub(crate) static CACHE: Command = internal(
     434,
     "cache",
     2,
-    Handler::Write(|keyspace, args, _| {
-        scripts::cache(keyspace, args[1]);
+    Handler::Write(|state, args, _| {
+        scripts::cache(state, args[1]);
         Reply::Ok
     }),
 );
@@ -49,8 +49,10 @@ pub(crate) static PUBLISH: Command = internal(
     435,
     "announce",
     4,
-    Handler::Write(|keyspace, args, _| {
-        keyspace.publish(args[1] == b"spublish", args[2], args[3]);
+    Handler::Write(|state, args, _| {
+        state
+            .events
+            .publish(args[1] == b"spublish", args[2], args[3]);
         Reply::Ok
     }),
 );
@@ -60,8 +62,8 @@ pub static SOURCE: Command = internal(
     436,
     "source",
     2,
-    Handler::Read(|keyspace, args, _| {
-        scripts::cached(keyspace, args[1]).map_or(Reply::Null, |text| owned(&text[..]))
+    Handler::Read(|state, args, _| {
+        scripts::cached(state, args[1]).map_or(Reply::Null, |text| owned(&text[..]))
     }),
 );
 
@@ -111,7 +113,7 @@ fn put(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Reply<
         }
     }
     for (class, event) in args[4..].iter().filter_map(|name| event(name)) {
-        keyspace.notice(class, event, db, key);
+        keyspace.notify(class, event, db, key);
     }
     Reply::Ok
 }

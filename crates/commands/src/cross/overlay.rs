@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Db, SlotRange, Timestamp};
-use keyspace::{Budget, Expiry, Keyspace};
+use keyspace::{Budget, Expiry, Keyspace, ShardState};
 
 use super::deferred::{self, Deferred};
 use super::step::{Pending, Stop};
@@ -12,16 +12,14 @@ use crate::argument::parse_integer;
 use crate::eviction::NO_MEMORY;
 use crate::scan::parse_cursor;
 use crate::table::run_within;
-use crate::{
-    Command, Handler, ReadContext, Reply, Role, Shortcut, WriteContext, growth, transient,
-};
+use crate::{Command, Handler, Reply, Role, Shortcut, WriteContext, growth, transient};
 
 /// Runs commands without changing the shard.
 pub(super) struct Overlay<'k> {
-    base: &'k Keyspace,
+    base: &'k ShardState,
     time: Timestamp,
     /// Created by the first write.
-    scratch: Option<Box<Keyspace>>,
+    scratch: Option<Box<ShardState>>,
     /// The keys for which only the scratch keyspace counts.
     copied: BTreeSet<(Db, Vec<u8>)>,
     /// Those of them whose value is not copied yet.
@@ -34,7 +32,7 @@ pub(super) struct Overlay<'k> {
 }
 
 impl<'k> Overlay<'k> {
-    pub(super) fn new(base: &'k Keyspace, time: Timestamp, limit_bytes: usize) -> Overlay<'k> {
+    pub(super) fn new(base: &'k ShardState, time: Timestamp, limit_bytes: usize) -> Overlay<'k> {
         Overlay {
             base,
             time,
@@ -63,7 +61,7 @@ impl<'k> Overlay<'k> {
         }
     }
 
-    fn scratch(&mut self) -> &mut Keyspace {
+    fn scratch(&mut self) -> &mut ShardState {
         self.scratch.get_or_insert_with(|| {
             let mut scratch = Box::new(self.base.scratch(self.time));
             scratch.set_format(self.base.format());
@@ -293,7 +291,8 @@ impl<'k> Overlay<'k> {
                 let slot = parse_cursor(args[1]).and_then(Keyspace::slot_of_cursor);
                 let range = self
                     .base
-                    .slot_map()
+                    .slots
+                    .map()
                     .range_at(slot.unwrap_or(SlotRange::ALL.last));
                 let first = Keyspace::cursor_at(range.first).to_string();
                 let end = range.next().map_or(0, Keyspace::cursor_at).to_string();
@@ -326,7 +325,7 @@ impl<'k> Overlay<'k> {
 }
 
 fn read(
-    keyspace: &Keyspace,
+    state: &ShardState,
     command: &Command,
     args: &[&[u8]],
     context: WriteContext,
@@ -334,16 +333,7 @@ fn read(
     let Handler::Read(run) = command.handler else {
         unreachable!("the caller has looked")
     };
-    run(
-        keyspace,
-        args,
-        ReadContext {
-            db: context.db,
-            now: context.stamp,
-            random: context.seed,
-        },
-    )
-    .into_owned_within(|| transient::limit(keyspace))
+    run(state, args, context.for_read()).into_owned_within(|| transient::limit(state))
 }
 
 pub(super) fn elements(reply: Reply<'static>) -> Vec<Reply<'static>> {

@@ -5,7 +5,7 @@
 //! cannot be sent a wrong key, so it checks none.
 
 use base::{Feature, ShardId, Slot, SlotMap, SlotRange, varint};
-use keyspace::{Keyspace, TransactionId};
+use keyspace::{Keyspace, ShardState, TransactionId};
 
 use super::Halt;
 use super::protocol::number;
@@ -22,7 +22,7 @@ pub static EXPECT: Command = internal(
     460,
     "expect",
     2,
-    Handler::Read(|keyspace, args, _| contradict(keyspace, args[1]).unwrap_or(Reply::Ok)),
+    Handler::Read(|state, args, _| contradict(state, args[1]).unwrap_or(Reply::Ok)),
 );
 
 /// What a map says about one shard: the map's number of shards as a varint, then the shard's ranges.
@@ -36,8 +36,8 @@ pub fn belief(slots: &SlotMap, shard: ShardId) -> Vec<u8> {
 }
 
 /// Whether the shard owns exactly the ranges of a [`belief`].
-pub(super) fn is_true(keyspace: &Keyspace, belief: &[u8]) -> bool {
-    ranges_in(belief).eq(keyspace.slot_map().ranges_of(keyspace.shard()))
+pub(super) fn is_true(state: &ShardState, belief: &[u8]) -> bool {
+    ranges_in(belief).eq(state.slots.map().ranges_of(state.slots.shard()))
 }
 
 fn ranges_in(mut belief: &[u8]) -> impl Iterator<Item = SlotRange> {
@@ -46,15 +46,15 @@ fn ranges_in(mut belief: &[u8]) -> impl Iterator<Item = SlotRange> {
 }
 
 /// The halt of a request that relies on a wrong [`belief`].
-pub(super) fn contradict(keyspace: &Keyspace, belief: &[u8]) -> Option<Reply<'static>> {
-    let (shards, mut leaving) = (number(&mut { belief })?, keyspace.locks().leaving());
+pub(super) fn contradict(state: &ShardState, belief: &[u8]) -> Option<Reply<'static>> {
+    let (shards, mut leaving) = (number(&mut { belief })?, state.locks.leaving());
     let is_believed = |slots| ranges_in(belief).any(|it| it.intersection(slots) == Some(slots));
-    let awaited = match is_true(keyspace, belief) {
+    let awaited = match is_true(state, belief) {
         // The target may own the slots already. If the request goes there too, the target's own check finds that out.
         // A transaction whose home has been emptied since may have committed there.
         true => {
-            let waits = keyspace.format().has(Feature::WaitForCommit);
-            let writers = (keyspace.locks().holders()).filter(|it| waits && it.is_writing(None));
+            let waits = state.format().has(Feature::WaitForCommit);
+            let writers = (state.locks.holders()).filter(|it| waits && it.is_writing(None));
             let mut ids = leaving.map(|(_, id)| id).chain(writers.map(|it| it.id));
             ids.find(|id| u64::from(id.home.0) >= shards)?
         }
@@ -62,7 +62,7 @@ pub(super) fn contradict(keyspace: &Keyspace, belief: &[u8]) -> Option<Reply<'st
         // help: the next batch has its lock by the time that the request comes again.
         false => match leaving.find(|(slots, _)| !is_believed(*slots)) {
             Some((_, id)) => id,
-            None => return Some(Halt::Moved(keyspace.slot_map().clone()).reply()),
+            None => return Some(Halt::Moved(state.slots.map().clone()).reply()),
         },
     };
     Some(Halt::Locked(awaited).reply())
@@ -98,18 +98,18 @@ fn names_slot(command: &Command, args: &[&[u8]], test: &mut dyn FnMut(Slot) -> b
 
 /// Whether the call names a slot of another shard.
 #[inline]
-pub(super) fn is_misrouted(keyspace: &Keyspace, command: &Command, args: &[&[u8]]) -> bool {
-    keyspace.checks_owners() && names_slot(command, args, &mut |slot| !keyspace.owns(slot))
+pub(super) fn is_misrouted(state: &ShardState, command: &Command, args: &[&[u8]]) -> bool {
+    state.slots.checks_owners() && names_slot(command, args, &mut |slot| !state.slots.owns(slot))
 }
 
 /// The move that has locked a slot of the call. Its target may serve that slot already, so this stops even commands that
 /// ignore the locks of keys.
 pub(super) fn leaving(
-    keyspace: &Keyspace,
+    state: &ShardState,
     command: &Command,
     args: &[&[u8]],
 ) -> Option<TransactionId> {
-    let mut leaving = keyspace.locks().leaving();
+    let mut leaving = state.locks.leaving();
     let named = leaving.find(|(range, _)| names_slot(command, args, &mut |it| range.contains(it)));
     named.map(|(_, id)| id)
 }
@@ -119,9 +119,9 @@ pub(super) fn leaving(
 /// A node that knows only one shard sends its batches to shard 0 without guards, so that they cost nothing. If one of their
 /// commands halted alone, later ones would overtake it. So all of them halt once shard 0 has given slots away or holds any lock,
 /// and other nodes guard all their writes to shard 0 from then on. A blocking command is always alone.
-pub(super) fn lacks_guard(keyspace: &Keyspace, command: &Command, args: &[&[u8]]) -> bool {
-    keyspace.shard() == ShardId(0)
-        && (keyspace.checks_owners() || keyspace.is_whole() && !keyspace.locks().is_empty())
+pub(super) fn lacks_guard(state: &ShardState, command: &Command, args: &[&[u8]]) -> bool {
+    state.slots.shard() == ShardId(0)
+        && (state.slots.checks_owners() || state.slots.is_whole() && !state.locks.is_empty())
         && is_batched(command, args)
 }
 

@@ -14,7 +14,7 @@
 
 use base::{Db, Feature, ShardId, Timestamp, varint};
 use keyspace::{
-    Budget, Claim, Decision, Holder, Keyspace, Locks, Mode, RESERVED_BYTES_MAX, TransactionId,
+    Budget, Claim, Decision, Holder, Locks, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId,
 };
 
 use super::handover::{ACCEPT, STAGE};
@@ -42,7 +42,7 @@ pub static LOCK: Command = internal(
     421,
     "lock",
     2,
-    Handler::Write(|keyspace, args, _| or_malformed(lock(keyspace, args[1]))),
+    Handler::Write(|state, args, _| or_malformed(lock(state, args[1]))),
 )
 .costing(decoding);
 /// Takes [`ids_argument`] with one id, and returns a vote.
@@ -50,9 +50,9 @@ pub static RENEW: Command = internal(
     441,
     "renew",
     2,
-    Handler::Write(|keyspace, args, _| {
-        match ids(args[1]).any(|id| keyspace.locks_mut().renew(id)) {
-            true => Outcome::Yes(keyspace.stamp(), Vec::new()),
+    Handler::Write(|state, args, _| {
+        match ids(args[1]).any(|id| state.locks.renew(id)) {
+            true => Outcome::Yes(state.stamp(), Vec::new()),
             false => Outcome::Expired,
         }
         .reply()
@@ -63,15 +63,15 @@ pub static PREPARE: Command = proposing(internal(
     422,
     "prepare",
     2,
-    Handler::Write(|keyspace, args, _| or_malformed(prepare(keyspace, args[1]))),
+    Handler::Write(|state, args, _| or_malformed(prepare(state, args[1]))),
 ))
-.costing(|args, keyspace, db| proposal_cost(args, keyspace, db).max(decoding(args, keyspace, db)));
+.costing(|args, state, db| proposal_cost(args, state, db).max(decoding(args, state, db)));
 /// Takes a [`Proposal`] and returns a vote with the replies.
 pub static DECIDE: Command = proposing(internal(
     423,
     "decide",
     2,
-    Handler::Flush(|keyspace, args, _| decide(keyspace, args[1], true)),
+    Handler::Flush(|state, args, _| decide(state, args[1], true)),
 ))
 .costing(proposal_cost);
 /// Takes [`commit_argument`].
@@ -79,7 +79,7 @@ pub static COMMIT: Command = internal(
     424,
     "commit",
     2,
-    Handler::Flush(|keyspace, args, _| commit(keyspace, args[1], true)),
+    Handler::Flush(|state, args, _| commit(state, args[1], true)),
 )
 .costing(commit_cost);
 /// Takes [`ids_argument`].
@@ -87,8 +87,8 @@ pub static RELEASE: Command = internal(
     425,
     "release",
     2,
-    Handler::Write(|keyspace, args, _| {
-        ids(args[1]).for_each(|id| drop(keyspace.locks_mut().remove(id)));
+    Handler::Write(|state, args, _| {
+        ids(args[1]).for_each(|id| drop(state.unlock(id)));
         Reply::Ok
     }),
 );
@@ -97,15 +97,15 @@ pub static RESOLVE: Command = internal(
     426,
     "resolve",
     2,
-    Handler::Write(|keyspace, args, _| or_malformed(resolve(keyspace, args[1]))),
+    Handler::Write(|state, args, _| or_malformed(resolve(state, args[1]))),
 );
 /// Takes [`ids_argument`].
 pub static FORGET: Command = internal(
     427,
     "forget",
     2,
-    Handler::Write(|keyspace, args, _| {
-        ids(args[1]).for_each(|id| drop(keyspace.locks_mut().decisions.remove(&id)));
+    Handler::Write(|state, args, _| {
+        ids(args[1]).for_each(|id| drop(state.locks.decisions.remove(&id)));
         Reply::Ok
     }),
 )
@@ -115,23 +115,23 @@ pub static HOLDING: Command = internal(
     428,
     "holding",
     2,
-    Handler::Read(|keyspace, args, _| Outcome::Holders(holding(keyspace.locks(), args[1])).reply()),
+    Handler::Read(|state, args, _| Outcome::Holders(holding(&state.locks, args[1])).reply()),
 );
 /// Takes [`await_argument`].
 pub static AWAIT: Command = internal(
     429,
     "await",
     2,
-    Handler::Read(|keyspace, args, context| or_malformed(awaited(keyspace, args[1], context))),
+    Handler::Read(|state, args, context| or_malformed(awaited(state, args[1], context))),
 );
 /// Takes a [`Proposal`] and returns a vote.
 pub static VALIDATE: Command = internal(
     431,
     "validate",
     2,
-    Handler::Read(|keyspace, args, context| {
+    Handler::Read(|state, args, context| {
         or_malformed(Proposal::decode(args[1]).map(|proposal| {
-            let checked = proposal.validate(keyspace, &proposal.work.claim(), context.now);
+            let checked = proposal.validate(state, &proposal.work.claim(), context.now);
             checked
                 .err()
                 .unwrap_or(Outcome::Yes(context.now, Vec::new()))
@@ -236,8 +236,8 @@ impl Proposal {
     }
 
     /// Checks that the locks are free and that the keys are as the transaction saw them.
-    fn validate(&self, keyspace: &Keyspace, claim: &Claim, now: Timestamp) -> Result<(), Outcome> {
-        let (id, locks, work) = (self.terms.id, keyspace.locks(), &self.work);
+    fn validate(&self, state: &ShardState, claim: &Claim, now: Timestamp) -> Result<(), Outcome> {
+        let (id, locks, work) = (self.terms.id, &state.locks, &self.work);
         // A key that was locked before speculation began cannot have changed.
         let was_locked = |key| {
             locks
@@ -248,21 +248,20 @@ impl Proposal {
             return Err(Outcome::Conflict);
         }
         let is_misrouted = |(key, _)| match key {
-            Some(key) => !keyspace.is_for(key),
-            None => !owner::is_true(keyspace, &self.belief),
+            Some(key) => !state.slots.is_for(key),
+            None => !owner::is_true(state, &self.belief),
         };
-        if keyspace.has_moved() && claim.locks().any(is_misrouted) {
-            return Err(Outcome::Halted(Halt::Moved(keyspace.slot_map().clone())));
+        if state.slots.has_moved() && claim.locks().any(is_misrouted) {
+            return Err(Outcome::Halted(Halt::Moved(state.slots.map().clone())));
         }
         let until = self.terms.until.max(now);
-        let lasts = |db, key| !keyspace.expires_by(db, key, until);
+        let lasts = |db, key| !state.expires_by(db, key, until);
         let mut watched = work.watched.iter();
-        if !watched.all(|((db, key), at)| keyspace.is_watched_at(*db, key, *at) && lasts(*db, key))
-        {
+        if !watched.all(|((db, key), at)| state.is_watched_at(*db, key, *at) && lasts(*db, key)) {
             return Err(Outcome::Watched);
         }
         match work.reads.iter().all(|((db, key), at)| {
-            was_locked(Some(key)) || keyspace.is_at(*db, key, *at) && lasts(*db, key)
+            was_locked(Some(key)) || state.is_at(*db, key, *at) && lasts(*db, key)
         }) {
             true => Ok(()),
             false => Err(Outcome::Conflict),
@@ -270,16 +269,13 @@ impl Proposal {
     }
 
     /// This shard's part of [`Terms::expires_at`].
-    fn first_expiry(&self, keyspace: &Keyspace, claim: &Claim) -> Option<Timestamp> {
-        let held = keyspace.locks().holder(self.terms.id);
+    fn first_expiry(&self, state: &ShardState, claim: &Claim) -> Option<Timestamp> {
+        let held = state.locks.holder(self.terms.id);
         let mut first = None;
         let mut note = |db, key: &[u8]| {
             let is_exclusive = |claim: &Claim| claim.covers(Some(key), Mode::Exclusive);
             if !is_exclusive(claim) && !held.is_some_and(|held| is_exclusive(&held.claim)) {
-                first = first
-                    .into_iter()
-                    .chain(keyspace.first_expiry(db, key))
-                    .min();
+                first = first.into_iter().chain(state.first_expiry(db, key)).min();
             }
         };
         work::for_each(&self.work.ops, |command, db, args| {
@@ -292,25 +288,25 @@ impl Proposal {
     }
 
     /// Whether the work can be promised: from then on, no limit may refuse it. Returns its locks and the memory to reserve.
-    fn admit(&self, keyspace: &mut Keyspace) -> Result<(Claim, usize), Outcome> {
-        if self.terms.has_locks && keyspace.locks().holder(self.terms.id).is_none() {
+    fn admit(&self, state: &mut ShardState) -> Result<(Claim, usize), Outcome> {
+        if self.terms.has_locks && state.locks.holder(self.terms.id).is_none() {
             return Err(Outcome::Expired);
         }
-        may_enter(keyspace, self.terms.id)?;
+        may_enter(state, self.terms.id)?;
         let claim = self.work.claim();
-        self.validate(keyspace, &claim, keyspace.stamp())?;
-        match growth::of_staged(keyspace, &self.work.ops) {
-            _ if self.work.needs_room && keyspace.is_full() => {
-                Err(Outcome::Refused(eviction::refusal(keyspace)))
+        self.validate(state, &claim, state.stamp())?;
+        match growth::of_staged(state, &self.work.ops) {
+            _ if self.work.needs_room && state.is_full() => {
+                Err(Outcome::Refused(eviction::refusal(state)))
             }
             bytes @ 1..
-                if bytes >= keyspace.memory_headroom() || bytes as u64 > RESERVED_BYTES_MAX =>
+                if bytes >= state.memory_headroom() || bytes as u64 > RESERVED_BYTES_MAX =>
             {
                 Err(Outcome::Refused(eviction::NO_MEMORY))
             }
             bytes => {
-                let at = self.terms.time.unwrap_or(keyspace.stamp());
-                super::replies::admit(keyspace, &self.work.ops, (at, self.terms.id.nonce), bytes)
+                let at = self.terms.time.unwrap_or(state.stamp());
+                super::replies::admit(state, &self.work.ops, (at, self.terms.id.nonce), bytes)
                     .map_err(Outcome::Refused)?;
                 Ok((claim, bytes))
             }
@@ -325,21 +321,21 @@ pub fn proposed(mut bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// Whether a transaction may leave state on this shard.
-pub(super) fn may_enter(keyspace: &Keyspace, id: TransactionId) -> Result<(), Outcome> {
-    let locks = keyspace.locks();
+pub(super) fn may_enter(state: &ShardState, id: TransactionId) -> Result<(), Outcome> {
+    let locks = &state.locks;
     if locks.holder(id).is_some() {
         Ok(())
-    } else if !locks.admits(id.home.max(keyspace.shard())) {
+    } else if !locks.admits(id.home.max(state.slots.shard())) {
         // Only a coordinator with an old slot map involves a shard that has been emptied.
-        Err(Outcome::Halted(Halt::Moved(keyspace.slot_map().clone())))
-    } else if keyspace.format().lacks(Feature::CrossShard)
+        Err(Outcome::Halted(Halt::Moved(state.slots.map().clone())))
+    } else if state.format().lacks(Feature::CrossShard)
         || locks.holders().len() >= HOLDERS_MAX
         || locks.decisions.len() >= DECISIONS_MAX
     {
         Err(Outcome::Refused(Reply::refusal(
             "TRYAGAIN the shard cannot take further transactions now; nothing was done; retry with backoff",
         )))
-    } else if id.home == keyspace.shard() && id.epoch < locks.epoch {
+    } else if id.home == state.slots.shard() && id.epoch < locks.epoch {
         Err(Outcome::Stale(locks.epoch))
     } else {
         Ok(())
@@ -355,18 +351,18 @@ pub fn lock_argument(id: TransactionId, timeout_ms: u64, claim: &Claim) -> Vec<u
 }
 
 /// The vote is `Conflict` if the transaction has to wait in the queue.
-fn lock(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Outcome> {
-    let (bytes, since) = (&mut bytes, keyspace.stamp());
+fn lock(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
+    let (bytes, since) = (&mut bytes, state.stamp());
     let (id, timeout_ms, claim) = (
         TransactionId::decode(bytes)?,
         number(bytes)?,
         Claim::decode(bytes)?,
     );
-    if let Err(vote) = may_enter(keyspace, id) {
+    if let Err(vote) = may_enter(state, id) {
         return Some(vote);
     }
-    if keyspace.locks().holder(id).is_none() {
-        keyspace.locks_mut().insert(Holder {
+    if state.locks.holder(id).is_none() {
+        state.lock(Holder {
             id,
             since,
             timeout_ms,
@@ -376,19 +372,19 @@ fn lock(keyspace: &mut Keyspace, mut bytes: &[u8]) -> Option<Outcome> {
             reserved_bytes: 0,
         });
     }
-    Some(match keyspace.locks().is_granted(id) {
+    Some(match state.locks.is_granted(id) {
         true => Outcome::Yes(since, Vec::new()),
         false => Outcome::Conflict,
     })
 }
 
-fn prepare(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Outcome> {
+fn prepare(state: &mut ShardState, bytes: &[u8]) -> Option<Outcome> {
     let proposal = Proposal::decode(bytes)?;
-    let (Terms { id, timeout_ms, .. }, since) = (proposal.terms, keyspace.stamp());
-    let vote = proposal.admit(keyspace).map(|(claim, reserved_bytes)| {
-        let expiry = proposal.first_expiry(keyspace, &claim);
+    let (Terms { id, timeout_ms, .. }, since) = (proposal.terms, state.stamp());
+    let vote = proposal.admit(state).map(|(claim, reserved_bytes)| {
+        let expiry = proposal.first_expiry(state, &claim);
         let staged = proposal.work.ops.into();
-        keyspace.locks_mut().insert(Holder {
+        state.lock(Holder {
             id,
             since,
             timeout_ms,
@@ -410,47 +406,47 @@ pub fn runs_work(command: &Command) -> bool {
 }
 
 /// Applies such a command on a replica where nobody awaits its replies, without the reads of the transaction.
-pub fn run_unread(keyspace: &mut Keyspace, command: &Command, argument: &[u8]) -> Applied {
+pub fn run_unread(state: &mut ShardState, command: &Command, argument: &[u8]) -> Applied {
     match command.id == DECIDE.id {
-        true => decide(keyspace, argument, false),
-        false => commit(keyspace, argument, false),
+        true => decide(state, argument, false),
+        false => commit(state, argument, false),
     }
 }
 
-fn decide(keyspace: &mut Keyspace, bytes: &[u8], reads: bool) -> Applied {
+fn decide(state: &mut ShardState, bytes: &[u8], reads: bool) -> Applied {
     let Some(proposal) = Proposal::decode(bytes) else {
         return MALFORMED.into();
     };
     let terms = proposal.terms;
-    let time = terms.time.unwrap_or(terms.until.max(keyspace.stamp()));
+    let time = terms.time.unwrap_or(terms.until.max(state.stamp()));
     // Other readers may have seen a key expire since speculation, and then read what this is about to write.
-    let latest = match keyspace.format().has(Feature::SharedTime) {
-        true => time.max(terms.until).max(keyspace.stamp()),
+    let latest = match state.format().has(Feature::SharedTime) {
+        true => time.max(terms.until).max(state.stamp()),
         false => time,
     };
-    let admitted = proposal.admit(keyspace).and_then(|(claim, _)| {
-        let expiries = [terms.expires_at, proposal.first_expiry(keyspace, &claim)];
+    let admitted = proposal.admit(state).and_then(|(claim, _)| {
+        let expiries = [terms.expires_at, proposal.first_expiry(state, &claim)];
         match expiries.into_iter().flatten().any(|at| at <= latest) {
             true => Err(Outcome::Expiring),
             false => Ok(claim),
         }
     });
-    let held = keyspace.locks_mut().remove(terms.id);
+    let held = state.unlock(terms.id);
     let claim = match admitted {
         Ok(claim) => held.map_or(claim, |held| held.claim),
         Err(vote) => return vote.reply().into(),
     };
-    keyspace.catch_up(time);
-    remove_expiring(keyspace, &proposal.work.ops, &claim, time);
+    state.catch_up(time);
+    remove_expiring(state, &proposal.work.ops, &claim, time);
     if !proposal.others.is_empty() {
         let decision = Decision {
             time,
             shards: proposal.others,
         };
-        keyspace.locks_mut().decisions.insert(terms.id, decision);
+        state.locks.decisions.insert(terms.id, decision);
     }
     run(
-        keyspace,
+        state,
         &proposal.work.ops,
         (terms.id, time),
         reads,
@@ -465,22 +461,16 @@ pub fn commit_argument(id: TransactionId, time: Timestamp) -> Vec<u8> {
     out
 }
 
-fn commit(keyspace: &mut Keyspace, mut bytes: &[u8], reads: bool) -> Applied {
+fn commit(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Applied {
     let bytes = &mut bytes;
     let Some((id, time)) = TransactionId::decode(bytes).zip(time(bytes)) else {
         return MALFORMED.into();
     };
-    match keyspace.locks_mut().remove(id) {
+    match state.unlock(id) {
         Some(holder) => {
-            keyspace.catch_up(time);
-            remove_expiring(keyspace, &holder.staged, &holder.claim, time);
-            run(
-                keyspace,
-                &holder.staged,
-                (id, time),
-                reads,
-                Outcome::Applied,
-            )
+            state.catch_up(time);
+            remove_expiring(state, &holder.staged, &holder.claim, time);
+            run(state, &holder.staged, (id, time), reads, Outcome::Applied)
         }
         None => Outcome::Absent.reply().into(),
     }
@@ -488,14 +478,14 @@ fn commit(keyspace: &mut Keyspace, mut bytes: &[u8], reads: bool) -> Applied {
 
 /// In format 2, the shard's time may be behind. The keys that a transaction sees expired must not come back, and it holds them
 /// exclusively.
-fn remove_expiring(keyspace: &mut Keyspace, ops: &[u8], claim: &Claim, time: Timestamp) {
-    if time <= keyspace.stamp() {
+fn remove_expiring(state: &mut ShardState, ops: &[u8], claim: &Claim, time: Timestamp) {
+    if time <= state.stamp() {
         return;
     }
     let mut remove = |db, key: &[u8]| {
         // Keys that have expired by the shard's own time stay for the readers with an earlier one.
-        if keyspace.expires_by(db, key, time) {
-            keyspace.at_time(time, |keyspace| keyspace.remove_expired(db, key));
+        if state.expires_by(db, key, time) {
+            state.at_time(time, |state| state.remove_expired(db, key));
         }
     };
     work::for_each(ops, |command, db, args| {
@@ -511,42 +501,42 @@ fn remove_expiring(keyspace: &mut Keyspace, ops: &[u8], claim: &Claim, time: Tim
 
 /// Runs the commands of a transaction at its time. Without `reads`, their replies are null.
 fn run(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     ops: &[u8],
     (id, time): (TransactionId, Timestamp),
     reads: bool,
     outcome: impl FnOnce(Vec<Reply<'static>>) -> Outcome,
 ) -> Applied {
-    let mut all = crate::transaction::Collected::new(keyspace.format());
-    let budget = *keyspace.budget();
-    keyspace.at_time(time, |keyspace| {
+    let mut all = crate::transaction::Collected::new(state.format());
+    let budget = *state.budget();
+    state.at_time(time, |state| {
         work::for_each(ops, |command, db, args| {
             if !reads && !command.handler.is_write() {
                 return all.push(Reply::Null.into());
             }
-            if keyspace.format().has(Feature::ResultBudgets) && command.handler.is_write() {
-                keyspace
+            if state.format().has(Feature::ResultBudgets) && command.handler.is_write() {
+                state
                     .set_budget(transient::at_commit(command, budget).unwrap_or(Budget::UNLIMITED));
-            } else if keyspace.format().has(Feature::ResultBudgets) {
-                keyspace.set_budget(budget);
+            } else if state.format().has(Feature::ResultBudgets) {
+                state.set_budget(budget);
             }
             let context = work::context(db, time, id.nonce, all.len());
-            let run = |keyspace: &mut Keyspace| {
-                run_within(keyspace, command, args, context, transient::limit)
+            let run = |state: &mut ShardState| {
+                run_within(state, command, args, context, transient::limit)
             };
-            let mut applied = run(keyspace);
+            let mut applied = run(state);
             // The vote has admitted its reply, by an estimate or a rehearsal.
             if !command.handler.is_write()
                 && transient::is_refusal(&applied.reply)
                 && work::writes_after(ops, all.len())
             {
-                applied = transient::within(keyspace, transient::admitted_limit(keyspace), run);
+                applied = transient::within(state, transient::admitted_limit(state), run);
             }
             all.push(applied);
         });
     });
-    if keyspace.format().has(Feature::ResultBudgets) {
-        keyspace.set_budget(budget);
+    if state.format().has(Feature::ResultBudgets) {
+        state.set_budget(budget);
     }
     all.finish(|replies| outcome(replies).reply())
 }
@@ -563,16 +553,15 @@ pub fn ids(mut bytes: &[u8]) -> impl Iterator<Item = TransactionId> {
     std::iter::from_fn(move || TransactionId::decode(&mut bytes))
 }
 
-fn resolve(keyspace: &mut Keyspace, bytes: &[u8]) -> Option<Outcome> {
+fn resolve(state: &mut ShardState, bytes: &[u8]) -> Option<Outcome> {
     let id = ids(bytes)
         .next()
-        .filter(|_| keyspace.format().has(Feature::CrossShard))?;
-    let locks = keyspace.locks_mut();
-    if let Some(decision) = locks.decisions.get(&id) {
+        .filter(|_| state.format().has(Feature::CrossShard))?;
+    if let Some(decision) = state.locks.decisions.get(&id) {
         return Some(Outcome::Committed(decision.time));
     }
-    locks.remove(id);
-    locks.epoch = locks.epoch.max(id.epoch.saturating_add(1));
+    state.unlock(id);
+    state.locks.epoch = state.locks.epoch.max(id.epoch.saturating_add(1));
     Some(Outcome::Absent)
 }
 
@@ -606,8 +595,8 @@ pub fn await_argument(id: TransactionId, or_granted: bool) -> Vec<u8> {
     out
 }
 
-fn awaited(keyspace: &Keyspace, mut bytes: &[u8], context: ReadContext) -> Option<Outcome> {
-    let (id, locks) = (TransactionId::decode(&mut bytes)?, keyspace.locks());
+fn awaited(state: &ShardState, mut bytes: &[u8], context: ReadContext) -> Option<Outcome> {
+    let (id, locks) = (TransactionId::decode(&mut bytes)?, &state.locks);
     Some(
         match locks.holder(id).is_none() || bytes == [1] && locks.is_granted(id) {
             true => Outcome::Ready(context.now),
@@ -616,19 +605,17 @@ fn awaited(keyspace: &Keyspace, mut bytes: &[u8], context: ReadContext) -> Optio
     )
 }
 
-fn decoding(args: &[&[u8]], _: &Keyspace, _: Db) -> usize {
+fn decoding(args: &[&[u8]], _: &ShardState, _: Db) -> usize {
     args[1].len() * 4
 }
 
-fn proposal_cost(args: &[&[u8]], keyspace: &Keyspace, _: Db) -> usize {
-    proposed(args[1]).map_or(0, |commands| work::cost_of(commands, keyspace))
+fn proposal_cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
+    proposed(args[1]).map_or(0, |commands| work::cost_of(commands, state))
 }
 
-fn commit_cost(args: &[&[u8]], keyspace: &Keyspace, _: Db) -> usize {
-    let holder = ids(args[1])
-        .next()
-        .and_then(|id| keyspace.locks().holder(id));
-    holder.map_or(0, |holder| work::cost_of(&holder.staged, keyspace))
+fn commit_cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
+    let holder = ids(args[1]).next().and_then(|id| state.locks.holder(id));
+    holder.map_or(0, |holder| work::cost_of(&holder.staged, state))
 }
 
 /// Whether the call proposes a command that may add data.

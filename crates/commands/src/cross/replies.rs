@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use base::{Feature, Timestamp};
-use keyspace::{Keyspace, NoTouch};
+use keyspace::{Keyspace, NoTouch, ShardState};
 
 use super::overlay::Overlay;
 use super::step::BYTES_MAX;
@@ -37,46 +37,46 @@ pub(super) fn limit(ops: &[u8]) -> usize {
 
 /// Refuses commands whose replies would exceed their [`limit`], and a stretch in which `maxmemory` may refuse a command.
 pub(super) fn admit(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     ops: &[u8],
     (time, seed): (Timestamp, u64),
     growth_bytes: usize,
 ) -> Result<(), Reply<'static>> {
-    if keyspace.format().lacks(Feature::ResultBudgets) {
+    if state.format().lacks(Feature::ResultBudgets) {
         return Ok(());
     }
     let of_stretch = stretch_limit(ops);
     // The prediction leaves out the rounding of allocations.
-    if of_stretch.is_some() && growth_bytes > 0 && keyspace.is_full_after(2 * growth_bytes) {
+    if of_stretch.is_some() && growth_bytes > 0 && state.is_full_after(2 * growth_bytes) {
         return Err(eviction::OOM);
     }
     let limit = of_stretch.unwrap_or(BYTES_MAX);
     // At the commit, nothing refuses a pop.
     let mut pops_fit = true;
     work::for_each(ops, |command, db, args| {
-        pops_fit &= transient::fits(keyspace, returned::by_pop(keyspace, command, db, args));
+        pops_fit &= transient::fits(state, returned::by_pop(state, command, db, args));
     });
     if !pops_fit {
         return Err(eviction::NO_MEMORY);
     }
-    if estimate(keyspace, ops) <= limit.min(transient::limit(keyspace)) {
+    if estimate(state, ops) <= limit.min(transient::limit(state)) {
         return Ok(());
     }
-    let memory_limit = transient::transaction_limit(keyspace);
-    transient::within(keyspace, memory_limit, |keyspace| {
-        rehearse(keyspace, ops, (time, seed), (limit, memory_limit))
+    let memory_limit = transient::transaction_limit(state);
+    transient::within(state, memory_limit, |state| {
+        rehearse(state, ops, (time, seed), (limit, memory_limit))
     })
 }
 
 /// Runs all but the last command on an overlay, and checks the size and the memory of their replies against these limits.
 fn rehearse(
-    keyspace: &Keyspace,
+    state: &ShardState,
     ops: &[u8],
     (time, seed): (Timestamp, u64),
     (limit, memory_limit): (usize, usize),
 ) -> Result<(), Reply<'static>> {
     // Replicas differ in their free memory. The copies are no larger than the keys and their admitted growth.
-    let (mut overlay, _no_touch) = (Overlay::new(keyspace, time, usize::MAX), NoTouch::begin());
+    let (mut overlay, _no_touch) = (Overlay::new(state, time, usize::MAX), NoTouch::begin());
     let (mut rest, mut args, mut bytes) = (ops, Vec::new(), 0);
     let (mut position, mut memory_bytes, mut has_long_string) = (0, 0, false);
     while let Some((command, db)) = decode(&mut rest, &mut args)

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use base::{Db, ShardId, SlotMap, Timestamp, varint};
-use keyspace::Keyspace;
+use keyspace::{Keyspace, ShardState};
 
 use super::overlay::Overlay;
 use super::protocol::{MALFORMED, number, time};
@@ -46,12 +46,12 @@ pub static STEP: Command = Command {
         name: "step",
         arity: 2,
         flags: Flags::READONLY,
-        reach: Reach::Of(|args, keyspace, _| effort(args[1], keyspace).unwrap_or(0)),
+        reach: Reach::Of(|args, state, _| effort(args[1], state).unwrap_or(0)),
         ..Spec::EMPTY
     },
-    handler: Handler::Read(|keyspace, args, context| {
+    handler: Handler::Read(|state, args, context| {
         Step::decode(args[1])
-            .and_then(|step| step.run(keyspace, context))
+            .and_then(|step| step.run(state, context))
             .unwrap_or(MALFORMED)
     }),
 };
@@ -166,20 +166,20 @@ impl<'a> Step<'a> {
         })
     }
 
-    fn run(&self, keyspace: &Keyspace, context: ReadContext) -> Option<Reply<'static>> {
+    fn run(&self, state: &ShardState, context: ReadContext) -> Option<Reply<'static>> {
         let time = self.time.unwrap_or(context.now.max(self.not_before));
         let slots = match self.slots {
-            [] if keyspace.has_moved() => {
-                return Some(Halt::Moved(keyspace.slot_map().clone()).reply());
+            [] if state.slots.has_moved() => {
+                return Some(Halt::Moved(state.slots.map().clone()).reply());
             }
             [] | OWN_SLOTS => None,
             mut slots => Some(SlotMap::decode(&mut slots)?),
         };
         let mut run = Speculation {
-            base: keyspace,
-            slots: slots.as_ref().unwrap_or(keyspace.slot_map()),
+            base: state,
+            slots: slots.as_ref().unwrap_or(state.slots.map()),
             is_misrouted: false,
-            overlay: Overlay::new(keyspace, time, memory_limit(keyspace)),
+            overlay: Overlay::new(state, time, memory_limit(state)),
             time,
             seed: self.seed,
             pending: VecDeque::new(),
@@ -213,7 +213,7 @@ impl<'a> Step<'a> {
             }
         };
         if run.is_misrouted {
-            return Some(Halt::Moved(keyspace.slot_map().clone()).reply());
+            return Some(Halt::Moved(state.slots.map().clone()).reply());
         }
         // The transaction ends here, so that no conflict has the script run again.
         if run.is_rolled_back && outcome.as_ref().is_ok_and(scripts::watch::is_interrupted) {
@@ -233,10 +233,9 @@ impl<'a> Step<'a> {
             Err(Stop::Next(shard)) => 5 + u64::from(shard.0),
         };
         let is_valid = run.work.iter().all(|(shard, work)| {
-            let is_settled =
-                |(db, key): &(Db, Vec<u8>)| !keyspace.expires_by(*db, key, context.now);
-            *shard == keyspace.shard()
-                && keyspace.locks().is_unused(&work.claim())
+            let is_settled = |(db, key): &(Db, Vec<u8>)| !state.expires_by(*db, key, context.now);
+            *shard == state.slots.shard()
+                && state.locks.is_unused(&work.claim())
                 && work.reads.keys().all(is_settled)
         });
         let flags = u64::from(is_valid) | u64::from(run.is_rolled_back) << 1;
@@ -309,14 +308,14 @@ impl Progress {
 }
 
 /// The [`effort`](crate::effort) of a call of [`STEP`].
-fn effort(bytes: &[u8], keyspace: &Keyspace) -> Option<usize> {
+fn effort(bytes: &[u8], state: &ShardState) -> Option<usize> {
     let (step, mut args) = (Step::decode(bytes)?, Vec::new());
     let of_call = match decode(&mut { step.call }, &mut args) {
         None => 0,
-        Some((command, db)) => flows::effort(command, db, &args, keyspace),
+        Some((command, db)) => flows::effort(command, db, &args, state),
     };
     Some(
-        work::cost_of(step.ops, keyspace)
+        work::cost_of(step.ops, state)
             .saturating_add(of_call)
             .saturating_add(step.record.len().saturating_mul(16)),
     )
@@ -346,7 +345,7 @@ impl Pending {
 
 /// One step in progress.
 pub(crate) struct Speculation<'k> {
-    pub(crate) base: &'k Keyspace,
+    pub(crate) base: &'k ShardState,
     pub(crate) slots: &'k SlotMap,
     /// A call has used slots that this shard does not own.
     is_misrouted: bool,
@@ -448,7 +447,7 @@ impl Speculation<'_> {
         if let Some(reply) = self.replay(command, args)? {
             return Ok(reply);
         }
-        if shard != self.base.shard() {
+        if shard != self.base.slots.shard() {
             return Err(Stop::Next(shard));
         }
         if self.depends_on_pending(command, args) {
@@ -492,7 +491,7 @@ impl Speculation<'_> {
         args: &[&[u8]],
     ) {
         self.push(shard, command, db, args);
-        if shard == self.base.shard() {
+        if shard == self.base.slots.shard() {
             self.defer(command, db, args);
         }
     }
@@ -555,7 +554,7 @@ impl Speculation<'_> {
         args: &[&[u8]],
         context: WriteContext,
     ) -> Result<Reply<'static>, Stop> {
-        let (base, shard) = (self.base, self.base.shard());
+        let (base, shard) = (self.base, self.base.slots.shard());
         self.is_misrouted |= owner::is_misrouted(base, command, args)
             || spans_keyspace(&command.spec) && !owner::is_true(base, &belief(self.slots, shard));
         let work = self.work.entry(shard).or_default();

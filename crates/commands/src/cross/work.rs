@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base::{Db, Timestamp, varint};
-use keyspace::{Claim, Keyspace, Mode, Version};
+use keyspace::{Claim, Mode, ShardState, Version};
 
 use super::handover::DROP;
 use super::{decode, spans_keyspace};
@@ -183,10 +183,10 @@ pub(super) fn for_each(mut ops: &[u8], mut visit: impl FnMut(&'static Command, D
 }
 
 /// The estimated [`cost`] of encoded commands.
-pub(super) fn cost_of(ops: &[u8], keyspace: &Keyspace) -> usize {
+pub(super) fn cost_of(ops: &[u8], state: &ShardState) -> usize {
     let mut total = 0_usize;
     for_each(ops, |command, db, args| {
-        total = total.saturating_add(cost::of(command, args, keyspace, db));
+        total = total.saturating_add(cost::of(command, args, state, db));
     });
     total
 }

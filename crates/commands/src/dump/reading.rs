@@ -18,7 +18,7 @@ pub(super) fn put(
     expires_at: Option<Timestamp>,
     value: Value<'_>,
 ) -> Result<FieldNames, Corrupt> {
-    let (stamp, mut expired) = (keyspace.stamp(), keyspace.field_names());
+    let (stamp, mut expired) = (keyspace.stamp(), keyspace.events.field_names());
     let left_bytes = transient::limit(keyspace);
     let once = |is_new: bool| match is_new {
         true => Ok(()),

@@ -81,7 +81,7 @@ impl Encoder {
                 string(writer, member);
                 writer.score(score);
             }),
-            View::Hash(hash) => hash.for_each_with_expiry(&mut |(field, value), expires_at| {
+            View::Hash(hash) => hash.for_each_with_expiry(|(field, value), expires_at| {
                 if let Some(earliest) = self.earliest {
                     writer.field_expiry(expires_at.map(Timestamp::millis), earliest);
                 }

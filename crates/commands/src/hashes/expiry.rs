@@ -222,7 +222,7 @@ fn change_fields(
         return Ok(Reply::Array(replies));
     }
     work::add(rest.len(), work::INSERT);
-    let mut changed = keyspace.field_names();
+    let mut changed = keyspace.events.field_names();
     keyspace.change_hash(context.db, key, Absent::Leave, |hash| {
         for field in rest {
             let found = hash.read().get_with_expiry(field);
@@ -241,8 +241,8 @@ fn change_fields(
             };
         }
     })?;
-    keyspace.notice_fields(change.event(), context.db, key, changed);
-    keyspace.notice_if_gone(context.db, key);
+    keyspace.notify_fields(change.event(), context.db, key, changed);
+    keyspace.notify_if_gone(context.db, key);
     Ok(Reply::Array(replies))
 }
 
@@ -393,7 +393,7 @@ fn hsetex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
         work::add(pairs.len(), work::INSERT);
         let event = Change::expire_at(at, context).event();
         notice_pairs(keyspace, event, key, pairs, context);
-        keyspace.notice_if_gone(db, key);
+        keyspace.notify_if_gone(db, key);
     }
     Ok(Reply::ONE)
 }

@@ -4,7 +4,7 @@ use keyspace::{SnapshotLoader, StateDigest};
 use super::*;
 use crate::{apply, by_name};
 
-fn call(keyspace: &mut Keyspace, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
+fn call(keyspace: &mut ShardState, command: &'static Command, args: &[&[u8]]) -> Reply<'static> {
     let context = WriteContext {
         db: Db::default(),
         stamp: keyspace.stamp(),
@@ -13,7 +13,7 @@ fn call(keyspace: &mut Keyspace, command: &'static Command, args: &[&[u8]]) -> R
     apply(keyspace, command, args, context).reply
 }
 
-fn client(keyspace: &mut Keyspace, line: &str) -> Reply<'static> {
+fn client(keyspace: &mut ShardState, line: &str) -> Reply<'static> {
     let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     call(keyspace, by_name(args[0]).unwrap(), &args)
 }
@@ -31,19 +31,19 @@ fn batch(head: &str, lines: &[&str]) -> Vec<Vec<u8>> {
     head.split(' ').map(Vec::from).chain(commands).collect()
 }
 
-fn send(keyspace: &mut Keyspace, head: &str, lines: &[&str]) -> Reply<'static> {
+fn send(keyspace: &mut ShardState, head: &str, lines: &[&str]) -> Reply<'static> {
     let args = batch(head, lines);
     let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
     call(keyspace, &IMPORT, &args)
 }
 
-fn claim(keyspace: &mut Keyspace, token: &[u8]) {
+fn claim(keyspace: &mut ShardState, token: &[u8]) {
     let args: [&[u8]; 5] = [b"piccolo", b"import", b"i", b"claim", token];
     assert!(!call(keyspace, &IMPORT, &args).is_error());
 }
 
-fn claimed() -> Keyspace {
-    let mut keyspace = Keyspace::new(1);
+fn claimed() -> ShardState {
+    let mut keyspace = ShardState::new(1);
     keyspace.set_stamp(Timestamp::from_millis(5_000));
     claim(&mut keyspace, b"a");
     keyspace
@@ -66,7 +66,7 @@ fn a_batch_applies_once_and_only_for_the_last_claimant() {
     assert_eq!(client(keyspace, "get n"), bulk("2"));
     client(keyspace, "flushall");
     assert_eq!(send(keyspace, "b 2 3 -", &["incr n"]), FENCED);
-    assert_eq!(keyspace.import(b"i").position, b"");
+    assert_eq!(keyspace.imports.get(b"i", keyspace).position, b"");
 }
 
 #[test]
@@ -82,10 +82,10 @@ fn expired_keys_wait_for_the_source() {
     assert_eq!(keyspace.sweep(10), 0);
     send(keyspace, "a 1 2 -", &["incr s", "pexpireat s 9000"]);
     assert_eq!(client(keyspace, "get s"), bulk("2"));
-    assert!(!keyspace.import(b"i").is_stale);
+    assert!(!keyspace.imports.get(b"i", keyspace).is_stale);
     send(keyspace, "a 2 3 e", &[]);
     assert_eq!(keyspace.sweep(10), 1);
-    assert!(keyspace.import(b"i").is_stale);
+    assert!(keyspace.imports.get(b"i", keyspace).is_stale);
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn refusals_are_counted_and_survive_a_snapshot() {
         "xadd x minid = 0-1 limit 9 1 limit 2",
     ];
     send(keyspace, "a 0 1 -", &lines);
-    let refusals = keyspace.import(b"i").refusals;
+    let refusals = keyspace.imports.get(b"i", keyspace).refusals;
     assert_eq!(refusals.len(), 2, "{refusals:?}");
     assert_eq!(
         refusals[&b"JSON.SET commands (not supported)"[..]],
@@ -160,7 +160,10 @@ fn refusals_are_counted_and_survive_a_snapshot() {
     let mut loader = SnapshotLoader::new();
     loader.feed(&bytes).unwrap();
     let mut loaded = loader.finish().unwrap();
-    assert_eq!(loaded.import(b"i"), keyspace.import(b"i"));
+    assert_eq!(
+        loaded.imports.get(b"i", &loaded),
+        keyspace.imports.get(b"i", keyspace)
+    );
     claim(&mut loaded, b"b");
     assert_ne!(
         StateDigest::begin(&loaded).value(),
@@ -181,13 +184,16 @@ fn each_shard_applies_its_own_keys() {
         .zip([("get b", 0), ("get a", 1)])
     {
         let keyspace = &mut claimed();
-        keyspace.set_share(part.shard, 2);
+        keyspace.slots.set_initial(part.shard, 2);
         call(keyspace, &IMPORT, &part.args);
         assert_eq!(
             (client(keyspace, key), keyspace.len(Db::default())),
             (bulk("2"), 1)
         );
-        assert_eq!(keyspace.import(b"i").refusals.len(), refusals);
+        assert_eq!(
+            keyspace.imports.get(b"i", keyspace).refusals.len(),
+            refusals
+        );
     }
 }
 
@@ -212,10 +218,10 @@ fn damaged_batches_are_refused_or_applied() {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         for part in parts(&args, &SlotMap::even(2)) {
             let keyspace = &mut claimed();
-            keyspace.set_share(part.shard, 2);
+            keyspace.slots.set_initial(part.shard, 2);
             let is_refused = call(keyspace, &IMPORT, &part.args).is_error();
             assert_eq!(
-                keyspace.import(b"i").sequence == 0,
+                keyspace.imports.get(b"i", keyspace).sequence == 0,
                 is_refused || args[6] == b"0"
             );
         }

@@ -124,7 +124,7 @@ fn pop_first(
     timeout(wait)?;
     for key in keys {
         if let Some(element) = pop_one(keyspace, key, context, from)? {
-            keyspace.notice_change(Class::List, popped_from(from), context.db, key);
+            keyspace.notify_change(Class::List, popped_from(from), context.db, key);
             return Ok(Reply::Array(vec![owned(*key), owned(element)]));
         }
     }

@@ -107,8 +107,8 @@ pub(super) fn move_one(
         element
     };
     if moved.is_some() {
-        keyspace.notice(Class::List, pushed(to), db, destination);
-        keyspace.notice_change(Class::List, popped_from(from), db, source);
+        keyspace.notify(Class::List, pushed(to), db, destination);
+        keyspace.notify_change(Class::List, popped_from(from), db, source);
     }
     Ok(moved.map_or(Reply::Null, owned))
 }

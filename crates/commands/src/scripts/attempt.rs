@@ -167,7 +167,7 @@ impl Host for Recorder<'_, '_> {
         let running = &mut *self.running;
         match self.calls.get(self.made - 1).map(|call| &call.outcome) {
             Some(Ok(recorded)) => {
-                reply::to_value(recorded, running.resp3, running.keyspace().format(), heap)
+                reply::to_value(recorded, running.resp3, running.state().format(), heap)
             }
             _ => running.reply(heap),
         }

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Feature, Format};
-use keyspace::{Discarded, FunctionIndex, Keyspace};
+use keyspace::{Discarded, FunctionIndex, ShardState};
 use script::{FLAGS, Failure, Function, Limits, Run, sha1};
 
 use super::flags::ScriptFlags;
 use super::running::{Access, Caller, Running};
 use super::watch;
 use super::{
-    EVAL, EVAL_RO, INTERPRETER, NOT_FOR_READS, SUBCOMMAND, TEXT_BYTES, TOO_LONG, interpret, refused,
+    EVAL, EVAL_RO, INTERPRETER, NOT_FOR_READS, SUBCOMMAND, TEXT_BYTES, TOO_LONG, interpret,
 };
 use crate::argument::{Outcome, is, owned, parse_integer};
 use crate::format1::SCRIPT_LIMITS;
@@ -143,8 +143,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         id: CommandId(236),
         spec: FCALL,
-        handler: Handler::Flush(|keyspace, args, context| {
-            fcall(keyspace, args, context, Caller::UNBOUND)
+        handler: Handler::Flush(|state, args, context| {
+            fcall(state, args, context, Caller::UNBOUND)
         }),
     },
     Command {
@@ -182,12 +182,8 @@ const NO_ROOM: Reply<'static> = Reply::refusal(
 );
 
 /// The functions of a library.
-fn loaded(
-    name: &[u8],
-    text: &Arc<[u8]>,
-    keyspace: &Keyspace,
-) -> Result<Rc<Loaded>, Reply<'static>> {
-    let format = keyspace.format();
+fn loaded(name: &[u8], text: &Arc<[u8]>, state: &ShardState) -> Result<Rc<Loaded>, Reply<'static>> {
+    let format = state.format();
     let known = LOADED.with_borrow(|loaded| loaded.get(name).cloned());
     if let Some(known) = known
         && Arc::ptr_eq(&known.text, text)
@@ -198,11 +194,11 @@ fn loaded(
     let digest = sha1(text);
     let context = WriteContext {
         db: base::Db::default(),
-        stamp: keyspace.stamp(),
+        stamp: state.stamp(),
         seed: 0,
     };
     let mut running = Running::new(
-        Access::Read(keyspace),
+        Access::Read(state),
         context,
         ScriptFlags::NO_WRITES,
         Caller::UNBOUND,
@@ -233,7 +229,7 @@ fn loaded(
     });
     LOADED.with_borrow_mut(|all| {
         // Of what is gone, something may have stayed.
-        if all.len() > 2 * keyspace.libraries().len() + 16 {
+        if all.len() > 2 * state.scripts.libraries().len() + 16 {
             all.clear();
         }
         all.insert(name.to_vec(), Rc::clone(&loaded));
@@ -297,9 +293,9 @@ fn name_of(text: &[u8]) -> Result<Vec<u8>, Reply<'static>> {
 pub(crate) fn function_names(
     name: &[u8],
     text: &Arc<[u8]>,
-    keyspace: &Keyspace,
+    state: &ShardState,
 ) -> Option<Vec<Vec<u8>>> {
-    let library = loaded(name, text, keyspace).ok()?;
+    let library = loaded(name, text, state).ok()?;
     Some(library.functions.iter().map(|it| it.name.clone()).collect())
 }
 
@@ -307,12 +303,12 @@ pub(crate) fn function_names(
 fn loaded_new(
     name: &[u8],
     text: &Arc<[u8]>,
-    keyspace: &Keyspace,
+    state: &ShardState,
 ) -> Result<Rc<Loaded>, Reply<'static>> {
     if text.len() > TEXT_BYTES {
         return Err(TOO_LONG);
     }
-    let new = loaded(name, text, keyspace)?;
+    let new = loaded(name, text, state)?;
     match new.functions.is_empty() {
         true => Err(Reply::refusal("ERR No functions registered")),
         false => Ok(new),
@@ -325,7 +321,7 @@ fn check_names(
     (name, new): (&[u8], &Loaded),
     (libraries, index): (&Libraries, &FunctionIndex),
     minds_broken: bool,
-    keyspace: &Keyspace,
+    state: &ShardState,
 ) -> Result<(), Reply<'static>> {
     let functions = new.functions.iter();
     let rivals = functions.flat_map(|function| index.libraries_with(&function.name));
@@ -333,7 +329,7 @@ fn check_names(
     let rivals = rivals.chain(broken).filter(|rival| *rival != name);
     for other in BTreeSet::from_iter(rivals) {
         let text = &libraries[other];
-        let other = loaded(other, text, keyspace)?;
+        let other = loaded(other, text, state)?;
         let is_new =
             |function: &&Function| new.functions.iter().any(|new| new.name == function.name);
         if let Some(function) = other.functions.iter().find(is_new) {
@@ -350,7 +346,7 @@ fn check_names(
 fn add(
     libraries: &mut Libraries,
     new: Vec<(Vec<u8>, Arc<[u8]>)>,
-    keyspace: &Keyspace,
+    state: &ShardState,
 ) -> Result<(), Reply<'static>> {
     // What is replaced does not stand in the way of the others.
     for (name, _) in &new {
@@ -358,39 +354,37 @@ fn add(
     }
     let mut index = FunctionIndex::default();
     for (name, text) in &*libraries {
-        index.insert(name, function_names(name, text, keyspace));
+        index.insert(name, function_names(name, text, state));
     }
     for (name, text) in new {
-        let library = loaded_new(&name, &text, keyspace)?;
-        check_names((&name, &library), (libraries, &index), true, keyspace)?;
-        index.insert(&name, function_names(&name, &text, keyspace));
+        let library = loaded_new(&name, &text, state)?;
+        check_names((&name, &library), (libraries, &index), true, state)?;
+        index.insert(&name, function_names(&name, &text, state));
         libraries.insert(name, text);
     }
     Ok(())
 }
 
-fn function(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
+fn function(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'static> {
     let rest = &args[2..];
     match args[1].to_ascii_lowercase().as_slice() {
-        b"load" | b"restore"
-            if keyspace.format().has(Feature::MemoryBudgets) && keyspace.is_full() =>
-        {
-            Err(eviction::refusal(keyspace))
+        b"load" | b"restore" if state.format().has(Feature::MemoryBudgets) && state.is_full() => {
+            Err(eviction::refusal(state))
         }
-        b"load" => load(keyspace, rest),
-        b"restore" => restore(keyspace, rest),
-        b"list" => list(keyspace, rest),
-        b"stats" => stats(keyspace),
+        b"load" => load(state, rest),
+        b"restore" => restore(state, rest),
+        b"list" => list(state, rest),
+        b"stats" => stats(state),
         b"delete" => {
-            if !keyspace.libraries().contains_key(rest[0]) {
+            if !state.scripts.libraries().contains_key(rest[0]) {
                 return Err(Reply::refusal("ERR Library not found"));
             }
-            keyspace.set_library(rest[0], None, function_names);
+            state.set_library(rest[0], None, function_names);
             Ok(Reply::Ok)
         }
         b"flush" => match rest {
-            [] => flush(keyspace),
-            [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => flush(keyspace),
+            [] => flush(state),
+            [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => flush(state),
             [_] => Err(Reply::refusal(
                 "ERR FUNCTION FLUSH only supports SYNC|ASYNC option",
             )),
@@ -400,20 +394,20 @@ fn function(keyspace: &mut Keyspace, args: &[&[u8]], _: WriteContext) -> Outcome
             ))),
         },
         b"dump" => {
-            let texts = keyspace.libraries().values();
+            let texts = state.scripts.libraries().values();
             Ok(owned(rdb::write_libraries(texts.map(|text| &**text))))
         }
         b"kill" => Err(watch::NOTBUSY),
-        _ => Ok(help::in_format(args[0], keyspace.format())),
+        _ => Ok(help::in_format(args[0], state.format())),
     }
 }
 
-fn flush(keyspace: &mut Keyspace) -> Outcome<'static> {
-    keyspace.set_libraries(Libraries::new());
+fn flush(state: &mut ShardState) -> Outcome<'static> {
+    state.scripts.set_libraries(Libraries::new(), state.stamp());
     Ok(Reply::Ok)
 }
 
-fn load(keyspace: &mut Keyspace, args: &[&[u8]]) -> Outcome<'static> {
+fn load(state: &mut ShardState, args: &[&[u8]]) -> Outcome<'static> {
     let (text, options) = args
         .split_last()
         .expect("the number of arguments was checked");
@@ -425,26 +419,26 @@ fn load(keyspace: &mut Keyspace, args: &[&[u8]]) -> Outcome<'static> {
     }
     let name = name_of(text)?;
     let text: Arc<[u8]> = (*text).into();
-    let replaces = keyspace.libraries().contains_key(&name);
+    let replaces = state.scripts.libraries().contains_key(&name);
     if replaces && options.is_empty() {
         let name = String::from_utf8_lossy(&name);
         return Err(Reply::error(format_args!(
             "ERR Library '{name}' already exists"
         )));
     }
-    let new = loaded_new(&name, &text, keyspace)?;
+    let new = loaded_new(&name, &text, state)?;
     let stored = (
-        keyspace.libraries(),
-        keyspace.function_index(function_names),
+        state.scripts.libraries(),
+        state.function_index(function_names),
     );
-    check_names((&name, &new), stored, replaces, keyspace)?;
-    match keyspace.set_library(&name, Some(text), function_names) {
+    check_names((&name, &new), stored, replaces, state)?;
+    match state.set_library(&name, Some(text), function_names) {
         true => Ok(owned(name)),
         false => Err(NO_ROOM),
     }
 }
 
-fn restore(keyspace: &mut Keyspace, args: &[&[u8]]) -> Outcome<'static> {
+fn restore(state: &mut ShardState, args: &[&[u8]]) -> Outcome<'static> {
     let (mut flushes, mut replaces) = (false, false);
     match args[1..] {
         [] => {}
@@ -462,11 +456,11 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]]) -> Outcome<'static> {
             ));
         }
     }
-    let texts = rdb::read_libraries(crate::dump::open(keyspace, args[0])?)
+    let texts = rdb::read_libraries(crate::dump::open(state, args[0])?)
         .map_err(|corrupt| Reply::error(format_args!("ERR {corrupt}")))?;
     let mut libraries = match flushes {
         true => Libraries::new(),
-        false => keyspace.libraries().clone(),
+        false => state.scripts.libraries().clone(),
     };
     let mut new = Vec::with_capacity(texts.len());
     for text in texts {
@@ -479,8 +473,8 @@ fn restore(keyspace: &mut Keyspace, args: &[&[u8]]) -> Outcome<'static> {
         }
         new.push((name, Arc::from(&*text)));
     }
-    add(&mut libraries, new, keyspace)?;
-    match keyspace.set_libraries(libraries) {
+    add(&mut libraries, new, state)?;
+    match state.scripts.set_libraries(libraries, state.stamp()) {
         true => Ok(Reply::Ok),
         false => Err(NO_ROOM),
     }
@@ -490,7 +484,7 @@ fn field(name: &'static str, value: Reply<'static>) -> (Reply<'static>, Reply<'s
     (Reply::bulk(name.as_bytes()), value)
 }
 
-fn list(keyspace: &Keyspace, args: &[&[u8]]) -> Outcome<'static> {
+fn list(state: &ShardState, args: &[&[u8]]) -> Outcome<'static> {
     let (mut pattern, mut with_code) = (None, false);
     let mut options = args.iter();
     while let Some(option) = options.next() {
@@ -507,7 +501,7 @@ fn list(keyspace: &Keyspace, args: &[&[u8]]) -> Outcome<'static> {
         }
     }
     let mut all = Vec::new();
-    for (name, text) in keyspace.libraries() {
+    for (name, text) in state.scripts.libraries() {
         let (folded, lower) = (
             pattern.map(<[u8]>::to_ascii_lowercase),
             name.to_ascii_lowercase(),
@@ -515,7 +509,7 @@ fn list(keyspace: &Keyspace, args: &[&[u8]]) -> Outcome<'static> {
         if folded.is_some_and(|pattern| !glob::matches(&pattern, &lower)) {
             continue;
         }
-        let functions = loaded(name, text, keyspace)?;
+        let functions = loaded(name, text, state)?;
         let functions = functions.functions.iter().map(described).collect();
         let mut library = vec![
             field("library_name", owned(name.clone())),
@@ -544,14 +538,14 @@ fn described(function: &Function) -> Reply<'static> {
     ])
 }
 
-fn stats(keyspace: &Keyspace) -> Outcome<'static> {
+fn stats(state: &ShardState) -> Outcome<'static> {
     let mut functions = 0;
-    for (name, text) in keyspace.libraries() {
-        functions += loaded(name, text, keyspace)?.functions.len();
+    for (name, text) in state.scripts.libraries() {
+        functions += loaded(name, text, state)?.functions.len();
     }
     Ok(stats_of(
         Reply::Null,
-        (keyspace.libraries().len(), functions),
+        (state.scripts.libraries().len(), functions),
     ))
 }
 
@@ -578,7 +572,7 @@ impl RunningFunction {
     const SHOWN_BYTES: usize = 64 << 10;
 
     /// The function of `call` must have been looked up.
-    pub(super) fn new(keyspace: &Keyspace, call: &[&[u8]]) -> RunningFunction {
+    pub(super) fn new(state: &ShardState, call: &[&[u8]]) -> RunningFunction {
         let mut left = Self::SHOWN_BYTES;
         let shown = call.iter().map_while(|arg| {
             let part = &arg[..arg.len().min(left.checked_sub(1)?)];
@@ -588,8 +582,8 @@ impl RunningFunction {
         RunningFunction {
             call: shown.collect(),
             counts: (
-                keyspace.libraries().len(),
-                keyspace.function_index(function_names).count_functions(),
+                state.scripts.libraries().len(),
+                state.function_index(function_names).count_functions(),
             ),
         }
     }
@@ -613,16 +607,13 @@ struct Call<'a> {
 }
 
 /// The flags of the function that a call names.
-pub(super) fn flags_of(keyspace: &Keyspace, args: &[&[u8]]) -> Option<ScriptFlags> {
-    prepare(keyspace, args).ok().map(|call| call.flags)
+pub(super) fn flags_of(state: &ShardState, args: &[&[u8]]) -> Option<ScriptFlags> {
+    prepare(state, args).ok().map(|call| call.flags)
 }
 
-fn prepare<'a>(keyspace: &Keyspace, args: &'a [&'a [u8]]) -> Result<Call<'a>, Reply<'static>> {
-    for name in keyspace
-        .function_index(function_names)
-        .libraries_with(args[1])
-    {
-        let library = loaded(name, &keyspace.libraries()[name], keyspace)?;
+fn prepare<'a>(state: &ShardState, args: &'a [&'a [u8]]) -> Result<Call<'a>, Reply<'static>> {
+    for name in state.function_index(function_names).libraries_with(args[1]) {
+        let library = loaded(name, &state.scripts.libraries()[name], state)?;
         let called = |function: &&Function| function.name.eq_ignore_ascii_case(args[1]);
         let Some(function) = library.functions.iter().find(called) else {
             continue;
@@ -665,20 +656,20 @@ fn run(call: &Call<'_>, args: &[&[u8]], seed: u64, running: &mut Running<'_>) ->
 }
 
 pub(super) fn fcall(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     args: &[&[u8]],
     context: WriteContext,
     caller: Caller<'_>,
 ) -> Applied {
-    let prepared = prepare(keyspace, args).and_then(|call| {
-        call.flags.check_room(keyspace)?;
+    let prepared = prepare(state, args).and_then(|call| {
+        call.flags.check_room(state)?;
         Ok(call)
     });
     let call = match prepared {
         Ok(call) => call,
-        Err(refusal) => return refused(refusal),
+        Err(refusal) => return refusal.into(),
     };
-    let mut running = Running::new(Access::Write(keyspace), context, call.flags, caller);
+    let mut running = Running::new(Access::Write(state), context, call.flags, caller);
     let reply = run(&call, args, context.seed, &mut running);
     Applied {
         reply,
@@ -687,12 +678,12 @@ pub(super) fn fcall(
 }
 
 pub(super) fn fcall_ro(
-    keyspace: &Keyspace,
+    state: &ShardState,
     args: &[&[u8]],
     context: ReadContext,
     caller: Caller<'_>,
 ) -> Outcome<'static> {
-    let call = prepare(keyspace, args)?;
+    let call = prepare(state, args)?;
     if !call.flags.no_writes {
         return Err(NOT_FOR_READS);
     }
@@ -701,19 +692,19 @@ pub(super) fn fcall_ro(
         stamp: context.now,
         seed: context.random,
     };
-    let mut running = Running::new(Access::Read(keyspace), write_context, call.flags, caller);
+    let mut running = Running::new(Access::Read(state), write_context, call.flags, caller);
     Ok(run(&call, args, context.random, &mut running))
 }
 
 /// Calls a function in a speculation, whose host `running` makes.
 pub(super) fn speculate<'r>(
-    keyspace: &Keyspace,
+    state: &ShardState,
     args: &[&[u8]],
     is_read: bool,
     seed: u64,
     running: impl FnOnce(ScriptFlags) -> Running<'r>,
 ) -> Outcome<'static> {
-    let call = prepare(keyspace, args)?;
+    let call = prepare(state, args)?;
     if is_read && !call.flags.no_writes {
         return Err(NOT_FOR_READS);
     }

@@ -88,29 +88,29 @@ pub(super) fn opened<'c, 'a>(args: &'c [&'a [u8]], guard: &Command) -> Option<Gu
     })
 }
 
-fn write(keyspace: &mut keyspace::Keyspace, args: &[&[u8]], context: WriteContext) -> Applied {
+fn write(state: &mut keyspace::ShardState, args: &[&[u8]], context: WriteContext) -> Applied {
     let Some(guarded) = opened(args, &GUARDED) else {
-        return super::refused(MALFORMED);
+        return MALFORMED.into();
     };
     let caller = Caller::with(&guarded.permissions);
     let call = guarded.call;
     match guarded.role {
-        Role::Eval => super::eval(keyspace, call, context, caller),
-        Role::EvalSha => super::evalsha(keyspace, call, context, caller),
-        _ => functions::fcall(keyspace, call, context, caller),
+        Role::Eval => super::eval(state, call, context, caller),
+        Role::EvalSha => super::evalsha(state, call, context, caller),
+        _ => functions::fcall(state, call, context, caller),
     }
 }
 
-fn read<'k>(keyspace: &'k keyspace::Keyspace, args: &[&[u8]], context: ReadContext) -> Reply<'k> {
+fn read<'k>(state: &'k keyspace::ShardState, args: &[&[u8]], context: ReadContext) -> Reply<'k> {
     let Some(guarded) = opened(args, &GUARDED_RO) else {
         return MALFORMED;
     };
     let caller = Caller::with(&guarded.permissions);
     let call = guarded.call;
     let outcome = match guarded.role {
-        Role::Eval => super::eval_ro(keyspace, call, context, caller),
-        Role::EvalSha => super::evalsha_ro(keyspace, call, context, caller),
-        _ => functions::fcall_ro(keyspace, call, context, caller),
+        Role::Eval => super::eval_ro(state, call, context, caller),
+        Role::EvalSha => super::evalsha_ro(state, call, context, caller),
+        _ => functions::fcall_ro(state, call, context, caller),
     };
     outcome.unwrap_or_else(|refusal| refusal)
 }

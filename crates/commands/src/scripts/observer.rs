@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::fmt;
 use std::sync::Arc;
 
-use keyspace::Keyspace;
+use keyspace::ShardState;
 
 use super::counts::Counts;
 use super::trace::Trace;
@@ -96,7 +96,7 @@ pub(super) fn called(args: &[&[u8]]) {
 }
 
 /// Counts the calls of a script that has ended with `reply`: in the keyspace, or on its client's node.
-pub(super) fn finished(counts: Counts, reply: &Reply<'_>, keyspace: &Keyspace) {
+pub(super) fn finished(counts: Counts, reply: &Reply<'_>, state: &ShardState) {
     CURRENT.with_borrow(|observer| match observer {
         Some(observer) if observer.is_remote => {
             let trace = Trace::new(false);
@@ -107,7 +107,7 @@ pub(super) fn finished(counts: Counts, reply: &Reply<'_>, keyspace: &Keyspace) {
             if let Some(observer) = observer {
                 observer.report(ScriptEvent::Finished(counts.executed()));
             }
-            counts.report(reply, keyspace.script_calls());
+            counts.report(reply, &state.metrics.script_calls);
         }
     });
 }

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use base::{Db, Feature, Format};
-use keyspace::{Discarded, Keyspace};
+use keyspace::{Discarded, ShardState};
 use script::{Error, Heap, Host, Value};
 
 use super::counts::Counts;
@@ -21,16 +21,15 @@ use crate::split::{self, Split};
 use crate::streams::blocking::is_refused_in_script;
 use crate::table::{apply_if_full, by_name_in};
 use crate::{
-    Applied, Command, Handler, ReadContext, Reply, WriteContext, cost, eviction, format1, geo,
-    transient,
+    Applied, Command, Handler, Reply, WriteContext, cost, eviction, format1, geo, transient,
 };
 
 /// The data that a script may use.
 pub(super) enum Access<'k> {
-    Read(&'k Keyspace),
-    Write(&'k mut Keyspace),
-    /// Any shard. The keyspace is that of the current one, for its settings.
-    Remote(&'k Keyspace, &'k mut Remote<'k>),
+    Read(&'k ShardState),
+    Write(&'k mut ShardState),
+    /// Any shard. The state is that of the current one, for its settings.
+    Remote(&'k ShardState, &'k mut Remote<'k>),
 }
 
 /// Runs a call on its shards. Returns the reply and its steps; `None` ends the script, which goes on at another shard.
@@ -38,9 +37,9 @@ pub(super) type Remote<'k> =
     dyn FnMut(&'static Command, Db, &[&[u8]]) -> Option<(Reply<'static>, u64)> + 'k;
 
 /// Whether a logged script is rolled back and reported with a [`Halt`] when it cannot finish on this shard.
-pub(super) fn may_halt(keyspace: &Keyspace) -> bool {
-    !(keyspace.is_whole() && keyspace.locks().is_empty())
-        && keyspace.format().has(Feature::ScriptRollback)
+pub(super) fn may_halt(state: &ShardState) -> bool {
+    !(state.slots.is_whole() && state.locks.is_empty())
+        && state.format().has(Feature::ScriptRollback)
 }
 
 /// See the module.
@@ -256,20 +255,18 @@ impl<'k> Running<'k> {
 
     /// To be called before each attempt.
     pub(super) fn begin(&mut self) {
-        if let Access::Write(keyspace) = &mut self.access
-            && keyspace.format().has(Feature::ScriptRollback)
+        if let Access::Write(state) = &mut self.access
+            && state.format().has(Feature::ScriptRollback)
         {
-            keyspace.begin_undo();
+            state.begin_undo();
         }
     }
 
     /// To be called when the script has ended. From format 2 on, rolls it back if it has halted or `is_over_budget`.
     pub(super) fn finish(&mut self, is_over_budget: bool) {
         let discarded = match &mut self.access {
-            Access::Write(keyspace) if is_over_budget || self.halt.is_some() => {
-                keyspace.roll_back()
-            }
-            Access::Write(keyspace) => keyspace.keep_changes(),
+            Access::Write(state) if is_over_budget || self.halt.is_some() => state.roll_back(),
+            Access::Write(state) => state.keep_changes(),
             _ => None,
         };
         if let Some(discarded) = discarded {
@@ -324,16 +321,16 @@ impl<'k> Running<'k> {
     pub(super) fn headroom(&self) -> usize {
         match &self.access {
             // Its tables are copied as they grow, and other shards may run such a script too.
-            Access::Remote(keyspace, _) => keyspace.free_memory() / 2,
-            Access::Read(keyspace) => keyspace.free_memory() / 3,
-            Access::Write(keyspace) => keyspace.memory_headroom(),
+            Access::Remote(state, _) => state.free_memory() / 2,
+            Access::Read(state) => state.free_memory() / 3,
+            Access::Write(state) => state.memory_headroom(),
         }
     }
 
-    pub(super) fn keyspace(&self) -> &Keyspace {
+    pub(super) fn state(&self) -> &ShardState {
         match &self.access {
-            Access::Read(keyspace) | Access::Remote(keyspace, _) => keyspace,
-            Access::Write(keyspace) => keyspace,
+            Access::Read(state) | Access::Remote(state, _) => state,
+            Access::Write(state) => state,
         }
     }
 
@@ -342,8 +339,8 @@ impl<'k> Running<'k> {
         let counts = std::mem::take(&mut self.counts);
         if let Some(trace) = self.trace {
             counts.report(reply, &trace.counts);
-        } else if matches!(self.access, Access::Read(_)) || self.keyspace().answers_clients() {
-            super::observer::finished(counts, reply, self.keyspace());
+        } else if matches!(self.access, Access::Read(_)) || self.state().metrics.answers_clients {
+            super::observer::finished(counts, reply, self.state());
         }
     }
 
@@ -353,7 +350,7 @@ impl<'k> Running<'k> {
         args: &[&[u8]],
         steps: &mut u64,
     ) -> Result<(), String> {
-        let (spec, format) = (&command.spec, self.keyspace().format());
+        let (spec, format) = (&command.spec, self.state().format());
         if !spec.subcommands.is_empty()
             && let Some(name) = args.get(1)
             && (spec.subcommand(name).is_none()
@@ -386,7 +383,7 @@ impl<'k> Running<'k> {
         if self.flags.no_writes && command.handler.is_write() {
             return Err(READ_ONLY.into());
         }
-        if is_refused_in_script(&command.spec, args, self.keyspace().format()) {
+        if is_refused_in_script(&command.spec, args, self.state().format()) {
             let name = String::from_utf8_lossy(args[0]);
             return Err(format!(
                 "ERR {name} command is not allowed with BLOCK option from scripts"
@@ -400,29 +397,29 @@ impl<'k> Running<'k> {
             return self.run_remote(command, args, steps);
         }
         let has_room = self.flags.allow_oom || self.has_written;
-        if !has_room && eviction::is_refused(self.keyspace(), command) {
+        if !has_room && eviction::is_refused(self.state(), command) {
             return Err(OOM.into());
         }
         if let Some(allowance) = self.allowance {
-            let cost = cost::of(command, args, self.keyspace(), self.context.db);
+            let cost = cost::of(command, args, self.state(), self.context.db);
             self.is_over_allowance |= cost > allowance;
             if self.is_over_allowance {
                 return Ok(());
             }
             self.allowance = Some(allowance - cost);
         }
-        let charge = Charge::start(&command.spec, args, self.keyspace(), self.context);
+        let charge = Charge::start(&command.spec, args, self.state(), self.context);
         self.note_call(args);
         // Not all commands of a script draw the same chance.
         self.context.seed = self.context.seed.wrapping_add(0xd134_2543_de82_ef95);
         let context = self.context;
         self.reply = match &mut self.access {
-            Access::Write(keyspace) => {
-                let Applied { reply, discarded } = apply_if_full(keyspace, command, args, context);
+            Access::Write(state) => {
+                let Applied { reply, discarded } = apply_if_full(state, command, args, context);
                 // Redis never refuses a script for memory after its first write, so no script expects to go on.
                 let is_refused =
                     self.has_written && reply.is_error() && reply == eviction::NO_MEMORY;
-                if is_refused || keyspace.is_undo_full() {
+                if is_refused || state.is_undo_full() {
                     return Err(self.end_at(Limit::NodeMemory, steps));
                 }
                 self.has_written |= command.handler.is_write();
@@ -432,20 +429,15 @@ impl<'k> Running<'k> {
                 }
                 reply
             }
-            Access::Read(keyspace) | Access::Remote(keyspace, _) => {
+            Access::Read(state) | Access::Remote(state, _) => {
                 let Handler::Read(run) = command.handler else {
                     unreachable!("writes were refused");
                 };
-                let context = ReadContext {
-                    db: context.db,
-                    now: context.stamp,
-                    random: context.seed,
-                };
-                run(keyspace, args, context).into_owned_within(|| keyspace.free_memory() / 3)
+                run(state, args, context.for_read()).into_owned_within(|| state.free_memory() / 3)
             }
         };
         *steps +=
-            CALL_STEPS + charge.finish(&command.spec, args, &self.reply, self.keyspace(), context);
+            CALL_STEPS + charge.finish(&command.spec, args, &self.reply, self.state(), context);
         match &self.reply {
             Reply::Error(refusal) => Err(refusal.clone().into_owned()),
             _ => Ok(()),
@@ -476,9 +468,9 @@ impl<'k> Running<'k> {
 
     /// Whether the call can run on this shard now. In format 1, a script that needs another one fails.
     fn check_place(&mut self, command: &'static Command, args: &[&[u8]]) -> Result<(), String> {
-        let (keyspace, spec) = (self.keyspace(), &command.spec);
-        let may_halt = matches!(self.access, Access::Write(_)) && may_halt(keyspace);
-        if keyspace.is_whole() && !may_halt || matches!(self.access, Access::Remote(..)) {
+        let (state, spec) = (self.state(), &command.spec);
+        let may_halt = matches!(self.access, Access::Write(_)) && may_halt(state);
+        if state.slots.is_whole() && !may_halt || matches!(self.access, Access::Remote(..)) {
             return Ok(());
         }
         if may_halt {
@@ -487,10 +479,10 @@ impl<'k> Running<'k> {
                 && (spec.split != Split::ByPattern || sort::patterns(args).next().is_none())
                 && spec
                     .key_positions(args)
-                    .all(|key| keyspace.is_for(args[key]));
+                    .all(|key| state.slots.is_for(args[key]));
             self.halt = match is_local {
-                true if keyspace.locks().is_empty() => None,
-                true => cross::blocker(keyspace, command, args).map(Halt::Locked),
+                true if state.locks.is_empty() => None,
+                true => cross::blocker(state, command, args).map(Halt::Locked),
                 false => Some(Halt::Foreign),
             };
             return self.halt.as_ref().map_or(Ok(()), |_| Err(String::new()));
@@ -502,11 +494,12 @@ impl<'k> Running<'k> {
             );
         }
         // Where a pattern leads is certain only with a tag before its `*`.
-        let stays =
-            |pattern: &[u8]| split::slot_of_pattern(pattern).is_some() && keyspace.is_for(pattern);
+        let stays = |pattern: &[u8]| {
+            split::slot_of_pattern(pattern).is_some() && state.slots.is_for(pattern)
+        };
         let leads_away = spec.split == Split::ByPattern
             && !sort::patterns(args).all(|(_, pattern)| stays(pattern));
-        match !leads_away && spec.key_positions(args).all(|key| keyspace.is_for(args[key])) {
+        match !leads_away && spec.key_positions(args).all(|key| state.slots.is_for(args[key])) {
             true => Ok(()),
             false => Err("ERR Script attempted to access a non local key in a cluster node: it is in a different shard than \
                 the declared keys; give related keys the same {tag}, or bootstrap the cluster with cluster.shards = \
@@ -517,8 +510,7 @@ impl<'k> Running<'k> {
 
     fn check_caller(&self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), String> {
         let last = geo::with_one_destination(spec, args);
-        if let Some(last) = last.filter(|_| self.keyspace().format().has(Feature::CorrectedResults))
-        {
+        if let Some(last) = last.filter(|_| self.state().format().has(Feature::CorrectedResults)) {
             self.check_caller(spec, &last)?;
         }
         let denied = match self.caller.check(spec, args) {
@@ -593,12 +585,12 @@ impl<'k> Running<'k> {
             return trace.call(self.context.db, args, NOTED_BYTES);
         }
         super::observer::called(args);
-        if let Access::Write(keyspace) = &mut self.access
-            && keyspace.wants_calls()
+        if let Access::Write(state) = &mut self.access
+            && state.events.wants_calls()
         {
             self.shown_bytes += args.iter().map(|arg| arg.len() + 4).sum::<usize>() + NOTE_BYTES;
             if self.shown_bytes <= NOTED_BYTES {
-                keyspace.notice_call(self.context.db, args);
+                state.events.call(self.context.db, args);
             }
         }
     }
@@ -615,8 +607,8 @@ impl<'k> Running<'k> {
             return Err(READ_ONLY.into());
         }
         self.count_message(channel, text, steps)?;
-        if let Access::Write(keyspace) = &mut self.access {
-            keyspace.publish(sharded, channel, text);
+        if let Access::Write(state) = &mut self.access {
+            state.events.publish(sharded, channel, text);
         }
         Ok(Reply::Integer(0))
     }
@@ -628,7 +620,7 @@ impl<'k> Running<'k> {
         steps: &mut u64,
     ) -> Result<(), String> {
         self.published_bytes += channel.len() + text.len() + NOTE_BYTES;
-        match self.keyspace().format() {
+        match self.state().format() {
             _ if self.published_bytes <= NOTED_BYTES => Ok(()),
             format if format.lacks(Feature::ScriptRollback) => Err(TOO_MANY_MESSAGES.into()),
             _ => Err(self.end_at(Limit::Messages, steps)),
@@ -645,10 +637,10 @@ impl Host for Running<'_> {
             return Err("ERR string exceeds maximum allowed size (proto-max-bulk-len)".into());
         }
         // The heap counts a string once, however often the call names it.
-        if !transient::fits(self.keyspace(), bytes - longest) {
+        if !transient::fits(self.state(), bytes - longest) {
             return Err(self.end_at(Limit::NodeMemory, steps));
         }
-        let outcome = match command_of(self.keyspace().format(), args) {
+        let outcome = match command_of(self.state().format(), args) {
             Some(command) => self.run(command, args, steps),
             None => self.run_own(args, steps),
         };
@@ -656,7 +648,7 @@ impl Host for Running<'_> {
             self.counts.end(outcome.as_ref().err().map(String::as_str));
         }
         match outcome {
-            Err(text) if self.keyspace().format().lacks(Feature::ScriptsAsRedis8) => {
+            Err(text) if self.state().format().lacks(Feature::ScriptsAsRedis8) => {
                 Err(format1::text(&text).to_owned())
             }
             outcome => outcome,
@@ -664,7 +656,7 @@ impl Host for Running<'_> {
     }
 
     fn reply(&mut self, heap: &mut Heap) -> Result<Value, Error> {
-        reply::to_value(&self.reply, self.resp3, self.keyspace().format(), heap)
+        reply::to_value(&self.reply, self.resp3, self.state().format(), heap)
     }
 
     fn log(&mut self, _level: u8, _text: &[u8]) {}
@@ -674,7 +666,7 @@ impl Host for Running<'_> {
     }
 
     fn may_call(&self, args: &[&[u8]]) -> Result<bool, &'static str> {
-        let format = self.keyspace().format();
+        let format = self.state().format();
         let spec = match command_of(format, args) {
             Some(command)
                 if format.lacks(Feature::CommandOptions)

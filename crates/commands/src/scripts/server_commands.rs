@@ -6,7 +6,7 @@
 use std::fmt::Write;
 
 use base::Db;
-use keyspace::Keyspace;
+use keyspace::{Keyspace, ShardState};
 
 use super::running::NOT_ALLOWED;
 use crate::argument::{Outcome, integer, is};
@@ -125,12 +125,12 @@ const NODE_SECTIONS: [&str; 10] = [
 ];
 
 /// The fields of INFO that all replicas share.
-fn info<'k>(keyspace: &'k Keyspace, args: &[&[u8]], _: ReadContext) -> Outcome<'k> {
+fn info<'k>(state: &'k ShardState, args: &[&[u8]], _: ReadContext) -> Outcome<'k> {
     let is_named = |section: &str| args[1..].iter().any(|arg| is(arg, section));
     if let Some(section) = NODE_SECTIONS.into_iter().find(|section| is_named(section)) {
         return Err(of_one_node(&[args[0], section.as_bytes()]));
     }
-    let version = redis_version(keyspace.format());
+    let version = redis_version(state.format());
     let mut sections = vec![
         (
             "Server",
@@ -143,8 +143,8 @@ fn info<'k>(keyspace: &'k Keyspace, args: &[&[u8]], _: ReadContext) -> Outcome<'
         ("Modules", String::new()),
         ("Cluster", "cluster_enabled:0\r\n".to_owned()),
     ];
-    if keyspace.is_whole() {
-        sections.push(("Keyspace", databases(keyspace)));
+    if state.slots.is_whole() {
+        sections.push(("Keyspace", databases(state)));
     } else if is_named("keyspace") {
         return Err(Reply::refusal(
             "ERR a script cannot access the whole keyspace in a cluster with several shards",

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use base::Db;
-use keyspace::Keyspace;
+use keyspace::ShardState;
 
 use super::flags::ScriptFlags;
 use super::running::{Access, Caller, Running};
@@ -52,9 +52,9 @@ pub(crate) fn speculate(
     // Later calls look for the script at the shard of their first key. The first step runs there.
     let is_new = !is_function
         && !is_read
-        && first == base.shard()
+        && first == base.slots.shard()
         && run.is_first()
-        && (run.follows_script_command() || base.script(&sha1(&text)).is_none());
+        && (run.follows_script_command() || base.scripts.get(&sha1(&text)).is_none());
     if is_new && check(sha1(&text), &text, true).is_ok() {
         run.stage_unrecorded(first, &CACHE, db, &[b"cache", &text]);
     }
@@ -115,7 +115,7 @@ pub(crate) fn speculate(
 }
 
 fn evaluate<'r>(
-    base: &Keyspace,
+    base: &ShardState,
     text: &[u8],
     args: &[&[u8]],
     is_read: bool,
@@ -124,7 +124,7 @@ fn evaluate<'r>(
 ) -> Result<Reply<'static>, Reply<'static>> {
     let (keys, args) = split_args(args)?;
     let digest = sha1(text);
-    let flags = check(digest, text, base.script(&digest).is_none())?;
+    let flags = check(digest, text, base.scripts.get(&digest).is_none())?;
     if is_read && flags.has_flags && !flags.no_writes {
         return Err(NOT_FOR_READS);
     }

@@ -3,7 +3,7 @@
 //! Handlers count their searches with [`crate::work`]. The interpreter charges for the reply as it allocates it.
 
 use base::Feature;
-use keyspace::{Keyspace, Kind};
+use keyspace::{Keyspace, Kind, ShardState};
 
 use crate::eviction::NO_MEMORY;
 use crate::reply::TOO_LONG;
@@ -27,21 +27,19 @@ impl Charge {
     pub(super) fn start(
         spec: &Spec,
         args: &[&[u8]],
-        keyspace: &Keyspace,
+        state: &ShardState,
         context: WriteContext,
     ) -> Charge {
-        let steps = if keyspace.format().lacks(Feature::ScriptLimits) {
-            format1::looked_at(spec, args, keyspace, context)
+        let steps = if state.format().lacks(Feature::ScriptLimits) {
+            format1::looked_at(spec, args, state, context)
         } else {
             let of_arguments = args[1..].iter().map(|arg| ARGUMENT + arg.len() as u64 / 16);
             let of_value = match spec.steps {
                 Steps::Fixed(steps) => steps,
-                Steps::Copying => value_steps(args[1], VISIT, keyspace, context),
+                Steps::Copying => value_steps(args[1], VISIT, state, context),
                 // A string is stored with its key, so it moves. The parts of a collection are shared.
-                Steps::Moving(per_element) => {
-                    value_steps(args[1], per_element, keyspace, context) / 4
-                }
-                Steps::Float => 200 + format1::hidden(spec.name, args, keyspace, context),
+                Steps::Moving(per_element) => value_steps(args[1], per_element, state, context) / 4,
+                Steps::Float => 200 + format1::hidden(spec.name, args, state, context),
                 Steps::Padding | Steps::Restoring => 0,
             };
             of_arguments.sum::<u64>() + of_value
@@ -49,7 +47,7 @@ impl Charge {
         let pads = matches!(spec.steps, Steps::Padding);
         Charge {
             steps,
-            unpadded: pads.then(|| value_steps(args[1], 1, keyspace, context)),
+            unpadded: pads.then(|| value_steps(args[1], 1, state, context)),
             meter: Meter::start(),
         }
     }

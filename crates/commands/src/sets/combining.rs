@@ -267,7 +267,7 @@ fn store(
         });
         Ok::<_, Infallible>(())
     });
-    keyspace.notice(Class::Set, event, context.db, args[1]);
+    keyspace.notify(Class::Set, event, context.db, args[1]);
     Ok(members.len().into())
 }
 
@@ -314,7 +314,7 @@ mod tests {
     #[test]
     fn only_format_1_applies_the_limit_for_integers_to_a_mixed_result() {
         for (format, encoding) in [(Format::V1, "hashtable"), (Format::V2, "listpack")] {
-            let mut keyspace = Keyspace::new(1);
+            let mut keyspace = keyspace::ShardState::new(1);
             keyspace.set_format(format);
             let limit = ("set-max-intset-entries", Some(&b"2"[..]));
             keyspace.change_settings(&[limit]).unwrap();

@@ -101,7 +101,7 @@ pub(crate) fn pop(
         End::Min => "zpopmin",
         End::Max => "zpopmax",
     };
-    keyspace.notice_change(Class::SortedSet, event, db, key);
+    keyspace.notify_change(Class::SortedSet, event, db, key);
     Ok(members)
 }
 

@@ -413,7 +413,7 @@ fn remove(
         keyspace.change_sorted_set(context.db, args[1], Absent::Leave, |set| {
             set.remove_ranks(ranks);
         })?;
-        keyspace.notice_change(Class::SortedSet, event, context.db, args[1]);
+        keyspace.notify_change(Class::SortedSet, event, context.db, args[1]);
     }
     Ok(count.into())
 }

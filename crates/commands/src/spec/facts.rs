@@ -3,13 +3,13 @@
 //! The first variant of each enum is the default, which suits a command that touches a few elements of its keys.
 
 use base::Db;
-use keyspace::{End, Keyspace};
+use keyspace::{End, Keyspace, ShardState};
 
 /// A fact that follows from the arguments of a call. `args[0]` is the name.
 pub type ByCall<T> = fn(&[&[u8]]) -> T;
 
 /// A number for a call of valid arity, from the keyspace as it is. `args[0]` is the name.
-pub type Estimate<T = usize> = fn(&[&[u8]], &Keyspace, Db) -> T;
+pub type Estimate<T = usize> = fn(&[&[u8]], &ShardState, Db) -> T;
 
 /// How long a write takes beside its arguments; see [`crate::cost`]. It never changes a result.
 #[derive(Clone, Copy, Debug)]

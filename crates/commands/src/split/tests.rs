@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 
 use base::{Db, Timestamp};
+use keyspace::ShardState;
 use proptest::prelude::*;
 
 use super::*;
@@ -11,12 +12,12 @@ const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
 const SEED: u64 = 0x5eed;
 
 /// Shards without what lies between them.
-struct Shards(Vec<Keyspace>);
+struct Shards(Vec<ShardState>);
 
 impl Shards {
     fn new(shards: u32) -> Shards {
         let keyspace = |_| {
-            let mut keyspace = Keyspace::new(SEED);
+            let mut keyspace = ShardState::new(SEED);
             keyspace.set_stamp(NOW);
             keyspace
         };

@@ -155,7 +155,7 @@ fn xdelex(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     };
     if deletes {
         keyspace.change_stream(db, key, Absent::Leave, delete)?;
-        keyspace.notice(Class::Stream, "xdel", db, key);
+        keyspace.notify(Class::Stream, "xdel", db, key);
     } else {
         keyspace.change_stream_metadata(db, key, delete)?;
     }
@@ -190,7 +190,7 @@ fn xackdel(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Ou
                 stream.delete(id);
             }
         })?;
-        keyspace.notice(Class::Stream, "xdel", db, key);
+        keyspace.notify(Class::Stream, "xdel", db, key);
     }
     Ok(Reply::Array(replies))
 }

@@ -193,13 +193,13 @@ fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
         } else {
             keyspace.change_stream(db, key, Absent::Make, make)?;
         }
-        keyspace.notice(Class::Stream, "xgroup-create", db, key);
+        keyspace.notify(Class::Stream, "xgroup-create", db, key);
         return Ok(Reply::Ok);
     }
     if is(subcommand, "DESTROY") {
         if is_there {
             keyspace.change_stream_metadata(db, key, |stream| stream.remove_group(group))?;
-            keyspace.notice(Class::Stream, "xgroup-destroy", db, key);
+            keyspace.notify(Class::Stream, "xgroup-destroy", db, key);
         }
         return Ok(is_there.into());
     }
@@ -217,7 +217,7 @@ fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
         keyspace.change_stream_metadata(db, key, |stream| {
             stream.change_group(group, |group| group.set_last_id(id, options.entries_read))
         })?;
-        keyspace.notice(Class::Stream, "xgroup-setid", db, key);
+        keyspace.notify(Class::Stream, "xgroup-setid", db, key);
         return Ok(Reply::Ok);
     }
     let consumer = rest[0];
@@ -227,7 +227,7 @@ fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
         })?;
         let made = made.flatten().unwrap_or(false);
         if made {
-            keyspace.notice(Class::Stream, "xgroup-createconsumer", db, key);
+            keyspace.notify(Class::Stream, "xgroup-createconsumer", db, key);
         }
         return Ok(made.into());
     }
@@ -236,7 +236,7 @@ fn xgroup(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
     })?;
     let pending = pending.flatten().flatten();
     if pending.is_some() {
-        keyspace.notice(Class::Stream, "xgroup-delconsumer", db, key);
+        keyspace.notify(Class::Stream, "xgroup-delconsumer", db, key);
     }
     Ok(pending.unwrap_or(0).into())
 }

@@ -317,7 +317,7 @@ fn xclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Out
         claimed
     })?;
     if made {
-        keyspace.notice(Class::Stream, "xgroup-createconsumer", db, key);
+        keyspace.notify(Class::Stream, "xgroup-createconsumer", db, key);
     }
     Ok(Reply::Array(claimed.unwrap_or_default()))
 }
@@ -438,7 +438,7 @@ fn xautoclaim(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) ->
         next
     })?;
     if made {
-        keyspace.notice(Class::Stream, "xgroup-createconsumer", db, key);
+        keyspace.notify(Class::Stream, "xgroup-createconsumer", db, key);
     }
     Ok(Reply::Array(vec![
         ids::reply(next.flatten().unwrap_or(StreamId::MIN)),

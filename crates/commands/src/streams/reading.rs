@@ -494,7 +494,7 @@ impl Reader<'_> {
             })
         })?;
         if made.flatten() == Some(true) {
-            keyspace.notice(Class::Stream, "xgroup-createconsumer", db, key);
+            keyspace.notify(Class::Stream, "xgroup-createconsumer", db, key);
         }
         Ok(())
     }

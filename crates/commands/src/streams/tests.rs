@@ -1,18 +1,18 @@
 //! What hangs on the time, and so cannot be compared with a real Redis word by word.
 
 use base::{Db, Timestamp};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 
 use super::blocking;
 use crate::{Command, Reply, WriteContext, apply, by_name, replayed};
 
 /// Runs a call at that moment, in ms.
-fn run(keyspace: &mut Keyspace, now: u64, call: &str) -> String {
+fn run(keyspace: &mut ShardState, now: u64, call: &str) -> String {
     run_as(keyspace, now, call, |command| command)
 }
 
 fn run_as(
-    keyspace: &mut Keyspace,
+    keyspace: &mut ShardState,
     now: u64,
     call: &str,
     variant: fn(&'static Command) -> &'static Command,
@@ -46,8 +46,8 @@ fn show(reply: &Reply<'_>) -> String {
 }
 
 /// A stream of three entries, of which `ada` got one at 1000 and `bob` one at 3000.
-fn delivered() -> Keyspace {
-    let mut keyspace = Keyspace::new(1);
+fn delivered() -> ShardState {
+    let mut keyspace = ShardState::new(1);
     for call in ["xadd s 1 n 1", "xadd s 2 n 2", "xadd s 3 n 3"] {
         run(&mut keyspace, 500, call);
     }
@@ -62,7 +62,7 @@ fn delivered() -> Keyspace {
 
 #[test]
 fn ids_of_the_clock_are_those_of_the_stamp() {
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     let mut add = |now| run(&mut keyspace, now, "xadd s * n 1");
     assert_eq!(add(7_000), "7000-0");
     assert_eq!(add(7_000), "7000-1");
@@ -141,7 +141,7 @@ fn who_waits_is_run_only_when_it_finds_something() {
 
 #[test]
 fn idempotent_ids_expire_by_the_stamp() {
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     let setting = ("stream-idmp-duration", Some(&b"2"[..]));
     keyspace.change_settings(&[setting]).unwrap();
     let mut run = |now, call: &str| run(&mut keyspace, now, call);
@@ -176,7 +176,7 @@ fn claim_reports_idle_times_and_earlier_deliveries() {
 
 #[test]
 fn a_primary_decides_what_is_a_duplicate() {
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     let mut replay = |call: &str| run_as(&mut keyspace, 50, call, replayed);
     assert_eq!(replay("xadd s idmp p a 1-0 n 1"), "1-0");
     assert_eq!(replay("xadd s idmp p a 2-0 n 2"), "2-0");

@@ -5,7 +5,7 @@
 use base::{Db, Timestamp};
 use commands::{by_name, effort, split, wire};
 use golden::split_words;
-use keyspace::{Keyspace, SnapshotLoader};
+use keyspace::{ShardState, SnapshotLoader};
 
 use crate::in_process::InProcess;
 
@@ -67,7 +67,7 @@ pub(crate) fn check(lines: &[u8]) {
     }
 }
 
-fn check_snapshot(keyspace: &mut Keyspace) {
+fn check_snapshot(keyspace: &mut ShardState) {
     let state = snapshot(keyspace);
     let mut loader = SnapshotLoader::new();
     loader.feed(&state).unwrap();
@@ -78,7 +78,7 @@ fn check_snapshot(keyspace: &mut Keyspace) {
     );
 }
 
-fn snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
+fn snapshot(keyspace: &mut ShardState) -> Vec<u8> {
     let mut bytes = Vec::new();
     keyspace.begin_snapshot();
     while !keyspace.snapshot_step(4096, &mut bytes) {}

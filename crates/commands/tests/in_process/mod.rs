@@ -8,11 +8,11 @@ use commands::{
     Applied, Flags, Handler, ReadContext, Reply, WriteContext, apply, by_name, unknown_command,
 };
 use golden::Value;
-use keyspace::Keyspace;
+use keyspace::ShardState;
 
 /// A keyspace with the state of one session.
 pub(crate) struct InProcess {
-    pub(crate) keyspace: Keyspace,
+    pub(crate) keyspace: ShardState,
     /// The clock: the stamp of writes and the time of reads.
     pub(crate) now: Timestamp,
     db: Db,
@@ -23,7 +23,7 @@ pub(crate) struct InProcess {
 
 impl InProcess {
     pub(crate) fn new(now: Timestamp) -> InProcess {
-        let keyspace = Keyspace::new(0x5eed);
+        let keyspace = ShardState::new(0x5eed);
         InProcess {
             keyspace,
             now,

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use base::{Db, Format, Timestamp};
 use commands::{Handler, ReadContext, Reply, WriteContext, apply, by_name};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use rdb::{File, Part, Value};
 
 /// Calls that look at a value from all sides and change it, by what may be wrong inside of it. A value of another kind refuses
@@ -41,7 +41,7 @@ const CALLS: &[&str] = &[
     "setbit key 7 1",
 ];
 
-fn call(keyspace: &mut Keyspace, args: &[&[u8]]) -> Reply<'static> {
+fn call(keyspace: &mut ShardState, args: &[&[u8]]) -> Reply<'static> {
     let command = by_name(args[0]).unwrap();
     if let Handler::Read(run) = command.handler {
         let context = ReadContext {
@@ -62,11 +62,11 @@ fn call(keyspace: &mut Keyspace, args: &[&[u8]]) -> Reply<'static> {
     apply(keyspace, command, args, context).reply
 }
 
-fn restore(keyspace: &mut Keyspace, key: &[u8], payload: &[u8]) -> bool {
+fn restore(keyspace: &mut ShardState, key: &[u8], payload: &[u8]) -> bool {
     call(keyspace, &[b"restore", key, b"0", payload, b"replace"]) == Reply::Ok
 }
 
-fn dump(keyspace: &mut Keyspace, key: &[u8]) -> Option<Vec<u8>> {
+fn dump(keyspace: &mut ShardState, key: &[u8]) -> Option<Vec<u8>> {
     match call(keyspace, &[b"dump", key]) {
         Reply::Bulk(payload) => Some(payload.into_owned()),
         _ => None,
@@ -90,7 +90,7 @@ pub(crate) fn check(value: &[u8]) {
 fn check_as(value: &[u8], version: u16, format: Format) {
     let mut payload = value.to_vec();
     rdb::seal(&mut payload, version);
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     keyspace.set_format(format);
     assert!(restore(
         &mut keyspace,
@@ -111,7 +111,7 @@ fn check_as(value: &[u8], version: u16, format: Format) {
     check_copy(&mut keyspace);
 }
 
-fn check_copy(keyspace: &mut Keyspace) {
+fn check_copy(keyspace: &mut ShardState) {
     if let Some(first) = dump(keyspace, b"key") {
         assert!(restore(keyspace, b"copy", &first));
         let second = dump(keyspace, b"copy").unwrap();

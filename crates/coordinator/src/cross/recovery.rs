@@ -67,7 +67,7 @@ impl Recovery {
                 self.due.extend(later);
                 continue;
             };
-            for holder in view.locks().holders() {
+            for holder in view.locks.holders() {
                 let timeout = now + Duration::from_millis(holder.timeout_ms);
                 let mut due = match before.get(&(shard, holder.id)) {
                     Some((due, renewals)) if *renewals == holder.renewals => *due,
@@ -79,7 +79,7 @@ impl Recovery {
                 }
                 self.due.insert((shard, holder.id), (due, holder.renewals));
             }
-            let decisions = view.locks().decisions.iter();
+            let decisions = view.locks.decisions.iter();
             let decisions = decisions.filter(|(_, decision)| {
                 decision
                     .shards
@@ -166,14 +166,14 @@ mod tests {
 
     use base::{Clock, Db, Format, SlotMap, Timestamp};
     use commands::WriteContext;
-    use keyspace::{Claim, Decision, Keyspace};
+    use keyspace::{Claim, Decision, ShardState};
     use node::Lease;
 
     use super::*;
     use crate::View;
 
     /// Leads shard 0 while its flag is set, and has no replica of shard 1.
-    struct Node(Keyspace, Lease, bool);
+    struct Node(ShardState, Lease, bool);
 
     struct Stopped;
 
@@ -187,7 +187,7 @@ mod tests {
     }
 
     impl Replicas for Node {
-        type Guard<'r> = &'r Keyspace;
+        type Guard<'r> = &'r ShardState;
         type Clock = Stopped;
 
         fn shards(&self) -> u32 {
@@ -227,7 +227,7 @@ mod tests {
     impl Node {
         /// It has a transaction whose home is shard 1.
         fn with_lock() -> Node {
-            let mut keyspace = Keyspace::new(1);
+            let mut keyspace = ShardState::new(1);
             keyspace.set_format(Format::V2);
             let lock = protocol::lock_argument(id(1), 1500, &Claim::default());
             let context = WriteContext {
@@ -247,7 +247,7 @@ mod tests {
             time: Timestamp::ZERO,
             shards: vec![ShardId(1)],
         };
-        node.0.locks_mut().decisions.insert(id(0), decision);
+        node.0.locks.decisions.insert(id(0), decision);
         let (mut resolved, mut checked) = (Vec::new(), Vec::new());
         for ms in (0..3000).step_by(250) {
             let sweep = recovery
@@ -274,7 +274,7 @@ mod tests {
         let (mut node, mut recovery) = (Node::with_lock(), Recovery::default());
         let first_resolved = (0..9000).step_by(250).find(|ms| {
             if *ms <= 4000 && ms % 500 == 0 {
-                assert!(node.0.locks_mut().renew(id(1)));
+                assert!(node.0.locks.renew(id(1)));
             }
             recovery.look(&node, Duration::from_millis(*ms)).is_some()
         });

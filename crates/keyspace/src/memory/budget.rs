@@ -1,6 +1,6 @@
 //! Memory limits as replicas enforce them: a [`Budget`] from the log against the size of the data.
 //!
-//! [`Keyspace::memory_used`] differs between replicas, so apply must not depend on it. [`Keyspace::data_bytes`] is a
+//! [`ShardState::memory_used`] differs between replicas, so apply must not depend on it. [`Keyspace::data_bytes`] is a
 //! function of the content alone: about the least memory that it can take. Its formula is part of format 2, including
 //! the size classes and element sizes that it uses; a test of `commands::growth` pins it.
 
@@ -15,6 +15,7 @@ use crate::tables::database::Database;
 use crate::tables::deadlines::Deadline;
 use crate::tables::entry::Entry;
 use crate::types::object::Object;
+use crate::{Class, Mode, ShardState};
 
 /// The limits for one log entry. Ceilings are on [`Keyspace::data_bytes`]; being absolute, they also cover the entries
 /// that were in flight when this one was proposed.
@@ -70,7 +71,7 @@ impl Keyspace {
     /// The size of all keys and values and of what prepared transactions have reserved, equal on all replicas at the same log index.
     pub fn data_bytes(&self) -> usize {
         let stored: usize = self.databases.iter().map(Database::data_bytes).sum();
-        stored + self.locks.reserved_bytes()
+        stored + self.reserved_bytes
     }
 
     /// Records how much memory the node has left below its hard limit. Only reads may depend on it, as replicas differ in it.
@@ -100,8 +101,33 @@ impl Keyspace {
         self.budget.hard_bytes.saturating_sub(used)
     }
 
+    /// Whether `maxmemory` would refuse commands once the data has grown by that much.
+    pub fn is_full_after(&self, growth_bytes: usize) -> bool {
+        self.refuses_at(self.data_bytes().saturating_add(growth_bytes))
+    }
+
+    #[inline]
+    fn refuses_at(&self, size: usize) -> bool {
+        size >= self.budget.refuse_bytes && Db::all().all(|db| self.evictable(db) == 0)
+    }
+
+    fn evictable(&self, db: Db) -> usize {
+        let database = self.database(db);
+        match self.eviction.policy {
+            Policy::NoEviction => 0,
+            _ if self.budget.evict_bytes == usize::MAX => 0,
+            policy if policy.is_volatile() => {
+                database.earliest().map_or(0, |_| database.expiring_len())
+            }
+            _ => database.len(),
+        }
+    }
+}
+
+// Eviction respects locks, and sweeps first.
+impl ShardState {
     /// Runs a read with that much [headroom](Keyspace::memory_headroom). Later commands find the budget as it was.
-    pub fn with_headroom<R>(&mut self, bytes: usize, read: impl FnOnce(&mut Keyspace) -> R) -> R {
+    pub fn with_headroom<R>(&mut self, bytes: usize, read: impl FnOnce(&mut ShardState) -> R) -> R {
         let raised = self.data_bytes().saturating_add(bytes);
         let hard_bytes = std::mem::replace(&mut self.budget.hard_bytes, raised);
         let result = read(self);
@@ -125,28 +151,6 @@ impl Keyspace {
             (size, random) = (self.data_bytes(), mixed(random));
         }
         self.is_over_budget = size >= fits_below || self.refuses_at(size);
-    }
-
-    /// Whether `maxmemory` would refuse commands once the data has grown by that much.
-    pub fn is_full_after(&self, growth_bytes: usize) -> bool {
-        self.refuses_at(self.data_bytes().saturating_add(growth_bytes))
-    }
-
-    #[inline]
-    fn refuses_at(&self, size: usize) -> bool {
-        size >= self.budget.refuse_bytes && Db::all().all(|db| self.evictable(db) == 0)
-    }
-
-    fn evictable(&self, db: Db) -> usize {
-        let database = self.database(db);
-        match self.eviction.policy {
-            Policy::NoEviction => 0,
-            _ if self.budget.evict_bytes == usize::MAX => 0,
-            policy if policy.is_volatile() => {
-                database.earliest().map_or(0, |_| database.expiring_len())
-            }
-            _ => database.len(),
-        }
     }
 
     /// Removes one key, chosen without access times, which are not replicated. False if the policy allows none.
@@ -187,5 +191,20 @@ impl Keyspace {
         let victim = candidates.min_by_key(|(_, entry)| entry.expires_at());
         let victim = victim.map(|(db, entry)| (db, entry.key().to_vec()));
         victim.is_some_and(|(db, key)| self.evict(db, &key))
+    }
+
+    /// Removes a key because the leader said so, unless it is safe by now; false if it is or was absent.
+    pub fn evict(&mut self, db: Db, key: &[u8]) -> bool {
+        let is_safe =
+            |entry: Entry<'_>| self.eviction.policy.is_volatile() && entry.expires_at().is_none();
+        if self.entry(db, key).is_none_or(is_safe)
+            || self.locks.blocker(Some(key), Mode::Exclusive).is_some()
+        {
+            return false;
+        }
+        self.remove(db, key);
+        self.metrics.evicted_keys += 1;
+        self.notify(Class::Evicted, "evicted", db, key);
+        true
     }
 }

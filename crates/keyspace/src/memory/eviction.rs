@@ -9,9 +9,7 @@ use std::collections::BTreeSet;
 use base::{Db, Timestamp};
 
 use crate::keyspace::{Keyspace, mixed};
-use crate::locks::Mode;
 use crate::memory::access::Access;
-use crate::notices::Class;
 use crate::settings::Settings;
 use crate::tables::entry::Entry;
 
@@ -322,32 +320,13 @@ impl Keyspace {
             Policy::Random(_) | Policy::NoEviction => 0,
         }
     }
-
-    /// Removes a key because the leader said so, unless it is safe by now; false if it is or was absent.
-    pub fn evict(&mut self, db: Db, key: &[u8]) -> bool {
-        let is_safe =
-            |entry: Entry<'_>| self.eviction.policy.is_volatile() && entry.expires_at().is_none();
-        if self.entry(db, key).is_none_or(is_safe)
-            || self.locks.blocker(Some(key), Mode::Exclusive).is_some()
-        {
-            return false;
-        }
-        self.remove(db, key);
-        self.evicted += 1;
-        self.notice(Class::Evicted, "evicted", db, key);
-        true
-    }
-
-    /// How many keys were evicted since this keyspace was made or loaded. Not part of the state.
-    pub fn evicted_keys(&self) -> u64 {
-        self.evicted
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Expiry;
+    use crate::ShardState;
 
     const KEYS: u64 = 2000;
 
@@ -360,9 +339,9 @@ mod tests {
     }
 
     /// Keys of which every other one expires, the later ones later; each written a second after the one before.
-    fn filled(policy: &str, spare: i64) -> Keyspace {
-        let mut keyspace = Keyspace::new(1);
-        let set = |keyspace: &mut Keyspace, name, text: &str| {
+    fn filled(policy: &str, spare: i64) -> ShardState {
+        let mut keyspace = ShardState::new(1);
+        let set = |keyspace: &mut ShardState, name, text: &str| {
             let changes = [(name, Some(text.as_bytes()))];
             assert_eq!(keyspace.change_settings(&changes), Ok(()));
         };
@@ -381,7 +360,7 @@ mod tests {
         keyspace
     }
 
-    fn excess(keyspace: &Keyspace) -> usize {
+    fn excess(keyspace: &ShardState) -> usize {
         match keyspace.eviction.limit_bytes {
             0 => 0,
             limit => keyspace.memory_used().saturating_sub(limit),
@@ -419,7 +398,7 @@ mod tests {
             "{policy}: {}",
             numbers.len()
         );
-        assert_eq!(keyspace.evicted_keys(), numbers.len() as u64);
+        assert_eq!(keyspace.metrics.evicted_keys, numbers.len() as u64);
         numbers
     }
 
@@ -468,7 +447,7 @@ mod tests {
     #[test]
     fn keys_of_the_same_second_go_in_the_order_of_their_writes() {
         for policy in ["allkeys-lru", "allkeys-lfu"] {
-            let mut keyspace = Keyspace::new(1);
+            let mut keyspace = ShardState::new(1);
             let changes = [("maxmemory-policy", Some(policy.as_bytes()))];
             assert_eq!(keyspace.change_settings(&changes), Ok(()));
             keyspace.set_stamp(at(0));

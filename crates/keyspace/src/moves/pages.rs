@@ -16,7 +16,6 @@ use std::ops::Deref;
 use base::field::take;
 use base::{Db, Slot, SlotRange, varint};
 
-use crate::keyspace::Keyspace;
 use crate::memory::access::Access;
 use crate::snapshot::encoding::{
     SLICE_BYTES, StoredHead, decode_entry, decode_head, encode_entry, encode_head,
@@ -27,6 +26,7 @@ use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
 use crate::types::object::Object;
 use crate::types::value::Kind;
+use crate::{Keyspace, ShardState};
 
 const WHOLE: u8 = 0;
 const OPEN_RUN: u8 = 1;
@@ -93,6 +93,62 @@ impl Page {
     fn piece_bytes(&self) -> usize {
         self.limit_bytes.min(SLICE_BYTES)
     }
+
+    /// Adds a key, or its remaining pieces. If the page fills up first, the error is [`PageCursor::open`].
+    fn add_key(
+        &mut self,
+        keyspace: &Keyspace,
+        db: Db,
+        entry: Entry<'_>,
+        since: Option<u64>,
+        open: Option<(u64, Offset)>,
+    ) -> Result<(), Option<(u64, Offset)>> {
+        let piece_bytes = self.piece_bytes();
+        let mut offset = match open {
+            Some((known, offset)) if known == identity(keyspace, entry) => offset,
+            Some(_) => return Ok(()),
+            None => {
+                let tag = match entry.run() {
+                    _ if Some(keyspace.versions.whole(entry.version())) <= since => KEEP,
+                    Some(run) if run.len() <= piece_bytes => WHOLE,
+                    Some(_) => OPEN_RUN,
+                    None => OPEN_PARTS,
+                };
+                let written = self.record(|out| {
+                    out.extend([tag, db.number()]);
+                    if tag == KEEP {
+                        return out.extend(identity(keyspace, entry).to_le_bytes());
+                    }
+                    out.extend(entry.access().0.to_le_bytes());
+                    match tag {
+                        WHOLE => encode_entry(entry, out),
+                        _ => encode_head(entry, out),
+                    }
+                });
+                written.ok_or(None)?;
+                if matches!(tag, KEEP | WHOLE) {
+                    return Ok(());
+                }
+                (0, 0)
+            }
+        };
+        loop {
+            let next = self.record(|out| {
+                let start = out.len();
+                out.extend([LAST_PIECE, 0, 0, 0, 0]);
+                let body = out.len();
+                let next = write_piece(entry, keyspace.hasher, offset, body + piece_bytes, out);
+                let length = u32::try_from(out.len() - body).expect("elements are below 4 GiB");
+                out[start] = next.map_or(LAST_PIECE, |_| PIECE);
+                out[start + 1..body].copy_from_slice(&length.to_le_bytes());
+                next
+            });
+            match next.ok_or_else(|| Some((identity(keyspace, entry), offset)))? {
+                Some(next) => offset = next,
+                None => return Ok(()),
+            }
+        }
+    }
 }
 
 /// The content of the pages of one pass.
@@ -114,9 +170,9 @@ struct Open {
     value: Object,
 }
 
-impl Keyspace {
+impl ShardState {
     /// The page of about `limit_bytes` at `cursor`, and the cursor of the next one unless it is the last. Keys that have not
-    /// changed since [`Keyspace::last_version`] was `since` are only named.
+    /// changed since [`Keyspace::changes`] was `since` are only named.
     pub fn page(
         &self,
         range: SlotRange,
@@ -150,7 +206,7 @@ impl Keyspace {
                     let position = [number, slot, hash, rank];
                     let open = cursor.open.filter(|_| position == cursor.position);
                     if position >= cursor.position
-                        && let Err(open) = self.add_key(&mut page, db, item.occupied(), since, open)
+                        && let Err(open) = page.add_key(self, db, item.occupied(), since, open)
                     {
                         return (page.out, Some(PageCursor { position, open }));
                     }
@@ -159,72 +215,18 @@ impl Keyspace {
         }
         (page.out, None)
     }
+}
 
-    /// Distinguishes a key in one state from all other keys and states of its slot.
-    pub(super) fn identity(&self, entry: Entry<'_>) -> u64 {
-        let check = self.hasher.hash(entry.key()) ^ entry.data_bytes() as u64;
-        u64::from(entry.version()) << 32 | check & u64::from(u32::MAX)
-    }
+/// Distinguishes a key in one state from all other keys and states of its slot.
+pub(super) fn identity(keyspace: &Keyspace, entry: Entry<'_>) -> u64 {
+    let check = keyspace.hasher.hash(entry.key()) ^ entry.data_bytes() as u64;
+    u64::from(entry.version()) << 32 | check & u64::from(u32::MAX)
+}
 
-    /// Adds a key, or its remaining pieces. If the page fills up first, the error is [`PageCursor::open`].
-    fn add_key(
-        &self,
-        page: &mut Page,
-        db: Db,
-        entry: Entry<'_>,
-        since: Option<u64>,
-        open: Option<(u64, Offset)>,
-    ) -> Result<(), Option<(u64, Offset)>> {
-        let piece_bytes = page.piece_bytes();
-        let mut offset = match open {
-            Some((identity, offset)) if identity == self.identity(entry) => offset,
-            Some(_) => return Ok(()),
-            None => {
-                let tag = match entry.run() {
-                    _ if Some(self.versions.whole(entry.version())) <= since => KEEP,
-                    Some(run) if run.len() <= piece_bytes => WHOLE,
-                    Some(_) => OPEN_RUN,
-                    None => OPEN_PARTS,
-                };
-                let written = page.record(|out| {
-                    out.extend([tag, db.number()]);
-                    if tag == KEEP {
-                        return out.extend(self.identity(entry).to_le_bytes());
-                    }
-                    out.extend(entry.access().0.to_le_bytes());
-                    match tag {
-                        WHOLE => encode_entry(entry, out),
-                        _ => encode_head(entry, out),
-                    }
-                });
-                written.ok_or(None)?;
-                if matches!(tag, KEEP | WHOLE) {
-                    return Ok(());
-                }
-                (0, 0)
-            }
-        };
-        loop {
-            let next = page.record(|out| {
-                let start = out.len();
-                out.extend([LAST_PIECE, 0, 0, 0, 0]);
-                let body = out.len();
-                let next = write_piece(entry, self.hasher, offset, body + piece_bytes, out);
-                let length = u32::try_from(out.len() - body).expect("elements are below 4 GiB");
-                out[start] = next.map_or(LAST_PIECE, |_| PIECE);
-                out[start + 1..body].copy_from_slice(&length.to_le_bytes());
-                next
-            });
-            match next.ok_or_else(|| Some((self.identity(entry), offset)))? {
-                Some(next) => offset = next,
-                None => return Ok(()),
-            }
-        }
-    }
-
+impl Decoded {
     /// `None` if the pages are malformed, or have keys of other slots.
-    pub(super) fn decode_pages(
-        &self,
+    pub(super) fn of(
+        keyspace: &Keyspace,
         range: SlotRange,
         pages: impl Iterator<Item = impl Deref<Target = [u8]>>,
     ) -> Option<Decoded> {
@@ -237,14 +239,14 @@ impl Keyspace {
                     let piece = bytes.split_off(..length)?;
                     match &mut open.as_mut()?.value {
                         Object::String(run) => run.extend_from_slice(piece),
-                        parts => parts.read_piece(self.hasher, piece).ok()?,
+                        parts => parts.read_piece(keyspace.hasher, piece).ok()?,
                     }
                     if tag == LAST_PIECE {
-                        decoded.items.push(self.close(open.take()?)?);
+                        decoded.items.push(open.take()?.close(keyspace)?);
                     }
                 } else {
                     decoded.has_gaps |= open.is_some();
-                    open = self.decode_key(tag, bytes, &mut decoded).ok()?;
+                    open = decoded.decode_key(keyspace, tag, bytes).ok()?;
                 }
             }
         }
@@ -255,24 +257,24 @@ impl Keyspace {
 
     /// Takes a record that is no piece. Returns the key if its pieces follow.
     fn decode_key(
-        &self,
+        &mut self,
+        keyspace: &Keyspace,
         tag: u8,
         bytes: &mut &[u8],
-        decoded: &mut Decoded,
     ) -> Result<Option<Open>, &'static str> {
         const MALFORMED: &str = "malformed page";
         let db = take(bytes).and_then(|[db]| Db::new(db).ok());
         let db = db.ok_or(MALFORMED)?;
         if tag == KEEP {
             let identity = u64::from_le_bytes(take(bytes).ok_or(MALFORMED)?);
-            decoded.kept.push((db, identity));
+            self.kept.push((db, identity));
             return Ok(None);
         }
         let accessed = Access(u32::from_le_bytes(take(bytes).ok_or(MALFORMED)?));
         if tag == WHOLE {
             let (stored, run) = decode_entry(bytes)?;
-            let item = item_of_run(&self.head(&stored, accessed), run);
-            decoded.items.push((db, item));
+            let item = item_of_run(&arriving_head(keyspace, &stored, accessed), run);
+            self.items.push((db, item));
             return Ok(None);
         }
         let start = *bytes;
@@ -289,24 +291,30 @@ impl Keyspace {
             value: value.ok_or(MALFORMED)?,
         }))
     }
+}
 
-    fn close(&self, open: Open) -> Option<(Db, Item)> {
-        let head = self.head(&decode_head(&mut &open.head[..]).ok()?, open.accessed);
-        let item = match open.value {
+impl Open {
+    fn close(self, keyspace: &Keyspace) -> Option<(Db, Item)> {
+        let head = arriving_head(
+            keyspace,
+            &decode_head(&mut &self.head[..]).ok()?,
+            self.accessed,
+        );
+        let item = match self.value {
             Object::String(run) => {
                 (head.encoding.allows(head.kind, &run)).then(|| item_of_run(&head, &run))
             }
             parts => (!parts.is_empty()).then(|| Item::boxed(&head, parts)),
         };
-        Some((open.db, item?))
+        Some((self.db, item?))
     }
+}
 
-    /// A snapshot that is running must take the key for a new one.
-    fn head<'b>(&self, stored: &StoredHead<'b>, accessed: Access) -> Head<'b> {
-        Head {
-            epoch: self.epoch,
-            ..head_of(stored, accessed)
-        }
+/// A snapshot that is running must take the key for a new one.
+fn arriving_head<'b>(keyspace: &Keyspace, stored: &StoredHead<'b>, accessed: Access) -> Head<'b> {
+    Head {
+        epoch: keyspace.epoch,
+        ..head_of(stored, accessed)
     }
 }
 

@@ -7,10 +7,10 @@
 use base::Db;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::keyspace::Keyspace;
 use crate::snapshot::encoding::{SLICE_BYTES, encode_head};
 use crate::tables::entry::{Entry, Item};
 use crate::types::object::Progress;
+use crate::{Keyspace, ShardState};
 
 /// What visiting a key counts against a step, besides its bytes.
 const KEY_BYTES: usize = 64;
@@ -63,28 +63,27 @@ impl Sum {
 
 impl StateDigest {
     /// Starts with everything but the keys: time, key versions, settings, scripts and functions.
-    pub fn begin(keyspace: &Keyspace) -> StateDigest {
+    pub fn begin(state: &ShardState) -> StateDigest {
         let mut sum = Sum::default();
-        sum.add(&keyspace.stamp.millis().to_le_bytes());
-        sum.add(&[u8::from(keyspace.full)]);
-        sum.add_encoded(|out| keyspace.versions.encode(out));
-        sum.add_encoded(|out| keyspace.settings.encode(out));
-        let mut imports = Vec::new();
-        keyspace.imports.encode(&mut imports);
+        sum.add(&state.stamp.millis().to_le_bytes());
+        sum.add(&[u8::from(state.full)]);
+        sum.add_encoded(|out| state.versions.encode(out));
+        sum.add_encoded(|out| state.settings.encode(out));
+        let imports = state.imports.encode();
         if !imports.is_empty() {
             sum.add(&imports);
         }
-        for text in keyspace.scripts.texts() {
+        for text in state.scripts.texts() {
             sum.add_encoded(|out| text.encode(out));
         }
-        for record in keyspace.locks.records() {
+        for record in state.locks.records() {
             sum.add(&record);
         }
-        if !keyspace.share.is_initial() {
-            sum.add(&keyspace.share.encode());
+        if !state.slots.is_initial() {
+            sum.add(&state.slots.encode());
         }
         // Staged pages may be large. Their keys are hashed once they are accepted.
-        for record in &keyspace.staging.records {
+        for record in &state.staging.records {
             sum.add(&(record.len() as u64).to_le_bytes());
         }
         StateDigest {

@@ -1,12 +1,12 @@
-//! Building a keyspace from a snapshot.
+//! Building a shard's state from a snapshot.
 
 use base::{Db, Slot};
 
+use crate::ShardState;
 use crate::imports::Imports;
-use crate::keyspace::Keyspace;
 use crate::memory::access::Access;
+use crate::ownership::SlotOwnership;
 use crate::settings::Settings;
-use crate::share::Share;
 use crate::snapshot::encoding::{
     CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MIN_ENTRY_BYTES, OPTIONAL, PIECE, SETTINGS, SHARE,
     STAGED, SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry,
@@ -61,7 +61,7 @@ pub enum SnapshotError {
 /// The kinds of the slices that come before all entries, each once.
 const FIRST: [u8; 2] = [VERSIONS, SETTINGS];
 
-/// Builds a keyspace from the bytes of a snapshot, which may come in pieces of any size. It keeps no
+/// Builds a shard's state from the bytes of a snapshot, which may come in pieces of any size. It keeps no
 /// more of them than the slice that is incomplete, and allocates nothing for bytes that are only
 /// announced.
 #[derive(Default)]
@@ -74,7 +74,7 @@ pub struct SnapshotLoader {
     offset: u64,
     crc: u32,
     /// Once the header has come.
-    keyspace: Option<Keyspace>,
+    state: Option<ShardState>,
     entries: u64,
     /// The slot and database of the last walk slice, and the hash of its last entry.
     last: Option<(u16, u8, u64)>,
@@ -115,15 +115,15 @@ impl SnapshotLoader {
         fed.inspect_err(|error| self.failed = Some(error.clone()))
     }
 
-    /// The keyspace, when the whole snapshot has been fed.
+    /// The state, when the whole snapshot has been fed.
     ///
     /// # Errors
     /// When it has not, or feeding failed.
-    pub fn finish(self) -> Result<Keyspace, SnapshotError> {
+    pub fn finish(self) -> Result<ShardState, SnapshotError> {
         let received = self.offset + self.buffer.len() as u64;
-        match (self.failed, self.keyspace) {
+        match (self.failed, self.state) {
             (Some(error), _) => Err(error),
-            (None, Some(keyspace)) if self.ended => Ok(keyspace),
+            (None, Some(state)) if self.ended => Ok(state),
             _ => Err(SnapshotError::Truncated { offset: received }),
         }
     }
@@ -147,7 +147,7 @@ impl SnapshotLoader {
             if rest.len() < self.needed || self.ended {
                 return Ok(used);
             }
-            let taken = match &self.keyspace {
+            let taken = match &self.state {
                 None => self.stream_header(rest)?,
                 Some(_) => self.slice(rest)?,
             };
@@ -196,10 +196,10 @@ impl SnapshotLoader {
                 found: header.version.0,
             });
         }
-        let mut keyspace = Keyspace::new(header.hash_seed);
-        keyspace.set_stamp(header.stamp);
-        keyspace.loaded_at = header.stamp;
-        self.keyspace = Some(keyspace);
+        let mut state = ShardState::new(header.hash_seed);
+        state.set_stamp(header.stamp);
+        state.loaded_at = header.stamp;
+        self.state = Some(state);
         Ok(Some(StreamHeader::BYTES + CRC_BYTES))
     }
 
@@ -220,6 +220,8 @@ impl SnapshotLoader {
             if (header.db, header.slot, header.entries()) != (0, 0, self.entries) {
                 return Err(self.malformed("the trailer has the wrong entry count"));
             }
+            let state = self.state();
+            state.reserved_bytes = state.locks.holders().map(|it| it.reserved_bytes).sum();
             self.ended = true;
             return Ok(Some(SliceHeader::BYTES + CRC_BYTES));
         }
@@ -237,33 +239,21 @@ impl SnapshotLoader {
         if is_known && due.is_some_and(|due| *due != header.kind) || due.is_none() && is_first {
             return Err(self.malformed("versions and settings are repeated or out of order"));
         }
-        if is_first {
-            self.load_first(header, body)?;
-        } else if header.kind == SHARE {
-            let share = Share::decode(body).map_err(|what| self.malformed(what))?;
-            let keyspace = self.keyspace.as_mut().expect("slices follow the header");
-            keyspace.share = share;
-        } else if header.kind == IMPORTS {
-            let imports = Imports::decode(body).map_err(|_| self.malformed("malformed imports"))?;
-            let keyspace = self.keyspace.as_mut().expect("slices follow the header");
-            keyspace.imports = imports;
-        } else if header.kind == LOCKS {
-            let keyspace = self.keyspace.as_mut().expect("slices follow the header");
-            let loaded = keyspace.locks.load(body);
-            loaded.ok_or_else(|| self.malformed("malformed locks"))?;
-        } else if header.kind == STAGED {
-            let keyspace = self.keyspace.as_mut().expect("slices follow the header");
-            keyspace.staging.push(body);
-        } else if header.kind == TEXT {
-            let keyspace = self.keyspace.as_mut().expect("slices follow the header");
-            let loaded = keyspace.scripts.load(body);
-            loaded.map_err(|what| self.malformed(what))?;
-        } else if header.kind == PIECE {
-            self.load_piece(header, body)?;
-        } else if header.kind < OPTIONAL {
-            self.load(header, body, self.offset + body_at as u64)?;
+        match header.kind {
+            PIECE => self.load_piece(header, body)?,
+            VERSIONS | SETTINGS | SHARE | IMPORTS | LOCKS | STAGED | TEXT => {
+                let loaded = load_part(self.state(), header, body);
+                loaded.map_err(|what| self.malformed(what))?;
+                self.first += usize::from(is_first);
+            }
+            OPTIONAL.. => {}
+            _ => self.load(header, body, self.offset + body_at as u64)?,
         }
         Ok(Some(body_at + body_bytes + CRC_BYTES))
+    }
+
+    fn state(&mut self) -> &mut ShardState {
+        self.state.as_mut().expect("slices follow the header")
     }
 
     fn malformed(&self, what: &'static str) -> SnapshotError {
@@ -303,10 +293,10 @@ impl SnapshotLoader {
                 least_hash = last_hash;
             }
         }
-        let keyspace = self.keyspace.as_mut().expect("slices follow the header");
-        let hasher = keyspace.hasher;
-        let accessed = keyspace.first_access();
-        let database = keyspace.database_mut(db);
+        let state = self.state.as_mut().expect("slices follow the header");
+        let hasher = state.hasher;
+        let accessed = state.first_access();
+        let database = state.database_mut(db);
         if let Some(slot) = slot {
             database.reserve(slot, count);
         }
@@ -346,25 +336,6 @@ impl SnapshotLoader {
         Ok(())
     }
 
-    fn load_first(&mut self, header: SliceHeader, body: &[u8]) -> Result<(), SnapshotError> {
-        let most = u32::from(header.kind == SETTINGS);
-        if (header.db, header.slot) != (0, 0) || header.count > most {
-            return Err(self.malformed("versions or settings have an unexpected position or count"));
-        }
-        let keyspace = self.keyspace.as_mut().expect("slices follow the header");
-        let loaded = match header.kind {
-            VERSIONS => Versions::decode(body).map(|versions| keyspace.versions = versions),
-            _ => Settings::decode(body).map(|settings| {
-                keyspace.full = header.count == 1;
-                keyspace.settings = settings;
-                keyspace.follow_settings();
-            }),
-        };
-        loaded.map_err(|what| self.malformed(what))?;
-        self.first += 1;
-        Ok(())
-    }
-
     /// Takes a piece of an entry whose value is made of parts.
     fn load_piece(&mut self, header: SliceHeader, body: &[u8]) -> Result<(), SnapshotError> {
         let db = Db::new(header.db).map_err(|_| self.malformed("no such database"))?;
@@ -372,8 +343,8 @@ impl SnapshotLoader {
             return Err(self.malformed("a fragment has an unexpected slot or count"));
         }
         let mut rest = body;
-        let keyspace = self.keyspace.as_ref().expect("slices follow the header");
-        let (hasher, accessed) = (keyspace.hasher, keyspace.first_access());
+        let state = self.state();
+        let (hasher, accessed) = (state.hasher, state.first_access());
         let (open_db, mut item) = match self.open.take() {
             Some(open) => open,
             None => {
@@ -400,8 +371,7 @@ impl SnapshotLoader {
             return Err(self.malformed("a collection is empty"));
         }
         let place = hasher.place(item.key());
-        let keyspace = self.keyspace.as_mut().expect("slices follow the header");
-        let database = keyspace.database_mut(db);
+        let database = self.state().database_mut(db);
         let Err(spot) = database.find(hasher, place, item.key()) else {
             return Err(self.malformed("duplicate key"));
         };
@@ -409,6 +379,28 @@ impl SnapshotLoader {
         self.entries += 1;
         Ok(())
     }
+}
+
+/// Loads a slice that holds no keys.
+fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result<(), &'static str> {
+    let is_odd =
+        (header.db, header.slot) != (0, 0) || header.count > u32::from(header.kind == SETTINGS);
+    match header.kind {
+        VERSIONS | SETTINGS if is_odd => {
+            return Err("versions or settings have an unexpected position or count");
+        }
+        VERSIONS => state.versions = Versions::decode(body)?,
+        SETTINGS => {
+            state.set_settings(Settings::decode(body)?);
+            state.full = header.count == 1;
+        }
+        SHARE => state.slots = SlotOwnership::decode(body)?,
+        IMPORTS => state.imports = Imports::decode(body).or(Err("malformed imports"))?,
+        LOCKS => state.locks.load(body).ok_or("malformed locks")?,
+        STAGED => state.staging.push(body),
+        _ => state.scripts.load(body)?,
+    }
+    Ok(())
 }
 
 pub(crate) fn head_of<'b>(stored: &StoredHead<'b>, accessed: Access) -> Head<'b> {

@@ -6,8 +6,6 @@ use std::marker::PhantomData;
 use base::Slot;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::keyspace::Keyspace;
-
 /// The hash of a keyspace: XXH3 with its seed. The order of all walks is the order of these hashes,
 /// so the seed is part of the state.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +34,7 @@ impl Place {
     }
 }
 
-/// A key that [`Keyspace::prefetch`] has hashed and searched for.
+/// A key that [`Keyspace::prefetch`](crate::Keyspace::prefetch) has hashed and searched for.
 #[derive(Clone, Copy)]
 pub struct Located<'k> {
     /// The key is recognized by its address and length. It is borrowed, so its bytes stay the same.
@@ -103,21 +101,6 @@ impl Drop for Reuse<'_> {
     }
 }
 
-impl Keyspace {
-    /// Where a key belongs.
-    #[inline(always)]
-    pub(crate) fn place(&self, key: &[u8]) -> Place {
-        let known = EXPECTED.get();
-        if known.address == key.as_ptr().addr()
-            && known.len == key.len()
-            && known.seed == self.hasher.seed
-        {
-            return known.place;
-        }
-        self.hasher.place(key)
-    }
-}
-
 impl Hasher {
     pub(crate) fn hash(self, key: &[u8]) -> u64 {
         xxh3_64_with_seed(key, self.seed)
@@ -125,5 +108,16 @@ impl Hasher {
 
     pub(crate) fn place(self, key: &[u8]) -> Place {
         Place::new(Slot::of_key(key), self.hash(key))
+    }
+
+    /// As [`Hasher::place`], but reuses the work of a prefetch.
+    #[inline(always)]
+    pub(crate) fn locate(self, key: &[u8]) -> Place {
+        let known = EXPECTED.get();
+        if known.address == key.as_ptr().addr() && known.len == key.len() && known.seed == self.seed
+        {
+            return known.place;
+        }
+        self.place(key)
     }
 }

@@ -148,21 +148,22 @@ impl Keyspace {
 mod tests {
     use super::*;
     use crate::Expiry;
+    use crate::ShardState;
 
     /// One hash tag, so that the keys displace each other.
     fn key(number: usize) -> Vec<u8> {
         format!("{{tag}}{number}").into_bytes()
     }
 
-    fn filled(seed: u64, numbers: std::ops::Range<usize>) -> Keyspace {
-        let mut keyspace = Keyspace::new(seed);
+    fn filled(seed: u64, numbers: std::ops::Range<usize>) -> ShardState {
+        let mut keyspace = ShardState::new(seed);
         for key in numbers.map(key) {
             keyspace.set(Db::default(), &key, &key, Expiry::Clear);
         }
         keyspace
     }
 
-    fn locate<'k>(keyspace: &Keyspace, key: &'k [u8]) -> Located<'k> {
+    fn locate<'k>(keyspace: &ShardState, key: &'k [u8]) -> Located<'k> {
         let mut located = [Located::NONE];
         keyspace.prefetch(&mut located, |_| Sought {
             db: Db::default(),
@@ -172,7 +173,7 @@ mod tests {
         located[0]
     }
 
-    fn value<'v>(keyspace: &'v Keyspace, key: &[u8]) -> Option<&'v [u8]> {
+    fn value<'v>(keyspace: &'v ShardState, key: &[u8]) -> Option<&'v [u8]> {
         keyspace.entry(Db::default(), key)?.string()
     }
 

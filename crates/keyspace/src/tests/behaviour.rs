@@ -8,9 +8,9 @@ use proptest::prelude::*;
 
 use super::model::{Content, Model, encoding_of};
 use super::operations::{Key, operations};
-use crate::{Encoding, Expiry, Keyspace};
+use crate::{Encoding, Expiry, ShardState};
 
-fn shown_by_scan(keyspace: &Keyspace, db: Db, count: usize, now: Timestamp) -> Vec<Vec<u8>> {
+fn shown_by_scan(keyspace: &ShardState, db: Db, count: usize, now: Timestamp) -> Vec<Vec<u8>> {
     let (mut keys, mut cursor) = (Vec::new(), 0);
     loop {
         let visited = keys.len();
@@ -37,7 +37,7 @@ proptest! {
         random in any::<u64>(),
         count in 0..20_usize,
     ) {
-        let mut keyspace = Keyspace::new(seed);
+        let mut keyspace = ShardState::new(seed);
         let mut model = Model::default();
         for operation in &operations {
             let (mine, expected) =
@@ -83,7 +83,7 @@ proptest! {
         count in 1..300_usize,
     ) {
         let db = Db::default();
-        let mut keyspace = Keyspace::new(seed);
+        let mut keyspace = ShardState::new(seed);
         // Half of the keys share a slot, whose table is parted and joined meanwhile.
         let stays = |number: u16| {
             let tag = if number.is_multiple_of(2) { "{tag}" } else { "" };
@@ -118,7 +118,7 @@ proptest! {
 
 #[test]
 fn a_scan_of_an_empty_database_ends_at_once() {
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     let (zero, one) = (Db::default(), Db::new(1).expect("below 16"));
     keyspace.set(one, b"key", b"value", Expiry::Clear);
     let visit = &mut |_: crate::Entry<'_>| panic!("nothing is there");
@@ -141,7 +141,7 @@ fn a_scan_does_not_stop_among_keys_that_a_cursor_cannot_tell_apart() {
         .find(|pair| pair[0].0 == pair[1].0)
         .expect("two collide");
     let db = Db::default();
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     for (_, number) in twins {
         keyspace.set(db, format!("{{t}}{number}").as_bytes(), b"", Expiry::Clear);
     }
@@ -153,7 +153,7 @@ fn a_scan_does_not_stop_among_keys_that_a_cursor_cannot_tell_apart() {
 fn an_expired_key_does_not_pass_on_its_expiry() {
     let db = Db::default();
     let at = Timestamp::from_millis(10);
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     for key in [b"set", b"app", b"rng"] {
         keyspace.set(db, key, b"old", Expiry::At(at));
     }
@@ -174,7 +174,7 @@ fn an_expired_key_does_not_pass_on_its_expiry() {
 #[test]
 fn random_keys_are_drawn_evenly() {
     let db = Db::default();
-    let mut keyspace = Keyspace::new(3);
+    let mut keyspace = ShardState::new(3);
     for number in 0..100 {
         let tag = if number < 50 { "{tag}" } else { "" };
         keyspace.set(db, format!("{tag}{number}").as_bytes(), b"", Expiry::Clear);
@@ -199,7 +199,7 @@ fn random_keys_are_drawn_evenly() {
 #[test]
 fn a_random_key_is_found_among_many_that_expired() {
     let db = Db::default();
-    let mut keyspace = Keyspace::new(3);
+    let mut keyspace = ShardState::new(3);
     let soon = Timestamp::from_millis(5);
     for number in 0..5000 {
         keyspace.set(db, format!("{number}").as_bytes(), b"", Expiry::At(soon));
@@ -215,7 +215,7 @@ fn a_random_key_is_found_among_many_that_expired() {
 #[test]
 fn writes_to_many_keys_of_one_slot_agree_with_the_sums() {
     let db = Db::default();
-    let mut keyspace = Keyspace::new(9);
+    let mut keyspace = ShardState::new(9);
     let empty = keyspace.memory_used();
     for number in 0..30_000_u64 {
         let at = Timestamp::from_millis(1000 + number % 3);
@@ -242,7 +242,7 @@ fn writes_to_many_keys_of_one_slot_agree_with_the_sums() {
 #[test]
 fn a_touch_is_seen_and_is_no_state() {
     let db = Db::default();
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     keyspace.set_stamp(Timestamp::from_millis(7_000));
     keyspace.set(db, b"key", b"1", Expiry::Clear);
     let entry = keyspace.entry(db, b"key").expect("it was set");
@@ -256,7 +256,7 @@ fn a_touch_is_seen_and_is_no_state() {
 #[test]
 fn a_key_of_the_target_takes_no_more_than_planned() {
     let db = Db::default();
-    let mut keyspace = Keyspace::new(5);
+    let mut keyspace = ShardState::new(5);
     let keys = 200_000;
     for number in 0..keys {
         keyspace.set(
@@ -274,7 +274,7 @@ fn a_key_of_the_target_takes_no_more_than_planned() {
 #[test]
 fn long_appends_cost_what_they_add() {
     let db = Db::default();
-    let mut keyspace = Keyspace::new(5);
+    let mut keyspace = ShardState::new(5);
     for count in 1..=100_000 {
         assert_eq!(keyspace.append(db, b"log", b"0123456789"), Ok(count * 10));
     }

@@ -3,7 +3,7 @@
 use base::{Db, Timestamp};
 
 use super::model::Model;
-use crate::{Absent, Encoding, Expiry, Keyspace, SnapshotLoader};
+use crate::{Absent, Encoding, Expiry, ShardState, SnapshotLoader};
 
 const DB: Db = match Db::new(0) {
     Ok(db) => db,
@@ -15,7 +15,7 @@ fn field(number: u32) -> Vec<u8> {
 }
 
 /// Sets fields `from` to `to` to a value.
-fn set_fields(keyspace: &mut Keyspace, key: &[u8], from: u32, to: u32, value: &[u8]) {
+fn set_fields(keyspace: &mut ShardState, key: &[u8], from: u32, to: u32, value: &[u8]) {
     let set = keyspace.change_hash(DB, key, Absent::Make, |hash| {
         for number in from..to {
             hash.set(&field(number), value);
@@ -24,7 +24,7 @@ fn set_fields(keyspace: &mut Keyspace, key: &[u8], from: u32, to: u32, value: &[
     set.expect("the key holds a hash");
 }
 
-fn load(bytes: &[u8]) -> Keyspace {
+fn load(bytes: &[u8]) -> ShardState {
     let mut loader = SnapshotLoader::new();
     for chunk in bytes.chunks(10_000) {
         loader.feed(chunk).expect("a snapshot can be loaded");
@@ -34,7 +34,7 @@ fn load(bytes: &[u8]) -> Keyspace {
 
 #[test]
 fn a_large_hash_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     set_fields(&mut keyspace, b"{t}large", 0, 40_000, b"before");
     set_fields(&mut keyspace, b"{t}other", 0, 20_000, b"before");
     keyspace.set(DB, b"{t}string", b"value", Expiry::Clear);
@@ -74,7 +74,7 @@ fn a_large_hash_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
 
 #[test]
 fn a_write_during_a_snapshot_copies_a_part_of_a_large_hash_alone() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     set_fields(&mut keyspace, b"large", 0, 200_000, b"before");
     let before = keyspace.memory_used();
     keyspace.begin_snapshot();
@@ -86,7 +86,7 @@ fn a_write_during_a_snapshot_copies_a_part_of_a_large_hash_alone() {
     let mut bytes = Vec::new();
     while !keyspace.snapshot_step(100_000, &mut bytes) {}
     let restored = load(&bytes);
-    let value = |keyspace: &Keyspace| {
+    let value = |keyspace: &ShardState| {
         let hash = keyspace.hash(DB, b"large", Timestamp::ZERO);
         let value = hash.ok().flatten().and_then(|hash| hash.get(&field(77)));
         value.map(|value| value.to_bytes().into_owned())
@@ -97,7 +97,7 @@ fn a_write_during_a_snapshot_copies_a_part_of_a_large_hash_alone() {
 
 #[test]
 fn a_copy_of_a_large_hash_is_its_own() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     set_fields(&mut keyspace, b"from", 0, 20_000, b"before");
     assert!(keyspace.copy(DB, b"from", DB, b"to"));
     set_fields(&mut keyspace, b"from", 0, 100, b"after");
@@ -124,7 +124,7 @@ fn a_copy_of_a_large_hash_is_its_own() {
 }
 
 /// Builds a hash at `key` of what it held and `fields` more, and stops at the end if told so.
-fn build(keyspace: &mut Keyspace, fields: u32, fails: bool) -> Result<(), &'static str> {
+fn build(keyspace: &mut ShardState, fields: u32, fails: bool) -> Result<(), &'static str> {
     let expires_at = Some(Timestamp::from_millis(9));
     keyspace.put_hash(DB, b"key", expires_at, |hash| {
         assert!(hash.is_empty(), "it is built apart");
@@ -139,7 +139,7 @@ fn build(keyspace: &mut Keyspace, fields: u32, fails: bool) -> Result<(), &'stat
 fn a_collection_that_is_built_takes_the_place_of_whatever_was_there_or_changes_nothing() {
     for large in [false, true] {
         let fields = if large { 20_000 } else { 2 };
-        let mut keyspace = Keyspace::new(7);
+        let mut keyspace = ShardState::new(7);
         keyspace.set(DB, b"key", b"a string", Expiry::Clear);
         let before = Model::of(&keyspace);
         let version = keyspace.version(DB, b"key", Timestamp::ZERO);
@@ -167,14 +167,15 @@ fn a_collection_that_is_built_takes_the_place_of_whatever_was_there_or_changes_n
 #[test]
 fn a_large_value_that_is_removed_is_left_to_whoever_takes_it() {
     let at = Timestamp::from_millis(5);
-    let removals: [fn(&mut Keyspace); 6] = [
+    let removals: [fn(&mut ShardState); 6] = [
         |keyspace| {
             keyspace.begin_snapshot();
             drop(keyspace.flush_all());
             keyspace.abandon_snapshot();
             assert!(keyspace.take_discarded().is_none());
             while !keyspace.leftovers.is_empty() && keyspace.discarded.is_empty() {
-                keyspace.set_stamp(keyspace.stamp());
+                let stamp = keyspace.stamp();
+                keyspace.set_stamp(stamp);
             }
         },
         |keyspace| assert!(keyspace.remove(DB, b"large")),
@@ -193,7 +194,7 @@ fn a_large_value_that_is_removed_is_left_to_whoever_takes_it() {
         },
     ];
     for remove in removals {
-        let mut keyspace = Keyspace::new(7);
+        let mut keyspace = ShardState::new(7);
         set_fields(&mut keyspace, b"large", 0, 20_000, b"value");
         set_fields(&mut keyspace, b"other", 0, 10, b"value");
         remove(&mut keyspace);
@@ -201,7 +202,7 @@ fn a_large_value_that_is_removed_is_left_to_whoever_takes_it() {
         assert!(keyspace.take_discarded().is_none());
         keyspace.check();
     }
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     set_fields(&mut keyspace, b"large", 0, 20_000, b"value");
     keyspace.remove(DB, b"large");
     keyspace.set_stamp(at);
@@ -213,8 +214,8 @@ fn a_large_value_that_is_removed_is_left_to_whoever_takes_it() {
 
 #[test]
 fn a_hash_leaves_its_packed_form_at_the_thresholds() {
-    let encoding = |keyspace: &Keyspace| keyspace.entry(DB, b"h").map(|entry| entry.encoding());
-    let mut keyspace = Keyspace::new(7);
+    let encoding = |keyspace: &ShardState| keyspace.entry(DB, b"h").map(|entry| entry.encoding());
+    let mut keyspace = ShardState::new(7);
     set_fields(&mut keyspace, b"h", 0, 512, &[b'v'; 64]);
     assert_eq!(encoding(&keyspace), Some(Encoding::Listpack));
     set_fields(&mut keyspace, b"h", 3, 4, b"again");
@@ -229,7 +230,7 @@ fn a_hash_leaves_its_packed_form_at_the_thresholds() {
 
 #[test]
 fn a_scan_of_a_hash_visits_what_stays_once() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     set_fields(&mut keyspace, b"h", 0, 10_000, b"stays");
     let (mut seen, mut cursor, mut calls) = (Vec::new(), 0, 0);
     loop {

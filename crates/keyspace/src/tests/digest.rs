@@ -3,13 +3,13 @@
 use base::{Db, Timestamp};
 
 use super::snapshots::{fill_hash, load, sample, whole_snapshot};
-use crate::{Expiry, Keyspace, StateDigest};
+use crate::{Expiry, ShardState, StateDigest};
 
 /// The digest, and the number of steps that it took.
 fn digest(
-    keyspace: &mut Keyspace,
+    keyspace: &mut ShardState,
     step_bytes: usize,
-    between_steps: impl Fn(&mut Keyspace),
+    between_steps: impl Fn(&mut ShardState),
 ) -> (u64, usize) {
     let mut digest = StateDigest::begin(keyspace);
     for steps in 1..10_000 {
@@ -36,7 +36,7 @@ fn each_key_is_hashed_once_whatever_the_step_size_and_the_history() {
 
 #[test]
 fn a_large_collection_takes_several_steps_and_is_hashed_as_it_was() {
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     fill_hash(&mut keyspace, b"large", 3000, &[b'v'; 100]);
     let (whole, _) = digest(&mut keyspace, usize::MAX, |_| {});
     let (stepwise, steps) = digest(&mut keyspace, 1000, |keyspace| {
@@ -48,7 +48,7 @@ fn a_large_collection_takes_several_steps_and_is_hashed_as_it_was() {
 
 #[test]
 fn every_kind_of_difference_changes_the_digest() {
-    let changes: [fn(&mut Keyspace, u8); 6] = [
+    let changes: [fn(&mut ShardState, u8); 6] = [
         |keyspace, n| {
             keyspace.set(Db::default(), b"k", &[n], Expiry::Clear);
         },
@@ -61,7 +61,7 @@ fn every_kind_of_difference_changes_the_digest() {
         },
         |keyspace, n| fill_hash(keyspace, b"large", 1, &[n]),
         |keyspace, n| assert!(keyspace.change_settings(&[("timeout", Some(&[n]))]).is_ok()),
-        |keyspace, n| assert!(keyspace.load_script([0; 20], &[n])),
+        |keyspace, n| assert!(keyspace.scripts.keep_loaded([0; 20], &[n])),
     ];
     for (number, change) in changes.into_iter().enumerate() {
         let [one, other] = [1, 2].map(|n| {

@@ -7,8 +7,8 @@ use base::{Db, Rng, Timestamp};
 
 use super::snapshots::{load, whole_snapshot};
 use crate::{
-    Absent, Classes, Encoding, Expiry, Hash, HashMut, Keyspace, Limits, Scanned, StateDigest, View,
-    scan_snapshot,
+    Absent, Classes, Encoding, Expiry, Hash, HashMut, Limits, Scanned, ShardState, StateDigest,
+    View, scan_snapshot,
 };
 
 type Fields = BTreeMap<Vec<u8>, (Vec<u8>, Option<Timestamp>)>;
@@ -22,13 +22,17 @@ fn db(number: usize) -> Db {
     Db::new(number as u8).expect("it is below 16")
 }
 
-fn change<R>(keyspace: &mut Keyspace, key: &[u8], change: impl FnOnce(&mut HashMut<'_>) -> R) -> R {
+fn change<R>(
+    keyspace: &mut ShardState,
+    key: &[u8],
+    change: impl FnOnce(&mut HashMut<'_>) -> R,
+) -> R {
     let changed = keyspace.change_hash(db(0), key, Absent::Make, change);
     changed.expect("it is a hash").expect("it is made")
 }
 
 /// Gives each of `count` numbered fields the expiry that follows from its number.
-fn fill(keyspace: &mut Keyspace, key: &[u8], count: u64, expiry: impl Fn(u64) -> Expiry) {
+fn fill(keyspace: &mut ShardState, key: &[u8], count: u64, expiry: impl Fn(u64) -> Expiry) {
     change(keyspace, key, |hash| {
         for number in 0..count {
             hash.set_with_expiry(format!("f{number}").as_bytes(), b"value", expiry(number));
@@ -38,7 +42,7 @@ fn fill(keyspace: &mut Keyspace, key: &[u8], count: u64, expiry: impl Fn(u64) ->
 
 fn fields_of(hash: Hash<'_>) -> Fields {
     let mut fields = Fields::new();
-    hash.for_each_with_expiry(&mut |(field, value), expires_at| {
+    hash.for_each_with_expiry(|(field, value), expires_at| {
         let value = (value.to_bytes().into_owned(), expires_at);
         assert!(
             fields
@@ -54,7 +58,7 @@ fn earliest(fields: &Fields) -> Option<Timestamp> {
 }
 
 /// All that is visible at the stamp. Every way to read a hash must agree.
-fn visible(keyspace: &Keyspace) -> Hashes {
+fn visible(keyspace: &ShardState) -> Hashes {
     keyspace.check();
     let mut hashes = Hashes::new();
     for db in Db::all() {
@@ -100,7 +104,7 @@ fn exported(snapshot: &[u8]) -> Hashes {
     hashes
 }
 
-fn digest(keyspace: &mut Keyspace) -> u64 {
+fn digest(keyspace: &mut ShardState) -> u64 {
     let mut digest = StateDigest::begin(keyspace);
     digest.step(keyspace, usize::MAX);
     digest.value()
@@ -156,7 +160,7 @@ fn random_step(rng: &mut Rng, stamp: Timestamp) -> Step {
 }
 
 /// Whether the field or key was there.
-fn apply(keyspace: &mut Keyspace, ((db, key), operation): &Step) -> bool {
+fn apply(keyspace: &mut ShardState, ((db, key), operation): &Step) -> bool {
     let mut change = |absent, change: &dyn Fn(&mut HashMut<'_>) -> bool| {
         keyspace.change_hash(*db, key, absent, change) == Ok(Some(true))
     };
@@ -236,7 +240,7 @@ fn replicas_agree_with_the_model_and_each_other_whatever_snapshots_they_went_thr
             hash_max_listpack_entries: [0, 5, 512][seed as usize % 3],
             ..Limits::default()
         };
-        let mut keyspace = Keyspace::new(seed);
+        let mut keyspace = ShardState::new(seed);
         keyspace.set_limits(limits);
         let (mut snapshot, mut at_snapshot, mut tail) = (Vec::new(), Hashes::new(), Vec::new());
         for count in 0..600 {
@@ -283,7 +287,7 @@ fn replicas_agree_with_the_model_and_each_other_whatever_snapshots_they_went_thr
 
 #[test]
 fn a_large_hash_is_exported_in_fragments_and_swept_in_bounded_steps() {
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     fill(&mut keyspace, b"h", 6000, |number| match number % 10 {
         0 => Expiry::Clear,
         _ => Expiry::At(at(1 + number)),
@@ -293,35 +297,39 @@ fn a_large_hash_is_exported_in_fragments_and_swept_in_bounded_steps() {
     assert_eq!(before[&(db(0), b"h".to_vec())].len(), 5550);
     assert_eq!(exported(&whole_snapshot(&mut keyspace)), before);
     let steps = [(); 4].map(|()| keyspace.sweep(200));
-    assert_eq!((steps, keyspace.expired_fields()), ([200, 200, 50, 0], 450));
+    assert_eq!(
+        (steps, keyspace.events.expired_fields),
+        ([200, 200, 50, 0], 450)
+    );
     assert_eq!(visible(&keyspace), before);
 }
 
 #[test]
 fn each_removal_of_expired_fields_is_reported_once() {
     for count in [3, 600] {
-        let events = |then: &dyn Fn(&mut Keyspace)| {
-            let mut keyspace = Keyspace::new(1);
+        let events = |then: &dyn Fn(&mut ShardState)| {
+            let mut keyspace = ShardState::new(1);
             fill(&mut keyspace, b"h", count, |number| {
                 Expiry::At(at(10 + number.min(2)))
             });
-            keyspace.want_notices(Classes::ALL);
+            keyspace.events.want(Classes::ALL);
             keyspace.set_stamp(at(11));
             then(&mut keyspace);
             keyspace.sweep(usize::MAX);
             let events = keyspace
-                .take_notices()
+                .events
+                .take()
                 .into_iter()
                 .map(|notice| notice.event);
             let hashes = keyspace.hashes_with_expiry(db(0));
             (
                 events.collect::<Vec<_>>().join(" "),
-                keyspace.expired_fields(),
+                keyspace.events.expired_fields,
                 hashes,
             )
         };
         assert_eq!(events(&|_| {}), ("hexpired".into(), 2, 1));
-        let all_expire = |keyspace: &mut Keyspace| keyspace.set_stamp(at(12));
+        let all_expire = |keyspace: &mut ShardState| keyspace.set_stamp(at(12));
         assert_eq!(events(&all_expire), ("hexpired del".into(), count, 0));
         let overwritten = events(&|keyspace| {
             all_expire(keyspace);
@@ -340,8 +348,8 @@ fn each_removal_of_expired_fields_is_reported_once() {
 
 #[test]
 fn watch_sees_an_expired_field_and_a_swap_but_no_change_of_encoding() {
-    let stays = |then: &dyn Fn(&mut Keyspace)| {
-        let mut keyspace = Keyspace::new(1);
+    let stays = |then: &dyn Fn(&mut ShardState)| {
+        let mut keyspace = ShardState::new(1);
         fill(&mut keyspace, b"h", 2, |number| Expiry::At(at(10 + number)));
         fill(&mut keyspace, b"plain", 2, |_| Expiry::Clear);
         let keys = [&b"h"[..], b"plain", b"absent"];
@@ -382,7 +390,7 @@ fn the_digest_and_the_budget_cover_field_expiries() {
     for count in [20, 600] {
         let [plain, one, other] =
             [Expiry::Clear, Expiry::At(at(5)), Expiry::At(at(6))].map(|expiry| {
-                let mut keyspace = Keyspace::new(1);
+                let mut keyspace = ShardState::new(1);
                 fill(&mut keyspace, b"h", count, |_| expiry);
                 (
                     digest(&mut keyspace),

@@ -7,7 +7,7 @@ use base::{Db, Timestamp};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::{Absent, Encoding, End, Entry, Keyspace, Limits, List, ListMut, SnapshotLoader};
+use crate::{Absent, Encoding, End, Entry, Limits, List, ListMut, ShardState, SnapshotLoader};
 
 const DB: Db = match Db::new(0) {
     Ok(db) => db,
@@ -59,7 +59,7 @@ fn change() -> impl Strategy<Value = Change> {
 }
 
 impl Change {
-    fn apply(&self, keyspace: &mut Keyspace) -> usize {
+    fn apply(&self, keyspace: &mut ShardState) -> usize {
         let mut result = 0;
         let absent = match self {
             Change::Limit(size) => {
@@ -156,16 +156,16 @@ impl Change {
     }
 }
 
-fn entry(keyspace: &Keyspace) -> Option<Entry<'_>> {
+fn entry(keyspace: &ShardState) -> Option<Entry<'_>> {
     keyspace.entry(DB, KEY)
 }
 
-fn list(keyspace: &Keyspace) -> List<'_> {
+fn list(keyspace: &ShardState) -> List<'_> {
     let list = keyspace.list(DB, KEY, Timestamp::ZERO);
     list.expect("it is a list").expect("it is there")
 }
 
-fn elements(keyspace: &Keyspace) -> VecDeque<Vec<u8>> {
+fn elements(keyspace: &ShardState) -> VecDeque<Vec<u8>> {
     let mut elements = VecDeque::new();
     if entry(keyspace).is_some() {
         let list = list(keyspace);
@@ -177,7 +177,7 @@ fn elements(keyspace: &Keyspace) -> VecDeque<Vec<u8>> {
 }
 
 /// All that a replica could tell: encoding and bytes.
-fn state(keyspace: &Keyspace) -> Option<(Encoding, Vec<u8>)> {
+fn state(keyspace: &ShardState) -> Option<(Encoding, Vec<u8>)> {
     let mut bytes = Vec::new();
     let entry = entry(keyspace)?;
     entry.for_each_piece(&mut |piece| {
@@ -187,7 +187,7 @@ fn state(keyspace: &Keyspace) -> Option<(Encoding, Vec<u8>)> {
     Some((entry.encoding(), bytes))
 }
 
-fn load(bytes: &[u8]) -> Keyspace {
+fn load(bytes: &[u8]) -> ShardState {
     let mut loader = SnapshotLoader::new();
     loader.feed(bytes).expect("a snapshot can be loaded");
     loader.finish().expect("the snapshot is whole")
@@ -217,7 +217,7 @@ proptest! {
         most in 0..200_usize,
         stop in 1..5_usize,
     ) {
-        let mut keyspace = Keyspace::new(7);
+        let mut keyspace = ShardState::new(7);
         Change::Limit(size).apply(&mut keyspace);
         let mut model = VecDeque::new();
         let mut snapshot = None;
@@ -269,23 +269,23 @@ proptest! {
     }
 }
 
-fn push(keyspace: &mut Keyspace, end: End, elements: &[&[u8]]) {
+fn push(keyspace: &mut ShardState, end: End, elements: &[&[u8]]) {
     let pushed = keyspace.change_list(DB, KEY, Absent::Make, |list| list.push(end, elements));
     pushed.expect("the key holds a list");
 }
 
-fn change_it<R>(keyspace: &mut Keyspace, change: impl FnOnce(&mut ListMut<'_>) -> R) -> R {
+fn change_it<R>(keyspace: &mut ShardState, change: impl FnOnce(&mut ListMut<'_>) -> R) -> R {
     let changed = keyspace.change_list(DB, KEY, Absent::Leave, change);
     changed.expect("the key holds a list").expect("it is there")
 }
 
-fn with_limit(list_max_listpack_size: i32) -> Keyspace {
-    let mut keyspace = Keyspace::new(7);
+fn with_limit(list_max_listpack_size: i32) -> ShardState {
+    let mut keyspace = ShardState::new(7);
     Change::Limit(list_max_listpack_size).apply(&mut keyspace);
     keyspace
 }
 
-fn encoding(keyspace: &Keyspace) -> Encoding {
+fn encoding(keyspace: &ShardState) -> Encoding {
     entry(keyspace).expect("the key is there").encoding()
 }
 
@@ -362,7 +362,7 @@ fn a_hundred_thousand_elements_take_no_more_than_in_redis() {
         run += 14;
     }
     for end in [End::Head, End::Tail] {
-        let mut keyspace = Keyspace::new(7);
+        let mut keyspace = ShardState::new(7);
         for number in 0..100_000 {
             push(
                 &mut keyspace,
@@ -388,7 +388,7 @@ fn a_hundred_thousand_elements_take_no_more_than_in_redis() {
 
 #[test]
 fn a_change_during_a_snapshot_copies_a_part_alone() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     for number in 0..200_000 {
         push(
             &mut keyspace,

@@ -6,7 +6,7 @@ use base::{Db, Timestamp};
 
 use super::sorted_sets::members_of;
 use super::streams::Simple;
-use crate::{Encoding, End, Entry, Expiry, Keyspace, Kind, WrongKind};
+use crate::{Encoding, End, Entry, Expiry, Kind, ShardState, WrongKind};
 
 /// What a key holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(super) enum Content {
 }
 
 impl Content {
-    pub(super) fn of(keyspace: &Keyspace, db: Db, entry: Entry<'_>) -> Content {
+    pub(super) fn of(keyspace: &ShardState, db: Db, entry: Entry<'_>) -> Content {
         match entry.kind() {
             Kind::String => Content::String(entry.string().expect("it is a string").to_vec()),
             Kind::Hash => {
@@ -88,7 +88,7 @@ pub(super) struct Value {
 }
 
 impl Value {
-    fn of(keyspace: &Keyspace, db: Db, entry: Entry<'_>) -> Value {
+    fn of(keyspace: &ShardState, db: Db, entry: Entry<'_>) -> Value {
         Value {
             content: Content::of(keyspace, db, entry),
             encoding: encoding_of(entry),
@@ -114,7 +114,7 @@ pub(super) struct Model {
 
 impl Model {
     /// What a keyspace shows of itself before `now`, the beginning of time.
-    pub(super) fn of(keyspace: &Keyspace) -> Model {
+    pub(super) fn of(keyspace: &ShardState) -> Model {
         let mut map = BTreeMap::new();
         for db in Db::all() {
             keyspace.for_each(db, Timestamp::ZERO, &mut |entry| {
@@ -388,7 +388,7 @@ impl Model {
     }
 
     /// Asserts that a keyspace shows just this.
-    pub(super) fn assert_shown_by(&self, keyspace: &Keyspace) {
+    pub(super) fn assert_shown_by(&self, keyspace: &ShardState) {
         keyspace.check();
         assert_eq!(&Model::of(keyspace), self);
         for db in Db::all() {

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::model::Model;
 use super::sorted_sets::{SortedSetChange, sorted_set_change};
 use super::streams::{StreamChange, stream_change};
-use crate::{Absent, End, Expiry, Keyspace, WrongKind};
+use crate::{Absent, End, Expiry, ShardState, WrongKind};
 
 /// One operation, on one of few keys so that they meet.
 #[derive(Clone, Debug)]
@@ -177,7 +177,7 @@ pub(super) fn operations(max: usize) -> impl Strategy<Value = Vec<Operation>> {
 
 impl Operation {
     /// Applies the operation; its outcome as a number.
-    pub(super) fn apply(&self, keyspace: &mut Keyspace) -> usize {
+    pub(super) fn apply(&self, keyspace: &mut ShardState) -> usize {
         match *self {
             Operation::Set(db, key, value, expiry) => {
                 keyspace.set(db, &key.bytes(), &value.bytes(), expiry);
@@ -256,7 +256,8 @@ impl Operation {
             }
             Operation::Sweep(limit) => keyspace.sweep(limit),
             Operation::Stamp(millis) => {
-                keyspace.set_stamp(Timestamp::from_millis(keyspace.stamp().millis() + millis));
+                let stamp = keyspace.stamp().millis() + millis;
+                keyspace.set_stamp(Timestamp::from_millis(stamp));
                 0
             }
         }

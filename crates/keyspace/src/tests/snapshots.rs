@@ -6,16 +6,16 @@ use proptest::prelude::*;
 use super::model::Model;
 use super::operations::{Operation, operations};
 use crate::snapshot::encoding::{CRC_BYTES, OPTIONAL, SLICE_BYTES, StreamHeader};
-use crate::{Absent, Expiry, Keyspace, SnapshotError, SnapshotLoader};
+use crate::{Absent, Expiry, ShardState, SnapshotError, SnapshotLoader};
 
-pub(super) fn whole_snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
+pub(super) fn whole_snapshot(keyspace: &mut ShardState) -> Vec<u8> {
     let mut bytes = Vec::new();
     keyspace.begin_snapshot();
     assert!(keyspace.snapshot_step(usize::MAX, &mut bytes));
     bytes
 }
 
-pub(super) fn load(bytes: &[u8], chunk: usize) -> Result<Keyspace, SnapshotError> {
+pub(super) fn load(bytes: &[u8], chunk: usize) -> Result<ShardState, SnapshotError> {
     let mut loader = SnapshotLoader::new();
     for chunk in bytes.chunks(chunk.max(1)) {
         loader.feed(chunk)?;
@@ -23,7 +23,7 @@ pub(super) fn load(bytes: &[u8], chunk: usize) -> Result<Keyspace, SnapshotError
     loader.finish()
 }
 
-pub(super) fn fill_hash(keyspace: &mut Keyspace, key: &[u8], fields: u64, value: &[u8]) {
+pub(super) fn fill_hash(keyspace: &mut ShardState, key: &[u8], fields: u64, value: &[u8]) {
     let filled = keyspace.change_hash(Db::default(), key, Absent::Make, |hash| {
         for number in 0..fields {
             hash.set(format!("field:{number}").as_bytes(), value);
@@ -32,8 +32,8 @@ pub(super) fn fill_hash(keyspace: &mut Keyspace, key: &[u8], fields: u64, value:
     filled.expect("the key is absent or holds a hash");
 }
 
-pub(super) fn sample(keys: u64) -> Keyspace {
-    let mut keyspace = Keyspace::new(42);
+pub(super) fn sample(keys: u64) -> ShardState {
+    let mut keyspace = ShardState::new(42);
     for number in 0..keys {
         let db = Db::new((number % 3) as u8).expect("below 16");
         let at = Timestamp::from_millis(1000 + number);
@@ -77,9 +77,9 @@ proptest! {
         seed in any::<u64>(),
         abandoned in 0..3_usize,
     ) {
-        let mut plain = Keyspace::new(seed);
-        let mut other = Keyspace::new(seed);
-        let apply = |operation: &Operation, plain: &mut Keyspace, other: &mut Keyspace| {
+        let mut plain = ShardState::new(seed);
+        let mut other = ShardState::new(seed);
+        let apply = |operation: &Operation, plain: &mut ShardState, other: &mut ShardState| {
             assert_eq!(operation.apply(plain), operation.apply(other));
         };
         for (count, operation) in before.iter().enumerate() {
@@ -128,7 +128,7 @@ proptest! {
         chunk in 1..3000_usize,
         has_header in any::<bool>(),
     ) {
-        let header = whole_snapshot(&mut Keyspace::new(1));
+        let header = whole_snapshot(&mut ShardState::new(1));
         let start = if has_header { &header[..StreamHeader::BYTES + CRC_BYTES] } else { &[] };
         prop_assert!(load(&[start, &garbage].concat(), chunk).is_err());
     }
@@ -339,7 +339,7 @@ fn what_a_later_minor_version_adds_is_passed_over() {
 
 #[test]
 fn entries_out_of_order_are_refused() {
-    let mut keyspace = Keyspace::new(42);
+    let mut keyspace = ShardState::new(42);
     for key in ["{t}a", "{t}b"] {
         keyspace.set(Db::default(), key.as_bytes(), b"value", Expiry::Clear);
     }
@@ -365,7 +365,7 @@ fn entries_out_of_order_are_refused() {
 
 #[test]
 fn a_key_that_stands_twice_is_refused() {
-    let mut keyspace = Keyspace::new(42);
+    let mut keyspace = ShardState::new(42);
     keyspace.set(Db::default(), b"key", b"value", Expiry::Clear);
     let bytes = whole_snapshot(&mut keyspace);
     let twice = forged(&bytes, |parts| {
@@ -387,7 +387,7 @@ fn a_key_that_stands_twice_is_refused() {
 
 #[test]
 fn a_loader_allocates_nothing_for_what_is_only_announced() {
-    let mut keyspace = Keyspace::new(42);
+    let mut keyspace = ShardState::new(42);
     keyspace.set(Db::default(), b"key", b"value", Expiry::Clear);
     let bytes = whole_snapshot(&mut keyspace);
     let huge = forged(&bytes, |parts| {
@@ -409,7 +409,7 @@ fn a_loader_allocates_nothing_for_what_is_only_announced() {
 fn a_failed_loader_stays_failed() {
     let mut loader = SnapshotLoader::new();
     assert_eq!(loader.feed(b"*3\r\n"), Err(SnapshotError::NotASnapshot));
-    let bytes = whole_snapshot(&mut Keyspace::new(1));
+    let bytes = whole_snapshot(&mut ShardState::new(1));
     assert_eq!(loader.feed(&bytes), Err(SnapshotError::NotASnapshot));
     assert_eq!(loader.finish().err(), Some(SnapshotError::NotASnapshot));
 }
@@ -437,7 +437,7 @@ fn a_flush_during_a_snapshot_takes_nothing_from_it() {
 
 #[test]
 fn what_an_abandoned_snapshot_kept_is_freed_bit_by_bit() {
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     for number in 0..20_000 {
         let key = format!("{{t}}{number}");
         keyspace.set(Db::default(), key.as_bytes(), &[0; 100], Expiry::Clear);
@@ -450,7 +450,7 @@ fn what_an_abandoned_snapshot_kept_is_freed_bit_by_bit() {
             Expiry::Clear,
         );
     }
-    let empty = Keyspace::new(1).memory_used();
+    let empty = ShardState::new(1).memory_used();
     keyspace.begin_snapshot();
     drop(keyspace.flush_all());
     let full = keyspace.memory_used();
@@ -458,7 +458,8 @@ fn what_an_abandoned_snapshot_kept_is_freed_bit_by_bit() {
     assert_eq!(keyspace.memory_used(), full);
     let mut last = full;
     for _ in 0..20_000 {
-        keyspace.set_stamp(keyspace.stamp());
+        let stamp = keyspace.stamp();
+        keyspace.set_stamp(stamp);
         let used = keyspace.memory_used();
         assert!(used <= last && last - used < 2_000_000);
         last = used;
@@ -486,7 +487,7 @@ fn snapshots_stay_right_after_hundreds_were_abandoned() {
 #[test]
 fn a_slot_that_grows_and_shrinks_during_its_snapshot_is_written_as_it_was() {
     let db = Db::default();
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     let key = |number: u64| format!("{{t}}{}", number % 60_000);
     for number in 0..30_000 {
         keyspace.set(
@@ -523,7 +524,7 @@ fn a_slot_that_grows_and_shrinks_during_its_snapshot_is_written_as_it_was() {
 /// Random writes during a snapshot must cost memory in proportion to themselves.
 #[test]
 fn a_write_keeps_one_entry_for_the_snapshot() {
-    let mut keyspace = Keyspace::new(1);
+    let mut keyspace = ShardState::new(1);
     for number in 0..20_000 {
         let key = format!("{{t}}{number}");
         keyspace.set(Db::default(), key.as_bytes(), &[0; 100], Expiry::Clear);

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::model::{Content, Model, Value};
 use super::operations::{Field, field};
 use crate::types::packed::{self, Element, pack};
-use crate::{Absent, Encoding, Keyspace, Kind, SnapshotLoader, SortedSet, WrongKind};
+use crate::{Absent, Encoding, Kind, ShardState, SnapshotLoader, SortedSet, WrongKind};
 
 const DB: Db = match Db::new(0) {
     Ok(db) => db,
@@ -50,7 +50,7 @@ pub(super) fn sorted_set_change() -> impl Strategy<Value = SortedSetChange> {
 impl SortedSetChange {
     pub(super) fn apply(
         self,
-        keyspace: &mut Keyspace,
+        keyspace: &mut ShardState,
         db: Db,
         key: &[u8],
     ) -> Result<usize, WrongKind> {
@@ -213,7 +213,7 @@ fn score_of(number: u32) -> f64 {
     f64::from(number.wrapping_mul(2_654_435_761) >> 12) / 4.0
 }
 
-fn add(keyspace: &mut Keyspace, key: &[u8], numbers: Range<u32>, extra: f64) {
+fn add(keyspace: &mut ShardState, key: &[u8], numbers: Range<u32>, extra: f64) {
     let changed = keyspace.change_sorted_set(DB, key, Absent::Make, |set| {
         for number in numbers {
             set.set(&member(number), score_of(number) + extra);
@@ -222,12 +222,12 @@ fn add(keyspace: &mut Keyspace, key: &[u8], numbers: Range<u32>, extra: f64) {
     changed.expect("the key holds a sorted set");
 }
 
-fn encoding(keyspace: &Keyspace, key: &[u8]) -> Encoding {
+fn encoding(keyspace: &ShardState, key: &[u8]) -> Encoding {
     let entry = keyspace.get(DB, key, Timestamp::ZERO);
     entry.expect("the key is there").encoding()
 }
 
-fn load(bytes: &[u8]) -> Keyspace {
+fn load(bytes: &[u8]) -> ShardState {
     let mut loader = SnapshotLoader::new();
     for chunk in bytes.chunks(10_000) {
         loader.feed(chunk).expect("a snapshot can be loaded");
@@ -237,7 +237,7 @@ fn load(bytes: &[u8]) -> Keyspace {
 
 #[test]
 fn a_set_leaves_its_packed_form_at_the_thresholds_and_never_returns() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"many", 0..128, 0.0);
     assert_eq!(encoding(&keyspace, b"many"), Encoding::Listpack);
     add(&mut keyspace, b"many", 0..128, 1.0);
@@ -264,7 +264,7 @@ fn a_set_leaves_its_packed_form_at_the_thresholds_and_never_returns() {
 
 #[test]
 fn a_large_set_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"{t}large", 0..40_000, 0.0);
     add(&mut keyspace, b"{t}other", 0..20_000, 0.0);
     let at_begin = Model::of(&keyspace);
@@ -304,7 +304,7 @@ fn a_large_set_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
 #[test]
 fn the_bytes_of_a_snapshot_say_nothing_of_the_past() {
     let mut snapshots = [false, true].map(|with_detours| {
-        let mut keyspace = Keyspace::new(7);
+        let mut keyspace = ShardState::new(7);
         if with_detours {
             add(&mut keyspace, b"key", 5000..9000, 0.0);
             add(&mut keyspace, b"key", 0..3000, 7.0);
@@ -331,7 +331,7 @@ fn the_bytes_of_a_snapshot_say_nothing_of_the_past() {
 
 #[test]
 fn a_copy_of_a_large_set_is_its_own() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"from", 0..20_000, 0.0);
     assert!(keyspace.copy(DB, b"from", DB, b"to"));
     add(&mut keyspace, b"from", 0..100, 0.5);
@@ -350,7 +350,7 @@ fn a_copy_of_a_large_set_is_its_own() {
 
 #[test]
 fn a_write_during_a_snapshot_copies_a_part_of_a_large_set_alone() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"large", 0..200_000, 0.0);
     let before = keyspace.memory_used();
     keyspace.begin_snapshot();
@@ -365,7 +365,7 @@ fn a_write_during_a_snapshot_copies_a_part_of_a_large_set_alone() {
 #[test]
 fn sets_take_less_than_in_redis() {
     for (count, most) in [(100, 26.1), (100_000, 64.0)] {
-        let mut keyspace = Keyspace::new(7);
+        let mut keyspace = ShardState::new(7);
         add(&mut keyspace, b"{t}other", 0..1, 0.0);
         let before = keyspace.memory_used();
         add(&mut keyspace, b"{t}key", 0..count, 0.0);
@@ -376,7 +376,7 @@ fn sets_take_less_than_in_redis() {
 
 #[test]
 fn a_walk_by_cursor_finds_what_stays() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"key", 0..5_000, 0.0);
     let (mut seen, mut cursor, mut turn) = (Vec::new(), 0, 0);
     loop {
@@ -436,7 +436,7 @@ fn only_runs_that_are_sorted_sets_are_taken_from_outside() {
 
 #[test]
 fn a_score_whose_bytes_are_digits_is_no_number() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     let digits = f64::from_le_bytes(*b"12345678");
     let set = keyspace.change_sorted_set(DB, b"key", Absent::Make, |set| {
         set.set(b"a", digits);

@@ -10,7 +10,7 @@ use base::{Db, Timestamp};
 use super::model::Model;
 use crate::types::object::Object;
 use crate::{
-    Absent, Encoding, Keyspace, Kind, Limits, SnapshotLoader, Stream, StreamId, Trim, TrimWork,
+    Absent, Encoding, Kind, Limits, ShardState, SnapshotLoader, Stream, StreamId, Trim, TrimWork,
 };
 
 pub(super) use simple::{Simple, StreamChange, stream_change};
@@ -28,7 +28,7 @@ fn id(number: u64) -> StreamId {
 }
 
 /// Adds the entries of these numbers, in order.
-fn add(keyspace: &mut Keyspace, key: &[u8], numbers: Range<u64>, value: &[u8]) {
+fn add(keyspace: &mut ShardState, key: &[u8], numbers: Range<u64>, value: &[u8]) {
     let added = keyspace.change_stream(DB, key, Absent::Make, |stream| {
         for number in numbers {
             let text = number.to_string();
@@ -42,7 +42,7 @@ fn add(keyspace: &mut Keyspace, key: &[u8], numbers: Range<u64>, value: &[u8]) {
 }
 
 /// Makes a group, if it is not there, and delivers entries to a consumer.
-fn deliver(keyspace: &mut Keyspace, key: &[u8], numbers: Range<u64>, consumer: &[u8]) {
+fn deliver(keyspace: &mut ShardState, key: &[u8], numbers: Range<u64>, consumer: &[u8]) {
     let done = keyspace.change_stream(DB, key, Absent::Make, |stream| {
         stream.make_group(b"group", StreamId::MIN, None);
         stream.change_group(b"group", |group| {
@@ -55,19 +55,19 @@ fn deliver(keyspace: &mut Keyspace, key: &[u8], numbers: Range<u64>, consumer: &
     assert_eq!(done, Ok(Some(Some(()))));
 }
 
-fn stream<'k>(keyspace: &'k Keyspace, key: &[u8]) -> Stream<'k> {
+fn stream<'k>(keyspace: &'k ShardState, key: &[u8]) -> Stream<'k> {
     let stream = keyspace.stream(DB, key, Timestamp::ZERO);
     stream.expect("it is a stream").expect("it is there")
 }
 
-fn snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
+fn snapshot(keyspace: &mut ShardState) -> Vec<u8> {
     let mut bytes = Vec::new();
     keyspace.begin_snapshot();
     while !keyspace.snapshot_step(10_000, &mut bytes) {}
     bytes
 }
 
-fn load(bytes: &[u8]) -> Keyspace {
+fn load(bytes: &[u8]) -> ShardState {
     let mut loader = SnapshotLoader::new();
     for chunk in bytes.chunks(10_000) {
         loader.feed(chunk).expect("a snapshot can be loaded");
@@ -77,7 +77,7 @@ fn load(bytes: &[u8]) -> Keyspace {
 
 #[test]
 fn a_large_stream_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     for key in [&b"{t}large"[..], b"{t}other"] {
         add(&mut keyspace, key, 0..30_000, b"before");
         deliver(&mut keyspace, key, 0..10_000, b"Alice");
@@ -143,7 +143,7 @@ fn a_large_stream_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
 
 #[test]
 fn a_copy_of_a_stream_is_its_own() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"from", 0..5_000, b"v");
     deliver(&mut keyspace, b"from", 0..5_000, b"Alice");
     assert!(keyspace.copy(DB, b"from", DB, b"to"));
@@ -165,7 +165,7 @@ fn a_copy_of_a_stream_is_its_own() {
 
 #[test]
 fn a_write_during_a_snapshot_copies_a_part_of_a_large_stream_alone() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"large", 0..200_000, b"before");
     deliver(&mut keyspace, b"large", 0..100_000, b"Alice");
     let before = keyspace.memory_used();
@@ -180,7 +180,7 @@ fn a_write_during_a_snapshot_copies_a_part_of_a_large_stream_alone() {
 
 #[test]
 fn a_stream_stays_when_it_is_emptied_and_keeps_what_it_counts() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"key", 0..300, b"v");
     let trimmed = keyspace.change_stream(DB, b"key", Absent::Leave, |stream| {
         stream.delete(id(150));
@@ -204,7 +204,7 @@ fn a_stream_stays_when_it_is_emptied_and_keeps_what_it_counts() {
 }
 
 /// So many entries in each node are live, by what trimming whole nodes takes.
-fn live_of_nodes(keyspace: &mut Keyspace, key: &[u8]) -> Vec<usize> {
+fn live_of_nodes(keyspace: &mut ShardState, key: &[u8]) -> Vec<usize> {
     assert!(keyspace.copy(DB, key, DB, b"copy"));
     let lens = keyspace.change_stream(DB, b"copy", Absent::Leave, |stream| {
         let mut lens = Vec::new();
@@ -224,7 +224,7 @@ fn live_of_nodes(keyspace: &mut Keyspace, key: &[u8]) -> Vec<usize> {
 
 #[test]
 fn nodes_end_at_the_thresholds_and_are_part_of_the_state() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     keyspace.set_limits(Limits {
         stream_node_max_entries: 5,
         ..Limits::default()
@@ -258,9 +258,9 @@ fn nodes_end_at_the_thresholds_and_are_part_of_the_state() {
 
 #[test]
 fn trimming_by_whole_nodes_keeps_to_its_bounds() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"key", 0..1000, b"v");
-    let trim = |keyspace: &mut Keyspace, to, work| {
+    let trim = |keyspace: &mut ShardState, to, work| {
         let trimmed =
             keyspace.change_stream(DB, b"key", Absent::Leave, |stream| stream.trim(to, work));
         trimmed.expect("it is a stream").expect("it is there")
@@ -288,7 +288,7 @@ fn trimming_by_whole_nodes_keeps_to_its_bounds() {
 
 #[test]
 fn records_of_a_stream_that_cannot_be_are_refused() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"key", 0..150, b"v");
     deliver(&mut keyspace, b"key", 0..2, b"Alice");
     extensions::extend(&mut keyspace, b"key", 3);
@@ -328,7 +328,7 @@ fn records_of_a_stream_that_cannot_be_are_refused() {
 /// `used_memory` of Redis 7.0 grows by 25.8 bytes for each of such entries, and by 112.9 when it is pending.
 #[test]
 fn streams_take_less_than_in_redis() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"{t}other", 0..1, b"v");
     let before = keyspace.memory_used();
     add(&mut keyspace, b"{t}key", 0..100_000, b"21.5");

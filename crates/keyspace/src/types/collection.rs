@@ -268,7 +268,7 @@ impl Keyspace {
         absent: Absent,
         change: impl FnOnce(ValueMut<'_>) -> R,
     ) -> Result<Option<R>, WrongKind> {
-        let place = self.place(key);
+        let place = self.hasher.locate(key);
         let spot = match self.find_or_gap(db, place, key) {
             Ok(spot) if self.database(db).item(place, spot).occupied().kind() != kind => {
                 return Err(WrongKind);
@@ -278,7 +278,7 @@ impl Keyspace {
             Err(gap) => {
                 // The change below draws its version.
                 let item = self.empty_collection(key, kind, None);
-                self.notices.new_key(db, key);
+                self.events.new_key(db, key);
                 self.undo.before_insert(db, place.hash, &item);
                 let hasher = self.hasher;
                 self.database_mut(db).insert(hasher, place, gap, item)

@@ -16,7 +16,7 @@ use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::Placed;
 use crate::types::member::Member;
-use crate::types::members::Members;
+use crate::types::members::{Members, scan_table};
 use crate::types::object::Object;
 use crate::types::packed::{Element, Encoded, Packed};
 use crate::types::value::Encoding;
@@ -135,15 +135,11 @@ impl<'k> Hash<'k> {
 
     /// Visits all fields with their values, in an order that is part of the state.
     pub fn for_each(&self, visit: &mut dyn FnMut(Pair<'k>)) {
-        self.walk(|pair, _| visit(pair));
+        self.for_each_with_expiry(|pair, _| visit(pair));
     }
 
     /// The same, with the expiry of each field.
-    pub fn for_each_with_expiry(&self, visit: &mut dyn FnMut(Pair<'k>, Option<Timestamp>)) {
-        self.walk(visit);
-    }
-
-    fn walk(&self, mut visit: impl FnMut(Pair<'k>, Option<Timestamp>)) {
+    pub fn for_each_with_expiry(&self, mut visit: impl FnMut(Pair<'k>, Option<Timestamp>)) {
         match self.form {
             Form::Pairs(packed) => {
                 let mut elements = packed.iter().map(|(_, element)| element);
@@ -203,11 +199,13 @@ impl<'k> Hash<'k> {
                 self.for_each(visit);
                 0
             }
-            Form::Table(members) => members.scan(self.hasher, cursor, count, &mut |member| {
-                if self.is_live(member.expires_at()) {
-                    visit(pair(member));
-                }
-            }),
+            Form::Table(members) => {
+                scan_table(members.table(), self.hasher, cursor, count, &mut |member| {
+                    if self.is_live(member.expires_at()) {
+                        visit(pair(member));
+                    }
+                })
+            }
         }
     }
 }

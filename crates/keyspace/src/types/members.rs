@@ -192,19 +192,6 @@ impl Members {
         self.table.iter_from(place)
     }
 
-    /// Visits about `count` elements from a cursor on, and gives the cursor to go on from; 0 stands for
-    /// the start and for the end. Elements that were there from the first call to the last are visited exactly
-    /// once.
-    pub(crate) fn scan<'s>(
-        &'s self,
-        hasher: Hasher,
-        cursor: u64,
-        count: usize,
-        visit: &mut dyn FnMut(&'s Member),
-    ) -> u64 {
-        scan_table(&self.table, hasher, cursor, count, visit)
-    }
-
     #[cfg(test)]
     pub(crate) fn check(&self, hasher: Hasher) {
         self.table.check(hasher);
@@ -222,7 +209,9 @@ impl Members {
     }
 }
 
-/// [`Members::scan`] over any table of elements.
+/// Visits about `count` elements from a cursor on, and gives the cursor to go on from; 0 stands for
+/// the start and for the end. Elements that were there from the first call to the last are visited exactly
+/// once.
 pub(crate) fn scan_table<'s, T: Placed + Clone>(
     table: &'s Table<Shared<T>>,
     hasher: Hasher,

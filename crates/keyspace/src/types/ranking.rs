@@ -10,7 +10,6 @@ use std::ops::Range;
 use crate::tables::hasher::Hasher;
 use crate::tables::places::{Placed, Shared};
 use crate::tables::table::{Spot, Table};
-use crate::types::members::scan_table;
 use crate::types::order::{Keyed, Order};
 use crate::types::scored::Scored;
 
@@ -164,17 +163,6 @@ impl Ranking {
     /// Makes room for that many elements in all, as far as one part takes them.
     pub(crate) fn reserve(&mut self, len: usize) {
         self.table.reserve(len);
-    }
-
-    /// As [`Members::scan`](crate::types::members::Members::scan).
-    pub(crate) fn scan<'s>(
-        &'s self,
-        hasher: Hasher,
-        cursor: u64,
-        count: usize,
-        visit: &mut dyn FnMut(&'s Scored),
-    ) -> u64 {
-        scan_table(&self.table, hasher, cursor, count, visit)
     }
 
     /// Asserts what the module states.

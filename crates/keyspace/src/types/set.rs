@@ -9,7 +9,7 @@ use crate::tables::places::Placed;
 use crate::types::collection::ValueMut;
 use crate::types::intset::{self, Intset};
 use crate::types::limits::Limits;
-use crate::types::members::Members;
+use crate::types::members::{Members, scan_table};
 use crate::types::object::Object;
 use crate::types::packed::{self, Element, Encoded, Packed, number_of};
 use crate::types::value::Encoding;
@@ -112,9 +112,11 @@ impl<'k> Set<'k> {
     /// start and for the end. A small set is visited whole.
     pub fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(Element<'k>)) -> u64 {
         match self.form {
-            Form::Table(members) => members.scan(self.hasher, cursor, count, &mut |member| {
-                visit(Element::Bytes(member.key()));
-            }),
+            Form::Table(members) => {
+                scan_table(members.table(), self.hasher, cursor, count, &mut |member| {
+                    visit(Element::Bytes(member.key()));
+                })
+            }
             Form::Numbers(_) | Form::Packed(_) => {
                 self.for_each(visit);
                 0

@@ -11,6 +11,7 @@ use crate::tables::entry::Entry;
 use crate::tables::hasher::Hasher;
 use crate::types::collection::ValueMut;
 use crate::types::limits::Limits;
+use crate::types::members::scan_table;
 use crate::types::object::Object;
 use crate::types::packed::{Element, Encoded, Packed, number_of};
 use crate::types::ranking::{Ranked, Ranking, compare};
@@ -259,9 +260,11 @@ impl<'k> SortedSet<'k> {
                 self.for_each(0..self.len(), false, visit);
                 0
             }
-            Form::Ranking(ranking) => ranking.scan(self.hasher, cursor, count, &mut |scored| {
-                visit(Element::Bytes(scored.member()), scored.score());
-            }),
+            Form::Ranking(ranking) => {
+                scan_table(ranking.table(), self.hasher, cursor, count, &mut |scored| {
+                    visit(Element::Bytes(scored.member()), scored.score());
+                })
+            }
         }
     }
 }

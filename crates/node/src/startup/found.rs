@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base::{Feature, NodeId, ReplicaId, ShardId};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use meta::ClusterMap;
 use shard::SnapshotMeta;
 use wal::{Disk, SnapshotError, SnapshotId, Snapshots, Wal};
@@ -69,8 +69,8 @@ fn begin<D: Disk>(
         snapshots.remove(id).map_err(OpenError::Snapshots)?;
     }
     for (shard, replica, meta) in replicas {
-        let mut keyspace = Keyspace::new(hash_seed);
-        keyspace.set_share(*shard, shards);
+        let mut keyspace = ShardState::new(hash_seed);
+        keyspace.slots.set_initial(*shard, shards);
         let written = write_snapshot(&snapshots, (*shard, *replica), meta, keyspace);
         written.map_err(|source| OpenError::Snapshot {
             shard: *shard,
@@ -81,10 +81,10 @@ fn begin<D: Disk>(
 }
 
 /// The initial state of a shard that a resize adds.
-pub fn empty_keyspace(shard: ShardId, hash_seed: u64) -> Keyspace {
-    let mut keyspace = Keyspace::new(hash_seed);
+pub fn empty_keyspace(shard: ShardId, hash_seed: u64) -> ShardState {
+    let mut keyspace = ShardState::new(hash_seed);
     keyspace.set_format(Feature::Resize.first_format());
-    keyspace.set_empty_share(shard);
+    keyspace.slots.set_empty(shard);
     keyspace
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn write_snapshot<D: Disk>(
     snapshots: &Snapshots<D>,
     (shard, replica): (ShardId, ReplicaId),
     meta: &SnapshotMeta,
-    mut keyspace: Keyspace,
+    mut keyspace: ShardState,
 ) -> Result<u64, SnapshotError> {
     let mut bytes = Vec::new();
     meta.encode(&mut bytes);

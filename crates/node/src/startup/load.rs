@@ -1,6 +1,6 @@
 //! From the bytes of a snapshot file to a keyspace, a chunk at a time.
 
-use keyspace::{Keyspace, SnapshotLoader};
+use keyspace::{ShardState, SnapshotLoader};
 use shard::{SnapshotMeta, SnapshotMetaError};
 use thiserror::Error;
 use wal::{Disk, SnapshotError, SnapshotReader};
@@ -76,7 +76,7 @@ impl<D: Disk> Loading<D> {
     }
 
     /// What the snapshot holds.
-    pub(crate) fn finish(self) -> Result<(SnapshotMeta, Keyspace), LoadError> {
+    pub(crate) fn finish(self) -> Result<(SnapshotMeta, ShardState), LoadError> {
         let meta = self.meta.ok_or(SnapshotMetaError::Truncated)?;
         Ok((meta, self.loader.finish()?))
     }

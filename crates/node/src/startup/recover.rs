@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ReplicaId, ShardId};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::{Recovery, RecoveryError, Replayed, Shard, SlowEntries, SnapshotMeta};
 use wal::{Body, Disk, Record, SnapshotId, Snapshots, Wal, WalError};
 
@@ -56,7 +56,7 @@ pub struct RecoveredReplica {
     /// Its part in the Raft group.
     pub shard: Shard,
     /// What it holds.
-    pub keyspace: Keyspace,
+    pub keyspace: ShardState,
     /// The snapshot it began with and the bytes of that; none if it was never filled.
     pub snapshot: Option<(SnapshotId, u64)>,
 }
@@ -303,7 +303,7 @@ fn empty(
     key: Key,
 ) -> Result<Recovery, OpenError> {
     // The snapshot that fills it brings its own seed.
-    let mut recovery = Recovery::unfilled(config, Keyspace::new(0));
+    let mut recovery = Recovery::unfilled(config, ShardState::new(0));
     if let Some(body) = hard_state {
         recovery
             .record(&body)
@@ -325,7 +325,7 @@ fn begin<D: Disk>(
     let meta = Loading::new(reader)
         .into_meta()
         .map_err(|error| unreadable(id, error))?;
-    let recovery = Recovery::new(config(id.shard, id.replica), &meta, Keyspace::new(0));
+    let recovery = Recovery::new(config(id.shard, id.replica), &meta, ShardState::new(0));
     Ok((recovery, meta, bytes))
 }
 
@@ -333,7 +333,7 @@ fn load<D: Disk>(
     snapshots: &Snapshots<D>,
     id: SnapshotId,
     progress: &dyn Fn(Progress),
-) -> Result<Keyspace, OpenError> {
+) -> Result<ShardState, OpenError> {
     let loaded = || {
         let reader = snapshots.read(id)?;
         let bytes_total = reader.length();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base::ShardId;
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use meta::{ClusterMap, SHARDS_MAX};
 use wal::Disk;
 
@@ -24,7 +24,7 @@ impl<D: Disk> Recovered<D> {
         memory: &Arc<NodeMemory>,
         policy: &mut SnapshotPolicy,
         config: impl Fn(ShardId) -> TurnConfig,
-    ) -> Result<Vec<(Turn, Keyspace)>, OpenError> {
+    ) -> Result<Vec<(Turn, ShardState)>, OpenError> {
         let mut all = Vec::new();
         // A resize has removed these replicas, or added them after this map. Control sorts that out.
         let resized = self.replicas.iter().map(|replica| &replica.shard);
@@ -34,7 +34,7 @@ impl<D: Disk> Recovered<D> {
         for shard in (0..count.fold(map.shards, u32::max)).map(ShardId) {
             let mut turn = Turn::new(config(shard));
             turn.share_memory(Arc::clone(memory));
-            all.push((turn, Keyspace::new(map.hash_seed)));
+            all.push((turn, ShardState::new(map.hash_seed)));
         }
         for replica in self.replicas.drain(..) {
             let (shard, shards) = (replica.shard.id(), map.shards);

@@ -1,6 +1,6 @@
 //! Making a snapshot of a replica while it goes on working.
 
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::{Shard, SnapshotMeta};
 use wal::{Disk, SnapshotError, SnapshotId, SnapshotWriter, Snapshots};
 
@@ -45,7 +45,7 @@ impl<D: Disk> Making<D> {
     ///
     /// # Panics
     /// If one is being made of that keyspace already.
-    pub fn begin(shard: &Shard, keyspace: &mut Keyspace) -> Option<Making<D>> {
+    pub fn begin(shard: &Shard, keyspace: &mut ShardState) -> Option<Making<D>> {
         let meta = shard.snapshot_meta()?;
         keyspace.begin_snapshot();
         let mut buffer = Vec::with_capacity(WRITE_BYTES + STEP_BYTES);
@@ -75,7 +75,7 @@ impl<D: Disk> Making<D> {
     }
 
     /// Takes a part of the state: a matter of much less than a millisecond.
-    pub fn step(&mut self, keyspace: &mut Keyspace) -> Step {
+    pub fn step(&mut self, keyspace: &mut ShardState) -> Step {
         if self.complete {
             return Step::Complete;
         }
@@ -127,7 +127,7 @@ impl<D: Disk> Making<D> {
     ///
     /// # Errors
     /// [`SnapshotError`]: an unfinished file is left behind, which the next start removes.
-    pub fn abandon(self, keyspace: Option<&mut Keyspace>) -> Result<(), SnapshotError> {
+    pub fn abandon(self, keyspace: Option<&mut ShardState>) -> Result<(), SnapshotError> {
         if let Some(keyspace) = keyspace
             && !self.complete
         {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId, ShardId};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::{Shard, SnapshotMeta};
 use thiserror::Error;
 use wal::{Disk, SnapshotError, SnapshotId, Snapshots};
@@ -64,7 +64,7 @@ pub enum Received {
         /// Its head.
         meta: Box<SnapshotMeta>,
         /// Its content.
-        keyspace: Box<Keyspace>,
+        keyspace: Box<ShardState>,
         /// The bytes of the file.
         bytes: u64,
         /// Older snapshots of the replica could not be removed; the next start does it.

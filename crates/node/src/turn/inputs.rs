@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use base::{Format, NodeId, ReplicaId, ShardId};
-use keyspace::{Keyspace, Settings};
+use keyspace::{Settings, ShardState};
 use meta::Change;
 use shard::{
     CheckRequest, Commands, JobDone, MemberChange, Refusal, Request, SnapshotMeta, Ticket,
@@ -217,7 +217,7 @@ pub enum Order {
         /// How large it is.
         bytes: u64,
         /// The state.
-        keyspace: Box<Keyspace>,
+        keyspace: Box<ShardState>,
     },
     /// A part of a snapshot of the replica was sent to another node.
     SnapshotSent {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use base::{Db, Feature, ShardId};
 use commands::eviction::{EVICT, FULL, NO, YES};
-use keyspace::{Budget, Coldness, Keyspace, Policy, Relief};
+use keyspace::{Budget, Coldness, Keyspace, Policy, Relief, ShardState};
 use shard::{Commands, Priority, Request, Shard};
 
 use super::outside::TurnClock;
@@ -62,7 +62,7 @@ pub(super) struct Memory {
     eviction: EntryId,
     /// The bytes that it frees. Other shards count them as free, so that they do not evict for the same excess.
     eviction_bytes: usize,
-    /// [`Keyspace::evicted_keys`] as of the last tick.
+    /// [`keyspace::Metrics::evicted_keys`] as of the last tick.
     evicted_keys: u64,
     /// See [`Usage::evicts_at`].
     evicts_at: Option<Coldness>,
@@ -134,7 +134,7 @@ impl Memory {
     ///
     /// Their predicted growth counts too, so that clients see the evictions with the write that causes them and not a
     /// tick later. A prediction can be too high, so at most [`SMALL_BYTES`] of it count.
-    fn excess(&self, keyspace: &Keyspace, writes: &[Request], has_budgets: bool) -> usize {
+    fn excess(&self, keyspace: &ShardState, writes: &[Request], has_budgets: bool) -> usize {
         let eviction = keyspace.eviction();
         if eviction.limit_bytes == 0 {
             return 0;
@@ -174,7 +174,7 @@ impl Memory {
             (
                 self.shares_eviction(keyspace),
                 keyspace.eviction().limit_bytes,
-                keyspace.evicted_keys(),
+                keyspace.metrics.evicted_keys,
             )
         });
         let has_evicted = std::mem::replace(&mut self.evicted_keys, evicted) < evicted;
@@ -213,7 +213,7 @@ impl Memory {
 
     /// Whether `writes` may reach the hard limit only because of the memory that snapshots retain, or the limit on resident memory
     /// only because of data that is freed already.
-    fn awaits_freeing(&self, shard: &Shard, keyspace: &Keyspace, writes: &[Request]) -> bool {
+    fn awaits_freeing(&self, shard: &Shard, keyspace: &ShardState, writes: &[Request]) -> bool {
         let retained = self.retained(keyspace);
         let has_shrunk = self.recent_peak.0 > self.node.used_bytes() + SMALL_BYTES;
         let Some(limits) = self.limits(keyspace).filter(|_| retained > 0 || has_shrunk) else {
@@ -234,7 +234,7 @@ impl Memory {
     }
 
     /// The budget for an entry of `writes`, and whether they are a burst.
-    fn budget(&self, shard: &Shard, keyspace: &Keyspace, writes: &[Request]) -> (Budget, bool) {
+    fn budget(&self, shard: &Shard, keyspace: &ShardState, writes: &[Request]) -> (Budget, bool) {
         let Some(limits) = self.limits(keyspace) else {
             return (Budget::UNLIMITED, false);
         };
@@ -324,10 +324,10 @@ impl Turn {
 
     /// Exchanges measurements with the node, at the end of a turn.
     pub(super) fn account_memory(&mut self, tick: bool, outside: &mut impl Outside) {
-        if tick && self.worker != Worker::Busy && outside.read_keyspace(Keyspace::has_leftovers) {
+        if tick && self.worker != Worker::Busy && outside.read_keyspace(|it| it.has_leftovers()) {
             self.effects
                 .discarded
-                .push(outside.write_keyspace(Keyspace::take_leftovers));
+                .push(outside.write_keyspace(|it| it.take_leftovers()));
         }
         let (memory, shard) = (&mut self.memory, self.shard.as_ref());
         if tick || memory.capacity.is_none() {
@@ -337,7 +337,7 @@ impl Turn {
                 .capacity(members.iter().map(|member| member.node));
         }
         if tick {
-            memory.data_bytes = outside.read_keyspace(Keyspace::data_bytes);
+            memory.data_bytes = outside.read_keyspace(|it| it.data_bytes());
         }
         let is_done = |entry| shard.is_none_or(|shard| is_done(shard, entry));
         if is_done(memory.eviction) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::ReplicaId;
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::{Config, MemberChange, Refusal, Shard, SnapshotMeta};
 use wal::{Body, Record};
 
@@ -220,7 +220,7 @@ impl Turn {
         self.destroy(outside, out);
         let mut state = empty_keyspace(self.config.shard, self.config.hash_seed);
         outside.write_keyspace(|keyspace| {
-            state.want_notices(keyspace.wanted_notices());
+            state.events.want(keyspace.events.wanted());
             std::mem::swap(keyspace, &mut state);
         });
         let config = self.replica_config(replica, outside);
@@ -265,7 +265,7 @@ impl Turn {
         self.effects.records.push(&record);
         self.effects.must_sync = true;
         self.forgotten.push(replica);
-        let mut state = Keyspace::new(self.config.hash_seed);
+        let mut state = ShardState::new(self.config.hash_seed);
         outside.write_keyspace(|keyspace| std::mem::swap(keyspace, &mut state));
         out.replaced.push(state);
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::{Moment, NodeId, ReplicaId};
-use keyspace::{Discarded, Keyspace, Notice};
+use keyspace::{Discarded, Notice, ShardState};
 use meta::ClusterMap;
 use shard::{
     ChangeOutcome, ChangeRefused, Job, MessageError, Priority, Response, Ticket, WantedEntries,
@@ -35,7 +35,7 @@ pub struct Outputs {
     /// What is best dropped on another thread.
     pub discarded: Vec<Discarded>,
     /// States that others have replaced, best dropped on another thread too.
-    pub replaced: Vec<Keyspace>,
+    pub replaced: Vec<ShardState>,
     /// Answers to [`Order::Change`](crate::Order::Change).
     pub changes: Vec<(Ticket, ChangeOutcome)>,
     /// The map after this turn, if it is another one than before.
@@ -94,9 +94,9 @@ pub trait Outside {
     /// The log can no longer be written: nothing may be acknowledged from now on.
     fn fail(&mut self, failure: &WalError);
     /// Runs `work` on the shard's keyspace, and nothing else at the same time.
-    fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut Keyspace) -> R) -> R;
+    fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut ShardState) -> R) -> R;
     /// As [`Outside::write_keyspace`]. If `work` returns a job, other threads must not see the keyspace until that is done.
-    fn apply(&mut self, work: impl FnOnce(&mut Keyspace) -> Option<Job>) -> Option<Job> {
+    fn apply(&mut self, work: impl FnOnce(&mut ShardState) -> Option<Job>) -> Option<Job> {
         self.write_keyspace(work)
     }
     /// Whether a snapshot waits for the keyspace. A turn comes when it no longer does.
@@ -108,7 +108,7 @@ pub trait Outside {
         Interest::default()
     }
     /// Runs `work` on the shard's keyspace.
-    fn read_keyspace<R>(&mut self, work: impl FnOnce(&Keyspace) -> R) -> R;
+    fn read_keyspace<R>(&mut self, work: impl FnOnce(&ShardState) -> R) -> R;
 }
 
 /// The time of a turn, asked for when it is needed first.

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use base::{Db, Moment, NodeId, Slot, Timestamp};
 use commands::blocking::{Probe, READY_IN_GROUP, TAKE, Wait};
-use keyspace::{Classes, Keyspace, Kind};
+use keyspace::{Classes, Kind, ShardState};
 use shard::{Commands, Origin, Request, Ticket};
 
 use self::reservations::Reservations;
@@ -117,9 +117,9 @@ impl State {
 }
 
 /// Whether the key's slot belongs to another shard, or may already.
-fn has_left(keyspace: &Keyspace, key: &[u8]) -> bool {
-    let mut leaving = keyspace.locks().leaving();
-    keyspace.checks_owners() && !keyspace.is_for(key)
+fn has_left(keyspace: &ShardState, key: &[u8]) -> bool {
+    let mut leaving = keyspace.locks.leaving();
+    keyspace.slots.checks_owners() && !keyspace.slots.is_for(key)
         || leaving.any(|(range, _)| range.contains(Slot::of_key(key)))
 }
 
@@ -171,7 +171,7 @@ impl Waits {
         request: Request,
         guest: Option<Origin>,
         has_waited: bool,
-        keyspace: &Keyspace,
+        keyspace: &ShardState,
         now: Timestamp,
     ) -> Option<Request> {
         let Request { ticket, commands } = request;
@@ -273,7 +273,7 @@ impl Waits {
     }
 
     /// Calls those for whom there is something. Gives those whose nodes are to be asked.
-    pub(super) fn call(&mut self, keyspace: &Keyspace, now: Moment) -> Vec<Origin> {
+    pub(super) fn call(&mut self, keyspace: &ShardState, now: Moment) -> Vec<Origin> {
         let mut asked = Vec::new();
         let mut touched = std::mem::take(&mut self.touched);
         if touched.len() > 1 {
@@ -295,7 +295,7 @@ impl Waits {
     fn call_at(
         &mut self,
         key: &Key,
-        keyspace: &Keyspace,
+        keyspace: &ShardState,
         now: Moment,
         asked: &mut Vec<Origin>,
     ) -> bool {
@@ -304,7 +304,7 @@ impl Waits {
         };
         let kind = keyspace.entry(key.0, &key.1).map(|entry| entry.kind());
         // Then all are called, and their tries halt.
-        let has_left = keyspace.checks_owners() && !keyspace.is_for(&key.1);
+        let has_left = keyspace.slots.checks_owners() && !keyspace.slots.is_for(&key.1);
         if kind.is_none() && !has_left && !self.kinds.contains_key(&Kind::Stream) {
             return false;
         }

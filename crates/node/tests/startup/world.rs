@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ClusterId, Db, Incarnation, Lineage, NodeId, ReplicaId, ShardId, Timestamp};
-use keyspace::{Expiry, Keyspace};
+use keyspace::{Expiry, ShardState};
 use meta::{ClusterMap, Founder, Member, Membership, Role};
 use node::startup::{self, Dirs, OpenError, Recovered};
 use shard::SnapshotMeta;
@@ -147,7 +147,7 @@ impl World {
             membership: Membership::new([sole, other]),
             map: None,
         };
-        let mut keyspace = Keyspace::new(3);
+        let mut keyspace = ShardState::new(3);
         let value = id.index.to_string();
         keyspace.set(Db::default(), b"at", value.as_bytes(), Expiry::Clear);
         let mut bytes = Vec::new();
@@ -188,7 +188,7 @@ pub(crate) fn replicas(recovered: &Recovered<MemDisk>) -> Vec<(u32, u64, Option<
 }
 
 /// What [`World::snapshot`] stored.
-pub(crate) fn stored(keyspace: &Keyspace) -> Option<String> {
+pub(crate) fn stored(keyspace: &ShardState) -> Option<String> {
     let entry = keyspace.get(Db::default(), b"at", Timestamp::ZERO)?;
     Some(String::from_utf8(entry.string().unwrap().to_vec()).unwrap())
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Db, NodeId, ReplicaId, ShardId, Timestamp};
-use keyspace::{Expiry, Keyspace, SnapshotLoader};
+use keyspace::{Expiry, ShardState, SnapshotLoader};
 use meta::Membership;
 use node::transfer::{Kind, Letter, Received, Receiver, Sender, Settings, Wanted};
 use shard::SnapshotMeta;
@@ -50,8 +50,8 @@ pub(crate) fn local(id: SnapshotId) -> SnapshotId {
 }
 
 /// So many keys, with values that differ from one seed to the next.
-pub(crate) fn content(keys: u32, seed: u64) -> Keyspace {
-    let mut keyspace = Keyspace::new(seed);
+pub(crate) fn content(keys: u32, seed: u64) -> ShardState {
+    let mut keyspace = ShardState::new(seed);
     keyspace.set_stamp(Timestamp::from_millis(seed));
     for key in 0..keys {
         let value = format!("{seed} {key} ").repeat(60);
@@ -66,7 +66,7 @@ pub(crate) fn content(keys: u32, seed: u64) -> Keyspace {
     keyspace
 }
 
-pub(crate) fn encoded(id: SnapshotId, keyspace: &mut Keyspace) -> Vec<u8> {
+pub(crate) fn encoded(id: SnapshotId, keyspace: &mut ShardState) -> Vec<u8> {
     let mut bytes = Vec::new();
     head(id).encode(&mut bytes);
     keyspace.begin_snapshot();
@@ -74,7 +74,7 @@ pub(crate) fn encoded(id: SnapshotId, keyspace: &mut Keyspace) -> Vec<u8> {
     bytes
 }
 
-pub(crate) fn entries(keyspace: &Keyspace) -> Vec<(Vec<u8>, Vec<u8>)> {
+pub(crate) fn entries(keyspace: &ShardState) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut all = Vec::new();
     keyspace.for_each(Db::default(), Timestamp::ZERO, &mut |entry| {
         all.push((entry.key().to_vec(), entry.string().unwrap().to_vec()));
@@ -131,7 +131,7 @@ impl World {
     }
 
     /// The sender's replica has made a snapshot.
-    pub(crate) fn make(&self, id: SnapshotId, keyspace: &mut Keyspace) {
+    pub(crate) fn make(&self, id: SnapshotId, keyspace: &mut ShardState) {
         let bytes = encoded(id, keyspace);
         let mut writer = self.sender_files.create(id).unwrap();
         writer.write(&bytes).unwrap();
@@ -261,7 +261,7 @@ impl World {
 }
 
 /// What came, which must be that snapshot with that content.
-pub(crate) fn expect_loaded(received: Received, expected: SnapshotId, keyspace: &Keyspace) {
+pub(crate) fn expect_loaded(received: Received, expected: SnapshotId, keyspace: &ShardState) {
     match received {
         Received::Loaded {
             id,

@@ -217,7 +217,7 @@ fn users_are_what_the_settings_say() {
     users.follow(&Settings::default(), Some(hash));
     assert!(!users.default_user().is_open());
     assert!(users.default_user().accepts(b"passwd4"));
-    let mut keyspace = keyspace::Keyspace::new(1);
+    let mut keyspace = keyspace::ShardState::new(1);
     let mut keep = |name: &str, rules: Option<&[u8]>| {
         keyspace
             .change_settings(&[(&setting_of(name), rules)])

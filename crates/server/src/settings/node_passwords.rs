@@ -165,7 +165,7 @@ mod tests {
             (b'a', "bba", b'a', None),
             (b'a', "bb-", b'b', Some("2")),
         ] {
-            let mut keyspace = keyspace::Keyspace::new(1);
+            let mut keyspace = keyspace::ShardState::new(1);
             let text = password(stored).map(|password| password.text());
             let stored = [(HASH, text.as_deref().map(str::as_bytes))];
             keyspace.change_settings(&stored).unwrap();

@@ -38,16 +38,16 @@ fn multi(calls: &str) -> Commands {
 
 struct Replicas {
     format: Format,
-    leader: Keyspace,
-    follower: Keyspace,
+    leader: ShardState,
+    follower: ShardState,
 }
 
 impl Replicas {
     fn new(format: Format, calls: &str) -> Replicas {
         let mut replicas = Replicas {
             format,
-            leader: Keyspace::new(1),
-            follower: Keyspace::new(1),
+            leader: ShardState::new(1),
+            follower: ShardState::new(1),
         };
         replicas.apply(pipeline(calls));
         replicas
@@ -239,6 +239,6 @@ fn a_script_whose_reply_is_too_large_removes_nothing() {
 fn a_worker_runs_the_reads_behind_a_script() {
     let reads = pipeline("eval_ro return~1 0;exists key;eval_ro return~2 0;");
     let now = Timestamp::from_millis(1);
-    let replies = read_all(&reads, &Keyspace::new(1), now, 0, &mut { UNLIMITED });
+    let replies = read_all(&reads, &ShardState::new(1), now, 0, &mut { UNLIMITED });
     assert_eq!(replies, Some([1, 0, 2].map(Reply::Integer).into()));
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::{Moment, Timestamp};
 use commands::cross::Outcome;
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use raft::ReadState;
 
 use super::{Shard, is_sole_voter};
@@ -82,7 +82,7 @@ impl Shard {
     pub fn answer_reads(
         &mut self,
         now: Moment,
-        keyspace: &Keyspace,
+        keyspace: &ShardState,
         random: u64,
         short_bytes: usize,
         effects: &mut Effects,
@@ -133,7 +133,7 @@ impl Shard {
     }
 
     /// Answers the waits for locks that are over. Their replies are only hints, so they need no lease.
-    fn wake_parked(&mut self, keyspace: &Keyspace, wall: Timestamp, effects: &mut Effects) {
+    fn wake_parked(&mut self, keyspace: &ShardState, wall: Timestamp, effects: &mut Effects) {
         for (request, until) in std::mem::take(&mut self.reads.parked) {
             let replies = read_all(&request.commands, keyspace, wall, 0, &mut { usize::MAX });
             match replies.filter(|replies| !Outcome::is_pending(replies) || self.now >= until) {
@@ -150,7 +150,7 @@ impl Shard {
     /// may be looked at in one go, `bytes`, or one read: writes have their turn in between.
     pub fn take_long_reads(
         &mut self,
-        keyspace: &Keyspace,
+        keyspace: &ShardState,
         random: u64,
         bytes: usize,
     ) -> Option<LongReads> {

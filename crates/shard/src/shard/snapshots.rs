@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId};
-use keyspace::Keyspace;
+use keyspace::{Keyspace, ShardState};
 use meta::ClusterMap;
 use raft::eraftpb::{Message, MessageType};
 use raft::{SnapshotStatus, StateRole, Storage};
@@ -61,7 +61,7 @@ pub(super) struct Snapshots {
 struct Installing {
     meta: SnapshotMeta,
     bytes: u64,
-    keyspace: Box<Keyspace>,
+    keyspace: Box<ShardState>,
 }
 
 impl Snapshots {
@@ -111,7 +111,7 @@ impl Shard {
         now: Duration,
         meta: SnapshotMeta,
         bytes: u64,
-        keyspace: Box<Keyspace>,
+        keyspace: Box<ShardState>,
         effects: &mut Effects,
     ) -> bool {
         self.now = now;
@@ -214,7 +214,7 @@ impl Shard {
             return;
         };
         std::mem::swap(keyspace, &mut installing.keyspace);
-        keyspace.want_notices(installing.keyspace.wanted_notices());
+        keyspace.events.want(installing.keyspace.events.wanted());
         tell_all_changed(installing.meta.index, keyspace, effects);
         effects.replaced = Some(installing.keyspace);
         let meta = installing.meta;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::MemberChange;
 
-fn settle(shard: &mut Shard, keyspace: &mut Keyspace) {
+fn settle(shard: &mut Shard, keyspace: &mut ShardState) {
     let mut effects = Effects::default();
     shard.advance(&mut effects);
     shard.persisted(effects.mark.take().expect("an entry is to be written"));
@@ -33,7 +33,7 @@ fn sole_leader() -> Shard {
 #[test]
 fn a_new_term_reads_nothing_before_its_first_entry_is_applied() {
     let mut shard = sole_leader();
-    let mut keyspace = Keyspace::new(0);
+    let mut keyspace = ShardState::new(0);
     settle(&mut shard, &mut keyspace);
     assert_eq!(shard.lease_until(), Duration::MAX);
     let term = shard.term();
@@ -47,7 +47,7 @@ fn a_new_term_reads_nothing_before_its_first_entry_is_applied() {
 #[test]
 fn a_leader_that_is_removed_leads_no_more() {
     let mut shard = sole_leader();
-    let mut keyspace = Keyspace::new(0);
+    let mut keyspace = ShardState::new(0);
     settle(&mut shard, &mut keyspace);
     let (replica, node) = (ReplicaId(2), NodeId(2));
     shard.apply_members(MemberChange::AddLearner { replica, node });

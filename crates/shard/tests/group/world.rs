@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base::{ClusterId, Db, Incarnation, Lineage, Moment, NodeId, ReplicaId, ShardId, Timestamp};
 use commands::{Reply, SHORT_BYTES};
-use keyspace::{Keyspace, SnapshotLoader};
+use keyspace::{ShardState, SnapshotLoader};
 use meta::{ClusterMap, Founder, Membership};
 use shard::{
     Commands, Config, Effects, Mark, Recovery, Refusal, Request, Response, Shard, SnapshotMeta,
@@ -22,7 +22,7 @@ const STEP: Duration = Duration::from_millis(10);
 
 pub(crate) struct Replica {
     pub(crate) shard: Shard,
-    pub(crate) keyspace: Keyspace,
+    pub(crate) keyspace: ShardState,
     pub(crate) effects: Effects,
     /// Records that are durable.
     log: Vec<u8>,
@@ -92,7 +92,7 @@ impl World {
         };
         for member in members.members() {
             let meta = SnapshotMeta::founding(members.clone(), Some(map.clone()));
-            let keyspace = bytes_of(&mut Keyspace::new(5));
+            let keyspace = bytes_of(&mut ShardState::new(5));
             world.start(member.replica.0, (meta, keyspace), Vec::new());
         }
         world
@@ -133,7 +133,7 @@ impl World {
         &mut self,
         id: u64,
         shard: Shard,
-        keyspace: Keyspace,
+        keyspace: ShardState,
         snapshot: (SnapshotMeta, Vec<u8>),
         log: Vec<u8>,
     ) {
@@ -162,7 +162,7 @@ impl World {
             membership: Membership::default(),
             map: None,
         };
-        let keyspace = bytes_of(&mut Keyspace::new(5));
+        let keyspace = bytes_of(&mut ShardState::new(5));
         self.insert(id, shard, load(&keyspace), (nothing, keyspace), Vec::new());
     }
 
@@ -425,14 +425,14 @@ pub(crate) fn request(ticket: u64, call: &[&str]) -> Request {
     }
 }
 
-pub(crate) fn bytes_of(keyspace: &mut Keyspace) -> Vec<u8> {
+pub(crate) fn bytes_of(keyspace: &mut ShardState) -> Vec<u8> {
     let mut bytes = Vec::new();
     keyspace.begin_snapshot();
     while !keyspace.snapshot_step(usize::MAX, &mut bytes) {}
     bytes
 }
 
-fn load(bytes: &[u8]) -> Keyspace {
+fn load(bytes: &[u8]) -> ShardState {
     let mut loader = SnapshotLoader::new();
     loader.feed(bytes).unwrap();
     loader.finish().unwrap()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::{Moment, NodeId, ReplicaId, ShardId, Timestamp};
-use keyspace::{Keyspace, SnapshotLoader};
+use keyspace::{ShardState, SnapshotLoader};
 use meta::{Member, Membership, Role};
 use shard::{
     Commands, Config, Effects, Mark, Recovery, RecoveryError, Replayed, Request, Response, Shard,
@@ -18,7 +18,7 @@ const HASH_SEED: u64 = 11;
 /// A shard, its keyspace and its disk.
 pub(crate) struct Driver {
     pub(crate) shard: Shard,
-    pub(crate) keyspace: Keyspace,
+    pub(crate) keyspace: ShardState,
     pub(crate) disk: Disk,
     pub(crate) effects: Effects,
     /// What the last start replayed.
@@ -63,7 +63,7 @@ impl Disk {
             history: Vec::new(),
             snapshot: Snapshot {
                 meta: SnapshotMeta::founding(members(voters), None),
-                keyspace: bytes_of(&mut Keyspace::new(HASH_SEED)),
+                keyspace: bytes_of(&mut ShardState::new(HASH_SEED)),
             },
         }
     }
@@ -345,14 +345,14 @@ pub(crate) fn request(ticket: u64, calls: &[&[&str]]) -> Request {
 }
 
 /// The keyspace as a snapshot has it.
-pub(crate) fn bytes_of(keyspace: &mut Keyspace) -> Vec<u8> {
+pub(crate) fn bytes_of(keyspace: &mut ShardState) -> Vec<u8> {
     let mut bytes = Vec::new();
     keyspace.begin_snapshot();
     while !keyspace.snapshot_step(usize::MAX, &mut bytes) {}
     bytes
 }
 
-fn load(bytes: &[u8]) -> Keyspace {
+fn load(bytes: &[u8]) -> ShardState {
     let mut loader = SnapshotLoader::new();
     loader.feed(bytes).unwrap();
     loader.finish().unwrap()

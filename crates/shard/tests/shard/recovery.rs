@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::Timestamp;
 use commands::log::BatchHeader;
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::{Recovery, RecoveryError, Replayed, Shard, SnapshotMeta};
 use wal::Body;
 
@@ -20,7 +20,7 @@ fn at(term: u64, index: u64, voters: &[u64]) -> Recovery {
         membership: members(voters),
         map: None,
     };
-    Recovery::new(config(), &meta, Keyspace::new(1))
+    Recovery::new(config(), &meta, ShardState::new(1))
 }
 
 /// An entry that holds a stamp alone.

@@ -475,7 +475,7 @@ fn scanned<'r>(pages: &'r [Reply<'_>]) -> Option<(BTreeSet<&'r [u8]>, bool)> {
 }
 
 fn compare_states(model: &Model, replayed: &Replayed) -> Result<(), Violation> {
-    let stamps = replayed.keyspaces.iter().map(keyspace::Keyspace::stamp);
+    let stamps = replayed.keyspaces.iter().map(|state| state.stamp());
     let now = stamps.max().unwrap_or_default();
     let shards = replayed.keyspaces.iter();
     let found: Content = shards

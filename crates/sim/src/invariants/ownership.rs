@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use base::{Db, ShardId, Slot, SlotMap, SlotRange, Timestamp};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::Shard;
 
 use super::{Invariant, Violation, violated};
@@ -30,8 +30,12 @@ struct Latest {
 
 impl Ownership {
     /// A replica has taken a turn.
-    pub(super) fn turned(&mut self, replica: &Shard, keyspace: &Keyspace) -> Result<(), Violation> {
-        let (shard, slots) = (replica.id(), keyspace.slot_map());
+    pub(super) fn turned(
+        &mut self,
+        replica: &Shard,
+        keyspace: &ShardState,
+    ) -> Result<(), Violation> {
+        let (shard, slots) = (replica.id(), keyspace.slots.map());
         let position = (replica.applied_term(), replica.applied(), slots.epoch());
         let known = self.shards.get(&shard);
         // A replica that has applied nothing may still wait for its snapshot.
@@ -41,7 +45,7 @@ impl Ownership {
         let latest = Latest {
             position,
             slots: slots.clone(),
-            leaving: keyspace.locks().leaving().map(|(range, _)| range).collect(),
+            leaving: keyspace.locks.leaving().map(|(range, _)| range).collect(),
         };
         let has_changed =
             known.is_none_or(|it| it.slots != latest.slots || it.leaving != latest.leaving);
@@ -90,11 +94,11 @@ impl Ownership {
     }
 }
 
-fn check_keys(shard: ShardId, keyspace: &Keyspace) -> Result<(), Violation> {
+fn check_keys(shard: ShardId, keyspace: &ShardState) -> Result<(), Violation> {
     let mut stray = None;
-    for db in Db::all().filter(|db| !keyspace.is_whole() && keyspace.len(*db) > 0) {
+    for db in Db::all().filter(|db| !keyspace.slots.is_whole() && keyspace.len(*db) > 0) {
         keyspace.for_each(db, Timestamp::ZERO, &mut |entry| {
-            if !keyspace.is_for(entry.key()) {
+            if !keyspace.slots.is_for(entry.key()) {
                 stray = Some(String::from_utf8_lossy(entry.key()).into_owned());
             }
         });

@@ -11,7 +11,7 @@ use commands::log::{BatchHeader, decode};
 use commands::transaction::{EXEC, ReadBudget, run_sliced};
 use commands::watch::with_slice;
 use commands::{Reply, WriteContext, apply};
-use keyspace::{Keyspace, TransactionId};
+use keyspace::{ShardState, TransactionId};
 use node::startup::empty_keyspace;
 use shard::batch_of;
 
@@ -59,7 +59,7 @@ pub(super) struct Executed {
 pub(super) struct Replayed {
     /// The writes of all shards, in the order in which they were first applied.
     pub(super) executed: Vec<Executed>,
-    pub(super) keyspaces: Vec<Keyspace>,
+    pub(super) keyspaces: Vec<ShardState>,
 }
 
 /// `hash_seed` is that of the cluster.
@@ -70,8 +70,8 @@ pub(super) fn replay(
 ) -> Result<Replayed, Violation> {
     let mut all = Replayed::default();
     for shard in machine.shards() {
-        let mut keyspace = Keyspace::new(hash_seed);
-        keyspace.set_share(shard, shards);
+        let mut keyspace = ShardState::new(hash_seed);
+        keyspace.slots.set_initial(shard, shards);
         let mut last = 0;
         for (index, entry) in machine.entries_of(shard) {
             // A resize has added the shard, or reused its id.
@@ -99,7 +99,7 @@ pub(super) fn replay(
 }
 
 fn apply_batch(
-    keyspace: &mut Keyspace,
+    keyspace: &mut ShardState,
     mut batch: &[u8],
     (index, progress): (u64, usize),
     all: &mut Vec<Executed>,
@@ -108,7 +108,7 @@ fn apply_batch(
     keyspace.set_stamp(header.stamp);
     keyspace.set_format(header.format);
     let (mut guard, mut args) = (Guard::default(), Vec::new());
-    let (shard, mut has_slow_script) = (keyspace.shard(), false);
+    let (shard, mut has_slow_script) = (keyspace.slots.shard(), false);
     let mut note = |db, args: &[&[u8]], reply, transaction, time| {
         if args[0].starts_with(b"slots-") {
             return;
@@ -138,7 +138,7 @@ fn apply_batch(
         }
         let is_step = command.id == DECIDE.id || command.id == COMMIT.id;
         let id = is_step.then(|| protocol::ids(args[1]).next()).flatten();
-        let staged = id.and_then(|id| Some(keyspace.locks().holder(id)?.staged.clone()));
+        let staged = id.and_then(|id| Some(keyspace.locks.holder(id)?.staged.clone()));
         let (stamp, seed) = (keyspace.stamp(), header.seed_at(position));
         let (context, slice) = (WriteContext { db, stamp, seed }, header.slice_steps);
         let reply = if command.id == EXEC.id {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base::{Db, ShardId, Timestamp};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::Shard;
 
 use super::log_matching::fingerprint;
@@ -89,7 +89,7 @@ impl StateMachine {
         log: &ReplicaLog,
         before: u64,
         shard: &Shard,
-        keyspace: &Keyspace,
+        keyspace: &ShardState,
     ) -> Result<(), Violation> {
         let committed = self.shards.entry(key.shard).or_default();
         let upto = shard.applied();
@@ -181,7 +181,7 @@ impl StateMachine {
 }
 
 /// A number that two equal states share, and others almost never.
-pub fn digest(keyspace: &Keyspace) -> u64 {
+pub fn digest(keyspace: &ShardState) -> u64 {
     let mut digest = keyspace.stamp().millis();
     let mut mix = |value: u64| {
         digest = (digest ^ value)
@@ -191,14 +191,15 @@ pub fn digest(keyspace: &Keyspace) -> u64 {
     let mut settings = Vec::new();
     keyspace.settings().encode(&mut settings);
     mix(fingerprint(&settings));
-    mix(keyspace.libraries_generation());
+    mix(keyspace.scripts.generation());
     keyspace
+        .scripts
         .libraries()
         .values()
         .for_each(|source| mix(fingerprint(source)));
     mix(u64::from(keyspace.is_full()));
-    mix(keyspace.slot_map().epoch() ^ (keyspace.staged_bytes() as u64) << 32);
-    let locks = keyspace.locks();
+    mix(keyspace.slots.map().epoch() ^ (keyspace.staging.bytes() as u64) << 32);
+    let locks = &keyspace.locks;
     mix(locks.epoch);
     if let Some(limit) = locks.limit {
         mix(limit.number << 16 | u64::from(limit.shards));

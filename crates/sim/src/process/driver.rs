@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::{ReplicaId, ShardId};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use node::dispatch::{Driver, Storage};
 use node::transfer::{Input, Making};
 use node::wire::Parcel;
@@ -82,7 +82,7 @@ impl Driver for SimDriver<'_> {
                 && self.scene.has(Planted::SnapshotWithoutContent)
             {
                 let stamp = keyspace.stamp();
-                **keyspace = Keyspace::new(0);
+                **keyspace = ShardState::new(0);
                 keyspace.set_stamp(stamp);
             }
             if self.scene.has(Planted::LocksNotInSnapshot) {
@@ -127,7 +127,7 @@ impl Storage for SimDriver<'_> {
     fn between_turns<R>(
         &mut self,
         shard: ShardId,
-        work: impl FnOnce(Option<&Shard>, &mut Keyspace) -> R,
+        work: impl FnOnce(Option<&Shard>, &mut ShardState) -> R,
     ) -> R {
         let host = self.process.host(shard);
         work(host.turn.shard(), &mut host.keyspace)
@@ -136,7 +136,7 @@ impl Storage for SimDriver<'_> {
     fn with_keyspace<R>(
         &mut self,
         shard: ShardId,
-        work: impl FnOnce(&mut Keyspace, Duration) -> R,
+        work: impl FnOnce(&mut ShardState, Duration) -> R,
     ) -> R {
         work(&mut self.process.host(shard).keyspace, Duration::ZERO)
     }

@@ -125,7 +125,7 @@ impl Process {
         }
         let hosts = self.shards.iter();
         let positions: Positions = hosts
-            .map(|(shard, it)| (*shard, it.keyspace.position()))
+            .map(|(shard, it)| (*shard, it.keyspace.position))
             .collect();
         match connection.is_reading {
             true => self.set_positions(&connection.read_from),
@@ -136,7 +136,7 @@ impl Process {
 
     pub(super) fn set_positions(&mut self, positions: &Positions) {
         for &(shard, position) in positions {
-            self.host(shard).keyspace.set_position(position);
+            self.host(shard).keyspace.position = position;
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::{Moment, Rng};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use node::{LogNumber, Outside};
 use shard::{Job, Priority};
 use wal::WalError;
@@ -21,7 +21,7 @@ pub(super) struct SimOutside<'t> {
     /// It will be, in its next read.
     pub(super) pause_in_read: Option<Duration>,
     pub(super) log: &'t mut NodeLog,
-    pub(super) keyspace: &'t mut Keyspace,
+    pub(super) keyspace: &'t mut ShardState,
     /// A job is applying an entry to it.
     pub(super) is_lent: bool,
     pub(super) chance: &'t mut Rng,
@@ -72,18 +72,18 @@ impl Outside for SimOutside<'_> {
         self.log.fail(failure);
     }
 
-    fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut Keyspace) -> R) -> R {
+    fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut ShardState) -> R) -> R {
         assert!(!self.is_lent, "a turn uses the keyspace of a job");
         work(self.keyspace)
     }
 
-    fn apply(&mut self, work: impl FnOnce(&mut Keyspace) -> Option<Job>) -> Option<Job> {
+    fn apply(&mut self, work: impl FnOnce(&mut ShardState) -> Option<Job>) -> Option<Job> {
         let job = self.write_keyspace(work);
         self.is_lent = job.is_some();
         job
     }
 
-    fn read_keyspace<R>(&mut self, work: impl FnOnce(&Keyspace) -> R) -> R {
+    fn read_keyspace<R>(&mut self, work: impl FnOnce(&ShardState) -> R) -> R {
         assert!(!self.is_lent, "a turn uses the keyspace of a job");
         let result = work(self.keyspace);
         self.paused += self.pause_in_read.take().unwrap_or_default();

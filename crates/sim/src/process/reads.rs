@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base::{Clock, Format, NodeId, Rng, ShardId, SlotMap, Timestamp};
 use coordinator::{Freshness, Replicas, View};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 
 use super::Process;
 use crate::clock::MachineClock;
@@ -56,7 +56,7 @@ impl<'p> Local<'p> {
 
 impl Replicas for Local<'_> {
     type Guard<'r>
-        = &'r Keyspace
+        = &'r ShardState
     where
         Self: 'r;
     type Clock = ReadClock;
@@ -132,7 +132,7 @@ impl Replicas for Local<'_> {
 
 impl Process {
     /// The keyspace of a shard, unless a worker is applying entries to it.
-    pub(super) fn keyspace(&self, shard: ShardId) -> Option<&Keyspace> {
+    pub(super) fn keyspace(&self, shard: ShardId) -> Option<&ShardState> {
         let host = self.shards.get(&shard)?;
         (!host.turn.is_applying()).then_some(&host.keyspace)
     }

@@ -8,7 +8,7 @@ use commands::cross::mark::MARK;
 use commands::cross::protocol::HOLDING;
 use commands::{Handler, ReadContext, Reply, log};
 use coordinator::{Freshness, Replicas};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::{Commands, Refusal, Request, Response, Ticket};
 
 use super::reads::Local;
@@ -51,7 +51,9 @@ impl Process {
         }
         if scene.has(Planted::ReadAtFormerOwner)
             && command.spec.name == "get"
-            && self.keyspace(shard).is_some_and(|it| !it.is_for(args[1]))
+            && self
+                .keyspace(shard)
+                .is_some_and(|it| !it.slots.is_for(args[1]))
         {
             self.respond(forged(request.ticket, Reply::Null), scene);
             return false;
@@ -173,9 +175,9 @@ fn forged(ticket: Ticket, reply: Reply<'static>) -> Response {
 }
 
 /// For planted bugs: releases all locks, and drops the staged commands.
-pub(super) fn lose_locks(keyspace: &mut Keyspace) {
-    let ids: Vec<_> = keyspace.locks().holders().map(|holder| holder.id).collect();
+pub(super) fn lose_locks(keyspace: &mut ShardState) {
+    let ids: Vec<_> = keyspace.locks.holders().map(|holder| holder.id).collect();
     for id in ids {
-        keyspace.locks_mut().remove(id);
+        keyspace.unlock(id);
     }
 }

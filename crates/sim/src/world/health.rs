@@ -151,14 +151,14 @@ impl World {
             if *settings.get_or_insert(version) != version {
                 return Some(format!("shard {} lacks settings", shard.0));
             }
-            if *libraries.get_or_insert(state.libraries()) != state.libraries() {
+            if *libraries.get_or_insert(state.scripts.libraries()) != state.scripts.libraries() {
                 return Some(format!(
                     "shard {} has other function libraries than shard 0",
                     shard.0
                 ));
             }
-            if !state.locks().is_empty() || !state.locks().decisions.is_empty() {
-                return Some(format!("shard {} keeps {:?}", shard.0, state.locks()));
+            if !state.locks.is_empty() || !state.locks.decisions.is_empty() {
+                return Some(format!("shard {} keeps {:?}", shard.0, state.locks));
             }
             let (applied, digest) = (leader.applied(), state_digest(state));
             if applied != leader.last_index() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base::{Format, NodeId, ShardId, SlotMap};
 use commands::cross::runs_script;
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use meta::{ClusterMap, Work};
 use shard::{Priority, Shard};
 
@@ -135,7 +135,7 @@ impl World {
             .collect();
         let mut found = Vec::new();
         for (shard, (_, keyspace)) in newest {
-            let mut homes = keyspace.locks().holders().map(|holder| holder.id.home);
+            let mut homes = keyspace.locks.holders().map(|holder| holder.id.home);
             let is_locked = homes.any(|home| own.get(&home) == Some(&Shortage::Reads));
             let worst = own
                 .get(&shard)
@@ -144,9 +144,9 @@ impl World {
             let Some(shortage) = worst else { continue };
             let cached = self.sites.iter().filter_map(|site| {
                 let slots = site.process.as_ref()?.slot_map();
-                (slots != *keyspace.slot_map()).then_some((slots, Some(site.machine)))
+                (slots != *keyspace.slots.map()).then_some((slots, Some(site.machine)))
             });
-            let maps = cached.chain([(keyspace.slot_map().clone(), None)]);
+            let maps = cached.chain([(keyspace.slots.map().clone(), None)]);
             found.extend(maps.map(|(slots, cached_by)| Period {
                 shard,
                 shortage,
@@ -215,7 +215,7 @@ impl World {
     }
 
     /// The leader of each shard, or else the replica with the highest term and the longest log.
-    fn newest_replicas(&self) -> BTreeMap<ShardId, (&Shard, &Keyspace)> {
+    fn newest_replicas(&self) -> BTreeMap<ShardId, (&Shard, &ShardState)> {
         let processes = self.sites.iter().filter_map(|site| site.process.as_ref());
         let mut all: Vec<_> = processes.flat_map(Process::replicas).collect();
         all.sort_by_key(|(it, _)| (it.term(), it.is_leader(), it.last_index()));

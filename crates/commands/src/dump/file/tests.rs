@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::io::Cursor;
 
 use base::{Db, Format};
-use keyspace::{Absent, Idmp, Keyspace, StreamId, View};
+use keyspace::{Absent, Idmp, ShardState, StreamId, View};
 use rdb::{File, Part};
 
 use super::*;
@@ -16,7 +16,7 @@ fn payload(value: View<'_>) -> Vec<u8> {
     crate::dump::writing::payload(value, Format::V2, Timestamp::ZERO)
 }
 
-fn run(keyspace: &mut Keyspace, call: &str) {
+fn run(keyspace: &mut ShardState, call: &str) {
     let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
     let context = WriteContext {
         db: Db::default(),
@@ -27,7 +27,7 @@ fn run(keyspace: &mut Keyspace, call: &str) {
     assert!(!matches!(reply, Reply::Error(_)), "{call}: {reply:?}");
 }
 
-fn add_every_type(keyspace: &mut Keyspace, len: usize) {
+fn add_every_type(keyspace: &mut ShardState, len: usize) {
     for n in 1..=len {
         for call in [
             format!("rpush list{len} {n:040}"),
@@ -93,7 +93,7 @@ fn transcode(snapshot: &[u8]) -> io::Result<Content> {
             .any(|name| entry.key.starts_with(name.as_bytes()))
         {
             // A keyspace with the source's seed puts the members in the source's order.
-            let (mut copy, db) = (Keyspace::new(7), Db::default());
+            let (mut copy, db) = (ShardState::new(7), Db::default());
             assert!(
                 put(
                     &mut copy,
@@ -119,7 +119,7 @@ fn transcode(snapshot: &[u8]) -> io::Result<Content> {
 
 #[test]
 fn the_file_holds_what_dump_gave_when_the_snapshot_began() {
-    let mut keyspace = Keyspace::new(7);
+    let mut keyspace = ShardState::new(7);
     // Packed, in one slice, and in several.
     for len in [3, 600, 3000] {
         add_every_type(&mut keyspace, len);
@@ -150,7 +150,7 @@ fn the_file_holds_what_dump_gave_when_the_snapshot_began() {
 
 #[test]
 fn a_truncated_or_damaged_snapshot_is_an_error() {
-    let (mut keyspace, mut snapshot) = (Keyspace::new(7), Vec::new());
+    let (mut keyspace, mut snapshot) = (ShardState::new(7), Vec::new());
     add_every_type(&mut keyspace, 2);
     keyspace.begin_snapshot();
     while !keyspace.snapshot_step(1 << 20, &mut snapshot) {}

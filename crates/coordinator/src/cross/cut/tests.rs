@@ -6,7 +6,7 @@ use std::task::{self, Poll, Waker};
 use base::{Db, SlotMap};
 use commands::cross::protocol::RESOLVE;
 use commands::{Handler, ReadContext, WriteContext};
-use keyspace::{Expiry, Holder, Keyspace, Settings};
+use keyspace::{Expiry, Holder, Settings, ShardState};
 use shard::{Commands, Response, Ticket};
 
 use super::*;
@@ -20,7 +20,7 @@ const OTHER: TransactionId = TransactionId {
 
 /// Shards without logs, which answer at once.
 struct Cluster {
-    shards: RefCell<Vec<Keyspace>>,
+    shards: RefCell<Vec<ShardState>>,
     routing: RefCell<SlotMap>,
     /// The shard that refuses writes.
     full: Cell<Option<ShardId>>,
@@ -32,8 +32,8 @@ struct Cluster {
 impl Cluster {
     fn new() -> Cluster {
         let shards = (0..SHARDS).map(|shard| {
-            let mut keyspace = Keyspace::new(1);
-            keyspace.set_share(ShardId(shard), SHARDS);
+            let mut keyspace = ShardState::new(1);
+            keyspace.slots.set_initial(ShardId(shard), SHARDS);
             keyspace
         });
         Cluster {
@@ -52,7 +52,7 @@ impl Cluster {
     fn prepare(&self, shard: usize) {
         let mut claim = Claim::default();
         claim.add(Some(b"key"), Mode::Exclusive);
-        self.shards.borrow_mut()[shard].locks_mut().insert(Holder {
+        self.shards.borrow_mut()[shard].lock(Holder {
             id: OTHER,
             since: Timestamp::ZERO,
             timeout_ms: 1,
@@ -66,7 +66,7 @@ impl Cluster {
     /// The shards on which a cut holds or awaits a lock.
     fn locked(&self) -> Vec<usize> {
         let shards = self.shards.borrow();
-        let is_locked = |at: &usize| shards[*at].locks().holders().any(|it| it.id != OTHER);
+        let is_locked = |at: &usize| shards[*at].locks.holders().any(|it| it.id != OTHER);
         (0..shards.len()).filter(is_locked).collect()
     }
 
@@ -75,7 +75,7 @@ impl Cluster {
         if command.id == AWAIT.id {
             assert_eq!(self.locked().last(), Some(&at), "this could deadlock");
             if self.other_ends.get() {
-                self.shards.borrow_mut()[at].locks_mut().remove(OTHER);
+                self.shards.borrow_mut()[at].unlock(OTHER);
             }
         }
         let keyspace = &mut self.shards.borrow_mut()[at];
@@ -183,7 +183,7 @@ fn the_read_waits_for_prepared_transactions() {
     }
     let only_the_cut_is_left = || {
         let shards = cluster.shards.borrow();
-        assert!(shards.iter().all(|it| it.locks().holders().len() == 1));
+        assert!(shards.iter().all(|it| it.locks.holders().len() == 1));
     };
     assert_eq!(
         cluster.attempt(&mut cluster.cut(), only_the_cut_is_left),
@@ -204,7 +204,7 @@ fn a_write_after_a_lost_lock_fails_the_attempt() {
     let mut cut = cluster.disturbed_cut();
     let recover = || {
         let id = cluster.shards.borrow()[0]
-            .locks()
+            .locks
             .holders()
             .next()
             .unwrap()

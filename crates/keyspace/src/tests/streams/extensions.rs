@@ -5,7 +5,7 @@ use std::io::Cursor;
 use base::{Format, Timestamp};
 
 use super::{DB, Model, add, deliver, id, load, snapshot, stream};
-use crate::{Idmp, IdmpTracked, Keyspace, Scanned, View, scan_snapshot};
+use crate::{Idmp, IdmpTracked, Scanned, ShardState, View, scan_snapshot};
 
 const SETTINGS: Idmp = Idmp {
     duration_secs: 5,
@@ -15,7 +15,7 @@ const SETTINGS: Idmp = Idmp {
 };
 
 /// Adds `count` released entries, tied deliveries, and records of each of two producers.
-pub(super) fn extend(keyspace: &mut Keyspace, key: &[u8], count: u64) {
+pub(super) fn extend(keyspace: &mut ShardState, key: &[u8], count: u64) {
     let done = keyspace.change_stream_metadata(DB, key, |stream| {
         stream.set_idmp(SETTINGS);
         for number in 0..count {
@@ -33,8 +33,8 @@ pub(super) fn extend(keyspace: &mut Keyspace, key: &[u8], count: u64) {
     assert_eq!(done, Ok(Some(Some(()))));
 }
 
-fn extended(count: u64) -> Keyspace {
-    let mut keyspace = Keyspace::new(7);
+fn extended(count: u64) -> ShardState {
+    let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"key", 0..2 * count, b"v");
     deliver(&mut keyspace, b"key", 0..2 * count, b"Alice");
     extend(&mut keyspace, b"key", count);
@@ -99,7 +99,7 @@ fn watch_ignores_metadata_changes_from_format_2_on_and_validation_only_in_format
         (Format::V2, true, true),
         (Format::V3, true, false),
     ] {
-        let mut keyspace = Keyspace::new(7);
+        let mut keyspace = ShardState::new(7);
         keyspace.set_format(format);
         add(&mut keyspace, b"key", 0..1, b"v");
         let version = keyspace.version(DB, b"key", Timestamp::ZERO);

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use crate::tests::model::{Content, Model, Value};
 use crate::tests::operations::{Field, field};
-use crate::{Absent, Encoding, Idmp, Keyspace, Stream, StreamId, Trim, TrimWork, WrongKind};
+use crate::{Absent, Encoding, Idmp, ShardState, Stream, StreamId, Trim, TrimWork, WrongKind};
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -227,7 +227,7 @@ impl StreamChange {
 
     pub(in crate::tests) fn apply(
         self,
-        keyspace: &mut Keyspace,
+        keyspace: &mut ShardState,
         db: Db,
         key: &[u8],
     ) -> Result<usize, WrongKind> {

@@ -6,8 +6,8 @@
 use base::{Db, Feature, Timestamp};
 
 use super::{Form, Hash, HashMut, triples};
+use crate::events::{Events, FieldNames};
 use crate::keyspace::Keyspace;
-use crate::notices::{FieldNames, Notices};
 use crate::tables::entry::Entry;
 use crate::tables::hasher::Place;
 use crate::tables::places::Placed;
@@ -55,7 +55,7 @@ impl Entry<'_> {
     }
 }
 
-impl Notices {
+impl Events {
     /// An entry that is not live at `stamp` is removed: its key has expired, or all of its fields have.
     pub(crate) fn entry_expired(&mut self, db: Db, entry: Entry<'_>, stamp: Timestamp) {
         if entry.expires_at().is_some_and(|at| at <= stamp) {
@@ -73,11 +73,6 @@ impl Keyspace {
     /// How many hashes of a database have a field with an expiry, including those that wait for the sweep.
     pub fn hashes_with_expiry(&self, db: Db) -> usize {
         self.database(db).hash_deadlines().len()
-    }
-
-    /// How many fields were removed because they had expired, since this keyspace was made or loaded.
-    pub fn expired_fields(&self) -> u64 {
-        self.notices.expired_fields
     }
 
     /// How many field expiries were set since the last call. A sweep must be allowed at least as many removals, or
@@ -117,7 +112,7 @@ impl Keyspace {
             let database = &self.databases[usize::from(db.number())];
             let entry = database.item(place, spot).occupied();
             if !entry.is_live(self.stamp) {
-                self.notices.entry_expired(db, entry, self.stamp);
+                self.events.entry_expired(db, entry, self.stamp);
                 // As in the sweep of keys, all large values can wait to be freed elsewhere.
                 let waiting_bytes = std::mem::take(&mut self.discarded_bytes);
                 self.discard(db, place, spot);
@@ -139,7 +134,7 @@ impl Keyspace {
         });
         let count = fields.count();
         let item = self.databases[usize::from(db.number())].item(place, spot);
-        self.notices
+        self.events
             .fields_expired(db, item.occupied().key(), fields);
         count
     }
@@ -160,7 +155,7 @@ impl Keyspace {
         change: impl FnOnce(&mut HashMut<'_>) -> R,
     ) -> R {
         let (limits, hasher, stamp) = (self.limits, self.hasher, self.stamp);
-        let expired = self.field_names();
+        let expired = self.events.field_names();
         self.rewrite(db, place, spot, |item, edits| {
             if let Some(version) = version {
                 item.set_version(version);
@@ -183,7 +178,7 @@ impl Keyspace {
         change: impl FnOnce(&mut HashMut<'_>) -> R,
     ) -> Result<Option<R>, WrongKind> {
         let stamp = self.stamp;
-        let (mut expired, mut scheduled, mut is_stranded) = (self.field_names(), 0, false);
+        let (mut expired, mut scheduled, mut is_stranded) = (self.events.field_names(), 0, false);
         let result = self.change_collection(db, key, Kind::Hash, absent, |value| {
             let mut hash = HashMut::new(value, stamp, std::mem::take(&mut expired));
             let result = change(&mut hash);
@@ -195,10 +190,10 @@ impl Keyspace {
             result
         })?;
         self.scheduled_fields += scheduled;
-        self.notices.fields_expired(db, key, expired);
+        self.events.fields_expired(db, key, expired);
         // Only expired fields are left. The caller reports the key's removal, so the sweep must not find it.
         if is_stranded {
-            let place = self.place(key);
+            let place = self.hasher.locate(key);
             let spot = self.database(db).find(self.hasher, place, key);
             self.discard(db, place, spot.expect("the hash was changed just now"));
         }
@@ -236,7 +231,7 @@ impl Keyspace {
         let is_small_hash = self.entry(db, key).is_some_and(|entry| {
             (entry.kind(), entry.encoding()) == (Kind::Hash, Encoding::Listpack)
         });
-        let place = self.place(key);
+        let place = self.hasher.locate(key);
         if is_small_hash && let Some(spot) = self.find_live(db, place, key) {
             if self.format().has(Feature::ExactVersions) {
                 // The key keeps its version, but the shard has changed.

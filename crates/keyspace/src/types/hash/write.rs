@@ -3,7 +3,7 @@
 use base::Timestamp;
 
 use super::{Form, Hash, triples};
-use crate::notices::FieldNames;
+use crate::events::FieldNames;
 use crate::tables::deadlines::FIELD_EXPIRY_MAX;
 use crate::tables::places::Placed;
 use crate::types::collection::ValueMut;
@@ -253,7 +253,7 @@ impl<'a> HashMut<'a> {
             _ => (Encoding::Hashtable, Members::default()),
         };
         members.reserve(hash.len() + 1);
-        hash.for_each_with_expiry(&mut |(field, value), expires_at| {
+        hash.for_each_with_expiry(|(field, value), expires_at| {
             field.with_bytes(|field| {
                 value.with_bytes(|value| members.set(hash.hasher, field, value, |_| expires_at));
             });

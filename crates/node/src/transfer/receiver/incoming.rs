@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use shard::SnapshotMeta;
 use wal::{Disk, SealedSnapshot, SnapshotError, SnapshotId, SnapshotWriter, Snapshots};
 
@@ -71,7 +71,7 @@ pub(super) enum Ended {
 pub(super) struct Loaded {
     pub(super) id: SnapshotId,
     pub(super) meta: SnapshotMeta,
-    pub(super) keyspace: Box<Keyspace>,
+    pub(super) keyspace: Box<ShardState>,
     pub(super) bytes: u64,
 }
 

@@ -157,7 +157,7 @@ fn the_reserve_releases_locks_and_takes_no_new_ones() {
     step(&mut world, leader, &LOCK, &lock(1));
     step(&mut world, leader, &LOCK, &lock(2));
     let holders = |world: &World| {
-        let locks = world.nodes[leader].outside.keyspace.locks();
+        let locks = &world.nodes[leader].outside.keyspace.locks;
         locks.holders().len()
     };
     (0..3).for_each(|at| exhaust(&mut world, at));

@@ -1,7 +1,7 @@
 //! Replicas that come and go.
 
 use base::{ReplicaId, ShardId};
-use keyspace::Keyspace;
+use keyspace::ShardState;
 use meta::{Change, Member, NodeState, Role};
 use shard::{MemberChange, Refusal, Ticket};
 use wal::{Body, Record};
@@ -142,7 +142,7 @@ fn a_snapshot_that_was_received_for_the_replica_before_is_not_installed() {
                 replica: arrived_for,
                 meta: meta.clone(),
                 bytes: 1,
-                keyspace: Box::new(Keyspace::new(1)),
+                keyspace: Box::new(ShardState::new(1)),
             },
         );
         world.settle();

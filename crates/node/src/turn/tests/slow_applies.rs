@@ -62,7 +62,7 @@ fn a_leader_reads_nothing_older_than_its_followers_have() {
     world.turn(leader);
     world.ask(leader, &[&["set", "k", &"v".repeat(200)], &["incr", "n"]]);
     world.pass(ELECTION);
-    assert_eq!(world.nodes[follower].outside.keyspace.position(), None);
+    assert_eq!(world.nodes[follower].outside.keyspace.position, None);
     finish(&mut world, follower);
     assert_eq!(world.number(follower, "n"), 3);
     // A snapshot keeps the leader between the two entries.

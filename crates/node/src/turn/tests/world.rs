@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base::{Db, Moment, NodeId, ReplicaId, ShardId, Timestamp};
 use commands::Reply;
-use keyspace::{Classes, Keyspace};
+use keyspace::{Classes, ShardState};
 use meta::{Member, Membership, Role};
 use shard::{Commands, Config, Priority, Recovery, Refusal, Request, SnapshotMeta, Ticket};
 use wal::WalError;
@@ -53,7 +53,7 @@ pub(super) struct FakeOutside {
     pub(super) ahead: Duration,
     pub(super) drawn: u64,
     pub(super) clock_reads: u32,
-    pub(super) keyspace: Keyspace,
+    pub(super) keyspace: ShardState,
     appended: u64,
     durable: u64,
     /// The log does not get durable by itself.
@@ -77,7 +77,7 @@ impl FakeOutside {
         self.durable = self.appended;
     }
 
-    pub(super) fn keyspace(&self) -> &Keyspace {
+    pub(super) fn keyspace(&self) -> &ShardState {
         &self.keyspace
     }
 }
@@ -152,11 +152,11 @@ impl Outside for FakeOutside {
         self.failures += 1;
     }
 
-    fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut Keyspace) -> R) -> R {
+    fn write_keyspace<R>(&mut self, work: impl FnOnce(&mut ShardState) -> R) -> R {
         work(&mut self.keyspace)
     }
 
-    fn read_keyspace<R>(&mut self, work: impl FnOnce(&Keyspace) -> R) -> R {
+    fn read_keyspace<R>(&mut self, work: impl FnOnce(&ShardState) -> R) -> R {
         work(&self.keyspace)
     }
 }
@@ -221,7 +221,7 @@ impl World {
                 format,
                 ..turn_config(at)
             });
-            let mut keyspace = Keyspace::new(7);
+            let mut keyspace = ShardState::new(7);
             if at < voters {
                 let config = Config {
                     shard: SHARD,
@@ -334,7 +334,7 @@ impl World {
     }
 
     pub(super) fn want_notices(&mut self, at: At, classes: Classes) {
-        self.nodes[at].outside.keyspace.want_notices(classes);
+        self.nodes[at].outside.keyspace.events.want(classes);
     }
 
     pub(super) fn order(&mut self, at: At, order: Order) {

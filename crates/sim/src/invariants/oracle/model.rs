@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::{Db, Timestamp};
 use commands::blocking::TAKE;
 use commands::{Handler, ReadContext, Reply, WriteContext, apply, by_name};
-use keyspace::{Keyspace, Kind, SnapshotLoader, Version};
+use keyspace::{Kind, ShardState, SnapshotLoader, Version};
 
 use super::replies::Value;
 use crate::op::Words;
@@ -20,7 +20,7 @@ pub(crate) type Content = BTreeMap<Key, (Option<Timestamp>, Value)>;
 type Field = (Value, Value, Option<Timestamp>);
 
 /// Each request brings its own time, because the clocks of shards differ. So its stamp stays zero, and it never sweeps.
-pub(crate) struct Model(Keyspace);
+pub(crate) struct Model(ShardState);
 
 /// The facts about a key that the checks across requests need. It may have expired.
 #[derive(Clone, Copy, PartialEq)]
@@ -36,7 +36,7 @@ fn databases() -> impl Iterator<Item = Db> {
     Db::all().take(2)
 }
 
-fn read(keyspace: &Keyspace, db: Db, args: &[&[u8]], now: Timestamp) -> Reply<'static> {
+fn read(keyspace: &ShardState, db: Db, args: &[&[u8]], now: Timestamp) -> Reply<'static> {
     let Some(Handler::Read(read)) = by_name(args[0]).map(|command| command.handler) else {
         unreachable!("the oracle reads with known commands");
     };
@@ -44,7 +44,7 @@ fn read(keyspace: &Keyspace, db: Db, args: &[&[u8]], now: Timestamp) -> Reply<'s
 }
 
 /// The live fields of a hash with their values and expiry times, in the order of their names.
-fn fields(keyspace: &Keyspace, db: Db, key: &[u8], now: Timestamp) -> Option<Vec<Field>> {
+fn fields(keyspace: &ShardState, db: Db, key: &[u8], now: Timestamp) -> Option<Vec<Field>> {
     let hash = keyspace.hash(db, key, now).ok()??;
     let Reply::Map(all) = read(keyspace, db, &[b"hgetall", key], now) else {
         unreachable!("HGETALL returns a map");
@@ -62,7 +62,7 @@ fn fields(keyspace: &Keyspace, db: Db, key: &[u8], now: Timestamp) -> Option<Vec
 }
 
 /// The value of a key without its encoding, which a copy between shards chooses anew as RESTORE does.
-fn value(keyspace: &Keyspace, db: Db, key: &[u8], now: Timestamp) -> Value {
+fn value(keyspace: &ShardState, db: Db, key: &[u8], now: Timestamp) -> Value {
     let Some(kind) = keyspace.get(db, key, now).map(|entry| entry.kind()) else {
         return Value::Nil;
     };
@@ -87,14 +87,14 @@ fn value(keyspace: &Keyspace, db: Db, key: &[u8], now: Timestamp) -> Value {
 
 /// The same for a DUMP payload.
 pub(super) fn dumped(payload: &[u8], now: Timestamp) -> Value {
-    let (mut model, db) = (Model(Keyspace::new(0)), Db::default());
+    let (mut model, db) = (Model(ShardState::new(0)), Db::default());
     let words = [&b"restore"[..], b"key", b"0", payload].map(Vec::from);
     assert_eq!(model.call(db, &words.into(), now), Reply::Ok);
     value(&model.0, db, b"key", now)
 }
 
 /// The keys of a shard or of the model.
-pub(super) fn content(keyspace: &Keyspace, now: Timestamp) -> Content {
+pub(super) fn content(keyspace: &ShardState, now: Timestamp) -> Content {
     let mut content = Content::new();
     for db in databases() {
         keyspace.for_each(db, now, &mut |entry| {
@@ -108,7 +108,7 @@ pub(super) fn content(keyspace: &Keyspace, now: Timestamp) -> Content {
 impl Model {
     /// It has the scripts that sessions load.
     pub(crate) fn new(hash_seed: u64) -> Model {
-        let mut model = Model(Keyspace::new(hash_seed));
+        let mut model = Model(ShardState::new(hash_seed));
         for load in table::loads() {
             let reply = model.run(Db::default(), &Request::Call(load), Timestamp::ZERO);
             assert!(!reply.is_error(), "{reply:?}");

@@ -1,12 +1,11 @@
-//! Notices of what happens to keys, for those who want to hear of it, and of what scripts call and publish.
+//! Keyspace events, and the calls and messages of scripts.
 //!
-//! They are no part of the state: which of them a keyspace gathers is for whoever runs it to say, and none of them
-//! changes what is stored. Handlers note what they did under Redis's names of events; that a key has expired is
-//! noted here.
+//! They are no part of the state: the replica's driver chooses which classes are recorded, and none changes what is stored.
+//! Handlers report their changes under Redis's event names, and the keyspace itself reports expiry. For blocked clients, only
+//! the keys of these events are recorded ([`Events::heed`]).
 //!
-//! Who waits for keys to have something does so by the same notes, but wants the keys alone ([`Keyspace::heed`]).
-
-mod overwrites;
+//! No handler reports `overwritten` or `type_changed`. The keyspace remembers the last key that lost a live value, and the
+//! handler's own event for that key then shows whether the value was replaced.
 
 use std::collections::BTreeSet;
 
@@ -38,9 +37,9 @@ pub enum Class {
     Flushed = 1 << 8,
     /// `e`: a key was removed because memory is short.
     Evicted = 1 << 9,
-    /// A script has called a command; see [`Keyspace::notice_call`].
+    /// A script has called a command; see [`Events::call`].
     Called = 1 << 10,
-    /// A script has published a message; see [`Keyspace::publish`].
+    /// A script has published a message; see [`Events::publish`].
     Published = 1 << 11,
     /// `n`: there is a key that was not there.
     New = 1 << 12,
@@ -57,7 +56,7 @@ pub const ALL_CHANGED: &str = "flushdb";
 /// The event of a notice that there will be no more of the shard: the node has no replica of it any longer.
 pub const REPLICA_GONE: &str = "gone";
 
-/// The event of [`Keyspace::notice_client`].
+/// The event of [`Events::mark_client`].
 pub const CLIENT_EVENT: &str = "client";
 
 /// The client that the text of such an event names, or 0.
@@ -70,6 +69,25 @@ pub fn noticed_client(text: &[u8]) -> u64 {
 const EVENT_BYTES_MAX: usize = 256 << 20;
 /// Beyond this many touched keys, duplicates are removed before the list grows.
 const MANY_TOUCHED: usize = 1 << 16;
+
+/// The events of commands that replace a value. As in Redis, `overwritten` comes before these,
+const STORES: &[&str] = &[
+    "set",
+    "sortstore",
+    "sinterstore",
+    "sunionstore",
+    "sdiffstore",
+    "zinterstore",
+    "zunionstore",
+    "zdiffstore",
+    "zrangestore",
+    "georadiusstore",
+    "geosearchstore",
+];
+/// and after these.
+const MOVES: &[&str] = &["restore", "rename_to", "copy_to"];
+
+const OVERWRITES: Classes = Classes(0).with(Class::Overwritten).with(Class::TypeChanged);
 
 /// A set of [`Class`]es.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -188,151 +206,173 @@ impl FieldNames {
     }
 }
 
-/// See the module.
+/// The events that a keyspace has recorded, and the classes that it records.
 #[derive(Default)]
-pub(crate) struct Notices {
+pub struct Events {
     wanted: Classes,
-    gathered: Vec<Notice>,
-    /// The size of the key events in `gathered`.
+    recorded: Vec<Notice>,
+    /// The size of the key events in `recorded`.
     event_bytes: usize,
     heeded: Classes,
     touched: Vec<(Db, Vec<u8>)>,
     /// Those of either.
     noted: Classes,
-    /// How many keys have expired.
-    pub(crate) expired: u64,
-    /// How many hash fields have.
-    pub(crate) expired_fields: u64,
+    /// How many keys were removed because they had expired, since the keyspace was made or loaded.
+    pub expired_keys: u64,
+    /// The same for hash fields.
+    pub expired_fields: u64,
     /// Databases were swapped while keys were heeded.
     has_swapped: bool,
     /// The key that has just lost its value, and the type of that, until the key's next event.
     replaced: Option<(Db, Vec<u8>, Kind)>,
 }
 
-/// The state of [`Notices`] at some moment.
+/// The state of [`Events`] at some moment.
 #[derive(Clone, Copy)]
-pub(crate) struct NoticeMark {
-    gathered: usize,
+pub(crate) struct EventMark {
+    recorded: usize,
     event_bytes: usize,
     touched: usize,
     expired: (u64, u64),
     has_swapped: bool,
 }
 
-impl Notices {
+impl Events {
     #[inline]
-    pub(crate) fn mark(&self) -> NoticeMark {
-        NoticeMark {
-            gathered: self.gathered.len(),
+    pub(crate) fn mark(&self) -> EventMark {
+        EventMark {
+            recorded: self.recorded.len(),
             event_bytes: self.event_bytes,
             touched: self.touched.len(),
-            expired: (self.expired, self.expired_fields),
+            expired: (self.expired_keys, self.expired_fields),
             has_swapped: self.has_swapped,
         }
     }
 
-    /// Drops the notices since the mark.
-    pub(crate) fn rewind(&mut self, mark: NoticeMark) {
-        self.gathered.truncate(mark.gathered);
+    /// Drops the events since the mark.
+    pub(crate) fn rewind(&mut self, mark: EventMark) {
+        self.recorded.truncate(mark.recorded);
         self.event_bytes = mark.event_bytes;
         self.touched.truncate(mark.touched);
-        (self.expired, self.expired_fields) = mark.expired;
+        (self.expired_keys, self.expired_fields) = mark.expired;
         self.has_swapped &= mark.has_swapped;
         self.replaced = None;
     }
 }
 
 impl Keyspace {
-    /// From now on notices of those classes are gathered, until [`Keyspace::take_notices`].
-    pub fn want_notices(&mut self, classes: Classes) {
-        self.notices.wanted = classes;
-        self.notices.noted = classes.and(self.notices.heeded);
-    }
-
-    /// What [`Keyspace::want_notices`] said last.
-    pub fn wanted_notices(&self) -> Classes {
-        self.notices.wanted
-    }
-
-    /// What was gathered since the last call, in the order in which it happened.
-    pub fn take_notices(&mut self) -> Vec<Notice> {
-        self.notices.event_bytes = 0;
-        self.notices.replaced = None;
-        std::mem::take(&mut self.notices.gathered)
-    }
-
-    /// From now on the keys to which something of those classes happens are gathered, until
-    /// [`Keyspace::take_touched`].
-    pub fn heed(&mut self, classes: Classes) {
-        self.notices.heeded = classes;
-        self.notices.noted = classes.and(self.notices.wanted);
-    }
-
-    /// The keys that were gathered since the last call.
-    pub fn take_touched(&mut self) -> Vec<(Db, Vec<u8>)> {
-        std::mem::take(&mut self.notices.touched)
-    }
-
-    /// Whether databases were swapped or slots have left since the last call, while keys were heeded. Then any key may have changed.
-    pub fn take_swapped(&mut self) -> bool {
-        std::mem::take(&mut self.notices.has_swapped)
-    }
-
     /// Something has happened to a key.
     #[inline]
-    pub fn notice(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
-        if self.notices.replaced.is_some() {
-            self.notice_after_replacing(class, event, db, key);
-        } else if self.notices.noted.contains(class) {
-            self.gather(class, event, db, key);
+    pub fn notify(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
+        if self.events.replaced.is_some() {
+            self.notify_after_replacing(class, event, db, key);
+        } else if self.events.noted.contains(class) {
+            self.events.note(class, event, db, key);
         }
     }
 
     /// The same, and if nothing is left of the value, that the key is gone.
     #[inline]
-    pub fn notice_change(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
-        if self.notices.noted.is_empty() {
+    pub fn notify_change(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
+        if self.events.noted.is_empty() {
             return;
         }
-        self.notice(class, event, db, key);
-        self.notice_if_gone(db, key);
+        self.notify(class, event, db, key);
+        self.notify_if_gone(db, key);
     }
 
     /// Reports that a key is gone if nothing is left of its value.
     #[inline]
-    pub fn notice_if_gone(&mut self, db: Db, key: &[u8]) {
-        if self.notices.noted.contains(Class::Generic) && self.entry(db, key).is_none() {
-            self.notice(Class::Generic, "del", db, key);
+    pub fn notify_if_gone(&mut self, db: Db, key: &[u8]) {
+        if self.events.noted.contains(Class::Generic) && self.entry(db, key).is_none() {
+            self.notify(Class::Generic, "del", db, key);
         }
     }
 
-    /// An empty list for [`Keyspace::notice_fields`].
-    #[inline]
-    pub fn field_names(&self) -> FieldNames {
-        self.notices.field_names()
-    }
-
     /// Something has happened to these fields of a hash. Whoever may have removed the last one calls
-    /// [`Keyspace::notice_if_gone`] next.
+    /// [`Keyspace::notify_if_gone`] next.
     #[inline]
-    pub fn notice_fields(&mut self, event: &'static str, db: Db, key: &[u8], fields: FieldNames) {
-        self.notice(Class::Hash, event, db, key);
-        self.notices.name_fields(event, db, key, fields);
+    pub fn notify_fields(&mut self, event: &'static str, db: Db, key: &[u8], fields: FieldNames) {
+        self.notify(Class::Hash, event, db, key);
+        self.events.name_fields(event, db, key, fields);
     }
 
-    /// Whether somebody wants to hear what scripts call.
+    #[cold]
+    fn notify_after_replacing(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
+        let replaced = self.events.replaced.take_if(|(old_db, old_key, _)| {
+            class != Class::New && (*old_db, old_key.as_slice()) == (db, key)
+        });
+        let old = replaced.map(|(.., kind)| kind);
+        if STORES.contains(&event) {
+            self.notify_overwrite(db, key, old);
+        }
+        if self.events.noted.contains(class) {
+            self.events.note(class, event, db, key);
+        }
+        if MOVES.contains(&event) {
+            self.notify_overwrite(db, key, old);
+        }
+    }
+
+    fn notify_overwrite(&mut self, db: Db, key: &[u8], old: Option<Kind>) {
+        let Some(old) = old else { return };
+        self.events.note(Class::Overwritten, "overwritten", db, key);
+        if self.entry(db, key).is_some_and(|new| new.kind() != old) {
+            self.events
+                .note(Class::TypeChanged, "type_changed", db, key);
+        }
+    }
+}
+
+impl Events {
+    /// From now on events of those classes are recorded, until [`Events::take`].
+    pub fn want(&mut self, classes: Classes) {
+        self.wanted = classes;
+        self.noted = classes.and(self.heeded);
+    }
+
+    /// The classes that [`Events::want`] set last.
+    pub fn wanted(&self) -> Classes {
+        self.wanted
+    }
+
+    /// The events since the last call, in order.
+    pub fn take(&mut self) -> Vec<Notice> {
+        self.event_bytes = 0;
+        self.replaced = None;
+        std::mem::take(&mut self.recorded)
+    }
+
+    /// From now on the keys to which something of those classes happens are recorded, until
+    /// [`Events::take_touched`].
+    pub fn heed(&mut self, classes: Classes) {
+        self.heeded = classes;
+        self.noted = classes.and(self.wanted);
+    }
+
+    /// The keys that were recorded since the last call.
+    pub fn take_touched(&mut self) -> Vec<(Db, Vec<u8>)> {
+        std::mem::take(&mut self.touched)
+    }
+
+    /// Whether databases were swapped or slots have left since the last call, while keys were heeded. Then any key may have changed.
+    pub fn take_swapped(&mut self) -> bool {
+        std::mem::take(&mut self.has_swapped)
+    }
+
+    /// Whether the calls of scripts are wanted.
     #[inline]
     pub fn wants_calls(&self) -> bool {
-        self.notices.wanted.contains(Class::Called)
+        self.wanted.contains(Class::Called)
     }
 
     /// A script calls a command.
-    pub fn notice_call(&mut self, db: Db, args: &[&[u8]]) {
+    pub fn call(&mut self, db: Db, args: &[&[u8]]) {
         let mut text = Vec::new();
         for arg in args {
             push_arg(&mut text, arg);
         }
-        self.notices.gathered.push(Notice {
+        self.recorded.push(Notice {
             class: Class::Called,
             event: "call",
             db,
@@ -341,10 +381,10 @@ impl Keyspace {
         });
     }
 
-    /// Marks the following notices as caused by this client, or with 0 by none in particular. The id is the notice's text,
+    /// Marks the following events as caused by this client, or with 0 by none in particular. The id is the text of this one,
     /// little-endian.
-    pub fn notice_client(&mut self, id: u64) {
-        self.notices.gathered.push(Notice {
+    pub fn mark_client(&mut self, id: u64) {
+        self.recorded.push(Notice {
             class: Class::Called,
             event: CLIENT_EVENT,
             db: Db::default(),
@@ -353,9 +393,9 @@ impl Keyspace {
         });
     }
 
-    /// A script publishes a message: it is among the notices whatever is wanted, its event the command that publishes it.
+    /// A script publishes a message: it is recorded whatever is wanted, under the name of the command that publishes it.
     pub fn publish(&mut self, sharded: bool, channel: &[u8], text: &[u8]) {
-        self.notices.gathered.push(Notice {
+        self.recorded.push(Notice {
             class: Class::Published,
             event: if sharded { "spublish" } else { "publish" },
             db: Db::default(),
@@ -365,21 +405,30 @@ impl Keyspace {
     }
 
     #[cold]
-    fn gather(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
-        let notices = &mut self.notices;
-        if notices.heeded.contains(class) {
-            let last = notices.touched.last();
+    fn note(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
+        if self.heeded.contains(class) {
+            let last = self.touched.last();
             if last.is_none_or(|(last_db, last)| (*last_db, last.as_slice()) != (db, key)) {
-                notices.touch(db, key);
+                self.touch(db, key);
             }
         }
-        if notices.wanted.contains(class) {
-            notices.gather(class, event, db, key);
+        if self.wanted.contains(class) {
+            self.record(class, event, db, key);
         }
     }
-}
 
-impl Notices {
+    /// Whether [`Events::replacing`] is to be called.
+    #[inline]
+    pub(crate) fn wants_overwrites(&self) -> bool {
+        self.wanted.0 & OVERWRITES.0 != 0
+    }
+
+    /// A key loses a live value of this type.
+    #[cold]
+    pub(crate) fn replacing(&mut self, db: Db, key: &[u8], kind: Kind) {
+        self.replaced = Some((db, key.to_vec(), kind));
+    }
+
     fn touch(&mut self, db: Db, key: &[u8]) {
         if self.touched.len() >= MANY_TOUCHED.max(self.touched.capacity()) {
             let mut seen = BTreeSet::new();
@@ -392,14 +441,15 @@ impl Notices {
     /// A key that had expired is removed.
     #[inline]
     pub(crate) fn expired(&mut self, db: Db, key: &[u8]) {
-        self.expired += 1;
+        self.expired_keys += 1;
         if self.wanted.contains(Class::Expired) {
-            self.gather(Class::Expired, "expired", db, key);
+            self.record(Class::Expired, "expired", db, key);
         }
     }
 
+    /// An empty list for [`Keyspace::notify_fields`].
     #[inline]
-    pub(crate) fn field_names(&self) -> FieldNames {
+    pub fn field_names(&self) -> FieldNames {
         let text = self.wanted.contains(Class::Fields).then(Vec::new);
         FieldNames { count: 0, text }
     }
@@ -407,7 +457,7 @@ impl Notices {
     #[inline]
     fn name_fields(&mut self, event: &'static str, db: Db, key: &[u8], fields: FieldNames) {
         if let Some(text) = fields.text {
-            self.gather_with(Class::Fields, event, db, key, text);
+            self.record_with(Class::Fields, event, db, key, text);
         }
     }
 
@@ -419,7 +469,7 @@ impl Notices {
         }
         self.expired_fields += fields.count as u64;
         if self.wanted.contains(Class::Hash) {
-            self.gather(Class::Hash, "hexpired", db, key);
+            self.record(Class::Hash, "hexpired", db, key);
         }
         self.name_fields("hexpired", db, key, fields);
     }
@@ -427,7 +477,7 @@ impl Notices {
     /// A hash is removed with its last expired field.
     pub(crate) fn emptied(&mut self, db: Db, key: &[u8]) {
         if self.wanted.contains(Class::Generic) {
-            self.gather(Class::Generic, "del", db, key);
+            self.record(Class::Generic, "del", db, key);
         }
     }
 
@@ -440,7 +490,7 @@ impl Notices {
     pub(crate) fn swapped(&mut self, db: Db) {
         self.touch_all();
         if self.wanted.contains(Class::Flushed) {
-            self.gather(Class::Flushed, ALL_CHANGED, db, b"");
+            self.record(Class::Flushed, ALL_CHANGED, db, b"");
         }
     }
 
@@ -448,17 +498,17 @@ impl Notices {
     #[inline]
     pub(crate) fn new_key(&mut self, db: Db, key: &[u8]) {
         if self.wanted.contains(Class::New) {
-            self.gather(Class::New, "new", db, key);
+            self.record(Class::New, "new", db, key);
         }
     }
 
     #[cold]
-    fn gather(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
-        self.gather_with(class, event, db, key, Vec::new());
+    fn record(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
+        self.record_with(class, event, db, key, Vec::new());
     }
 
     #[cold]
-    fn gather_with(
+    fn record_with(
         &mut self,
         class: Class,
         event: &'static str,
@@ -474,7 +524,7 @@ impl Notices {
             true => (Class::Flushed, ALL_CHANGED, &[][..], Vec::new()),
             false => (class, event, key, text),
         };
-        self.gathered.push(Notice {
+        self.recorded.push(Notice {
             class,
             event,
             db,
@@ -487,34 +537,36 @@ impl Notices {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ShardState;
 
     #[test]
     fn events_of_one_entry_are_bounded() {
-        let mut keyspace = Keyspace::new(1);
-        keyspace.want_notices(Classes(Class::String as u16));
+        let mut keyspace = ShardState::new(1);
+        keyspace.events.want(Classes(Class::String as u16));
         let key = vec![0; EVENT_BYTES_MAX];
         for key in [b"kept", &key[..], b"dropped"] {
-            keyspace.notice(Class::String, "set", Db::default(), key);
+            keyspace.notify(Class::String, "set", Db::default(), key);
         }
         let events: Vec<_> = keyspace
-            .take_notices()
+            .events
+            .take()
             .iter()
             .map(|notice| notice.event)
             .collect();
         assert_eq!(events, ["set", ALL_CHANGED]);
-        keyspace.notice(Class::String, "set", Db::default(), b"next");
-        assert_eq!(keyspace.take_notices()[0].key, b"next");
+        keyspace.notify(Class::String, "set", Db::default(), b"next");
+        assert_eq!(keyspace.events.take()[0].key, b"next");
     }
 
     #[test]
     fn keys_that_are_touched_in_turn_do_not_pile_up() {
-        let mut keyspace = Keyspace::new(1);
-        keyspace.heed(Classes(Class::List as u16));
-        keyspace.notice(Class::List, "lpush", Db::default(), b"first");
+        let mut keyspace = ShardState::new(1);
+        keyspace.events.heed(Classes(Class::List as u16));
+        keyspace.notify(Class::List, "lpush", Db::default(), b"first");
         for key in [b"a", b"b"].repeat(MANY_TOUCHED) {
-            keyspace.notice(Class::List, "lpush", Db::default(), key);
+            keyspace.notify(Class::List, "lpush", Db::default(), key);
         }
-        let touched = keyspace.take_touched();
+        let touched = keyspace.events.take_touched();
         assert!(touched.len() <= MANY_TOUCHED);
         assert_eq!(touched[0].1, b"first");
     }

@@ -1,16 +1,15 @@
-//! Which slots a keyspace owns.
+//! Which slots a shard owns.
 //!
 //! This is the truth about ownership: routing tables are caches of it. The map is exact for the shard's own slots. For a slot that
 //! the shard has given away it names the receiver, and for others it may be out of date.
 
 use base::{ShardId, Slot, SlotMap, varint};
 
-use crate::keyspace::Keyspace;
 use crate::snapshot::encoding::{decode_number, take};
 
 /// A shard's number and slots. The default owns all slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Share {
+pub struct SlotOwnership {
     shard: ShardId,
     map: SlotMap,
     /// The highest number of a move that the shard has taken part in.
@@ -21,16 +20,16 @@ pub(crate) struct Share {
     has_moved: bool,
 }
 
-impl Default for Share {
-    fn default() -> Share {
-        Share::new(ShardId(0), SlotMap::default())
+impl Default for SlotOwnership {
+    fn default() -> SlotOwnership {
+        SlotOwnership::new(ShardId(0), SlotMap::default())
     }
 }
 
-impl Share {
-    fn new(shard: ShardId, map: SlotMap) -> Share {
+impl SlotOwnership {
+    fn new(shard: ShardId, map: SlotMap) -> SlotOwnership {
         let is_whole = map.ranges().all(|(_, owner)| owner == shard);
-        Share {
+        SlotOwnership {
             has_moved: map.epoch() > 0 || shard.0 >= map.shards(),
             shard,
             map,
@@ -39,10 +38,70 @@ impl Share {
         }
     }
 
+    /// Makes this one of the shards of a new cluster.
+    pub fn set_initial(&mut self, shard: ShardId, shards: u32) {
+        *self = SlotOwnership::new(shard, SlotMap::even(shards.max(1)));
+    }
+
+    /// Makes this a shard that is added to a cluster, and owns no slot. Format 1 cannot hold that.
+    ///
+    /// # Panics
+    /// For shard 0, which is never added.
+    pub fn set_empty(&mut self, shard: ShardId) {
+        assert_ne!(shard, ShardId(0), "every cluster has shard 0");
+        *self = SlotOwnership::new(shard, SlotMap::default());
+    }
+
+    /// Whether all keys of the cluster belong here.
+    #[inline]
+    pub fn is_whole(&self) -> bool {
+        self.is_whole
+    }
+
+    /// The shard that this is.
+    pub fn shard(&self) -> ShardId {
+        self.shard
+    }
+
+    /// The owners of the slots; see the module.
+    pub fn map(&self) -> &SlotMap {
+        &self.map
+    }
+
+    /// Whether a node may have a wrong idea of this shard's slots: it was added to its cluster, or has gained or lost slots.
+    #[inline]
+    pub fn has_moved(&self) -> bool {
+        self.has_moved
+    }
+
+    /// Whether a request may name a slot of another shard.
+    #[inline]
+    pub fn checks_owners(&self) -> bool {
+        self.has_moved && !self.is_whole
+    }
+
+    /// Whether the slot belongs here.
+    #[inline]
+    pub fn owns(&self, slot: Slot) -> bool {
+        self.map.owner(slot) == self.shard
+    }
+
+    /// Records the number of a move. False if a later one has been here.
+    pub fn note_move(&mut self, number: u64) -> bool {
+        self.last_move = self.last_move.max(number);
+        self.last_move == number
+    }
+
+    /// Whether a key belongs here.
+    #[inline]
+    pub fn is_for(&self, key: &[u8]) -> bool {
+        self.is_whole || self.map.owner_of_key(key) == self.shard
+    }
+
     pub(crate) fn set_map(&mut self, map: SlotMap) {
-        *self = Share {
+        *self = SlotOwnership {
             last_move: self.last_move,
-            ..Share::new(self.shard, map)
+            ..SlotOwnership::new(self.shard, map)
         };
     }
 
@@ -67,8 +126,8 @@ impl Share {
         out
     }
 
-    /// Reads what [`Share::encode`] wrote; what is wrong with it if it is not that.
-    pub(crate) fn decode(mut body: &[u8]) -> Result<Share, &'static str> {
+    /// Reads what [`SlotOwnership::encode`] wrote; what is wrong with it if it is not that.
+    pub(crate) fn decode(mut body: &[u8]) -> Result<SlotOwnership, &'static str> {
         let mut number = || -> Result<u32, &'static str> {
             let bytes = take(&mut body, 4)?;
             Ok(u32::from_le_bytes(
@@ -87,99 +146,38 @@ impl Share {
             _ => 0,
         };
         let map = map.filter(|_| body.is_empty());
-        Ok(Share {
+        Ok(SlotOwnership {
             last_move,
-            ..Share::new(shard, map.ok_or("there is no such shard")?)
+            ..SlotOwnership::new(shard, map.ok_or("there is no such shard")?)
         })
-    }
-}
-
-impl Keyspace {
-    /// Makes this one of the shards of a new cluster. Part of the state.
-    pub fn set_share(&mut self, shard: ShardId, shards: u32) {
-        self.share = Share::new(shard, SlotMap::even(shards.max(1)));
-    }
-
-    /// Makes this a shard that is added to a cluster, and owns no slot. Format 1 cannot hold that.
-    ///
-    /// # Panics
-    /// For shard 0, which is never added.
-    pub fn set_empty_share(&mut self, shard: ShardId) {
-        assert_ne!(shard, ShardId(0), "every cluster has shard 0");
-        self.share = Share::new(shard, SlotMap::default());
-    }
-
-    /// Whether all keys of the cluster belong here.
-    #[inline]
-    pub fn is_whole(&self) -> bool {
-        self.share.is_whole
-    }
-
-    /// The shard that this is.
-    pub fn shard(&self) -> ShardId {
-        self.share.shard
-    }
-
-    /// The owners of the slots; see the module.
-    pub fn slot_map(&self) -> &SlotMap {
-        &self.share.map
-    }
-
-    /// Whether a node may have a wrong idea of this shard's slots: it was added to its cluster, or has gained or lost slots.
-    #[inline]
-    pub fn has_moved(&self) -> bool {
-        self.share.has_moved
-    }
-
-    /// Whether a request may name a slot of another shard.
-    #[inline]
-    pub fn checks_owners(&self) -> bool {
-        self.share.has_moved && !self.share.is_whole
-    }
-
-    /// Whether the slot belongs here.
-    #[inline]
-    pub fn owns(&self, slot: Slot) -> bool {
-        self.share.map.owner(slot) == self.share.shard
-    }
-
-    /// Records the number of a move. False if a later one has been here.
-    pub fn note_move(&mut self, number: u64) -> bool {
-        self.share.last_move = self.share.last_move.max(number);
-        self.share.last_move == number
-    }
-
-    /// Whether a key belongs here.
-    #[inline]
-    pub fn is_for(&self, key: &[u8]) -> bool {
-        self.is_whole() || self.share.map.owner_of_key(key) == self.share.shard
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ShardState;
     use crate::SnapshotLoader;
 
     #[test]
     fn each_key_is_for_one_shard_and_snapshots_know_which() {
         let mut owners = 0;
         for shard in 0..3 {
-            let mut keyspace = Keyspace::new(1);
-            assert!(keyspace.is_whole() && keyspace.is_for(b"key"));
-            keyspace.set_share(ShardId(shard), 3);
+            let mut keyspace = ShardState::new(1);
+            assert!(keyspace.slots.is_whole() && keyspace.slots.is_for(b"key"));
+            keyspace.slots.set_initial(ShardId(shard), 3);
             let mut bytes = Vec::new();
             keyspace.begin_snapshot();
             while !keyspace.snapshot_step(1, &mut bytes) {}
             let mut loader = SnapshotLoader::new();
             loader.feed(&bytes).expect("the snapshot is whole");
             let restored = loader.finish().expect("the snapshot is whole");
-            assert!(!restored.is_whole());
-            assert_eq!(restored.is_for(b"key"), keyspace.is_for(b"key"));
-            owners += u32::from(restored.is_for(b"key"));
+            assert!(!restored.slots.is_whole());
+            assert_eq!(restored.slots.is_for(b"key"), keyspace.slots.is_for(b"key"));
+            owners += u32::from(restored.slots.is_for(b"key"));
         }
         assert_eq!(owners, 1);
-        assert!(Share::decode(&[1, 0, 0, 0, 1, 0, 0, 0]).is_err());
-        assert!(Share::decode(&[0, 0, 0, 0]).is_err());
+        assert!(SlotOwnership::decode(&[1, 0, 0, 0, 1, 0, 0, 0]).is_err());
+        assert!(SlotOwnership::decode(&[0, 0, 0, 0]).is_err());
     }
 }

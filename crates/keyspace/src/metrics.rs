@@ -1,13 +1,9 @@
-//! What operators want to know of a keyspace beside its content. None of it is part of the state.
+//! The counters of a replica. None of them is part of the replicated state.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-
-use base::{Db, Timestamp};
-
-use crate::keyspace::Keyspace;
 
 /// How often keys were looked up for reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,86 +66,53 @@ pub struct ScriptCalls {
     pub errors: BTreeMap<String, u64>,
 }
 
-/// What a keyspace counts.
+/// What a replica counts.
 #[derive(Default)]
-pub(crate) struct Figures {
+pub struct Metrics {
     hits: AtomicU64,
     misses: AtomicU64,
-    script_calls: Arc<Mutex<ScriptCalls>>,
-    /// Whether the reads of entries count here.
-    answers: bool,
+    /// The calls of the scripts that this replica ran for its clients.
+    pub script_calls: Arc<Mutex<ScriptCalls>>,
+    /// Whether this replica answers the clients of the entries that it applies. Their reads count only there.
+    pub answers_clients: bool,
+    /// How many keys were evicted since the state was made or loaded.
+    pub evicted_keys: u64,
 }
 
-/// The expiries of so many keys stand for those of a database.
-const SAMPLE: usize = 1000;
-
-impl Keyspace {
+impl Metrics {
     /// Adds lookups that nobody else accounts for: those of reads that the shard runs for its clients.
     pub fn note_lookups(&self, lookups: Lookups) {
         let Lookups { hits, misses } = lookups;
-        self.figures.hits.fetch_add(hits, Ordering::Relaxed);
-        self.figures.misses.fetch_add(misses, Ordering::Relaxed);
+        self.hits.fetch_add(hits, Ordering::Relaxed);
+        self.misses.fetch_add(misses, Ordering::Relaxed);
     }
 
-    /// Whether those who asked for what is applied from now on are answered by this replica: their reads count here alone.
-    pub fn answer_clients(&mut self, answers: bool) {
-        self.figures.answers = answers;
-    }
-
-    /// Adds lookups of a read that stands in an entry, within a transaction or a script.
-    pub fn note_lookups_of_entry(&self, lookups: Lookups) {
-        if self.figures.answers {
-            self.note_lookups(lookups);
+    /// Adds this thread's lookups since `before`, which were for a read within a transaction or a script.
+    pub fn note_reads_in_entry(&self, before: Lookups) {
+        if self.answers_clients {
+            self.note_lookups(Lookups::of_thread().since(before));
         }
     }
 
-    /// See [`Keyspace::answer_clients`].
-    pub fn answers_clients(&self) -> bool {
-        self.figures.answers
-    }
-
-    /// The calls of the scripts that this replica ran for its clients.
-    pub fn script_calls(&self) -> &Arc<Mutex<ScriptCalls>> {
-        &self.figures.script_calls
-    }
-
-    /// What [`Keyspace::note_lookups`] has added up.
+    /// What [`Metrics::note_lookups`] has added up.
     pub fn lookups(&self) -> Lookups {
         Lookups {
-            hits: self.figures.hits.load(Ordering::Relaxed),
-            misses: self.figures.misses.load(Ordering::Relaxed),
+            hits: self.hits.load(Ordering::Relaxed),
+            misses: self.misses.load(Ordering::Relaxed),
         }
-    }
-
-    /// How many keys were removed because they had expired, since this keyspace was made or loaded.
-    pub fn expired_keys(&self) -> u64 {
-        self.notices.expired
-    }
-
-    /// The average time that keys with an expiry have left, in milliseconds: exactly for few of them, and of those in
-    /// the first slots, which are as good as any others, for many.
-    pub fn average_ttl_millis(&self, db: Db, now: Timestamp) -> u64 {
-        let (mut count, mut sum) = (0, 0_u128);
-        for (_, table) in self.database(db).slots_from(0) {
-            for expires_at in table.expiries() {
-                count += 1;
-                sum += expires_at.since(now).as_millis();
-            }
-            if count >= SAMPLE {
-                break;
-            }
-        }
-        u64::try_from(sum / (count.max(1) as u128)).unwrap_or(u64::MAX)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use base::{Db, Timestamp};
+
     use super::*;
+    use crate::ShardState;
 
     #[test]
     fn only_reads_are_counted_by_what_they_found() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         let (db, now) = (Db::default(), Timestamp::from_millis(1000));
         keyspace.set_stamp(now);
         keyspace.set(
@@ -169,13 +132,13 @@ mod tests {
         assert!(keyspace.entry(db, b"a").is_some());
         let lookups = Lookups::of_thread().since(before);
         assert_eq!(lookups, Lookups { hits: 1, misses: 2 });
-        keyspace.note_lookups(lookups);
-        assert_eq!(keyspace.lookups(), lookups);
+        keyspace.metrics.note_lookups(lookups);
+        assert_eq!(keyspace.metrics.lookups(), lookups);
     }
 
     #[test]
     fn the_average_ttl_is_of_keys_that_expire_and_those_that_have_are_counted() {
-        let mut keyspace = Keyspace::new(1);
+        let mut keyspace = ShardState::new(1);
         let (db, at) = (Db::default(), Timestamp::from_millis);
         assert_eq!(keyspace.average_ttl_millis(db, at(0)), 0);
         keyspace.set(db, b"a", b"1", crate::Expiry::At(at(1000)));
@@ -185,6 +148,6 @@ mod tests {
         keyspace.set_stamp(at(2000));
         assert_eq!(keyspace.average_ttl_millis(db, at(2000)), 500);
         assert_eq!(keyspace.sweep(10), 1);
-        assert_eq!(keyspace.expired_keys(), 1);
+        assert_eq!(keyspace.events.expired_keys, 1);
     }
 }
