@@ -7,12 +7,14 @@
 //! - [`links`]: documents point at files that are there.
 //! - [`tables`]: only the table of features names a format, no code branches on a command's name, and `runtime` and
 //!   `server` have no message codecs.
+//! - [`state_methods`]: `Keyspace` and `ShardState` have their methods in a few files.
 //! - [`test_modules`]: every test file is compiled.
 
 mod arrows;
 mod files;
 mod lengths;
 mod links;
+mod state_methods;
 mod tables;
 mod test_modules;
 mod vocabulary;
@@ -73,6 +75,10 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report) {
             &workspace.root,
             &["rs"],
         )?)))
+    });
+    report.check("tidy: state methods", || {
+        let sources = files::texts(&workspace.root, &["rs"])?;
+        Ok(told(&state_methods::check(&sources)))
     });
     report.check("tidy: test modules", || {
         Ok(told(&test_modules::check(&files::texts(

@@ -1,0 +1,92 @@
+//! The methods of a shard's state and of its keyspace stay in a few files. Anything else is a type that owns its data.
+
+use super::Violation;
+use super::files::Text;
+
+const DIRECTORY: &str = "crates/keyspace/src/";
+
+/// Each type, with the files that may have an `impl` block of it.
+const FILES: &[(&str, &[&str])] = &[
+    (
+        "Keyspace",
+        &[
+            "events.rs",
+            "keyspace.rs",
+            "memory/budget.rs",
+            "memory/eviction.rs",
+            "tables/prefetch.rs",
+            "types/collection.rs",
+            "types/hash/expiry.rs",
+            "undo.rs",
+            "versions.rs",
+            "write.rs",
+        ],
+    ),
+    (
+        "ShardState",
+        &[
+            "memory/budget.rs",
+            "moves.rs",
+            "moves/pages.rs",
+            "scripts.rs",
+            "snapshot.rs",
+            "state.rs",
+            "trial.rs",
+        ],
+    ),
+];
+
+/// The inherent `impl` blocks of these types in other files.
+pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for Text { path, text } in sources {
+        let Some(file) = path.strip_prefix(DIRECTORY) else {
+            continue;
+        };
+        for (line, text) in (1..).zip(text.lines()) {
+            let name = implemented(text);
+            let is_misplaced =
+                |(of, files): &&(&str, &[&str])| name == Some(of) && !files.contains(&file);
+            violations.extend(FILES.iter().find(is_misplaced).map(|(of, _)| Violation {
+                path: path.clone(),
+                line,
+                message: format!(
+                    "has an `impl {of}`: extract a type that owns the data, or use a file listed in xtask/src/tidy/state_methods.rs"
+                ),
+            }));
+        }
+    }
+    violations
+}
+
+/// The type whose inherent `impl` block starts in this line, without its path.
+fn implemented(line: &str) -> Option<&str> {
+    let (path, _) = line.trim_start().strip_prefix("impl ")?.split_once(" {")?;
+    path.rsplit("::").next().filter(|_| !path.contains(' '))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_inherent_blocks_outside_the_listed_files_are_reported() {
+        let text = "impl Keyspace {\nimpl crate::ShardState {\nimpl Deref for crate::ShardState {\nimpl Locks {\n";
+        let sources = ["write.rs", "state.rs", "locks.rs"].map(|file| Text {
+            path: format!("{DIRECTORY}{file}"),
+            text: text.into(),
+        });
+        let violations = check(&sources);
+        let found: Vec<_> = violations
+            .iter()
+            .map(|it| (&it.path[DIRECTORY.len()..], it.line))
+            .collect();
+        let expected = [
+            ("write.rs", 2),
+            ("state.rs", 1),
+            ("locks.rs", 1),
+            ("locks.rs", 2),
+        ];
+        assert_eq!(found, expected);
+    }
+}
