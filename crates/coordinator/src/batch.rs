@@ -288,16 +288,10 @@ impl Batch {
 
     /// Adds a command to the [`Scatter`].
     pub(crate) fn scatter(&mut self, push: impl FnOnce(&mut Scatter)) {
-        let size = |it: &Scatter| {
-            it.parts
-                .iter()
-                .map(|part| part.commands.size_bytes())
-                .sum::<usize>()
-        };
         let scatter = self.scatter.get_or_insert_default();
-        let before = size(scatter);
+        let before = scatter.size_bytes;
         push(scatter);
-        self.size_bytes += size(scatter) - before;
+        self.size_bytes += scatter.size_bytes - before;
         self.len += 1;
     }
 

@@ -3,6 +3,7 @@
 //! Each shard gets its commands of a batch as one request, all at the same time. A command with keys in several shards is split
 //! if its parts are independent, and is refused otherwise. So is a MULTI or WATCH.
 
+use std::collections::BTreeMap;
 use std::vec;
 
 use base::{Db, ShardId, SlotMap};
@@ -64,6 +65,8 @@ pub(crate) fn shard_of_watch(
 #[derive(Default)]
 pub(crate) struct Scatter {
     pub(crate) parts: Vec<Part>,
+    part_of: BTreeMap<ShardId, usize>,
+    pub(crate) size_bytes: usize,
     /// For each part, the position in the batch of its last write; 0 without one.
     last_writes: Vec<usize>,
     sources: Vec<Source>,
@@ -97,8 +100,7 @@ impl Scatter {
 
     /// Returns the index of the shard's part.
     fn push(&mut self, shard: ShardId, command: &Command, db: Db, args: &[&[u8]]) -> usize {
-        let found = self.parts.iter().position(|part| part.shard == shard);
-        let index = found.unwrap_or_else(|| {
+        let index = *self.part_of.entry(shard).or_insert_with(|| {
             self.parts.push(Part::new(shard, Default::default()));
             self.last_writes.push(0);
             self.parts.len() - 1
@@ -106,7 +108,10 @@ impl Scatter {
         if command.handler.is_write() {
             self.last_writes[index] = self.sources.len();
         }
-        self.parts[index].commands.push(command, db, args);
+        let commands = &mut self.parts[index].commands;
+        let before = commands.size_bytes();
+        commands.push(command, db, args);
+        self.size_bytes += commands.size_bytes() - before;
         index
     }
 
@@ -231,11 +236,10 @@ impl<R: Replicas, M> Round<'_, R, M> {
         db: Db,
         args: &[&[u8]],
     ) {
-        let has_leader = self.replicas.has_leader(shard);
         self.batch.scatter(|scatter| {
             let parts = scatter.parts.len();
             let part = scatter.push(shard, command, db, args);
-            if part == parts && !has_leader {
+            if part == parts && !self.replicas.has_leader(shard) {
                 scatter.stalled = Some(shard);
             }
             scatter.sources.push(source(part));
