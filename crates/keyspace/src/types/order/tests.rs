@@ -42,7 +42,7 @@ enum Step {
     Prepend(usize),
     Remove(u16, usize),
     /// What a snapshot does.
-    SlotOwnership,
+    Share,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -51,7 +51,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0..1000_usize).prop_map(Step::Append),
         1 => (0..600_usize).prop_map(Step::Prepend),
         5 => (any::<u16>(), 0..900_usize).prop_map(|(at, count)| Step::Remove(at, count)),
-        1 => Just(Step::SlotOwnership),
+        1 => Just(Step::Share),
     ]
 }
 
@@ -87,7 +87,7 @@ proptest! {
                     let removed: Vec<u32> = model.drain(ranks.clone()).collect();
                     prop_assert_eq!(remove_all(&mut order, ranks), removed);
                 }
-                Step::SlotOwnership => shared = Some((order.clone(), model.clone())),
+                Step::Share => shared = Some((order.clone(), model.clone())),
             }
             order.check(same);
             prop_assert_eq!(order.len(), model.len());
