@@ -27,6 +27,9 @@ mod local_reads;
 pub mod message;
 pub mod moves;
 pub mod pause;
+#[cfg(test)]
+#[path = "../../base/tests/pins/mod.rs"]
+mod pins;
 pub mod read_index;
 pub mod refusals;
 pub mod replication;

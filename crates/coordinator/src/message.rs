@@ -657,6 +657,105 @@ mod tests {
     }
 
     #[test]
+    fn calls_and_answers_keep_their_bytes() {
+        use base::{SlotMap, SlotRange, Timestamp};
+
+        use crate::cluster::{Role, Roles};
+        use crate::pause::{Mode, Pauses};
+        use crate::pins::check;
+        use crate::sentinel::{Endpoints, Health};
+
+        let (mut pauses, at) = (Pauses::default(), Timestamp::from_millis);
+        pauses.end(at(11));
+        pauses.begin(Mode::Writes, 20, at(12));
+        pauses.begin(Mode::All, 30, at(13));
+        let slots = SlotMap::even(2).with_owner(SlotRange::new(0, 1).unwrap(), ShardId(1));
+        let roles = [(2, 3, true), (4, 5, false)]
+            .map(|(shard, term, leads)| (ShardId(shard), Role { term, leads }));
+        let announce = |health, cluster: [Option<u16>; 2]| {
+            Message::Announce(Announcement {
+                node: NodeId(6),
+                run_id: "r".into(),
+                endpoints: Endpoints {
+                    host: "h".into(),
+                    client: [Some(7), Some(8)],
+                    sentinel: [Some(9), None],
+                    cluster,
+                },
+                health,
+                roles: Roles::new(&slots, roles),
+            })
+        };
+        let published = [true, false].map(|sharded| Published {
+            sharded,
+            channel: b"c",
+            text: b"tx",
+        });
+        let calls = [
+            Message::Publish(published.into()),
+            Message::Names(TopicKind::Pattern, None),
+            Message::Names(TopicKind::Shard, Some(b"*")),
+            Message::Counts(TopicKind::Channel, vec![b"a", b"b"]),
+            Message::Positions(true, [ShardId(7), ShardId(8)].into()),
+            Message::Save(vec![7, 8]),
+            Message::ReadIndex(vec![ShardId(1), ShardId(300)]),
+            Message::Settings(b"xy"),
+            Message::SettingsChange(7, vec![("a", Some(b"b")), ("c", None)]),
+            Message::Client(ClientAction::EndWait, 7),
+            Message::Client(ClientAction::Unblock, 7),
+            Message::Client(ClientAction::Kill, 7),
+            announce(Health::Down, [None; 2]),
+            announce(Health::Partial, [None, Some(10)]),
+            announce(Health::Serving, [Some(10), Some(11)]),
+            Message::Referral([10, 2, 3, 4].into()),
+            Message::Referral([1_u16, 2, 3, 4, 5, 6, 7, 8].into()),
+            Message::Clients(vec![b"list", b"id"]),
+            Message::Pause(pauses.announce(at(14))),
+            Message::Monitor,
+            Message::Call(b"line"),
+            Message::IdleTime(ShardId(7), Db::new(8).unwrap(), b"key"),
+            Message::Scan(7),
+            Message::SettingsVersion,
+            Message::Password,
+        ];
+        check("calls", calls.map(|it| it.encode()), |bytes| {
+            Some(Message::decode(bytes)?.encode())
+        });
+
+        let answers = [
+            ClientsAnswer::Lines("l"),
+            ClientsAnswer::Killed(7),
+            ClientsAnswer::Error("e"),
+        ];
+        check("clients", answers.map(ClientsAnswer::encode), |bytes| {
+            Some(ClientsAnswer::decode(bytes)?.encode())
+        });
+        let positions = [7, 8].map(|shard| (ShardId(shard), Position::default()));
+        check(
+            "positions",
+            [encode_positions(&positions.into())],
+            |bytes| Some(encode_positions(&decode_positions(bytes)?)),
+        );
+        let saved = encode_saved(Ok(vec![ShardId(7), ShardId(8)]));
+        check("saved", [saved], |bytes| {
+            Some(encode_saved(Ok(decode_saved(bytes).ok()?)))
+        });
+        assert_eq!(
+            encode_saved(Err("e".into())),
+            b"\x09\0\0\0\x01\0\0\0e\0\0\0\0"
+        );
+        let names = [b"a".to_vec(), b"bc".to_vec()].into();
+        assert_eq!(encode_names(&names), b"\x01\0\0\0a\x02\0\0\0bc");
+        let passwords = [&b""[..], b"#0102"].map(|text| {
+            let (name, password) = ("n".into(), Password::of_text(text));
+            NodePassword { name, password }.encode()
+        });
+        check("passwords", passwords, |bytes| {
+            Some(NodePassword::decode(bytes)?.encode())
+        });
+    }
+
+    #[test]
     fn every_kind_of_capture_round_trips_and_truncation_is_refused() {
         let mut known = 0;
         for kind in 0..=u8::MAX {

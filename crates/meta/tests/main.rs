@@ -5,4 +5,7 @@
 mod balance;
 mod changes;
 mod encoding;
+mod layouts;
+#[path = "../../base/tests/pins/mod.rs"]
+mod pins;
 mod resize;

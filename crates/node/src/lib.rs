@@ -8,6 +8,9 @@ mod interest;
 mod lease;
 mod log;
 mod memory;
+#[cfg(test)]
+#[path = "../../base/tests/pins/mod.rs"]
+mod pins;
 mod replication;
 mod settings;
 mod slots;

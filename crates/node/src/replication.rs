@@ -298,4 +298,16 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn a_position_keeps_its_bytes() {
+        let position = Position {
+            applied: 4,
+            ..leader(5, true, [7, 6, 8])
+        };
+        let encode = |position: Position| crate::pins::written(|out| position.encode(out));
+        crate::pins::check("position", [encode(position)], |bytes| {
+            Position::decode(&mut Fields(bytes)).ok().map(encode)
+        });
+    }
 }

@@ -289,6 +289,30 @@ mod tests {
     }
 
     #[test]
+    fn greetings_keep_their_bytes() {
+        let full = Greeting {
+            side: Side::Accepted,
+            cluster_id: Some(ClusterId(5)),
+            run_nonce: 6,
+            nonce: Some(*b"0123456789abcdef"),
+            ..greeting()
+        };
+        let unknown = Greeting {
+            to: None,
+            summary: ClusterSummary::default(),
+            ..greeting()
+        };
+        let first = Greeting {
+            protocol: Version { major: 1, minor: 0 },
+            ..greeting()
+        };
+        let samples = [full, unknown, first].map(|it| it.encode());
+        crate::pins::check("greetings", samples, |bytes| {
+            Some(Greeting::decode(bytes).ok()?.encode())
+        });
+    }
+
+    #[test]
     fn newer_minor_versions_may_say_more() {
         let newer = Greeting {
             protocol: Version { major: 1, minor: 9 },

@@ -57,6 +57,9 @@ mod outage;
 pub mod outbox;
 mod own_address;
 pub mod parts;
+#[cfg(test)]
+#[path = "../../base/tests/pins/mod.rs"]
+mod pins;
 pub mod secret;
 pub mod session;
 mod shared;

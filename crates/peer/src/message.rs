@@ -302,4 +302,48 @@ mod tests {
         let error = DecodeError::Value("number of announced peers");
         assert_eq!(decode_introductions(&bytes), Err(error));
     }
+
+    #[test]
+    fn messages_keep_their_bytes() {
+        use crate::pins::check;
+
+        let ping = Ping {
+            sequence: 1,
+            sent_at: Timestamp::from_millis(2),
+        };
+        let answered_at = Timestamp::from_millis(3);
+        check("ping", [ping.encode()[..].into()], |bytes| {
+            Some(Ping::decode(bytes).ok()?.encode()[..].into())
+        });
+        check(
+            "pong",
+            [Pong { ping, answered_at }.encode()[..].into()],
+            |bytes| Some(Pong::decode(bytes).ok()?.encode()[..].into()),
+        );
+        let (code, text, cluster_id) = (4, || "nö".to_owned(), ClusterId(5));
+        check(
+            "refused",
+            [Refused { code, text: text() }.encode()],
+            |bytes| Some(Refused::decode(bytes).ok()?.encode()),
+        );
+        check(
+            "goodbye",
+            [Goodbye { code, text: text() }.encode()],
+            |bytes| Some(Goodbye::decode(bytes).ok()?.encode()),
+        );
+        check(
+            "update",
+            [Update { cluster_id }.encode()[..].into()],
+            |bytes| Some(Update::decode(bytes).ok()?.encode()[..].into()),
+        );
+        let introductions = [(6, "a:7"), (8, "b:9")].map(|(node, address)| Introduction {
+            node_id: NodeId(node),
+            address: address.parse().expect("an address"),
+        });
+        check(
+            "introductions",
+            [encode_introductions(&introductions)],
+            |bytes| Some(encode_introductions(&decode_introductions(bytes).ok()?)),
+        );
+    }
 }

@@ -34,6 +34,9 @@ mod message;
 mod origins;
 mod outline;
 mod pacing;
+#[cfg(test)]
+#[path = "../../base/tests/pins/mod.rs"]
+mod pins;
 mod reads;
 mod recovery;
 mod request;

@@ -237,4 +237,37 @@ mod tests {
         bytes[36] = 9;
         assert_eq!(Chunk::decode(&bytes), Err(MessageError::Content(9)));
     }
+
+    #[test]
+    fn messages_keep_their_bytes() {
+        use crate::pins::{check, written};
+
+        let (id, offset) = (ID, 12);
+        let encode = |fetch: Fetch| written(|out| fetch.encode(out));
+        let fetch = encode(Fetch {
+            id,
+            offset,
+            bytes: 13,
+        });
+        check("fetch", [fetch], |bytes| {
+            Fetch::decode(bytes).ok().map(encode)
+        });
+
+        let encode = |chunk: Chunk<'_>| written(|out| chunk.encode(out));
+        let piece = Content::Piece {
+            length: 14,
+            checksum: 15,
+            bytes: b"ab",
+        };
+        let chunks = [piece, Content::Gone, Content::Busy].map(|content| {
+            encode(Chunk {
+                id,
+                offset,
+                content,
+            })
+        });
+        check("chunks", chunks, |bytes| {
+            Chunk::decode(bytes).ok().map(encode)
+        });
+    }
 }

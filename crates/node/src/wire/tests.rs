@@ -254,3 +254,40 @@ fn large_replies_go_in_pieces_that_no_queue_drops() {
         assert!(last.join(&mut earlier) == Some(Ok(large.clone())));
     }
 }
+
+#[test]
+fn refusals_and_news_of_blocked_commands_keep_their_bytes() {
+    use crate::pins::{check, written};
+
+    let refusals = [
+        Refusal::NotLeader {
+            leader: Some(NodeId(9)),
+        },
+        Refusal::NotLeader { leader: None },
+        Refusal::DiskFull,
+        Refusal::Busy,
+        Refusal::Unreachable,
+        Refusal::Uncertain,
+        Refusal::ScriptBusy,
+    ];
+    let encode = |outcome: Outcome| written(|out| outcome::encode(&outcome, out));
+    check("refusals", refusals.map(Err).map(encode), |bytes| {
+        outcome::decode(bytes).ok().map(encode)
+    });
+
+    let news = [
+        WaitNews::Begun,
+        WaitNews::Called { term: 7 },
+        WaitNews::Accepted {
+            of: 8,
+            last_term: 9,
+        },
+        WaitNews::Over,
+        WaitNews::Queued,
+        WaitNews::Dropped,
+    ];
+    let encode = |news: WaitNews| written(|out| news.encode(out));
+    check("waits", news.map(encode), |bytes| {
+        WaitNews::decode(bytes).map(encode)
+    });
+}

@@ -91,3 +91,43 @@ fn a_request_that_fills_its_entry_shares_it_and_can_still_be_changed() {
     assert_eq!(sizes, [SHARED_BYTES, 1]);
     assert!(data.is_unique());
 }
+
+#[test]
+fn checks_and_snapshot_headers_keep_their_bytes() {
+    use crate::check::CheckEntry;
+    use crate::pins::{check, written};
+
+    let entries = [CheckEntry::Begin(4), CheckEntry::Step(5), CheckEntry::End];
+    let encode = |entry: CheckEntry| written(|out| entry.encode(out));
+    check("checks", entries.map(encode), |bytes| {
+        CheckEntry::decode(bytes).map(encode)
+    });
+
+    let founder = meta::Founder {
+        node: NodeId(6),
+        incarnation: base::Incarnation(7),
+        lineage: base::Lineage::default(),
+        name: "n".into(),
+        address: "a".into(),
+        redis: "r".into(),
+        version: "v".into(),
+        formats: 2,
+        zone: None,
+    };
+    let map = meta::ClusterMap::founding(base::ClusterId(8), &[founder], 1, 3, 9);
+    let member = meta::Member {
+        replica: ReplicaId(10),
+        node: NodeId(11),
+        role: meta::Role::Voter,
+    };
+    let headers = [None, Some(map)].map(|map| crate::SnapshotMeta {
+        term: 12,
+        index: 13,
+        membership: meta::Membership::new([member]),
+        map,
+    });
+    let encode = |header: crate::SnapshotMeta| written(|out| header.encode(out));
+    check("snapshots", headers.map(encode), |bytes| {
+        Some(encode(crate::SnapshotMeta::decode(bytes).ok()?.0))
+    });
+}

@@ -1,18 +1,28 @@
 //! Messages in bytes.
 
-use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
-use meta::{ClusterMap, Founder, NodeStatus};
-use proptest::prelude::*;
+use std::time::Duration;
 
+use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
+use meta::{ClusterMap, Founder, Member, NodeStatus, Role};
+use proptest::prelude::*;
+use shard::CheckRequest;
+
+use crate::control::comparison::Comparison;
+use crate::control::holds::Holds;
 use crate::control::message::{HOSTS_MAX, Introduction, Message, Shape};
 use crate::control::proposal::Proposal;
 use crate::control::{AdminCommand, ShardOrder};
+use crate::pins;
 
 fn founder() -> Founder {
     Founder {
         node: NodeId(7),
         incarnation: Incarnation(2),
-        lineage: Lineage::default(),
+        lineage: Lineage {
+            mark: 11,
+            noted: 12,
+            noted_at: Incarnation(13),
+        },
         name: "näme".into(),
         address: "a:1".into(),
         redis: "a:2".into(),
@@ -51,11 +61,20 @@ fn all() -> Vec<Message> {
         ShardOrder::Promote { replica },
         ShardOrder::Remove { replica, voters: 3 },
         ShardOrder::Lead { to: replica },
+        ShardOrder::Check(CheckRequest {
+            after: 9,
+            step_bytes: 10,
+        }),
     ];
     let commands = [
         AdminCommand::NodeRemove(node()),
         AdminCommand::NodeDrain(node()),
         AdminCommand::Replicas(5),
+        AdminCommand::Resize {
+            shards: 7,
+            dry_run: true,
+            slot_bytes: vec![8, 9],
+        },
         AdminCommand::NodeUndrain(node()),
         AdminCommand::ShardMove {
             shard,
@@ -116,6 +135,55 @@ fn all() -> Vec<Message> {
     }));
     all.extend(commands.map(|command| Message::Command { id: 6, command }));
     all
+}
+
+#[test]
+fn messages_keep_their_bytes() {
+    let bare = Message::Hosts(Introduction {
+        local: Founder {
+            zone: None,
+            ..founder()
+        },
+        is_founder: false,
+        hosts: Vec::new(),
+        agreed: None,
+        shape: None,
+    });
+    let samples = all().into_iter().chain([bare]).map(|it| it.encode());
+    pins::check("control", samples, |bytes| {
+        Some(
+            Message::decode(bytes)
+                .ok()?
+                .map_or_else(Vec::new, |it| it.encode()),
+        )
+    });
+}
+
+#[test]
+fn holds_keep_their_bytes() {
+    let member = |replica, node, role| Member {
+        replica: ReplicaId(replica),
+        node: NodeId(node),
+        role,
+    };
+    let seen_at = Duration::from_secs(1);
+    let holds = Holds {
+        forks: [(ShardId(2), ReplicaId(3)), (ShardId(4), ReplicaId(5))].into(),
+        checks: vec![Comparison {
+            shard: ShardId(6),
+            begin: 7,
+            end: 8,
+            seen_at,
+            digests: vec![
+                (member(9, 10, Role::Voter), None),
+                (member(11, 12, Role::Learner), Some(13)),
+            ],
+        }],
+    };
+    assert_eq!(Holds::decode(&holds.encode(), seen_at), Ok(holds.clone()));
+    pins::check("holds", [holds.encode()], |bytes| {
+        Some(Holds::decode(bytes, seen_at).ok()?.encode())
+    });
 }
 
 #[test]
