@@ -1,12 +1,13 @@
 //! The words that every crate shares: identities, slots, databases, time.
 //!
-//! Also the primitives whose output is part of the formats: the seeded RNG, varints and the field reader. And the
+//! Also the primitives whose output is part of the formats: the seeded RNG, varints and byte layouts. And the
 //! [`spare`] memory of the process.
 
 mod double;
 pub mod field;
 mod format;
 mod id;
+pub mod layout;
 mod lineage;
 mod rng;
 mod slot;
