@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use base::field::{DecodeError, Fields};
-use base::{ClusterId, NodeId};
+use base::layout::Flag;
+use base::{ClusterId, NodeId, converted, layout};
 
 use crate::HostAddr;
 
@@ -18,24 +18,19 @@ pub struct ClusterSummary {
     pub has_all_shards: bool,
 }
 
-impl ClusterSummary {
-    /// The age in seconds u64 (all ones if unknown), the keys u64, `has_all_shards` u8.
-    pub(crate) fn put(self, out: &mut Vec<u8>) {
-        let age = self.age.map_or(u64::MAX, |age| age.as_secs());
-        out.extend_from_slice(&age.to_le_bytes());
-        out.extend_from_slice(&self.keys.to_le_bytes());
-        out.push(self.has_all_shards.into());
-    }
+layout!(ClusterSummary {
+    age: Age,
+    keys,
+    has_all_shards: Flag
+});
 
-    pub(crate) fn read(fields: &mut Fields<'_>) -> Result<ClusterSummary, DecodeError> {
-        let age = fields.u64("age of the cluster")?;
-        Ok(ClusterSummary {
-            age: (age != u64::MAX).then(|| Duration::from_secs(age)),
-            keys: fields.u64("key count")?,
-            has_all_shards: fields.u8("coverage of the key count")? != 0,
-        })
-    }
-}
+/// Seconds, or all ones if unknown.
+struct Age;
+
+converted!(Age: Option<Duration> as u64,
+    |age| age.map_or(u64::MAX, |age| age.as_secs()),
+    |seconds| Some((seconds != u64::MAX).then(|| Duration::from_secs(seconds)))
+);
 
 /// A node that was refused for belonging to another cluster. It has proved the secret, if there is one.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,10 +1,12 @@
 //! Greetings: the first frame of each side, by which nodes know each other.
 
-use base::field::{DecodeError, Fields, put_short_text};
-use base::{ClusterId, Incarnation, Lineage, NodeId};
+use base::field::{DecodeError, Fields};
+use base::layout::{Layout, OrZero, Plain};
+use base::{ClusterId, Incarnation, Lineage, NodeId, converted, layout};
 
 use crate::HostAddr;
 use crate::foreign::ClusterSummary;
+use crate::message::Text;
 use crate::status::LocalNode;
 
 /// The protocol version of this crate. Nodes of different major versions refuse each other; a minor
@@ -89,6 +91,25 @@ pub struct Greeting {
     pub summary: ClusterSummary,
 }
 
+/// The fields of a greeting that every minor version has.
+struct Common;
+
+layout!(Greeting as Common {
+    protocol,
+    side,
+    cluster_id as "cluster id": OrZero,
+    node_id as "node id",
+    run_nonce, incarnation, lineage, hosts_hash,
+    name: Text<1, NAME_LIMIT>,
+    advertised as "advertised address",
+    version as "version of Piccolo": Text<0, PICCOLO_VERSION_LIMIT>,
+    to as "expected node id": OrZero,
+    nonce: OrZero<[Plain; NONCE_LEN]>;
+    summary = ClusterSummary::default()
+}, where "incarnation": |it| it.incarnation.0 > 0);
+layout!(Version { major as "protocol version", minor as "protocol version" });
+converted!(Plain: Side as bool, |side| side == Side::Accepted, |it| Some(if it { Side::Accepted } else { Side::Dialled }));
+
 /// Why a greeting cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GreetingError {
@@ -129,59 +150,15 @@ impl Greeting {
         }
     }
 
-    /// The payload of its frame. Integers are little-endian; a text is a length of two bytes and UTF-8
-    /// without control characters.
-    ///
-    /// | bytes | |
-    /// | --- | --- |
-    /// | 8 | `PICCOLO\0` |
-    /// | 2 | protocol, major |
-    /// | 2 | protocol, minor |
-    /// | 1 | side: 0 dialled, 1 accepted |
-    /// | 8 | cluster id, 0 for none |
-    /// | 8 | node id, not 0 |
-    /// | 8 | nonce of the process |
-    /// | 8 | incarnation, not 0 |
-    /// | 24 | lineage: mark, the last that was noted, its incarnation |
-    /// | 8 | hash of the host list |
-    /// | text | name, 1 to 255 bytes |
-    /// | text | advertised address, a [`HostAddr`] |
-    /// | text | version of Piccolo, at most 64 bytes |
-    /// | 8 | id of the node that is to answer, 0 for any |
-    /// | 16 | nonce, all 0 for none |
-    /// | 17 | [`ClusterSummary`], since protocol 1.1 |
+    /// The payload of its frame: `PICCOLO\0`, the common fields, and since protocol 1.1 the [`ClusterSummary`].
     ///
     /// What follows is of newer minor versions and is ignored. The first 10 bytes are the same in all
     /// major versions.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(128);
-        out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&self.protocol.major.to_le_bytes());
-        out.extend_from_slice(&self.protocol.minor.to_le_bytes());
-        out.push(match self.side {
-            Side::Dialled => 0,
-            Side::Accepted => 1,
-        });
-        let cluster_id = self.cluster_id.map_or(0, |id| id.0);
-        for number in [
-            cluster_id,
-            self.node_id.0,
-            self.run_nonce,
-            self.incarnation.0,
-            self.lineage.mark,
-            self.lineage.noted,
-            self.lineage.noted_at.0,
-            self.hosts_hash,
-        ] {
-            out.extend_from_slice(&number.to_le_bytes());
-        }
-        put_short_text(&mut out, &self.name);
-        put_short_text(&mut out, &self.advertised.to_string());
-        put_short_text(&mut out, &self.version);
-        out.extend_from_slice(&self.to.map_or(0, |to| to.0).to_le_bytes());
-        out.extend_from_slice(&self.nonce.unwrap_or_default());
+        let mut out = MAGIC.to_vec();
+        Common::put(self, &mut out);
         if self.protocol.has_summary() {
-            self.summary.put(&mut out);
+            Plain::put(&self.summary, &mut out);
         }
         out
     }
@@ -191,53 +168,16 @@ impl Greeting {
     /// # Errors
     /// Each of [`GreetingError`].
     pub fn decode(payload: &[u8]) -> Result<Greeting, GreetingError> {
-        let mut fields = Fields(payload);
-        if fields.bytes(MAGIC.len(), "magic bytes").ok() != Some(&MAGIC) {
-            return Err(GreetingError::Magic);
-        }
-        let major = fields.u16("protocol version")?;
-        let minor = fields.u16("protocol version")?;
-        let protocol = Version { major, minor };
-        if major != VERSION.major {
+        let mut fields = Fields(payload.strip_prefix(&MAGIC).ok_or(GreetingError::Magic)?);
+        let protocol: Version = Plain::decode(fields.rest(), "protocol version")?;
+        if protocol.major != VERSION.major {
             return Err(GreetingError::Version(protocol));
         }
-        let side = match fields.u8("side")? {
-            0 => Side::Dialled,
-            1 => Side::Accepted,
-            _ => return Err(DecodeError::Value("side").into()),
-        };
-        let cluster_id = match fields.u64("cluster id")? {
-            0 => None,
-            id => Some(ClusterId(id)),
-        };
-        Ok(Greeting {
-            protocol,
-            side,
-            cluster_id,
-            node_id: NodeId(fields.id("node id")?),
-            run_nonce: fields.u64("nonce of the process")?,
-            incarnation: Incarnation(fields.id("incarnation")?),
-            lineage: Lineage {
-                mark: fields.u64("mark")?,
-                noted: fields.u64("recorded lineage mark")?,
-                noted_at: Incarnation(fields.u64("incarnation of a mark")?),
-            },
-            hosts_hash: fields.u64("hash of the host list")?,
-            name: fields.printable(1, NAME_LIMIT, "name")?.to_owned(),
-            advertised: fields
-                .printable(1, HostAddr::TEXT_LIMIT, "advertised address")?
-                .parse()
-                .map_err(|_| DecodeError::Value("advertised address"))?,
-            version: fields
-                .printable(0, PICCOLO_VERSION_LIMIT, "version of Piccolo")?
-                .to_owned(),
-            to: Some(NodeId(fields.u64("expected node id")?)).filter(|to| to.0 != 0),
-            nonce: Some(fields.array("nonce")?).filter(|nonce| *nonce != Nonce::default()),
-            summary: match protocol.has_summary() {
-                true => ClusterSummary::read(&mut fields)?,
-                false => ClusterSummary::default(),
-            },
-        })
+        let mut greeting = Common::read(&mut fields, "handshake")?;
+        if protocol.has_summary() {
+            greeting.summary = fields.read("summary")?;
+        }
+        Ok(greeting)
     }
 }
 

@@ -1,10 +1,10 @@
 //! The messages that follow a greeting, but for payloads, which are opaque.
 //!
-//! Integers are little-endian. What follows the fields of a message is of newer minor versions and is
-//! ignored.
+//! What follows the fields of a message is of newer minor versions and is ignored.
 
-use base::field::{DecodeError, Fields, put_short_text};
-use base::{ClusterId, NodeId, Timestamp};
+use base::field::{DecodeError, Fields};
+use base::layout::{Decoded, Layout, Plain, Unversioned, require};
+use base::{ClusterId, NodeId, Timestamp, layout};
 
 use crate::HostAddr;
 use crate::frame::UNGREETED_PAYLOAD_LIMIT;
@@ -24,28 +24,8 @@ pub struct Ping {
     pub sent_at: Timestamp,
 }
 
-impl Ping {
-    /// `sequence` and `sent_at`, 8 bytes each.
-    pub fn encode(self) -> [u8; 16] {
-        let mut out = [0; 16];
-        out[..8].copy_from_slice(&self.sequence.to_le_bytes());
-        out[8..].copy_from_slice(&self.sent_at.millis().to_le_bytes());
-        out
-    }
-
-    /// Reads what [`Ping::encode`] writes.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(payload: &[u8]) -> Result<Ping, DecodeError> {
-        let mut fields = Fields(payload);
-        let sequence = fields.id("sequence of a ping")?;
-        Ok(Ping {
-            sequence,
-            sent_at: timestamp(&mut fields)?,
-        })
-    }
-}
+layout!(Ping { sequence, sent_at }, where "sequence of a ping": |it| it.sequence > 0);
+impl Unversioned for Ping {}
 
 /// Answers a ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,32 +36,8 @@ pub struct Pong {
     pub answered_at: Timestamp,
 }
 
-impl Pong {
-    /// The ping and `answered_at`, 8 bytes.
-    pub fn encode(self) -> [u8; 24] {
-        let mut out = [0; 24];
-        out[..16].copy_from_slice(&self.ping.encode());
-        out[16..].copy_from_slice(&self.answered_at.millis().to_le_bytes());
-        out
-    }
-
-    /// Reads what [`Pong::encode`] writes.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(payload: &[u8]) -> Result<Pong, DecodeError> {
-        let ping = Ping::decode(payload)?;
-        let mut fields = Fields(&payload[16..]);
-        Ok(Pong {
-            ping,
-            answered_at: timestamp(&mut fields)?,
-        })
-    }
-}
-
-fn timestamp(fields: &mut Fields<'_>) -> Result<Timestamp, DecodeError> {
-    fields.u64("wall-clock time").map(Timestamp::from_millis)
-}
+layout!(Pong { ping, answered_at });
+impl Unversioned for Pong {}
 
 /// Says why the sender ends the connection, to a node that it does not want to be connected to. The
 /// same in all major versions.
@@ -93,21 +49,8 @@ pub struct Refused {
     pub text: String,
 }
 
-impl Refused {
-    /// `code`, 2 bytes, and the text, 2 bytes of length and UTF-8. A text that is too long is cut.
-    pub fn encode(&self) -> Vec<u8> {
-        encode_words(self.code, &self.text)
-    }
-
-    /// Reads what [`Refused::encode`] writes.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(payload: &[u8]) -> Result<Refused, DecodeError> {
-        let (code, text) = decode_words(payload, "code of a refusal", "text of a refusal")?;
-        Ok(Refused { code, text })
-    }
-}
+layout!(Refused { code as "code of a refusal", text as "text of a refusal": Reason });
+impl Unversioned for Refused {}
 
 /// Says why the sender ends the connection, when nobody is to blame. Nothing follows it, so whoever reads
 /// it has read all that was sent on that connection.
@@ -119,44 +62,17 @@ pub struct Goodbye {
     pub text: String,
 }
 
+layout!(Goodbye { code as "disconnect code", text as "disconnect reason": Reason });
+impl Unversioned for Goodbye {}
+
 impl Goodbye {
     /// The code of a node that stops: it ends all its connections.
     pub const STOPPING: u16 = 1;
-
-    /// As [`Refused::encode`].
-    pub fn encode(&self) -> Vec<u8> {
-        encode_words(self.code, &self.text)
-    }
-
-    /// Reads what [`Goodbye::encode`] writes.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(payload: &[u8]) -> Result<Goodbye, DecodeError> {
-        let (code, text) = decode_words(payload, "disconnect code", "disconnect reason")?;
-        Ok(Goodbye { code, text })
-    }
 
     /// Whether the sender announces that it stops.
     pub fn is_stop(&self) -> bool {
         self.code == Goodbye::STOPPING
     }
-}
-
-fn encode_words(code: u16, text: &str) -> Vec<u8> {
-    let mut out = code.to_le_bytes().to_vec();
-    put_short_text(&mut out, &text[..text.floor_char_boundary(TEXT_LIMIT)]);
-    out
-}
-
-fn decode_words(
-    payload: &[u8],
-    code: &'static str,
-    text: &'static str,
-) -> Result<(u16, String), DecodeError> {
-    let mut fields = Fields(payload);
-    let code = fields.u16(code)?;
-    Ok((code, fields.printable(0, TEXT_LIMIT, text)?.to_owned()))
 }
 
 /// Corrects the greeting of its sender.
@@ -166,22 +82,8 @@ pub struct Update {
     pub cluster_id: ClusterId,
 }
 
-impl Update {
-    /// `cluster_id`, 8 bytes.
-    pub fn encode(self) -> [u8; 8] {
-        self.cluster_id.0.to_le_bytes()
-    }
-
-    /// Reads what [`Update::encode`] writes.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(payload: &[u8]) -> Result<Update, DecodeError> {
-        Ok(Update {
-            cluster_id: ClusterId(Fields(payload).id("cluster id")?),
-        })
-    }
-}
+layout!(Update { cluster_id as "cluster id" });
+impl Unversioned for Update {}
 
 /// Another peer of the sender that is alive: somebody to get in touch with.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -192,18 +94,16 @@ pub struct Introduction {
     pub address: HostAddr,
 }
 
-/// The payload of a frame of introductions: a count of 2 bytes, and for each the node id, 8 bytes, and
-/// the address, 2 bytes of length and UTF-8.
+layout!(Introduction { node_id as "announced node id", address as "announced address" });
+
+/// The payload of a frame of introductions: their count u16, and each of them.
 ///
 /// # Panics
 /// For more than [`INTRODUCTIONS_LIMIT`].
 pub fn encode_introductions(introductions: &[Introduction]) -> Vec<u8> {
     assert!(introductions.len() <= INTRODUCTIONS_LIMIT);
-    let mut out = (introductions.len() as u16).to_le_bytes().to_vec();
-    for Introduction { node_id, address } in introductions {
-        out.extend_from_slice(&node_id.0.to_le_bytes());
-        put_short_text(&mut out, &address.to_string());
-    }
+    let mut out = Plain::encode(&(introductions.len() as u16));
+    introductions.iter().for_each(|it| Plain::put(it, &mut out));
     out
 }
 
@@ -212,21 +112,65 @@ pub fn encode_introductions(introductions: &[Introduction]) -> Vec<u8> {
 /// # Errors
 /// [`DecodeError`].
 pub fn decode_introductions(payload: &[u8]) -> Result<Vec<Introduction>, DecodeError> {
-    let mut fields = Fields(payload);
-    let count = fields.u16("number of announced peers")?;
-    if usize::from(count) > INTRODUCTIONS_LIMIT {
-        return Err(DecodeError::Value("number of announced peers"));
+    let (mut fields, name) = (Fields(payload), "number of announced peers");
+    let is_allowed = |count: &u16| usize::from(*count) <= INTRODUCTIONS_LIMIT;
+    let count = require(fields.read(name)?, is_allowed, name)?;
+    (0..count).map(|_| fields.read(name)).collect()
+}
+
+/// A length u16 from `LEAST` to `MOST`, and UTF-8 without control characters.
+pub(crate) struct Text<const LEAST: usize, const MOST: usize>;
+
+impl<const LEAST: usize, const MOST: usize> Layout<'_, String> for Text<LEAST, MOST> {
+    fn put(text: &String, out: &mut Vec<u8>) {
+        put_short_text(out, text);
     }
-    (0..count)
-        .map(|_| {
-            let node_id = NodeId(fields.id("announced node id")?);
-            let text = fields.printable(1, HostAddr::TEXT_LIMIT, "announced address")?;
-            let address = text
-                .parse()
-                .map_err(|_| DecodeError::Value("announced address"))?;
-            Ok(Introduction { node_id, address })
-        })
-        .collect()
+
+    fn read(fields: &mut Fields<'_>, field: &'static str) -> Decoded<String> {
+        let (length, least, most) = (usize::from(fields.read::<u16>(field)?), LEAST, MOST);
+        if !(least..=most).contains(&length) {
+            return Err(DecodeError::Length {
+                field,
+                length,
+                least,
+                most,
+            });
+        }
+        match str::from_utf8(fields.bytes(length, field)?) {
+            Ok(text) if !text.contains(char::is_control) => Ok(text.to_owned()),
+            _ => Err(DecodeError::Unprintable(field)),
+        }
+    }
+}
+
+fn put_short_text(out: &mut Vec<u8>, text: &str) {
+    let length = u16::try_from(text.len()).expect("texts in messages are short");
+    Plain::put(&length, out);
+    out.extend_from_slice(text.as_bytes());
+}
+
+/// A text that the sender truncates to [`TEXT_LIMIT`].
+struct Reason;
+
+impl Layout<'_, String> for Reason {
+    fn put(text: &String, out: &mut Vec<u8>) {
+        put_short_text(out, &text[..text.floor_char_boundary(TEXT_LIMIT)]);
+    }
+
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<String> {
+        Text::<0, TEXT_LIMIT>::read(fields, name)
+    }
+}
+
+impl Layout<'_, HostAddr> for Plain {
+    fn put(address: &HostAddr, out: &mut Vec<u8>) {
+        put_short_text(out, &address.to_string());
+    }
+
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<HostAddr> {
+        let text = Text::<1, { HostAddr::TEXT_LIMIT }>::read(fields, name)?;
+        text.parse().map_err(|_| DecodeError::Value(name))
+    }
 }
 
 // A refusal reaches a node that has not greeted yet.

@@ -20,6 +20,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use base::layout::Unversioned;
 use base::{ClusterId, Moment};
 
 use crate::foreign::ForeignNode;

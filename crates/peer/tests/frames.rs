@@ -2,6 +2,7 @@
 
 mod feed;
 
+use base::layout::Unversioned;
 use feed::{check, greeting};
 use peer::frame::{self, Kind};
 use peer::greeting::Side;

@@ -5,6 +5,7 @@ mod node;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use base::layout::Unversioned;
 use base::{ClusterId, Incarnation, Lineage, NodeId};
 use node::{Node, Plan, read_all};
 use peer::frame::{self, Decoder, Kind, PAYLOAD_LIMIT};

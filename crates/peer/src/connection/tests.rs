@@ -1,5 +1,6 @@
 //! Connections over pipes, on a clock that stands still but for what is waited for.
 
+use base::layout::Unversioned;
 use base::{Incarnation, Lineage, NodeId};
 use tokio::io::{DuplexStream, ReadHalf, WriteHalf};
 use tokio::time::Instant;
