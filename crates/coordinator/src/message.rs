@@ -1,14 +1,17 @@
 //! The table of calls between nodes, which [`crate::calls`] carries. They are in no log.
 //!
-//! A message starts with its number, and each variant of [`Message`] describes the rest. Integers are little-endian, a string has
-//! its length as a u32 before it, and records and lists are those of [`base::field`]. The answer is empty unless the variant names
-//! one, and from a node that does not know the number. A number is never reused: the constant of a retired call stays.
+//! A message starts with its number, and the table below [`Message`] has the numbers and [layouts](mod@base::layout). The answer is empty
+//! unless the variant names one, and from a node that does not know the number. A number is never reused: a retired one stays as a comment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use base::field::{DecodeError, Fields, put_list, put_record, put_text, put_u32, put_u64};
-use base::{Db, NodeId, ShardId, varint};
+use base::field::{DecodeError, Fields};
+use base::layout::{
+    Decoded, Flag, Last, Layout, List, Optional, OrZero, Pair, Plain, Readable, Record, Repeated,
+    Rest,
+};
+use base::{Db, NodeId, ShardId, layout, tagged, varint};
 use node::Position;
 use node::wire::Heard;
 
@@ -17,24 +20,11 @@ use crate::pause::PauseAnnouncement;
 use crate::read_index::take_shard;
 use crate::sentinel::Announcement;
 
-const PUBLISH: u8 = 1;
-const NAMES: u8 = 2;
-const COUNTS: u8 = 3;
+// The numbers of the calls that are not answered inline.
 const POSITIONS: u8 = 32;
 const SAVE: u8 = 33;
-const READ_INDEX: u8 = 34;
-const ANNOUNCE: u8 = 56;
-const REFERRAL: u8 = 57;
 const SETTINGS: u8 = 64;
-const CLIENT: u8 = 65;
 const CLIENTS: u8 = 66;
-const PAUSE: u8 = 67;
-const MONITOR: u8 = 68;
-const CALL: u8 = 69;
-const IDLE_TIME: u8 = 70;
-const SCAN: u8 = 71;
-const SETTINGS_VERSION: u8 = 80;
-const PASSWORD: u8 = 81;
 const SETTINGS_CHANGE: u8 = 82;
 
 /// The answer to a call of [`Pace::Task`] that is malformed, fails, or is one too many.
@@ -66,28 +56,27 @@ impl Pace {
 /// A question to another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<'m> {
-    /// Deliver these in order. Each: sharded u8, channel, payload. Answer: [`encode_counts`] of the receivers.
+    /// Deliver these in order. Answer: [`encode_counts`] of the receivers.
     Publish(Vec<Published<'m>>),
-    /// List the topics that have subscribers. Topic kind u8, then 1 and a pattern, or 0. Answer: [`encode_names`].
+    /// List the topics that have subscribers and match the pattern, if any. Answer: [`encode_names`].
     Names(TopicKind, Option<&'m [u8]>),
-    /// Count the subscribers of these topics. Topic kind u8, names. Answer: [`encode_counts`].
+    /// Count the subscribers of these topics. Answer: [`encode_counts`].
     Counts(TopicKind, Vec<&'m [u8]>),
-    /// Report your replicas' positions. A record: sync first u8, a list of shards, u32 each; format 2. Answer: [`encode_positions`].
+    /// Report your replicas' positions in these shards, after a sync if it is asked for; format 2. Answer: [`encode_positions`].
     Positions(bool, BTreeSet<ShardId>),
-    /// Take snapshots that reach these indexes, one per shard. A record with their list, u64 each; format 2. Answer: [`encode_saved`].
+    /// Take snapshots that reach these indexes, one per shard; format 2. Answer: [`encode_saved`].
     Save(Vec<u64>),
-    /// Report those of these shards whose lease you hold. A varint each. Answer: [`crate::read_index::answer`].
+    /// Report those of these shards whose lease you hold. Answer: [`crate::read_index::answer`].
     ReadIndex(Vec<ShardId>),
     /// Adopt these settings, as [`keyspace::Settings::encode`] writes them.
     Settings(&'m [u8]),
-    /// If your settings have this version, u64, make these changes. Each: 1, name and text, or 0 and name; format 3. Answer: 1 if
-    /// the node has the result, or 0.
+    /// If your settings have this version, make these changes; format 3. Answer: 1 if the node has the result, or 0.
     SettingsChange(u64, Vec<(&'m str, Option<&'m [u8]>)>),
-    /// Act on a client. Action u8, client id u64. Answer: 1 if it was done, or 0.
+    /// Act on the client with this id. Answer: 1 if it was done, or 0.
     Client(ClientAction, u64),
     /// Record the sender's addresses and health.
     Announce(Announcement),
-    /// Expect a Sentinel client from this host. An IPv6 or IPv4-mapped address, 16 bytes. Answer: 1.
+    /// Expect a Sentinel client from this host. Answer: 1.
     Referral(IpAddr),
     /// Run `CLIENT LIST` or `CLIENT KILL` on your clients. Its arguments, from the subcommand on. Answer: [`ClientsAnswer`].
     Clients(Vec<&'m [u8]>),
@@ -97,14 +86,48 @@ pub enum Message<'m> {
     Monitor,
     /// Show this line to your monitors.
     Call(&'m [u8]),
-    /// Report how long your replica has not used a key. Shard u32, database u8, key. Answer: [`crate::idle_time::answer`].
+    /// Report how long your replica has not used a key. Answer: [`crate::idle_time::answer`].
     IdleTime(ShardId, Db, &'m [u8]),
-    /// Note a scan. The fingerprint of its assignment of slots, u64; format 3. Answer: 1 if a recent scan had another, or 0.
+    /// Note a scan. The fingerprint of its assignment of slots; format 3. Answer: 1 if a recent scan had another, or 0.
     Scan(u64),
     /// Report the version of the settings. Answer: the version, u64, from the leader of shard 0; 0 from others.
     SettingsVersion,
     /// Report your `redis.password`; format 3. Answer: [`NodePassword`], once the node has joined.
     Password,
+}
+
+tagged!(Message<'a>, "call", {
+    1 => Publish(messages: Repeated),
+    2 => Names(kind, pattern: Pattern),
+    3 => Counts(kind, names: Readable),
+    POSITIONS => Positions(sync, shards: List),
+    SAVE => Save(indexes: List),
+    34 => ReadIndex(shards: Readable<Varint>),
+    56 => Announce(announcement),
+    57 => Referral(host: Mapped),
+    SETTINGS => Settings(settings: Rest),
+    65 => Client(action, id: Last),
+    CLIENTS => Clients(arguments: Readable),
+    67 => Pause(announcement),
+    68 => Monitor,
+    69 => Call(line: Rest),
+    70 => IdleTime(shard, db, key: Rest),
+    71 => Scan(assignment: Last),
+    80 => SettingsVersion,
+    81 => Password,
+    SETTINGS_CHANGE => SettingsChange(version, changes: Repeated<Setting>),
+}, records: POSITIONS | SAVE);
+
+impl<'m> Message<'m> {
+    /// The bytes to broadcast.
+    pub fn encode(&self) -> Vec<u8> {
+        Plain::encode(self)
+    }
+
+    /// `None` if the bytes are malformed or of a later version.
+    pub fn decode(bytes: &'m [u8]) -> Option<Message<'m>> {
+        Plain::decode(bytes, "call").ok()
+    }
 }
 
 /// A request or an answer of a [`crate::capture`]. These have a kind of item, and numbers, of their own; format 2.
@@ -172,9 +195,9 @@ impl Capture {
     /// Also returns the id and the shard. `None` if it is truncated, or of an unknown kind.
     pub fn decode(bytes: &[u8]) -> Option<(u64, ShardId, Capture)> {
         let mut it = Fields(bytes);
-        let (kind, id) = (it.u8("kind").ok()?, it.u64("id").ok()?);
-        let shard = shard(&mut it).ok()?;
-        let (first, second) = (it.u64("first").ok()?, it.u64("second").ok()?);
+        let (kind, id): (u8, u64) = Pair::read(&mut it, "call").ok()?;
+        let shard = it.read("shard").ok()?;
+        let (first, second): (u64, u64) = Pair::read(&mut it, "arguments").ok()?;
         let text = || String::from_utf8_lossy(it.rest()).into_owned();
         let message = match kind {
             1 => Capture::ReadIndex,
@@ -207,55 +230,42 @@ pub struct NodePassword {
 impl NodePassword {
     /// The bytes to send.
     pub fn encode(&self) -> Vec<u8> {
-        let hash = self
-            .password
-            .as_ref()
-            .map(Password::text)
-            .unwrap_or_default();
-        let mut out = Vec::new();
-        put_strings([&self.name, &hash], &mut out);
-        out
+        let hash = self.password.as_ref().map(Password::text);
+        <(Plain, OrZero)>::encode(&(self.name.as_bytes(), hash))
     }
 
     /// `None` for an empty or malformed answer.
     pub fn decode(bytes: &[u8]) -> Option<NodePassword> {
-        let mut strings = strings(bytes);
+        let (name, hash): (&[u8], &[u8]) = Pair::decode(bytes, "password").ok()?;
         Some(NodePassword {
-            name: String::from_utf8_lossy(strings.next()?).into_owned(),
-            password: Password::of_text(strings.next()?),
+            name: String::from_utf8_lossy(name).into_owned(),
+            password: Password::of_text(hash),
         })
     }
 }
 
-/// The answer to [`Message::Clients`]: a kind, then the fields.
+/// The answer to [`Message::Clients`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientsAnswer<'a> {
-    /// 1: lines of `CLIENT LIST`.
+    /// Lines of `CLIENT LIST`.
     Lines(&'a str),
-    /// 2: the number of clients that were killed, u64.
+    /// The number of clients that were killed.
     Killed(u64),
-    /// 3: the text of an error reply.
+    /// The text of an error reply.
     Error(&'a str),
 }
+
+tagged!(ClientsAnswer<'a>, "answer", { 1 => Lines(lines: Rest), 2 => Killed(count: Last), 3 => Error(text: Rest) });
 
 impl<'a> ClientsAnswer<'a> {
     /// The bytes to send.
     pub fn encode(self) -> Vec<u8> {
-        match self {
-            ClientsAnswer::Lines(lines) => [&[1], lines.as_bytes()].concat(),
-            ClientsAnswer::Killed(count) => [&[2][..], &count.to_le_bytes()].concat(),
-            ClientsAnswer::Error(text) => [&[3], text.as_bytes()].concat(),
-        }
+        Plain::encode(&self)
     }
 
     /// `None` for the empty answer of a node of format 1, and for malformed bytes.
     pub fn decode(bytes: &'a [u8]) -> Option<ClientsAnswer<'a>> {
-        Some(match bytes {
-            [1, lines @ ..] => ClientsAnswer::Lines(std::str::from_utf8(lines).ok()?),
-            [2, count @ ..] => ClientsAnswer::Killed(u64::from_le_bytes(count.try_into().ok()?)),
-            [3, text @ ..] => ClientsAnswer::Error(std::str::from_utf8(text).ok()?),
-            _ => return None,
-        })
+        Plain::decode(bytes, "answer").ok()
     }
 }
 
@@ -270,6 +280,8 @@ pub struct Published<'m> {
     pub text: &'m [u8],
 }
 
+layout!(Published<'a> { sharded: Flag, channel, text });
+
 /// A namespace of subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TopicKind {
@@ -280,6 +292,8 @@ pub enum TopicKind {
     /// SSUBSCRIBE.
     Shard,
 }
+
+tagged!(TopicKind, "topic", { 0 => Channel, 1 => Pattern, 2 => Shard });
 
 impl TopicKind {
     /// In the order of their numbers.
@@ -297,177 +311,69 @@ pub enum ClientAction {
     Kill,
 }
 
-impl<'m> Message<'m> {
-    /// The bytes to broadcast.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        match self {
-            Message::Publish(messages) => {
-                out.push(PUBLISH);
-                for message in messages {
-                    out.push(u8::from(message.sharded));
-                    put_strings([message.channel, message.text], &mut out);
-                }
-            }
-            Message::Names(kind, pattern) => {
-                out.extend([NAMES, *kind as u8, u8::from(pattern.is_some())]);
-                put_strings(pattern, &mut out);
-            }
-            Message::Counts(kind, names) => {
-                out.extend([COUNTS, *kind as u8]);
-                put_strings(names, &mut out);
-            }
-            Message::Positions(sync, shards) => {
-                out.push(POSITIONS);
-                put_record(&mut out, |out| {
-                    out.push(u8::from(*sync));
-                    put_list(out, shards.iter().map(|shard| shard.0), put_u32);
-                });
-            }
-            Message::Save(targets) => {
-                out.push(SAVE);
-                let targets = targets.iter().copied();
-                put_record(&mut out, |out| put_list(out, targets, put_u64));
-            }
-            Message::ReadIndex(shards) => {
-                out.push(READ_INDEX);
-                (shards.iter()).for_each(|shard| varint::put(&mut out, shard.0.into()));
-            }
-            Message::Announce(announcement) => {
-                out.push(ANNOUNCE);
-                announcement.encode(&mut out);
-            }
-            Message::Referral(host) => {
-                out.push(REFERRAL);
-                out.extend(match host {
-                    IpAddr::V4(host) => host.to_ipv6_mapped().octets(),
-                    IpAddr::V6(host) => host.octets(),
-                });
-            }
-            Message::Settings(settings) => out = [&[SETTINGS], *settings].concat(),
-            Message::SettingsChange(version, changes) => {
-                out.push(SETTINGS_CHANGE);
-                put_u64(&mut out, *version);
-                for (name, text) in changes {
-                    out.push(text.is_some().into());
-                    put_strings([name.as_bytes()].into_iter().chain(*text), &mut out);
-                }
-            }
-            Message::Client(action, id) => {
-                out.extend([CLIENT, *action as u8]);
-                put_u64(&mut out, *id);
-            }
-            Message::Clients(args) => {
-                out.push(CLIENTS);
-                put_strings(args, &mut out);
-            }
-            Message::Pause(announcement) => {
-                out.push(PAUSE);
-                announcement.encode(&mut out);
-            }
-            Message::Monitor => out.push(MONITOR),
-            Message::Password => out.push(PASSWORD),
-            Message::SettingsVersion => out.push(SETTINGS_VERSION),
-            Message::Scan(assignment) => out = [&[SCAN][..], &assignment.to_le_bytes()].concat(),
-            Message::Call(line) => out = [&[CALL], *line].concat(),
-            Message::IdleTime(shard, db, key) => {
-                out = [
-                    &[IDLE_TIME],
-                    &shard.0.to_le_bytes()[..],
-                    &[db.number()],
-                    key,
-                ]
-                .concat();
-            }
-        }
-        out
+tagged!(ClientAction, "action", { 0 => EndWait, 1 => Unblock, 2 => Kill });
+
+/// 1 and a pattern, or 0.
+struct Pattern;
+
+impl<'a> Layout<'a, Option<&'a [u8]>> for Pattern {
+    fn put(pattern: &Option<&[u8]>, out: &mut Vec<u8>) {
+        <(Flag, Optional)>::put(&(pattern.is_some(), *pattern), out);
     }
 
-    /// `None` if the bytes are malformed or of a later version.
-    pub fn decode(bytes: &'m [u8]) -> Option<Message<'m>> {
-        let topic = |kind: &u8| TopicKind::ALL.get(usize::from(*kind)).copied();
-        Some(match bytes {
-            [PUBLISH, rest @ ..] => {
-                let (mut fields, mut messages) = (Fields(rest), Vec::new());
-                while let Ok(sharded) = fields.u8("flag") {
-                    let (channel, text) = (string(&mut fields)?, string(&mut fields)?);
-                    messages.push(Published {
-                        sharded: sharded != 0,
-                        channel,
-                        text,
-                    });
-                }
-                Message::Publish(messages)
-            }
-            [NAMES, kind, 0, ..] => Message::Names(topic(kind)?, None),
-            [NAMES, kind, _, rest @ ..] => {
-                Message::Names(topic(kind)?, Some(strings(rest).next()?))
-            }
-            [COUNTS, kind, rest @ ..] => Message::Counts(topic(kind)?, strings(rest).collect()),
-            [POSITIONS, rest @ ..] => {
-                let mut fields = Fields::of_record(rest, "request").ok()?;
-                let sync = fields.bool("sync").ok()?;
-                Message::Positions(sync, list(&mut fields, "shards", shard).ok()?)
-            }
-            [SAVE, rest @ ..] => {
-                let mut fields = Fields::of_record(rest, "request").ok()?;
-                Message::Save(list(&mut fields, "indexes", |it| it.u64("index")).ok()?)
-            }
-            [READ_INDEX, rest @ ..] => {
-                let mut rest = rest;
-                Message::ReadIndex(std::iter::from_fn(|| take_shard(&mut rest)).collect())
-            }
-            [ANNOUNCE, rest @ ..] => Message::Announce(Announcement::decode(rest)?),
-            [REFERRAL, host @ ..] => {
-                Message::Referral(IpAddr::from(*host.first_chunk::<16>()?).to_canonical())
-            }
-            [SETTINGS, settings @ ..] => Message::Settings(settings),
-            [SETTINGS_CHANGE, rest @ ..] => {
-                let (mut fields, mut changes) = (Fields(rest), Vec::new());
-                let version = fields.u64("version").ok()?;
-                while let Ok(has_text) = fields.u8("flag") {
-                    let name = std::str::from_utf8(string(&mut fields)?).ok()?;
-                    changes.push(match has_text {
-                        0 => (name, None),
-                        _ => (name, Some(string(&mut fields)?)),
-                    });
-                }
-                Message::SettingsChange(version, changes)
-            }
-            [CLIENT, action, id @ ..] => {
-                let actions = [
-                    ClientAction::EndWait,
-                    ClientAction::Unblock,
-                    ClientAction::Kill,
-                ];
-                Message::Client(
-                    *actions.get(usize::from(*action))?,
-                    u64::from_le_bytes(id.try_into().ok()?),
-                )
-            }
-            [CLIENTS, args @ ..] => Message::Clients(strings(args).collect()),
-            [PAUSE, rest @ ..] => Message::Pause(PauseAnnouncement::decode(rest)?),
-            [SCAN, assignment @ ..] => {
-                Message::Scan(u64::from_le_bytes(assignment.try_into().ok()?))
-            }
-            [SETTINGS_VERSION, ..] => Message::SettingsVersion,
-            [PASSWORD, ..] => Message::Password,
-            [MONITOR, ..] => Message::Monitor,
-            [CALL, line @ ..] => Message::Call(line),
-            [IDLE_TIME, rest @ ..] => {
-                let (shard, rest) = rest.split_first_chunk()?;
-                let (db, key) = rest.split_first()?;
-                Message::IdleTime(ShardId(u32::from_le_bytes(*shard)), Db::new(*db).ok()?, key)
-            }
-            _ => return None,
-        })
+    fn read(fields: &mut Fields<'a>, name: &'static str) -> Decoded<Option<&'a [u8]>> {
+        let is_present = Flag::read(fields, name)?;
+        is_present.then(|| fields.read(name)).transpose()
+    }
+}
+
+/// 1, a name and a text, or 0 and a name.
+struct Setting;
+
+impl<'a> Layout<'a, (&'a str, Option<&'a [u8]>)> for Setting {
+    fn put(setting: &(&str, Option<&[u8]>), out: &mut Vec<u8>) {
+        Flag::put(&setting.1.is_some(), out);
+        <(Record<Rest>, Optional)>::put(setting, out);
+    }
+
+    fn read(fields: &mut Fields<'a>, name: &'static str) -> Decoded<(&'a str, Option<&'a [u8]>)> {
+        let (has_text, setting): (bool, _) = <(Flag, Record<Rest>)>::read(fields, name)?;
+        Ok((setting, has_text.then(|| fields.read(name)).transpose()?))
+    }
+}
+
+struct Varint;
+
+impl Layout<'_, ShardId> for Varint {
+    fn put(shard: &ShardId, out: &mut Vec<u8>) {
+        varint::put(out, shard.0.into());
+    }
+
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<ShardId> {
+        take_shard(&mut fields.0).ok_or(DecodeError::Value(name))
+    }
+}
+
+/// An IPv6 or IPv4-mapped address, 16 bytes.
+struct Mapped;
+
+impl Layout<'_, IpAddr> for Mapped {
+    fn put(host: &IpAddr, out: &mut Vec<u8>) {
+        out.extend(match host {
+            IpAddr::V4(host) => host.to_ipv6_mapped().octets(),
+            IpAddr::V6(host) => host.octets(),
+        });
+    }
+
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<IpAddr> {
+        Ok(IpAddr::from(fields.array::<16>(name)?).to_canonical())
     }
 }
 
 /// The answer to [`Message::Publish`] and [`Message::Counts`].
 pub fn encode_counts(counts: impl Iterator<Item = usize>) -> Vec<u8> {
     let mut out = Vec::new();
-    counts.for_each(|count| put_u32(&mut out, u32::try_from(count).unwrap_or(u32::MAX)));
+    counts.for_each(|count| Plain::put(&u32::try_from(count).unwrap_or(u32::MAX), &mut out));
     out
 }
 
@@ -480,14 +386,13 @@ pub fn add_counts(answer: &[u8], sums: &mut [i64]) {
 
 /// The answer to [`Message::Names`].
 pub fn encode_names(names: &BTreeSet<Vec<u8>>) -> Vec<u8> {
-    let mut out = Vec::new();
-    put_strings(names, &mut out);
-    out
+    <Repeated>::encode(&Vec::from_iter(names.iter().map(Vec::as_slice)))
 }
 
 /// Adds such an answer to `names`.
 pub fn add_names(answer: &[u8], names: &mut BTreeSet<Vec<u8>>) {
-    names.extend(strings(answer).map(<[u8]>::to_vec));
+    let all: Vec<&[u8]> = <Readable>::decode(answer, "names").unwrap_or_default();
+    names.extend(all.into_iter().map(<[u8]>::to_vec));
 }
 
 /// The answer to [`Message::Client`], [`Message::Referral`] and [`Message::Scan`].
@@ -505,34 +410,25 @@ pub fn decode_version(answer: &[u8]) -> Option<u64> {
     answer.try_into().ok().map(u64::from_le_bytes)
 }
 
-/// The answer to [`Message::Positions`]: a record with a list of shard u32 and [`Position`].
+/// The answer to [`Message::Positions`].
 pub fn encode_positions(positions: &BTreeMap<ShardId, Position>) -> Vec<u8> {
-    let mut out = Vec::new();
-    put_record(&mut out, |out| {
-        put_list(out, positions.iter(), |out, (shard, position)| {
-            put_u32(out, shard.0);
-            position.encode(out);
-        });
-    });
-    out
+    <Record<List>>::encode(positions)
 }
 
 /// Reads such an answer.
 pub fn decode_positions(answer: &[u8]) -> Option<BTreeMap<ShardId, Position>> {
-    let mut fields = Fields::of_record(answer, "answer").ok()?;
-    let position = |it: &mut Fields<'_>| Ok((shard(it)?, Position::decode(it)?));
-    list(&mut fields, "positions", position).ok()
+    <Record<List>>::decode(answer, "positions").ok()
 }
 
-/// The answer to [`Message::Save`]: a record with the error as a text, empty for none, and the list of saved shards, u32 each.
+/// An error, which is empty for none, and the saved shards.
+type Saved = Record<(Plain, List)>;
+
+/// The answer to [`Message::Save`].
 pub fn encode_saved(outcome: Result<Vec<ShardId>, String>) -> Vec<u8> {
-    let mut out = Vec::new();
-    put_record(&mut out, |out| {
-        put_text(out, outcome.as_ref().err().map_or("", String::as_str));
-        let saved = outcome.unwrap_or_default();
-        put_list(out, saved.iter().map(|shard| shard.0), put_u32);
-    });
-    out
+    Saved::encode(&match outcome {
+        Ok(saved) => (String::new(), saved),
+        Err(error) => (error, Vec::new()),
+    })
 }
 
 /// Reads such an answer.
@@ -540,8 +436,7 @@ pub fn encode_saved(outcome: Result<Vec<ShardId>, String>) -> Vec<u8> {
 /// # Errors
 /// The node's error, or why the answer is malformed.
 pub fn decode_saved(answer: &[u8]) -> Result<Vec<ShardId>, String> {
-    let decoded = Fields::of_record(answer, "save reply")
-        .and_then(|mut it| Ok((it.text("error")?, list(&mut it, "shards", shard)?)));
+    let decoded: Decoded<(String, _)> = Saved::decode(answer, "save reply");
     let (error, saved) = decoded.map_err(|error| error.to_string())?;
     error.is_empty().then_some(saved).ok_or(error)
 }
@@ -552,45 +447,15 @@ pub fn encode_events<'e>(
     (shard, index): (ShardId, u64),
     events: impl Iterator<Item = Heard<'e>>,
 ) {
-    put_u32(out, shard.0);
-    put_u64(out, index);
+    Pair::put(&(shard, index), out);
     events.for_each(|event| event.encode(out));
 }
 
 /// Reads such a message.
 pub fn decode_events(bytes: &[u8]) -> Option<(ShardId, u64, Vec<Heard<'_>>)> {
     let mut it = Fields(bytes);
-    let (shard, index) = (shard(&mut it).ok()?, it.u64("index").ok()?);
+    let (shard, index) = Pair::read(&mut it, "entry").ok()?;
     Some((shard, index, Heard::decode_all(it.rest())))
-}
-
-fn shard(fields: &mut Fields<'_>) -> Result<ShardId, DecodeError> {
-    fields.u32("shard").map(ShardId)
-}
-
-fn list<T, C: Default + Extend<T>>(
-    fields: &mut Fields<'_>,
-    name: &'static str,
-    item: impl Fn(&mut Fields<'_>) -> Result<T, DecodeError>,
-) -> Result<C, DecodeError> {
-    let mut items = C::default();
-    fields.list(name, |fields| item(fields).map(|item| items.extend([item])))?;
-    Ok(items)
-}
-
-fn put_strings(strings: impl IntoIterator<Item = impl AsRef<[u8]>>, out: &mut Vec<u8>) {
-    for string in strings {
-        put_record(out, |out| out.extend_from_slice(string.as_ref()));
-    }
-}
-
-fn string<'b>(fields: &mut Fields<'b>) -> Option<&'b [u8]> {
-    Some(fields.record("string").ok()?.rest())
-}
-
-fn strings(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut fields = Fields(bytes);
-    std::iter::from_fn(move || string(&mut fields))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! left, so the length of a pause does not depend on clocks being in step.
 
 use base::Timestamp;
-use base::field::{Fields, put_u64};
+use base::layout::Pair;
 
 /// A repeated announcement seems to end later by its time in transit. That must not extend the pause.
 const TRANSIT_MS: u64 = 1000;
@@ -31,12 +31,17 @@ pub struct Pauses {
     must_repeat: bool,
 }
 
-/// A copy on its way to other nodes. Layout: `ended`, then for each mode the version and the milliseconds left; all u64.
+/// A copy on its way to other nodes. Its periods have the milliseconds that are left instead of the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PauseAnnouncement {
     ended: u64,
     periods: [(u64, u64); 2],
 }
+
+base::layout!(PauseAnnouncement {
+    ended,
+    periods: [Pair; 2]
+});
 
 impl Pauses {
     /// `CLIENT PAUSE`. A pause that lasts longer is not shortened.
@@ -95,25 +100,6 @@ impl Pauses {
         let [(writes, _), (all, _)] = self.periods;
         let highest = self.ended.max(writes).max(all);
         highest.saturating_add(1).max(now.millis())
-    }
-}
-
-impl PauseAnnouncement {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_u64(out, self.ended);
-        for (version, left) in self.periods {
-            put_u64(out, version);
-            put_u64(out, left);
-        }
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Option<PauseAnnouncement> {
-        let mut fields = Fields(bytes);
-        let mut next = || fields.u64("pause").ok();
-        Some(PauseAnnouncement {
-            ended: next()?,
-            periods: [(next()?, next()?), (next()?, next()?)],
-        })
     }
 }
 

@@ -19,27 +19,7 @@ impl ClusterMap {
     /// [`Rejected`]: nothing is different.
     pub fn apply(&mut self, change: &Change) -> Result<Outcome, Rejected> {
         let changed = match change {
-            Change::Join {
-                node,
-                incarnation,
-                lineage,
-                name,
-                address,
-                redis,
-                version,
-                formats,
-                zone,
-            } => self.join(&Founder {
-                node: *node,
-                incarnation: *incarnation,
-                lineage: *lineage,
-                name: name.clone(),
-                address: address.clone(),
-                redis: redis.clone(),
-                version: version.clone(),
-                formats: *formats,
-                zone: zone.clone(),
-            })?,
+            Change::Join(founder) => self.join(founder)?,
             Change::SetState { node, state } => self.set_state(*node, *state)?,
             Change::Resize { version, change } => self.apply_resize(*version, change)?,
             Change::Remove { node } => self.remove(*node)?,

@@ -1,23 +1,18 @@
 //! Changes to the map: what they are, how they stand in the log, and what comes of them.
 
-use base::field::{
-    self, DecodeError, Fields, put_lineage, put_record, put_text, put_u32, put_u64, put_value,
-};
-use base::{Incarnation, Lineage, NodeId, ReplicaId, ShardId};
+use base::layout::{Appended, OrZero, Versioned};
+use base::{Incarnation, NodeId, ReplicaId, ShardId, layout, tagged};
 use thiserror::Error;
 
-use crate::zones::{put_zone, read_zone};
 use crate::{Founder, NODES_MAX, NodeState, REMOVED_MAX, REPLICAS_MAX, ResizeChange, Role};
 
 /// A change to the map. It is proposed to shard 0 and applied with
 /// [`ClusterMap::apply`](crate::ClusterMap::apply) once it is committed.
 ///
-/// # Layout
-/// Version 1.0: kind u8 (from 1, in the order of the variants), then a record of the fields in their
-/// order. An unknown kind cannot be passed over, as maps would differ: it is an error.
+/// An unknown kind cannot be passed over, as maps would differ: it is an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A step of a resize; kind 15.
+    /// A step of a resize.
     Resize {
         /// The [`Resizing::version`](crate::Resizing::version) that it was made for. It has no effect on another.
         version: u64,
@@ -25,26 +20,7 @@ pub enum Change {
         change: ResizeChange,
     },
     /// A node joins, or comes back: then what it says of itself replaces what the map has.
-    Join {
-        /// The node.
-        node: NodeId,
-        /// Its incarnation; not below the one that the map has.
-        incarnation: Incarnation,
-        /// Of its data folder; what the map has noted must be of it.
-        lineage: Lineage,
-        /// Its name.
-        name: String,
-        /// Where other nodes reach it.
-        address: String,
-        /// Where clients reach it.
-        redis: String,
-        /// The version of Piccolo that it runs.
-        version: String,
-        /// The newest formats that it reads.
-        formats: u32,
-        /// Its zone, written as an empty text if it has none. Format 1 nodes neither write nor read it.
-        zone: Option<String>,
-    },
+    Join(Founder),
     /// A node is to be used for something else.
     SetState {
         /// The node.
@@ -86,6 +62,25 @@ pub enum Change {
         replicas: u32,
     },
 }
+
+impl Versioned for Change {
+    const VERSION: (u16, u16) = (1, 0);
+    const WHAT: &str = "change to the cluster map";
+}
+
+tagged!(Change, Change::WHAT, {
+    1 => Join(founder),
+    2 => SetState { node, state },
+    3 => Remove { node },
+    4 => Allocate { shard, node },
+    5 => Place { shard, replica, role },
+    6 => Unplace { shard, replica },
+    7 => SetReplicas { replicas },
+    15 => Resize { version, change },
+}, records: _);
+
+// Format 1 nodes neither write nor read the zone.
+layout!(Founder { node, incarnation, lineage, name, address, redis, version, formats, zone: Appended<OrZero> });
 
 /// What came of a change that was not rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -212,159 +207,4 @@ pub enum Rejected {
     /// Format 1 nodes cannot apply the change.
     #[error("changing the replication factor needs format 2; upgrade all nodes first")]
     ReplicasNeedFormat2,
-}
-
-const VERSION: (u16, u16) = (1, 0);
-const WHAT: &str = "change to the cluster map";
-
-impl Change {
-    /// The change that lets a node join with what it says of itself.
-    pub fn join(founder: Founder) -> Change {
-        Change::Join {
-            node: founder.node,
-            incarnation: founder.incarnation,
-            lineage: founder.lineage,
-            name: founder.name,
-            address: founder.address,
-            redis: founder.redis,
-            version: founder.version,
-            formats: founder.formats,
-            zone: founder.zone,
-        }
-    }
-
-    /// Appends the encoded form.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        put_value(out, VERSION, |out| {
-            out.push(match self {
-                Change::Resize { .. } => 15,
-                Change::Join { .. } => 1,
-                Change::SetState { .. } => 2,
-                Change::Remove { .. } => 3,
-                Change::Allocate { .. } => 4,
-                Change::Place { .. } => 5,
-                Change::Unplace { .. } => 6,
-                Change::SetReplicas { .. } => 7,
-            });
-            put_record(out, |out| self.put(out));
-        });
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Change::Resize { version, change } => {
-                put_u64(out, *version);
-                change.put(out);
-            }
-            Change::Join {
-                node,
-                incarnation,
-                lineage,
-                name,
-                address,
-                redis,
-                version,
-                formats,
-                zone,
-            } => {
-                put_u64(out, node.0);
-                put_u64(out, incarnation.0);
-                put_lineage(out, lineage);
-                for text in [name, address, redis, version] {
-                    put_text(out, text);
-                }
-                put_u32(out, *formats);
-                put_zone(out, zone.as_deref());
-            }
-            Change::SetState { node, state } => {
-                put_u64(out, node.0);
-                state.put(out);
-            }
-            Change::Remove { node } => put_u64(out, node.0),
-            Change::Allocate { shard, node } => {
-                put_u32(out, shard.0);
-                put_u64(out, node.0);
-            }
-            Change::Place {
-                shard,
-                replica,
-                role,
-            } => {
-                put_u32(out, shard.0);
-                put_u64(out, replica.0);
-                role.put(out);
-            }
-            Change::Unplace { shard, replica } => {
-                put_u32(out, shard.0);
-                put_u64(out, replica.0);
-            }
-            Change::SetReplicas { replicas } => put_u32(out, *replicas),
-        }
-    }
-
-    /// Reads a change that is all of `bytes`.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(bytes: &[u8]) -> Result<Change, DecodeError> {
-        field::whole(bytes, WHAT, Change::decode_front)
-    }
-
-    /// Reads a change from the front of `bytes`, and gives how many of them it has.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode_front(bytes: &[u8]) -> Result<(Change, usize), DecodeError> {
-        let (mut fields, length) = Fields::of_value(bytes, VERSION.0, WHAT)?;
-        let kind = fields.u8("kind of change")?;
-        let change = Change::read(kind, &mut fields.record(WHAT)?)?;
-        Ok((change, length))
-    }
-
-    fn read(kind: u8, fields: &mut Fields<'_>) -> Result<Change, DecodeError> {
-        let node = |fields: &mut Fields<'_>| fields.id("node id").map(NodeId);
-        let shard = |fields: &mut Fields<'_>| fields.u32("shard id").map(ShardId);
-        let replica = |fields: &mut Fields<'_>| fields.id("replica id").map(ReplicaId);
-        Ok(match kind {
-            15 => Change::Resize {
-                version: fields.u64("version of the resize")?,
-                change: ResizeChange::read(fields)?,
-            },
-            1 => Change::Join {
-                node: node(fields)?,
-                incarnation: Incarnation(fields.u64("incarnation")?),
-                lineage: fields.lineage()?,
-                name: fields.text("name")?,
-                address: fields.text("address")?,
-                redis: fields.text("address for clients")?,
-                version: fields.text("version")?,
-                formats: fields.u32("formats")?,
-                zone: read_zone(fields)?,
-            },
-            2 => Change::SetState {
-                node: node(fields)?,
-                state: NodeState::read(fields)?,
-            },
-            3 => Change::Remove {
-                node: node(fields)?,
-            },
-            4 => Change::Allocate {
-                shard: shard(fields)?,
-                node: node(fields)?,
-            },
-            5 => Change::Place {
-                shard: shard(fields)?,
-                replica: replica(fields)?,
-                role: Role::read(fields)?,
-            },
-            6 => Change::Unplace {
-                shard: shard(fields)?,
-                replica: replica(fields)?,
-            },
-            7 => Change::SetReplicas {
-                replicas: fields.u32("replication factor")?,
-            },
-            found => return Err(DecodeError::Kind { what: WHAT, found }),
-        })
-    }
 }

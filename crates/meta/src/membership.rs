@@ -1,7 +1,8 @@
 //! Which replicas a shard has, on which nodes, and which of them vote.
 
-use base::field::{self, DecodeError, Fields, put_list, put_u64, put_value};
-use base::{NodeId, ReplicaId};
+use base::field::Fields;
+use base::layout::{Decoded, Layout, List, Plain, Versioned, require};
+use base::{NodeId, ReplicaId, layout, tagged};
 
 /// What a replica is to its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -12,25 +13,7 @@ pub enum Role {
     Learner,
 }
 
-impl Role {
-    pub(crate) fn put(self, out: &mut Vec<u8>) {
-        out.push(match self {
-            Role::Voter => 1,
-            Role::Learner => 2,
-        });
-    }
-
-    pub(crate) fn read(fields: &mut Fields<'_>) -> Result<Role, DecodeError> {
-        match fields.u8("role")? {
-            1 => Ok(Role::Voter),
-            2 => Ok(Role::Learner),
-            found => Err(DecodeError::Kind {
-                what: "role",
-                found,
-            }),
-        }
-    }
-}
+tagged!(Role, "role", { 1 => Voter, 2 => Learner });
 
 /// One replica of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,16 +26,31 @@ pub struct Member {
     pub role: Role,
 }
 
+layout!(Member {
+    replica,
+    node,
+    role
+});
+
 /// The replicas of a shard, sorted by id, each id once.
-///
-/// # Layout
-/// Version 1.0: the number of members u32, and for each a record of replica u64, node u64, role u8
-/// (1 voter, 2 learner).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Membership(Vec<Member>);
 
-const VERSION: (u16, u16) = (1, 0);
-const WHAT: &str = "membership of a shard";
+impl Versioned for Membership {
+    const VERSION: (u16, u16) = (1, 0);
+    const WHAT: &str = "membership of a shard";
+}
+
+impl Layout<'_, Membership> for Plain {
+    fn put(membership: &Membership, out: &mut Vec<u8>) {
+        <List>::put(&membership.0, out);
+    }
+
+    fn read(fields: &mut Fields<'_>, _: &'static str) -> Decoded<Membership> {
+        let members = Membership(<List>::read(fields, "member")?);
+        require(members, Membership::is_sorted, "order of members")
+    }
+}
 
 impl Membership {
     /// These members, in any order.
@@ -62,13 +60,13 @@ impl Membership {
     pub fn new(members: impl IntoIterator<Item = Member>) -> Membership {
         let mut members: Vec<Member> = members.into_iter().collect();
         members.sort_by_key(|member| member.replica);
-        assert!(
-            members
-                .windows(2)
-                .all(|pair| pair[0].replica < pair[1].replica),
-            "duplicate replica in a membership"
-        );
-        Membership(members)
+        let membership = Membership(members);
+        assert!(membership.is_sorted(), "duplicate replica in a membership");
+        membership
+    }
+
+    fn is_sorted(&self) -> bool {
+        self.0.is_sorted_by(|one, next| one.replica < next.replica)
     }
 
     /// All members, lowest replica first.
@@ -121,49 +119,5 @@ impl Membership {
             .0
             .binary_search_by_key(&replica, |member| member.replica);
         found.ok().map(|at| self.0.remove(at))
-    }
-
-    /// Appends the encoded form.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        put_value(out, VERSION, |out| {
-            put_list(out, self.0.iter(), |out, member| {
-                put_u64(out, member.replica.0);
-                put_u64(out, member.node.0);
-                member.role.put(out);
-            });
-        });
-    }
-
-    /// Reads a membership that is all of `bytes`.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(bytes: &[u8]) -> Result<Membership, DecodeError> {
-        field::whole(bytes, WHAT, Membership::decode_front)
-    }
-
-    /// Reads a membership from the front of `bytes`, and gives how many of them it has.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode_front(bytes: &[u8]) -> Result<(Membership, usize), DecodeError> {
-        let (mut fields, length) = Fields::of_value(bytes, VERSION.0, WHAT)?;
-        let mut members: Vec<Member> = Vec::new();
-        fields.list("member", |fields| {
-            let member = Member {
-                replica: ReplicaId(fields.id("replica")?),
-                node: NodeId(fields.id("node")?),
-                role: Role::read(fields)?,
-            };
-            if members
-                .last()
-                .is_some_and(|last| last.replica >= member.replica)
-            {
-                return Err(DecodeError::Value("order of members"));
-            }
-            members.push(member);
-            Ok(())
-        })?;
-        Ok((Membership(members), length))
     }
 }

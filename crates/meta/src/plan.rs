@@ -195,7 +195,7 @@ impl Step {
             | Step::RemoveReplica { shard, .. }
             | Step::Lead { shard, .. } => Some(*shard),
             Step::Change(
-                Change::Join { .. }
+                Change::Join(_)
                 | Change::SetState { .. }
                 | Change::Remove { .. }
                 | Change::SetReplicas { .. }

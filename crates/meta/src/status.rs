@@ -1,15 +1,15 @@
 //! What each node tells all others of itself and of its replicas, about once a second.
 
-use base::field::{self, DecodeError, Fields, put_list, put_record, put_u32, put_u64, put_value};
-use base::{Incarnation, ReplicaId, ShardId};
+use base::field::Fields;
+use base::layout::{
+    Appended, Decoded, Layout, List, MayBeZero, Optional, OrZero, Plain, Record, Versioned,
+    WithVersion,
+};
+use base::{Incarnation, ReplicaId, ShardId, layout};
 
 use crate::{Membership, ObservedShard, Role};
 
 /// The state of a node, as it says itself.
-///
-/// # Layout
-/// Version 1.0: epoch u64, incarnation u64, disk free u64, disk total u64, memory u64, refuses writes u8, then
-/// the list of replicas. Appended since, and absent from what older nodes send: memory limit u64.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
     /// The epoch of the newest map that it has; 0 without one.
@@ -31,12 +31,6 @@ pub struct NodeStatus {
 }
 
 /// The state of a replica, as its node sees it.
-///
-/// # Layout
-/// A record: shard u32, replica u64, flags u8 (1 leads, 2 a leader is known, 4 with membership, 8 a change
-/// is pending, 16 quarantined, 32 with a digest, 64 forked, 128 busy), leader u64, term u64, last u64, commit u64, applied u64, the membership as a record (empty
-/// without one), then the list of progress: replica u64, matched u64, active u8; then the digest, if
-/// there is one: begin u64, end u64, value u64; then, except from format 1 nodes, the size of the data u64.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
     /// The shard.
@@ -95,8 +89,22 @@ pub struct ReplicaProgress {
     pub active: bool,
 }
 
-const VERSION: (u16, u16) = (1, 0);
-const WHAT: &str = "status of a node";
+impl Versioned for NodeStatus {
+    const VERSION: (u16, u16) = (1, 0);
+    const WHAT: &str = "status of a node";
+}
+
+layout!(NodeStatus {
+    epoch, incarnation, disk_free_bytes, disk_total_bytes, memory_bytes, refuses_writes,
+    replicas: List,
+    memory_limit_bytes: Appended,
+}, where "order of replicas": |it| it.replicas.is_sorted_by(|a, b| (a.shard, a.replica) < (b.shard, b.replica)));
+layout!(ReplicaDigest { begin, end, value });
+layout!(ReplicaProgress {
+    replica,
+    matched,
+    active
+});
 
 const LEADS: u8 = 1;
 const HAS_LEADER: u8 = 2;
@@ -113,62 +121,6 @@ impl NodeStatus {
     pub fn is_nearly_full(&self) -> bool {
         const ENOUGH: u64 = 1 << 30;
         self.disk_free_bytes < (self.disk_total_bytes / 20).min(ENOUGH)
-    }
-
-    /// Appends the encoded form.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        put_value(out, VERSION, |out| {
-            put_u64(out, self.epoch);
-            put_u64(out, self.incarnation.0);
-            put_u64(out, self.disk_free_bytes);
-            put_u64(out, self.disk_total_bytes);
-            put_u64(out, self.memory_bytes);
-            out.push(u8::from(self.refuses_writes));
-            put_list(out, self.replicas.iter(), |out, replica| replica.put(out));
-            put_u64(out, self.memory_limit_bytes);
-        });
-    }
-
-    /// Reads a status that is all of `bytes`.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(bytes: &[u8]) -> Result<NodeStatus, DecodeError> {
-        field::whole(bytes, WHAT, NodeStatus::decode_front)
-    }
-
-    /// Reads a status from the front of `bytes`, and gives how many of them it has.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode_front(bytes: &[u8]) -> Result<(NodeStatus, usize), DecodeError> {
-        let (mut fields, length) = Fields::of_value(bytes, VERSION.0, WHAT)?;
-        let mut status = NodeStatus {
-            epoch: fields.u64("epoch")?,
-            incarnation: Incarnation(fields.u64("incarnation")?),
-            disk_free_bytes: fields.u64("free disk")?,
-            disk_total_bytes: fields.u64("size of the disk")?,
-            memory_bytes: fields.u64("memory")?,
-            memory_limit_bytes: 0,
-            refuses_writes: fields.bool("whether writes are refused")?,
-            replicas: Vec::new(),
-        };
-        fields.list("status of a replica", |fields| {
-            status.replicas.push(ReplicaStatus::read(fields)?);
-            Ok(())
-        })?;
-        if !fields.rest().is_empty() {
-            status.memory_limit_bytes = fields.u64("memory limit")?;
-        }
-        let key = |replica: &ReplicaStatus| (replica.shard, replica.replica);
-        if status
-            .replicas
-            .windows(2)
-            .any(|pair| key(&pair[0]) >= key(&pair[1]))
-        {
-            return Err(DecodeError::Value("order of replicas"));
-        }
-        Ok((status, length))
     }
 }
 
@@ -193,94 +145,58 @@ impl ReplicaStatus {
             .filter(|member| member.role == Role::Learner)
             .count()
     }
+}
 
-    fn put(&self, out: &mut Vec<u8>) {
-        put_u32(out, self.shard.0);
-        put_u64(out, self.replica.0);
+/// A byte of flags holds the bools, and says which options are present.
+impl Layout<'_, ReplicaStatus> for Plain {
+    fn put(status: &ReplicaStatus, out: &mut Vec<u8>) {
+        Plain::put(&status.shard, out);
+        Plain::put(&status.replica, out);
         let flags = [
-            (self.leads, LEADS),
-            (self.leader.is_some(), HAS_LEADER),
-            (self.membership.is_some(), HAS_MEMBERSHIP),
-            (self.change_pending, CHANGE_PENDING),
-            (self.quarantined, QUARANTINED),
-            (self.forked, FORKED),
-            (self.busy, BUSY),
-            (self.digest.is_some(), HAS_DIGEST),
+            (status.leads, LEADS),
+            (status.leader.is_some(), HAS_LEADER),
+            (status.membership.is_some(), HAS_MEMBERSHIP),
+            (status.change_pending, CHANGE_PENDING),
+            (status.quarantined, QUARANTINED),
+            (status.forked, FORKED),
+            (status.busy, BUSY),
+            (status.digest.is_some(), HAS_DIGEST),
         ];
-        out.push(
-            flags
-                .iter()
-                .filter(|(set, _)| *set)
-                .fold(0, |all, (_, flag)| all | flag),
-        );
-        put_u64(out, self.leader.map_or(0, |leader| leader.0));
-        put_u64(out, self.term);
-        put_u64(out, self.last);
-        put_u64(out, self.commit);
-        put_u64(out, self.applied);
-        put_record(out, |out| {
-            if let Some(membership) = &self.membership {
-                membership.encode(out);
-            }
-        });
-        put_list(out, self.progress.iter(), |out, progress| {
-            put_u64(out, progress.replica.0);
-            put_u64(out, progress.matched);
-            out.push(u8::from(progress.active));
-        });
-        if let Some(digest) = self.digest {
-            put_u64(out, digest.begin);
-            put_u64(out, digest.end);
-            put_u64(out, digest.value);
+        out.push(flags.iter().map(|&(set, flag)| u8::from(set) * flag).sum());
+        <OrZero>::put(&status.leader, out);
+        for number in [status.term, status.last, status.commit, status.applied] {
+            Plain::put(&number, out);
         }
-        put_u64(out, self.data_bytes);
+        <Record<Optional<WithVersion>>>::put(&status.membership, out);
+        <List>::put(&status.progress, out);
+        <Optional>::put(&status.digest, out);
+        Plain::put(&status.data_bytes, out);
     }
 
-    fn read(fields: &mut Fields<'_>) -> Result<ReplicaStatus, DecodeError> {
-        let shard = ShardId(fields.u32("shard id")?);
-        let replica = ReplicaId(fields.id("replica id")?);
-        let flags = fields.u8("flags of a replica")?;
-        let leader = ReplicaId(fields.u64("leader")?);
-        let mut status = ReplicaStatus {
+    fn read(fields: &mut Fields<'_>, _: &'static str) -> Decoded<ReplicaStatus> {
+        let (shard, replica) = (fields.read("shard id")?, fields.read("replica id")?);
+        let flags: u8 = fields.read("flags of a replica")?;
+        let has = |flag: u8| flags & flag != 0;
+        Ok(ReplicaStatus {
             shard,
             replica,
-            leads: flags & LEADS != 0,
-            leader: (flags & HAS_LEADER != 0).then_some(leader),
-            term: fields.u64("term")?,
-            last: fields.u64("last index")?,
-            commit: fields.u64("commit index")?,
-            applied: fields.u64("applied index")?,
-            membership: None,
-            progress: Vec::new(),
-            change_pending: flags & CHANGE_PENDING != 0,
-            digest: None,
-            quarantined: flags & QUARANTINED != 0,
-            forked: flags & FORKED != 0,
-            busy: flags & BUSY != 0,
-            data_bytes: 0,
-        };
-        let membership = fields.record("membership of a shard")?;
-        if flags & HAS_MEMBERSHIP != 0 {
-            status.membership = Some(Membership::decode(membership.rest())?);
-        }
-        fields.list("progress of a replica", |fields| {
-            status.progress.push(ReplicaProgress {
-                replica: ReplicaId(fields.id("replica id")?),
-                matched: fields.u64("matched index")?,
-                active: fields.bool("whether a replica is active")?,
-            });
-            Ok(())
-        })?;
-        if flags & HAS_DIGEST != 0 {
-            status.digest = Some(ReplicaDigest {
-                begin: fields.u64("first index of a digest")?,
-                end: fields.u64("last index of a digest")?,
-                value: fields.u64("digest")?,
-            });
-        }
-        if !fields.rest().is_empty() {
-            status.data_bytes = fields.u64("size of the data")?;
-        }
-        Ok(status)
+            leader: has(HAS_LEADER).then_some(MayBeZero::read(fields, "leader")?),
+            term: fields.read("term")?,
+            last: fields.read("last index")?,
+            commit: fields.read("commit index")?,
+            applied: fields.read("applied index")?,
+            membership: match fields.read(Membership::WHAT)? {
+                bytes if has(HAS_MEMBERSHIP) => Some(Membership::decode(bytes)?),
+                _ => None,
+            },
+            progress: <List>::read(fields, "progress of a replica")?,
+            digest: has(HAS_DIGEST).then(|| fields.read("digest")).transpose()?,
+            data_bytes: <Appended>::read(fields, "size of the data")?,
+            leads: has(LEADS),
+            change_pending: has(CHANGE_PENDING),
+            quarantined: has(QUARANTINED),
+            forked: has(FORKED),
+            busy: has(BUSY),
+        })
     }
 }

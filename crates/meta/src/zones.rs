@@ -3,7 +3,6 @@
 //! A node without a zone fails alone, so a cluster without zones has no constraints.
 
 use base::NodeId;
-use base::field::{DecodeError, Fields, put_text};
 
 use crate::ClusterMap;
 
@@ -34,16 +33,4 @@ impl ClusterMap {
             .filter(|&&voter| 2 * in_zone(voter) >= voters.len());
         critical.filter_map(|&voter| self.zone(voter)).min()
     }
-}
-
-pub(crate) fn put_zone(out: &mut Vec<u8>, zone: Option<&str>) {
-    put_text(out, zone.unwrap_or_default());
-}
-
-/// Reads a zone, which the records of format 1 nodes lack.
-pub(crate) fn read_zone(fields: &mut Fields<'_>) -> Result<Option<String>, DecodeError> {
-    if fields.rest().is_empty() {
-        return Ok(None);
-    }
-    Ok(Some(fields.text("zone")?).filter(|zone| !zone.is_empty()))
 }

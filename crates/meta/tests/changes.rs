@@ -38,7 +38,7 @@ fn takes(map: &mut ClusterMap, change: &Change) -> Outcome {
 }
 
 fn join(node: u64, formats: u32) -> Change {
-    Change::join(Founder {
+    Change::Join(Founder {
         formats,
         ..founder(node)
     })
@@ -147,8 +147,8 @@ fn founding_spreads_an_odd_number_of_voters_evenly() {
 #[test]
 fn a_node_joins_and_comes_back() {
     let mut map = map(1, 1, 3);
-    takes(&mut map, &Change::join(founder(20)));
-    is_done(&mut map, &Change::join(founder(20)));
+    takes(&mut map, &Change::Join(founder(20)));
+    is_done(&mut map, &Change::Join(founder(20)));
     takes(&mut map, &set_state(20, NodeState::Draining));
     let back = Founder {
         incarnation: Incarnation(4),
@@ -156,7 +156,7 @@ fn a_node_joins_and_comes_back() {
         name: "new".into(),
         ..founder(20)
     };
-    takes(&mut map, &Change::join(back.clone()));
+    takes(&mut map, &Change::Join(back.clone()));
     let entry = &map.nodes[&NodeId(20)];
     assert_eq!(entry.address, "elsewhere:1");
     assert_eq!(entry.name, "new");
@@ -171,7 +171,7 @@ fn a_node_joins_and_comes_back() {
         address: "elsewhere:2".into(),
         ..back
     };
-    takes(&mut map, &Change::join(moved));
+    takes(&mut map, &Change::Join(moved));
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn an_old_copy_of_a_disk_does_not_join() {
         "old copy",
         "empty data directory",
     ];
-    is_rejected(&mut map, &Change::join(old), &words);
+    is_rejected(&mut map, &Change::Join(old), &words);
 }
 
 #[test]
@@ -202,11 +202,11 @@ fn a_copy_that_does_not_know_what_was_noted_does_not_join() {
         },
         ..founder(20)
     };
-    takes(&mut map, &Change::join(with(3, 70, 0)));
-    takes(&mut map, &Change::join(with(4, 71, 70)));
+    takes(&mut map, &Change::Join(with(3, 70, 0)));
+    takes(&mut map, &Change::Join(with(4, 71, 70)));
     assert_eq!(map.nodes[&NodeId(20)].mark, 71);
     for incarnation in [4, 5] {
-        let copy = Change::join(with(incarnation, 72, 70));
+        let copy = Change::Join(with(incarnation, 72, 70));
         is_rejected(&mut map, &copy, &["old copy", "empty data directory"]);
     }
 }
@@ -219,7 +219,7 @@ fn a_node_that_was_removed_does_not_come_back() {
     takes(&mut map, &remove);
     is_done(&mut map, &remove);
     assert_eq!(map.removed[&NodeId(20)], Incarnation(3));
-    for change in [Change::join(founder(20)), set_state(20, NodeState::Member)] {
+    for change in [Change::Join(founder(20)), set_state(20, NodeState::Member)] {
         is_rejected(&mut map, &change, &["was removed"]);
     }
 }
@@ -253,7 +253,7 @@ fn the_last_member_does_not_leave() {
 #[test]
 fn replicas_are_allocated_placed_and_forgotten() {
     let mut map = map(1, 2, 3);
-    takes(&mut map, &Change::join(founder(20)));
+    takes(&mut map, &Change::Join(founder(20)));
     let shard = ShardId(1);
     let node = NodeId(20);
     let replica = ReplicaId(map.next_replica);
@@ -288,7 +288,7 @@ fn replicas_are_allocated_placed_and_forgotten() {
 #[test]
 fn replicas_go_to_members_of_the_cluster_and_to_shards_that_exist() {
     let mut map = map(1, 2, 3);
-    takes(&mut map, &Change::join(founder(20)));
+    takes(&mut map, &Change::Join(founder(20)));
     let allocate = |shard, node| Change::Allocate {
         shard: ShardId(shard),
         node: NodeId(node),
@@ -306,26 +306,26 @@ fn texts_that_would_forge_lines_do_not_join() {
         name: "n\nnode 7 removed".into(),
         ..founder(20)
     };
-    is_rejected(&mut map, &Change::join(forged), &["name", "not printable"]);
+    is_rejected(&mut map, &Change::Join(forged), &["name", "not printable"]);
     let long = Founder {
         address: "a".repeat(10_000),
         ..founder(20)
     };
-    is_rejected(&mut map, &Change::join(long), &["address", "too long"]);
+    is_rejected(&mut map, &Change::Join(long), &["address", "too long"]);
 }
 
 #[test]
 fn there_is_a_most_of_nodes() {
     let mut map = map(1, 1, 3);
     for node in 1..NODES_MAX as u64 {
-        takes(&mut map, &Change::join(founder(1000 + node)));
+        takes(&mut map, &Change::Join(founder(1000 + node)));
     }
-    is_rejected(&mut map, &Change::join(founder(5000)), &["1024 nodes"]);
+    is_rejected(&mut map, &Change::Join(founder(5000)), &["1024 nodes"]);
     let back = Founder {
         incarnation: Incarnation(4),
         ..founder(10)
     };
-    takes(&mut map, &Change::join(back));
+    takes(&mut map, &Change::Join(back));
 }
 
 #[test]
@@ -342,7 +342,7 @@ fn nodes_are_found_by_name_and_by_id() {
         name: "n10".into(),
         ..founder(30)
     };
-    takes(&mut map, &Change::join(twin));
+    takes(&mut map, &Change::Join(twin));
     let ambiguous = map.find_node("n10").unwrap_err();
     assert!(matches!(ambiguous, FindNodeError::Ambiguous { .. }));
     assert!(

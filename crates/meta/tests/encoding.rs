@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use base::layout::Versioned;
 use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
 use meta::{
     Change, ClusterMap, DecodeError, Founder, Member, Membership, NodeState, NodeStatus,
@@ -53,7 +54,7 @@ fn founder() -> impl Strategy<Value = Founder> {
 
 fn change() -> impl Strategy<Value = Change> {
     prop_oneof![
-        founder().prop_map(Change::join),
+        founder().prop_map(Change::Join),
         (node(), state()).prop_map(|(node, state)| Change::SetState { node, state }),
         node().prop_map(|node| Change::Remove { node }),
         (0..9u32).prop_map(|replicas| Change::SetReplicas { replicas }),

@@ -1,5 +1,6 @@
 //! The exact bytes of every value, with a different number in each field.
 
+use base::layout::Versioned;
 use base::{
     ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId, Slot, SlotRange, Timestamp,
 };
@@ -43,8 +44,8 @@ fn slot_move() -> SlotMove {
 fn changes() {
     let (node, shard, replica) = (NodeId(0x11), ShardId(0x12), ReplicaId(0x13));
     let mut changes = vec![
-        Change::join(founder(0x11, 1)),
-        Change::join(founder(0x11, 3)),
+        Change::Join(founder(0x11, 1)),
+        Change::Join(founder(0x11, 3)),
         Change::Remove { node },
         Change::Allocate { shard, node },
         Change::Unplace { shard, replica },

@@ -93,6 +93,7 @@ mod throttle;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use base::layout::Versioned;
 use base::{ClusterId, Moment, NodeId, ReplicaId, Rng, ShardId, Timestamp};
 use meta::{ClusterMap, Membership, NodeStatus};
 use thiserror::Error;

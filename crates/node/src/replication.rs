@@ -13,15 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::NodeId;
-use base::field::{Fields, put_list, put_u64};
-use meta::{DecodeError, Role};
+use base::layout::{List, MayBeZero};
+use base::{NodeId, layout};
+use meta::Role;
 use shard::Shard;
 
 /// How far one replica is.
-///
-/// # Layout
-/// Term u64, stored u64, applied u64, lease u8, then the list of members: node u64, votes u8, stored u64.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     term: u64,
@@ -40,6 +37,19 @@ struct Member {
     /// The last committed entry that it has acknowledged; 0 while it is down.
     stored: u64,
 }
+
+layout!(Position {
+    term,
+    stored,
+    applied,
+    has_lease,
+    members: List
+});
+layout!(Member {
+    node: MayBeZero,
+    votes,
+    stored
+});
 
 impl Position {
     /// The position of a replica at that monotonic time.
@@ -62,42 +72,6 @@ impl Position {
             has_lease: now < shard.lease_until(),
             members: members.collect(),
         }
-    }
-
-    /// Appends the encoded form.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        for number in [self.term, self.stored, self.applied] {
-            put_u64(out, number);
-        }
-        out.push(u8::from(self.has_lease));
-        put_list(out, self.members.iter(), |out, member| {
-            put_u64(out, member.node.0);
-            out.push(u8::from(member.votes));
-            put_u64(out, member.stored);
-        });
-    }
-
-    /// Reads what [`Position::encode`] wrote.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(fields: &mut Fields<'_>) -> Result<Position, DecodeError> {
-        let mut position = Position {
-            term: fields.u64("term")?,
-            stored: fields.u64("stored")?,
-            applied: fields.u64("applied")?,
-            has_lease: fields.bool("lease")?,
-            members: Vec::new(),
-        };
-        fields.list("members", |fields| {
-            position.members.push(Member {
-                node: NodeId(fields.u64("node")?),
-                votes: fields.bool("votes")?,
-                stored: fields.u64("stored")?,
-            });
-            Ok(())
-        })?;
-        Ok(position)
     }
 }
 
@@ -207,6 +181,8 @@ impl Tally {
 
 #[cfg(test)]
 mod tests {
+    use base::layout::{Layout, Plain, Record};
+
     use super::*;
 
     fn follower(term: u64, stored: u64) -> Position {
@@ -286,12 +262,12 @@ mod tests {
 
     #[test]
     fn a_truncated_position_is_refused() {
-        let (position, mut bytes) = (leader(3, true, [7, 6, 0]), Vec::new());
-        position.encode(&mut bytes);
+        let position = leader(3, true, [7, 6, 0]);
+        let bytes = Plain::encode(&position);
         for length in 0..=bytes.len() {
             let mut record = Vec::new();
             base::field::put_record(&mut record, |out| out.extend(&bytes[..length]));
-            let decoded = Position::decode(&mut Fields::of_record(&record, "test").unwrap());
+            let decoded: Result<Position, _> = <Record>::decode(&record, "test");
             assert_eq!(
                 decoded.ok().as_ref(),
                 (length == bytes.len()).then_some(&position)
@@ -305,9 +281,9 @@ mod tests {
             applied: 4,
             ..leader(5, true, [7, 6, 8])
         };
-        let encode = |position: Position| crate::pins::written(|out| position.encode(out));
+        let encode = |position: Position| Plain::encode(&position);
         crate::pins::check("position", [encode(position)], |bytes| {
-            Position::decode(&mut Fields(bytes)).ok().map(encode)
+            Plain::decode(bytes, "position").ok().map(encode)
         });
     }
 }

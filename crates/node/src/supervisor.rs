@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::layout::Versioned;
 use base::{ClusterId, Incarnation, Moment, NodeId, ShardId};
 use meta::{ClusterMap, Task};
 use shard::Ticket;

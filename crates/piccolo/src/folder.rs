@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::bail;
+use base::layout::Versioned;
 use base::{Incarnation, Lineage, NodeId};
 use runtime::ClusterMap;
 use tracing::{info, warn};

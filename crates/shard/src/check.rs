@@ -4,13 +4,12 @@
 //! equal state get equal digests. The progress is in memory only: a replica that restarts or installs a snapshot
 //! during a check has no result for it. Comparing the results is left to the node.
 
+use base::layout::{Last, Layout, Plain};
+use base::{layout, tagged};
 use keyspace::{ShardState, StateDigest};
 use meta::ReplicaDigest;
 
-/// An entry of a consistency check. Format 2 and later.
-///
-/// # Layout
-/// Kind u8 (1 begin, 2 step, 3 end); for the first two, the number of bytes to hash as u32, little-endian.
+/// An entry of a consistency check. Format 2 and later. The first two have the number of bytes to hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CheckEntry {
     Begin(u32),
@@ -18,24 +17,15 @@ pub(crate) enum CheckEntry {
     End,
 }
 
+tagged!(CheckEntry, "consistency check", { 1 => Begin(bytes), 2 => Step(bytes), 3 => End });
+
 impl CheckEntry {
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
-        let (kind, bytes) = match self {
-            CheckEntry::Begin(bytes) => (1, bytes),
-            CheckEntry::Step(bytes) => (2, bytes),
-            CheckEntry::End => return out.push(3),
-        };
-        out.push(kind);
-        out.extend_from_slice(&bytes.to_le_bytes());
+        Plain::put(&self, out);
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<CheckEntry> {
-        match *bytes {
-            [1, a, b, c, d] => Some(CheckEntry::Begin(u32::from_le_bytes([a, b, c, d]))),
-            [2, a, b, c, d] => Some(CheckEntry::Step(u32::from_le_bytes([a, b, c, d]))),
-            [3] => Some(CheckEntry::End),
-            _ => None,
-        }
+        <Last>::decode(bytes, "consistency check").ok()
     }
 }
 
@@ -47,6 +37,8 @@ pub struct CheckRequest {
     /// How many bytes to hash per tick.
     pub step_bytes: u32,
 }
+
+layout!(CheckRequest { after, step_bytes });
 
 /// The check in progress, and the result of the last one.
 #[derive(Default)]

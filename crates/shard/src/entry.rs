@@ -11,6 +11,7 @@
 //! | 0xD1 | a [`meta::Change`], encoded; in the log of shard 0 alone |
 //! | 0xE1 | a [`CheckEntry`] |
 
+use base::layout::Versioned;
 use base::{NodeId, ReplicaId, Timestamp};
 use bytes::Bytes;
 use commands::cross::handover::must_be_synced;

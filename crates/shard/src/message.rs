@@ -22,6 +22,7 @@
 //!
 //! What follows is of newer minor versions and is ignored.
 
+use base::layout::Versioned;
 use base::varint::{VarintError, put, put_bytes, take, take_bytes};
 use bytes::Bytes;
 use meta::Membership;

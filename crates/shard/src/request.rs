@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use base::layout::OrZero;
 use base::{Db, NodeId};
 use bytes::Bytes;
 use commands::blocking::{Wait, may_serve};
@@ -67,6 +68,16 @@ pub enum Refusal {
     /// never.
     Uncertain,
 }
+
+// Kind 0 stands for replies in the outcome of a forwarded request. Kind 6 needs format 3.
+base::tagged!(Refusal, "outcome", {
+    1 => NotLeader { leader: OrZero },
+    2 => DiskFull,
+    3 => Busy,
+    4 => Unreachable,
+    5 => Uncertain,
+    6 => ScriptBusy,
+});
 
 /// Whether a client has closed its connection; shared between the connection and its requests on the same node.
 #[derive(Clone, Debug, Default)]

@@ -18,6 +18,7 @@ mod trials;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use base::layout::Versioned;
 use base::{Feature, Format, Moment, NodeId, ReplicaId, ShardId, Timestamp};
 use bytes::Bytes;
 use commands::log::BatchHeader;

@@ -1,6 +1,8 @@
 //! The head of a shard's snapshot: which point of the log the state belongs to.
 
-use base::field::{Fields, put_record, put_u64, put_value};
+use base::field::{Fields, put_value};
+use base::layout;
+use base::layout::{Last, Layout, Optional, Plain, Record, WithVersion};
 use meta::{ClusterMap, DecodeError, Membership};
 use thiserror::Error;
 
@@ -8,8 +10,7 @@ use crate::message::Offer;
 
 /// What stands before the keyspace's bytes in a snapshot of a shard.
 ///
-/// Layout: magic `PSHD`, then a value as [`base::field`] tells, of version 3.0: term u64, index u64, a record
-/// of the members, a record of the map, which is empty where there is none. Later minor versions append.
+/// Layout: magic `PSHD`, then a value as [`base::field`] tells, of version 3.0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// The term of the last entry that the snapshot holds.
@@ -21,6 +22,8 @@ pub struct SnapshotMeta {
     /// The map as of that entry; in shard 0 alone.
     pub map: Option<ClusterMap>,
 }
+
+layout!(SnapshotMeta { term, index, membership: Record<Last<WithVersion>>, map: Record<Optional<Last<WithVersion>>> });
 
 /// The head of a snapshot cannot be read.
 #[derive(Debug, Error, PartialEq, Eq)]
@@ -68,16 +71,7 @@ impl SnapshotMeta {
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&MAGIC);
         let start = out.len();
-        put_value(out, VERSION, |out| {
-            put_u64(out, self.term);
-            put_u64(out, self.index);
-            put_record(out, |out| self.membership.encode(out));
-            put_record(out, |out| {
-                if let Some(map) = &self.map {
-                    map.encode(out);
-                }
-            });
-        });
+        put_value(out, VERSION, |out| Plain::put(self, out));
         let length = out.len() - start;
         assert!(length <= MAX_BYTES, "a head of {length} bytes");
     }
@@ -104,24 +98,8 @@ impl SnapshotMeta {
                 DecodeError::Short(_) => SnapshotMetaError::Truncated,
                 other => SnapshotMetaError::Unreadable(other),
             })?;
-        let meta = SnapshotMeta::read(&mut fields).map_err(SnapshotMetaError::Unreadable)?;
+        let meta = fields.read(WHAT).map_err(SnapshotMetaError::Unreadable)?;
         Ok((meta, MAGIC.len() + length))
-    }
-
-    fn read(fields: &mut Fields<'_>) -> Result<SnapshotMeta, DecodeError> {
-        let (term, index) = (fields.u64("term")?, fields.u64("index")?);
-        let membership = Membership::decode(fields.record("members")?.rest())?;
-        let map = fields.record("map")?.rest();
-        let map = match map.is_empty() {
-            true => None,
-            false => Some(ClusterMap::decode(map)?),
-        };
-        Ok(SnapshotMeta {
-            term,
-            index,
-            membership,
-            map,
-        })
     }
 
     /// What raft is told of it; `bytes` is the size of the snapshot.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use base::field::{Fields, put_u32, put_u64};
+use base::field::Fields;
+use base::layout::{Decoded, Layout, Pair, Plain};
 use base::{ShardId, SlotMap};
 
 /// The state of one replica.
@@ -14,8 +15,9 @@ pub struct Role {
     pub leads: bool,
 }
 
-/// # Layout
-/// The epoch of the slot map u64 and the number of replicas u32, then for each its shard u32, term u64 and `leads` u8.
+base::layout!(Role { term, leads });
+
+/// A node's replicas, and the epoch of its slot map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roles {
     pub(super) map_epoch: u64,
@@ -30,27 +32,23 @@ impl Roles {
             replicas: replicas.into_iter().collect(),
         }
     }
+}
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_u64(out, self.map_epoch);
-        put_u32(out, self.replicas.len() as u32);
-        for (shard, role) in &self.replicas {
-            put_u32(out, shard.0);
-            put_u64(out, role.term);
-            out.push(u8::from(role.leads));
+/// The epoch and the number of replicas u32, then the shard and the role of each.
+impl Layout<'_, Roles> for Plain {
+    fn put(roles: &Roles, out: &mut Vec<u8>) {
+        Pair::put(&(roles.map_epoch, roles.replicas.len() as u32), out);
+        for (shard, role) in &roles.replicas {
+            Pair::put(&(*shard, *role), out);
         }
     }
 
-    pub(crate) fn decode(fields: &mut Fields<'_>) -> Option<Roles> {
-        let (map_epoch, count) = (fields.u64("epoch").ok()?, fields.u32("count").ok()?);
-        let replica = |_| {
-            let shard = ShardId(fields.u32("shard").ok()?);
-            let (term, leads) = (fields.u64("term").ok()?, fields.bool("leads").ok()?);
-            Some((shard, Role { term, leads }))
-        };
-        Some(Roles {
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<Roles> {
+        let (map_epoch, count): (u64, u32) = Pair::read(fields, name)?;
+        let replicas = (0..count).map(|_| Pair::read(fields, name));
+        Ok(Roles {
             map_epoch,
-            replicas: (0..count).map(replica).collect::<Option<_>>()?,
+            replicas: replicas.collect::<Decoded<_>>()?,
         })
     }
 }

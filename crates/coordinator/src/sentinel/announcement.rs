@@ -1,7 +1,8 @@
 //! What a node announces to the others for Sentinel discovery and the cluster port.
 
-use base::NodeId;
-use base::field::{Fields, put_text, put_u64};
+use base::field::Fields;
+use base::layout::{Decoded, Layout, MayBeZero, OrZero, Plain};
+use base::{NodeId, layout, tagged};
 
 use crate::cluster::Roles;
 
@@ -38,9 +39,7 @@ pub struct Endpoints {
     pub cluster: [Option<u16>; 2],
 }
 
-/// # Layout
-/// Node u64, health u8, run id and host as texts, then the client and Sentinel ports as four u16 (0 for none). A node with a
-/// cluster port adds that as two more u16, and its [`Roles`]. Further bytes are ignored.
+/// A node's addresses and health.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
     /// The sender.
@@ -65,50 +64,32 @@ impl Announcement {
     pub fn serves(&self, transport: Transport) -> bool {
         self.health != Health::Down && self.port(transport).is_some()
     }
-
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_u64(out, self.node.0);
-        out.push(self.health as u8);
-        put_text(out, &self.run_id);
-        put_text(out, &self.endpoints.host);
-        for port in self.endpoints.client.iter().chain(&self.endpoints.sentinel) {
-            out.extend(port.unwrap_or(0).to_le_bytes());
-        }
-        if self.endpoints.cluster != [None; 2] {
-            for port in self.endpoints.cluster {
-                out.extend(port.unwrap_or(0).to_le_bytes());
-            }
-            self.roles.encode(out);
-        }
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Announcement> {
-        let mut fields = Fields(bytes);
-        let node = NodeId(fields.u64("node").ok()?);
-        let health = *[Health::Down, Health::Partial, Health::Serving]
-            .get(usize::from(fields.u8("health").ok()?))?;
-        let (run_id, host) = (fields.text("run id").ok()?, fields.text("host").ok()?);
-        let endpoints = Endpoints {
-            host,
-            client: ports(&mut fields)?,
-            sentinel: ports(&mut fields)?,
-            cluster: ports(&mut fields).unwrap_or_default(),
-        };
-        let roles = match endpoints.cluster {
-            [None, None] => Roles::default(),
-            _ => Roles::decode(&mut fields)?,
-        };
-        Some(Announcement {
-            node,
-            run_id,
-            endpoints,
-            health,
-            roles,
-        })
-    }
 }
 
-fn ports(fields: &mut Fields<'_>) -> Option<[Option<u16>; 2]> {
-    let ports = [fields.u16("port").ok()?, fields.u16("port").ok()?];
-    Some(ports.map(|port| (port != 0).then_some(port)))
+/// The fields that every node sends.
+struct Common;
+type Ports = [OrZero; 2];
+
+layout!(Announcement as Common { node: MayBeZero, health, run_id, endpoints: Common; roles = Roles::default() });
+layout!(Endpoints as Common { host, client: Ports, sentinel: Ports; cluster = [None; 2] });
+tagged!(Health, "health", { 0 => Down, 1 => Partial, 2 => Serving });
+
+/// A node with a cluster port appends that and its roles.
+impl Layout<'_, Announcement> for Plain {
+    fn put(announcement: &Announcement, out: &mut Vec<u8>) {
+        Common::put(announcement, out);
+        if announcement.endpoints.cluster != [None; 2] {
+            Ports::put(&announcement.endpoints.cluster, out);
+            Plain::put(&announcement.roles, out);
+        }
+    }
+
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<Announcement> {
+        let mut announcement: Announcement = Common::read(fields, name)?;
+        announcement.endpoints.cluster = Ports::read(fields, name).unwrap_or_default();
+        if announcement.endpoints.cluster != [None; 2] {
+            announcement.roles = fields.read("roles")?;
+        }
+        Ok(announcement)
+    }
 }

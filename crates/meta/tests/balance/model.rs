@@ -113,7 +113,7 @@ impl Model {
 
     pub(crate) fn join_as(&mut self, founder: Founder) {
         self.dead_since.insert(founder.node, None);
-        self.map.apply(&Change::join(founder)).unwrap();
+        self.map.apply(&Change::Join(founder)).unwrap();
     }
 
     pub(crate) fn set_state(&mut self, node: u64, state: NodeState) -> Result<Outcome, Rejected> {

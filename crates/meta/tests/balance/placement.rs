@@ -218,15 +218,15 @@ fn a_map_has_zones_and_a_new_replication_factor_only_in_format_2() {
     };
     let first = in_zone(1, "a");
     let mut map = ClusterMap::founding(ClusterId(1), &[first.clone(), old], 1, 3, 0);
-    map.apply(&Change::join(in_zone(3, "c"))).unwrap();
+    map.apply(&Change::Join(in_zone(3, "c"))).unwrap();
     assert!(map.nodes.values().all(|entry| entry.zone.is_none()));
     assert!(map.is_up_to_date_on(&first));
     let five = Change::SetReplicas { replicas: 5 };
     assert_eq!(map.apply(&five), Err(Rejected::ReplicasNeedFormat2));
 
-    map.apply(&Change::join(founder(2))).unwrap();
+    map.apply(&Change::Join(founder(2))).unwrap();
     assert!(!map.is_up_to_date_on(&first), "so the node joins again");
-    map.apply(&Change::join(first.clone())).unwrap();
+    map.apply(&Change::Join(first.clone())).unwrap();
     assert!(map.is_up_to_date_on(&first) && map.zone(NodeId(1)) == Some("a"));
     map.apply(&five).unwrap();
     for replicas in [0, 4, 9] {
@@ -234,7 +234,7 @@ fn a_map_has_zones_and_a_new_replication_factor_only_in_format_2() {
         assert_eq!(refused, Err(Rejected::InvalidReplicas(replicas)));
     }
     assert_eq!(map.replicas, 5);
-    let forged = map.apply(&Change::join(in_zone(1, "a\nb")));
+    let forged = map.apply(&Change::Join(in_zone(1, "a\nb")));
     assert!(matches!(
         forged,
         Err(Rejected::Unprintable { field: "zone", .. })

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use base::layout::Versioned;
 use base::{ClusterId, Feature, NodeId};
 use meta::{ClusterMap, Founder};
 

@@ -4,19 +4,39 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use base::field::{DecodeError, Fields, put_list, put_record, put_u32, put_u64};
-use base::{NodeId, ReplicaId, ShardId};
+use base::field::Fields;
+use base::layout::{Decoded, Layout, List, Pair, Record};
+use base::{ReplicaId, ShardId, converted, layout};
 use meta::{Member, Role};
 
 use super::Control;
 use super::comparison::Comparison;
 
-/// Layout: a record of two lists. A fork is shard u32, replica u64. A check is shard u32, begin u64, end u64 and a list of
-/// members: replica u64, node u64, is voter u8, has digest u8, digest u64.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Holds {
     pub(crate) forks: BTreeSet<(ShardId, ReplicaId)>,
     pub(super) checks: Vec<Comparison>,
+}
+
+layout!(Holds { forks: List<Pair>, checks: List });
+layout!(Comparison { shard, begin, end, digests: List<(Held, Held)>; seen_at = Duration::ZERO });
+
+/// The layout of a member and of its digest in this file.
+struct Held;
+
+layout!(Member as Held { replica, node, role: Held });
+converted!(Held: Role as bool, |role| role == Role::Voter, |votes| Some(if votes { Role::Voter } else { Role::Learner }));
+
+/// Whether there is a digest, then the digest or 0.
+impl Layout<'_, Option<u64>> for Held {
+    fn put(digest: &Option<u64>, out: &mut Vec<u8>) {
+        Pair::put(&(digest.is_some(), digest.unwrap_or(0)), out);
+    }
+
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<Option<u64>> {
+        let (is_present, digest): (bool, u64) = Pair::read(fields, name)?;
+        Ok(is_present.then_some(digest))
+    }
 }
 
 impl Holds {
@@ -32,55 +52,12 @@ impl Holds {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        put_record(&mut bytes, |out| {
-            put_list(out, self.forks.iter(), |out, (shard, replica)| {
-                put_u32(out, shard.0);
-                put_u64(out, replica.0);
-            });
-            put_list(out, self.checks.iter(), |out, check| {
-                put_u32(out, check.shard.0);
-                put_u64(out, check.begin);
-                put_u64(out, check.end);
-                put_list(out, check.digests.iter(), |out, (member, digest)| {
-                    put_u64(out, member.replica.0);
-                    put_u64(out, member.node.0);
-                    out.extend([member.role == Role::Voter, digest.is_some()].map(u8::from));
-                    put_u64(out, digest.unwrap_or(0));
-                });
-            });
-        });
-        bytes
+        <Record>::encode(self)
     }
 
-    pub(crate) fn decode(bytes: &[u8], seen_at: Duration) -> Result<Holds, DecodeError> {
-        let (mut fields, mut holds) = (Fields::of_record(bytes, "holds")?, Holds::default());
-        fields.list("forks", |it| {
-            let fork = (ShardId(it.u32("shard")?), ReplicaId(it.id("replica")?));
-            holds.forks.insert(fork);
-            Ok(())
-        })?;
-        fields.list("checks", |it| {
-            let mut check = Comparison {
-                shard: ShardId(it.u32("shard")?),
-                begin: it.u64("begin")?,
-                end: it.u64("end")?,
-                seen_at,
-                digests: Vec::new(),
-            };
-            it.list("members", |it| {
-                let member = Member {
-                    replica: ReplicaId(it.id("replica")?),
-                    node: NodeId(it.id("node")?),
-                    role: [Role::Learner, Role::Voter][usize::from(it.bool("role")?)],
-                };
-                let digest = it.bool("digest")?.then_some(it.u64("digest")?);
-                check.digests.push((member, digest));
-                Ok(())
-            })?;
-            holds.checks.push(check);
-            Ok(())
-        })?;
+    pub(crate) fn decode(bytes: &[u8], seen_at: Duration) -> Decoded<Holds> {
+        let mut holds: Holds = <Record>::decode(bytes, "holds")?;
+        holds.checks.iter_mut().for_each(|it| it.seen_at = seen_at);
         Ok(holds)
     }
 }

@@ -85,7 +85,7 @@ impl Control {
                 incarnation: local.incarnation,
                 answer_to: local.node,
             };
-            self.change(Change::join(local.clone()), purpose, now, actions);
+            self.change(Change::Join(local.clone()), purpose, now, actions);
         } else {
             self.send_join(cluster, actions);
         }
@@ -115,7 +115,7 @@ impl Control {
             }
             return;
         }
-        if let Err(rejected) = map.clone().apply(&Change::join(founder.clone())) {
+        if let Err(rejected) = map.clone().apply(&Change::Join(founder.clone())) {
             let forever = is_forever(&rejected);
             return self.refuse_join(from, start, forever, rejected.to_string(), actions);
         }
@@ -128,7 +128,7 @@ impl Control {
                 incarnation,
                 answer_to: from,
             };
-            self.change(Change::join(founder), purpose, now, actions);
+            self.change(Change::Join(founder), purpose, now, actions);
             return;
         }
         match self.meta_leader() {

@@ -1,9 +1,12 @@
 //! What the controls of two nodes say to each other.
 
-use base::field::{Fields, put_lineage, put_list, put_record, put_text, put_u32, put_u64};
-use base::{ClusterId, Incarnation, NodeId, ReplicaId, ShardId};
+use base::field::Fields;
+use base::layout::{
+    Appended, Decoded, Layout, List, Optional, OrZero, Pair, Plain, Readable, Record, WithVersion,
+    require,
+};
+use base::{ClusterId, Incarnation, NodeId, ShardId, layout, tagged};
 use meta::{ClusterMap, DecodeError, Founder, NodeStatus};
-use shard::CheckRequest;
 
 use super::action::ShardOrder;
 use super::admin::AdminCommand;
@@ -17,25 +20,21 @@ const NAME_MAX_BYTES: usize = 512;
 const TEXT_MAX_BYTES: usize = 4096;
 
 /// A message. Any of them may get lost, and whoever sends one says it again while it matters.
-///
-/// # Layout
-/// A kind u8 and a record (see [`base::field`]) of the fields of that kind in their order. Later minor
-/// versions append fields; a kind that is not known is passed over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {
-    /// 1: what a node without a cluster tells of itself.
+    /// What a node without a cluster tells of itself.
     Hosts(Introduction),
-    /// 2: the sender agreed to this proposal.
+    /// The sender agreed to this proposal.
     Proposal(Proposal),
-    /// 3: the sender agreed to the proposal of that cluster.
+    /// The sender agreed to the proposal of that cluster.
     Accepted { cluster: ClusterId },
-    /// 4: the sender does not agree to it, at least not now.
+    /// The sender does not agree to it, at least not now.
     Declined { cluster: ClusterId, why: String },
-    /// 5: a node wants to join, or to have what the map says of it brought up to date.
+    /// A node wants to join, or to have what the map says of it brought up to date.
     Join(Founder),
-    /// 6: the receiver belongs to the cluster of this map.
+    /// The receiver belongs to the cluster of this map.
     Joined(ClusterMap),
-    /// 7: a node cannot join.
+    /// A node cannot join.
     NotJoined {
         node: NodeId,
         /// That of its start that asked.
@@ -44,20 +43,20 @@ pub(super) enum Message {
         forever: bool,
         why: String,
     },
-    /// 8: how the sender is doing.
+    /// How the sender is doing.
     Status(NodeStatus),
-    /// 9: a map that the receiver lacks.
+    /// A map that the receiver lacks.
     Map(ClusterMap),
-    /// 10: what the leader of shard 0 wants of a shard that the receiver leads.
+    /// What the leader of shard 0 wants of a shard that the receiver leads.
     Order {
         /// In which the sender leads shard 0.
         term: u64,
         shard: ShardId,
         order: ShardOrder,
     },
-    /// 11: an operator's command, for the leader of shard 0.
+    /// An operator's command, for the leader of shard 0.
     Command { id: u64, command: AdminCommand },
-    /// 12: its answer.
+    /// Its answer.
     Answer {
         id: u64,
         answer: Result<String, String>,
@@ -86,353 +85,107 @@ pub(super) struct Shape {
     pub(super) replicas: u32,
 }
 
+const WHAT: &str = "message";
+
 impl Message {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = vec![self.kind()];
-        put_record(&mut out, |out| self.put(out));
-        out
+        Plain::encode(self)
     }
 
-    fn kind(&self) -> u8 {
-        match self {
-            Message::Hosts(_) => 1,
-            Message::Proposal(_) => 2,
-            Message::Accepted { .. } => 3,
-            Message::Declined { .. } => 4,
-            Message::Join(_) => 5,
-            Message::Joined(_) => 6,
-            Message::NotJoined { .. } => 7,
-            Message::Status(_) => 8,
-            Message::Map(_) => 9,
-            Message::Order { .. } => 10,
-            Message::Command { .. } => 11,
-            Message::Answer { .. } => 12,
-        }
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Message::Hosts(introduction) => {
-                put_founder(out, &introduction.local);
-                out.push(u8::from(introduction.is_founder));
-                put_hosts(out, &introduction.hosts);
-                put_u64(out, introduction.agreed.map_or(0, |cluster| cluster.0));
-                if let Some(shape) = introduction.shape {
-                    put_u32(out, shape.shards);
-                    put_u32(out, shape.replicas);
-                }
-            }
-            Message::Proposal(proposal) => proposal.encode(out),
-            Message::Accepted { cluster } => put_u64(out, cluster.0),
-            Message::Declined { cluster, why } => {
-                put_u64(out, cluster.0);
-                put_cut(out, why);
-            }
-            Message::Join(founder) => put_founder(out, founder),
-            Message::Joined(map) | Message::Map(map) => map.encode(out),
-            Message::NotJoined {
-                node,
-                incarnation,
-                forever,
-                why,
-            } => {
-                put_u64(out, node.0);
-                put_u64(out, incarnation.0);
-                out.push(u8::from(*forever));
-                put_cut(out, why);
-            }
-            Message::Status(status) => status.encode(out),
-            Message::Order { term, shard, order } => {
-                put_u64(out, *term);
-                put_u32(out, shard.0);
-                put_order(out, order);
-            }
-            Message::Command { id, command } => {
-                put_u64(out, *id);
-                put_command(out, command);
-            }
-            Message::Answer { id, answer } => {
-                put_u64(out, *id);
-                out.push(u8::from(answer.is_ok()));
-                let (Ok(text) | Err(text)) = answer;
-                put_text(out, text);
-            }
-        }
-    }
-
-    /// Reads a message; `None` if it is of a kind that is not known.
-    pub(super) fn decode(bytes: &[u8]) -> Result<Option<Message>, DecodeError> {
-        const WHAT: &str = "message";
-        let (&kind, rest) = bytes.split_first().ok_or(DecodeError::Short(WHAT))?;
-        let mut fields = Fields::of_record(rest, WHAT)?;
-        Ok(Some(match kind {
-            1 => Message::Hosts(Introduction {
-                local: read_founder(&mut fields)?,
-                is_founder: fields.bool("founder")?,
-                hosts: read_hosts(&mut fields)?,
-                agreed: match fields.u64("cluster id")? {
-                    0 => None,
-                    id => Some(ClusterId(id)),
-                },
-                shape: match fields.rest() {
-                    [] => None,
-                    _ => Some(Shape {
-                        shards: fields.u32("number of shards")?,
-                        replicas: fields.u32("number of replicas")?,
-                    }),
-                },
-            }),
-            2 => Message::Proposal(Proposal::decode_front(fields.rest())?),
-            3 => Message::Accepted {
-                cluster: ClusterId(fields.id("cluster id")?),
-            },
-            4 => Message::Declined {
-                cluster: ClusterId(fields.id("cluster id")?),
-                why: read_text(&mut fields, TEXT_MAX_BYTES, "reason")?,
-            },
-            5 => Message::Join(read_founder(&mut fields)?),
-            6 => Message::Joined(ClusterMap::decode_front(fields.rest())?.0),
-            7 => Message::NotJoined {
-                node: NodeId(fields.id("node id")?),
-                incarnation: Incarnation(fields.u64("incarnation")?),
-                forever: fields.bool("permanent flag")?,
-                why: read_text(&mut fields, TEXT_MAX_BYTES, "reason")?,
-            },
-            8 => Message::Status(NodeStatus::decode_front(fields.rest())?.0),
-            9 => Message::Map(ClusterMap::decode_front(fields.rest())?.0),
-            10 => Message::Order {
-                term: fields.u64("term")?,
-                shard: ShardId(fields.u32("shard")?),
-                order: read_order(&mut fields)?,
-            },
-            11 => Message::Command {
-                id: fields.u64("id of a command")?,
-                command: read_command(&mut fields)?,
-            },
-            12 => Message::Answer {
-                id: fields.u64("id of a command")?,
-                answer: match fields.bool("completion flag")? {
-                    true => Ok(fields.text("answer")?),
-                    false => Err(fields.text("answer")?),
-                },
-            },
-            _ => return Ok(None),
-        }))
-    }
-}
-
-/// As it stands in the folder: see [`Proposal::encode`].
-pub(super) fn put_hosts(out: &mut Vec<u8>, hosts: &[String]) {
-    put_list(out, hosts.iter(), |out, host| put_text(out, host));
-}
-
-pub(super) fn read_hosts(fields: &mut Fields<'_>) -> Result<Vec<String>, DecodeError> {
-    let mut hosts = Vec::new();
-    fields.list("host", |fields| {
-        if hosts.len() == HOSTS_MAX {
-            return Err(DecodeError::Value("number of hosts"));
-        }
-        hosts.push(read_text(fields, NAME_MAX_BYTES, "host")?);
-        Ok(())
-    })?;
-    Ok(hosts)
-}
-
-fn put_founder(out: &mut Vec<u8>, founder: &Founder) {
-    put_record(out, |out| {
-        put_u64(out, founder.node.0);
-        put_u64(out, founder.incarnation.0);
-        put_lineage(out, &founder.lineage);
-        for text in [
-            &founder.name,
-            &founder.address,
-            &founder.redis,
-            &founder.version,
-        ] {
-            put_text(out, text);
-        }
-        put_u32(out, founder.formats);
-        put_text(out, founder.zone.as_deref().unwrap_or_default());
-    });
-}
-
-fn read_founder(fields: &mut Fields<'_>) -> Result<Founder, DecodeError> {
-    let mut fields = fields.record("node")?;
-    Ok(Founder {
-        node: NodeId(fields.id("node id")?),
-        incarnation: Incarnation(fields.id("incarnation")?),
-        lineage: fields.lineage()?,
-        name: read_text(&mut fields, NAME_MAX_BYTES, "name")?,
-        address: read_text(&mut fields, NAME_MAX_BYTES, "address")?,
-        redis: read_text(&mut fields, NAME_MAX_BYTES, "address for clients")?,
-        version: read_text(&mut fields, NAME_MAX_BYTES, "version")?,
-        formats: fields.u32("formats")?,
-        // Format 1 nodes send none.
-        zone: match fields.rest() {
-            [] => None,
-            _ => Some(read_text(&mut fields, NAME_MAX_BYTES, "zone")?).filter(|it| !it.is_empty()),
-        },
-    })
-}
-
-/// A text that may be shown to people: it forges no lines of a log.
-fn read_text(
-    fields: &mut Fields<'_>,
-    most_bytes: usize,
-    field: &'static str,
-) -> Result<String, DecodeError> {
-    let text = fields.text(field)?;
-    if text.len() > most_bytes || text.chars().any(char::is_control) {
-        return Err(DecodeError::Value(field));
-    }
-    Ok(text)
-}
-
-fn put_cut(out: &mut Vec<u8>, text: &str) {
-    put_text(out, &text[..text.floor_char_boundary(TEXT_MAX_BYTES)]);
-}
-
-/// # Panics
-/// For an order that is no matter of other nodes.
-fn put_order(out: &mut Vec<u8>, order: &ShardOrder) {
-    let (kind, replica) = match *order {
-        ShardOrder::AddLearner { replica, .. } => (1, replica),
-        ShardOrder::Promote { replica } => (2, replica),
-        ShardOrder::Remove { replica, .. } => (3, replica),
-        ShardOrder::Lead { to } => (4, to),
-        ShardOrder::Check(request) => {
-            out.push(5);
-            put_u64(out, request.after);
-            return put_u32(out, request.step_bytes);
-        }
-        ShardOrder::Create { .. }
-        | ShardOrder::Found { .. }
-        | ShardOrder::Shards(_)
-        | ShardOrder::Destroy { .. }
-        | ShardOrder::Change { .. }
-        | ShardOrder::Hint { .. }
-        | ShardOrder::Busy(_)
-        | ShardOrder::Quarantine(_)
-        | ShardOrder::Format(_)
-        | ShardOrder::Placed(_) => panic!("{order:?} is for this node alone"),
-    };
-    out.push(kind);
-    put_u64(out, replica.0);
-    match order {
-        ShardOrder::AddLearner { node, .. } => put_u64(out, node.0),
-        ShardOrder::Remove { voters, .. } => out.push(*voters),
-        _ => {}
-    }
-}
-
-fn read_order(fields: &mut Fields<'_>) -> Result<ShardOrder, DecodeError> {
-    let kind = fields.u8("instruction type")?;
-    if kind == 5 {
-        return Ok(ShardOrder::Check(CheckRequest {
-            after: fields.u64("log index")?,
-            step_bytes: fields.u32("step size")?,
-        }));
-    }
-    let replica = ReplicaId(fields.id("replica id")?);
-    Ok(match kind {
-        1 => ShardOrder::AddLearner {
-            replica,
-            node: NodeId(fields.id("node id")?),
-        },
-        2 => ShardOrder::Promote { replica },
-        3 => ShardOrder::Remove {
-            replica,
-            voters: fields.u8("voters")?,
-        },
-        4 => ShardOrder::Lead { to: replica },
-        found => {
-            return Err(DecodeError::Kind {
-                what: "order",
-                found,
-            });
-        }
-    })
-}
-
-/// # Panics
-/// For the commands that every node answers itself.
-fn put_command(out: &mut Vec<u8>, command: &AdminCommand) {
-    match command {
-        AdminCommand::Status | AdminCommand::Verify(_) => {
-            panic!("{command:?} is for this node alone")
-        }
-        AdminCommand::Resize {
-            shards,
-            dry_run,
-            slot_bytes,
-        } => {
-            out.push(14);
-            put_u32(out, *shards);
-            out.push(u8::from(*dry_run));
-            put_record(out, |out| {
-                slot_bytes.iter().for_each(|bytes| put_u64(out, *bytes));
-            });
-        }
-        AdminCommand::NodeRemove(node) => {
-            out.push(1);
-            put_text(out, node);
-        }
-        AdminCommand::NodeDrain(node) => {
-            out.push(2);
-            put_text(out, node);
-        }
-        AdminCommand::NodeUndrain(node) => {
-            out.push(3);
-            put_text(out, node);
-        }
-        AdminCommand::ShardMove { shard, from, to } => {
-            out.push(4);
-            put_u32(out, shard.0);
-            put_text(out, from);
-            put_text(out, to);
-        }
-        AdminCommand::ShardLead { shard, node } => {
-            out.push(5);
-            put_u32(out, shard.0);
-            put_text(out, node);
-        }
-        AdminCommand::Replicas(replicas) => {
-            out.push(6);
-            put_u32(out, *replicas);
+    /// Reads a message; `None` if it is of a kind that is not known, which a later minor version has added.
+    pub(super) fn decode(bytes: &[u8]) -> Decoded<Option<Message>> {
+        match Plain::decode(bytes, WHAT) {
+            Err(DecodeError::Kind { what: WHAT, .. }) => Ok(None),
+            decoded => decoded.map(Some),
         }
     }
 }
 
-fn read_command(fields: &mut Fields<'_>) -> Result<AdminCommand, DecodeError> {
-    let kind = fields.u8("kind of command")?;
-    let node = |fields: &mut Fields<'_>| read_text(fields, NAME_MAX_BYTES, "node");
-    Ok(match kind {
-        14 => AdminCommand::Resize {
-            shards: fields.u32("number of shards")?,
-            dry_run: fields.bool("dry run")?,
-            slot_bytes: {
-                let (sizes, _) = fields.record("sizes of slots")?.rest().as_chunks();
-                sizes.iter().copied().map(u64::from_le_bytes).collect()
-            },
-        },
-        1 => AdminCommand::NodeRemove(node(fields)?),
-        2 => AdminCommand::NodeDrain(node(fields)?),
-        3 => AdminCommand::NodeUndrain(node(fields)?),
-        4 => AdminCommand::ShardMove {
-            shard: ShardId(fields.u32("shard")?),
-            from: node(fields)?,
-            to: node(fields)?,
-        },
-        5 => AdminCommand::ShardLead {
-            shard: ShardId(fields.u32("shard")?),
-            node: node(fields)?,
-        },
-        6 => AdminCommand::Replicas(fields.u32("replication factor")?),
-        found => {
-            return Err(DecodeError::Kind {
-                what: "command",
-                found,
-            });
-        }
-    })
+tagged!(Message, WHAT, {
+    1 => Hosts(introduction),
+    2 => Proposal(proposal: WithVersion),
+    3 => Accepted { cluster },
+    4 => Declined { cluster, why: Reason },
+    5 => Join(node: Record<Introduced>),
+    6 => Joined(map: WithVersion),
+    7 => NotJoined { node, incarnation, forever, why: Reason },
+    8 => Status(status: WithVersion),
+    9 => Map(map: WithVersion),
+    10 => Order { term, shard, order },
+    11 => Command { id, command },
+    12 => Answer { id, answer: Answered },
+}, records: _);
+
+tagged!(ShardOrder, "order", {
+    1 => AddLearner { replica, node },
+    2 => Promote { replica },
+    3 => Remove { replica, voters },
+    4 => Lead { to },
+    5 => Check(request),
+}, local: Create | Found | Shards | Destroy | Change | Hint | Busy | Quarantine | Format | Placed);
+
+tagged!(AdminCommand, "command", {
+    1 => NodeRemove(node: Name),
+    2 => NodeDrain(node: Name),
+    3 => NodeUndrain(node: Name),
+    4 => ShardMove { shard, from: Name, to: Name },
+    5 => ShardLead { shard, node: Name },
+    6 => Replicas(replicas),
+    14 => Resize { shards, dry_run, slot_bytes: Record<Readable> },
+}, local: Status | Verify);
+
+layout!(Introduction { local: Record<Introduced>, is_founder, hosts: List<Name>, agreed: OrZero, shape: Optional },
+    where "number of hosts": |it| it.hosts.len() <= HOSTS_MAX
+);
+layout!(Shape { shards, replicas });
+
+/// What a node says of itself, checked as it arrives. Format 1 nodes send no zone.
+struct Introduced;
+
+layout!(Founder as Introduced {
+    node, incarnation, lineage, name: Name, address: Name, redis: Name, version: Name, formats, zone: Appended<OrZero<Name>>
+}, where "incarnation": |it| it.incarnation.0 > 0);
+
+/// A text of at most so many bytes that may be shown to people: it forges no lines of a log.
+pub(super) struct Printable<const MOST_BYTES: usize>;
+pub(super) type Name = Printable<NAME_MAX_BYTES>;
+
+impl<const MOST_BYTES: usize> Layout<'_, String> for Printable<MOST_BYTES> {
+    fn put(text: &String, out: &mut Vec<u8>) {
+        Plain::put(text, out);
+    }
+
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<String> {
+        let is_valid = |text: &String| text.len() <= MOST_BYTES && !text.contains(char::is_control);
+        require(fields.read(name)?, is_valid, name)
+    }
+}
+
+/// A printable text that the sender truncates to the limit.
+struct Reason;
+
+impl Layout<'_, String> for Reason {
+    fn put(text: &String, out: &mut Vec<u8>) {
+        let end = text.floor_char_boundary(TEXT_MAX_BYTES);
+        Plain::put(&&text.as_bytes()[..end], out);
+    }
+
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<String> {
+        Printable::<TEXT_MAX_BYTES>::read(fields, name)
+    }
+}
+
+/// Whether a command succeeded, then the text.
+struct Answered;
+
+impl Layout<'_, Result<String, String>> for Answered {
+    fn put(answer: &Result<String, String>, out: &mut Vec<u8>) {
+        let (Ok(text) | Err(text)) = answer;
+        Pair::put(&(answer.is_ok(), text.as_bytes()), out);
+    }
+
+    fn read(fields: &mut Fields<'_>, name: &'static str) -> Decoded<Result<String, String>> {
+        let (is_ok, text): (bool, String) = Pair::read(fields, name)?;
+        Ok(if is_ok { Ok(text) } else { Err(text) })
+    }
 }

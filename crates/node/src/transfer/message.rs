@@ -1,13 +1,12 @@
-//! What the two sides say to each other.
+//! What the two sides say to each other. Later versions may append to either message.
 
-use base::{ReplicaId, ShardId};
+use base::field::{DecodeError, Fields};
+use base::layout::{Decoded, Layout, MayBeZero, Plain, require};
+use base::{layout, tagged};
 use thiserror::Error;
 use wal::SnapshotId;
 
 /// "Give me so many bytes of that snapshot from there on."
-///
-/// Layout, little-endian: shard u32, replica u64, term u64, index u64, offset u64, bytes u32. Later versions
-/// may append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetch {
     /// Which snapshot; the replica is the one whose it is, that of the node asked.
@@ -19,10 +18,6 @@ pub struct Fetch {
 }
 
 /// The answer to a [`Fetch`].
-///
-/// Layout, little-endian: shard u32, replica u64, term u64, index u64, offset u64, content u8 (1 piece, 2 gone,
-/// 3 busy), and for a piece: length u64, checksum u32, CRC-32C of the bytes u32, their number u32, the bytes.
-/// Later versions may append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chunk<'a> {
     /// As asked.
@@ -65,111 +60,78 @@ pub enum MessageError {
     Checksum,
 }
 
-const PIECE: u8 = 1;
-const GONE: u8 = 2;
-const BUSY: u8 = 3;
+/// Only a checksum can be an invalid value.
+impl From<DecodeError> for MessageError {
+    fn from(error: DecodeError) -> MessageError {
+        match error {
+            DecodeError::Kind { found, .. } => MessageError::Content(found),
+            DecodeError::Value(_) => MessageError::Checksum,
+            _ => MessageError::Truncated,
+        }
+    }
+}
+
+layout!(Fetch {
+    id: Id,
+    offset,
+    bytes
+});
+layout!(Chunk<'a> { id: Id, offset, content });
+tagged!(Content<'a>, "chunk", { 1 => Piece { length, checksum, bytes: Checked }, 2 => Gone, 3 => Busy });
+
+struct Id;
+
+layout!(SnapshotId as Id { shard, replica: MayBeZero, term, index });
+
+/// Bytes after their CRC-32C.
+struct Checked;
+
+impl<'a> Layout<'a, &'a [u8]> for Checked {
+    fn put(bytes: &&[u8], out: &mut Vec<u8>) {
+        Plain::put(&crc32c::crc32c(bytes), out);
+        Plain::put(bytes, out);
+    }
+
+    fn read(fields: &mut Fields<'a>, name: &'static str) -> Decoded<&'a [u8]> {
+        let (crc, bytes): (u32, &[u8]) = (fields.read(name)?, fields.read(name)?);
+        require(bytes, |bytes| crc == crc32c::crc32c(bytes), name)
+    }
+}
 
 impl Fetch {
     /// Appends the encoded form.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        encode_place(self.id, self.offset, out);
-        out.extend_from_slice(&self.bytes.to_le_bytes());
+        Plain::put(self, out);
     }
 
     /// Reads it.
     ///
     /// # Errors
     /// [`MessageError::Truncated`].
-    pub fn decode(mut body: &[u8]) -> Result<Fetch, MessageError> {
-        let (id, offset) = decode_place(&mut body)?;
-        Ok(Fetch {
-            id,
-            offset,
-            bytes: u32::from_le_bytes(take(&mut body)?),
-        })
+    pub fn decode(body: &[u8]) -> Result<Fetch, MessageError> {
+        Ok(Plain::decode(body, "fetch")?)
     }
 }
 
 impl<'a> Chunk<'a> {
     /// Appends the encoded form.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        encode_place(self.id, self.offset, out);
-        match self.content {
-            Content::Piece {
-                length,
-                checksum,
-                bytes,
-            } => {
-                out.push(PIECE);
-                out.extend_from_slice(&length.to_le_bytes());
-                out.extend_from_slice(&checksum.to_le_bytes());
-                out.extend_from_slice(&crc32c::crc32c(bytes).to_le_bytes());
-                out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
-                out.extend_from_slice(bytes);
-            }
-            Content::Gone => out.push(GONE),
-            Content::Busy => out.push(BUSY),
-        }
+        Plain::put(self, out);
     }
 
     /// Reads it.
     ///
     /// # Errors
     /// [`MessageError`].
-    pub fn decode(mut body: &'a [u8]) -> Result<Chunk<'a>, MessageError> {
-        let (id, offset) = decode_place(&mut body)?;
-        let [kind] = take(&mut body)?;
-        let content = match kind {
-            PIECE => {
-                let length = u64::from_le_bytes(take(&mut body)?);
-                let checksum = u32::from_le_bytes(take(&mut body)?);
-                let crc = u32::from_le_bytes(take(&mut body)?);
-                let count = u32::from_le_bytes(take(&mut body)?) as usize;
-                let bytes = body.get(..count).ok_or(MessageError::Truncated)?;
-                if crc != crc32c::crc32c(bytes) {
-                    return Err(MessageError::Checksum);
-                }
-                Content::Piece {
-                    length,
-                    checksum,
-                    bytes,
-                }
-            }
-            GONE => Content::Gone,
-            BUSY => Content::Busy,
-            unknown => return Err(MessageError::Content(unknown)),
-        };
-        Ok(Chunk {
-            id,
-            offset,
-            content,
-        })
+    pub fn decode(body: &'a [u8]) -> Result<Chunk<'a>, MessageError> {
+        Ok(Plain::decode(body, "chunk")?)
     }
-}
-
-fn encode_place(id: SnapshotId, offset: u64, out: &mut Vec<u8>) {
-    out.extend_from_slice(&id.shard.0.to_le_bytes());
-    for number in [id.replica.0, id.term, id.index, offset] {
-        out.extend_from_slice(&number.to_le_bytes());
-    }
-}
-
-fn decode_place(body: &mut &[u8]) -> Result<(SnapshotId, u64), MessageError> {
-    let id = SnapshotId {
-        shard: ShardId(u32::from_le_bytes(take(body)?)),
-        replica: ReplicaId(u64::from_le_bytes(take(body)?)),
-        term: u64::from_le_bytes(take(body)?),
-        index: u64::from_le_bytes(take(body)?),
-    };
-    Ok((id, u64::from_le_bytes(take(body)?)))
-}
-
-fn take<const N: usize>(body: &mut &[u8]) -> Result<[u8; N], MessageError> {
-    base::field::take(body).ok_or(MessageError::Truncated)
 }
 
 #[cfg(test)]
 mod tests {
+    use base::{ReplicaId, ShardId};
+
     use super::*;
 
     const ID: SnapshotId = SnapshotId {

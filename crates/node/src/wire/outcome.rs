@@ -1,18 +1,9 @@
 //! How the outcome of forwarded commands stands in bytes.
 //!
-//! One byte of kind, then:
-//!
-//! | kind | | bytes |
-//! | --- | --- | --- |
-//! | 0 | replies | number u32, replies as [`commands::wire`] writes them |
-//! | 1 | not the leader | the leader's node u64, 0 if it is not known |
-//! | 2 | disk full | |
-//! | 3 | busy | |
-//! | 4 | unreachable | |
-//! | 5 | uncertain | |
-//! | 6 | busy with a script; format 3 | |
+//! Either 0, the number of replies u32 and the replies as [`commands::wire`] writes them, or a [`Refusal`].
 
-use base::NodeId;
+use base::field::DecodeError;
+use base::layout::{Last, Layout, Plain};
 use commands::Reply;
 use shard::Refusal;
 use thiserror::Error;
@@ -97,48 +88,27 @@ pub(crate) fn encode(outcome: &Outcome, out: &mut Vec<u8>) {
                 commands::wire::encode(reply, out);
             }
         }
-        Err(Refusal::NotLeader { leader }) => {
-            out.push(1);
-            out.extend_from_slice(&leader.map_or(0, |leader| leader.0).to_le_bytes());
-        }
-        Err(Refusal::DiskFull) => out.push(2),
-        Err(Refusal::Busy) => out.push(3),
-        Err(Refusal::Unreachable) => out.push(4),
-        Err(Refusal::Uncertain) => out.push(5),
-        Err(Refusal::ScriptBusy) => out.push(6),
+        Err(refusal) => Plain::put(refusal, out),
     }
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<Outcome, OutcomeError> {
-    let (&kind, mut rest) = bytes.split_first().ok_or(OutcomeError::Length)?;
-    let outcome = match kind {
-        0 => {
-            let (count, replies) = rest.split_first_chunk().ok_or(OutcomeError::Length)?;
-            rest = replies;
-            let count = u32::from_le_bytes(*count) as usize;
-            // Each takes a byte at the least, and much more memory than that.
-            let mut replies = Vec::with_capacity(count.min(rest.len()).min(AHEAD));
-            for _ in 0..count {
-                replies.push(commands::wire::decode(&mut rest)?);
-            }
-            Ok(replies)
-        }
-        1 => {
-            let (leader, after) = rest.split_first_chunk().ok_or(OutcomeError::Length)?;
-            rest = after;
-            let leader = u64::from_le_bytes(*leader);
-            let leader = (leader != 0).then_some(NodeId(leader));
-            Err(Refusal::NotLeader { leader })
-        }
-        2 => Err(Refusal::DiskFull),
-        3 => Err(Refusal::Busy),
-        4 => Err(Refusal::Unreachable),
-        5 => Err(Refusal::Uncertain),
-        6 => Err(Refusal::ScriptBusy),
-        unknown => return Err(OutcomeError::Kind(unknown)),
+    let [0, rest @ ..] = bytes else {
+        return match <Last>::decode(bytes, "outcome") {
+            Ok(refusal) => Ok(Err(refusal)),
+            Err(DecodeError::Kind { found, .. }) => Err(OutcomeError::Kind(found)),
+            Err(_) => Err(OutcomeError::Length),
+        };
     };
+    let (count, mut rest) = rest.split_first_chunk().ok_or(OutcomeError::Length)?;
+    let count = u32::from_le_bytes(*count) as usize;
+    // Each takes a byte at the least, and much more memory than that.
+    let mut replies = Vec::with_capacity(count.min(rest.len()).min(AHEAD));
+    for _ in 0..count {
+        replies.push(commands::wire::decode(&mut rest)?);
+    }
     if rest.is_empty() {
-        Ok(outcome)
+        Ok(Ok(replies))
     } else {
         Err(OutcomeError::Length)
     }

@@ -1,7 +1,6 @@
 //! What two nodes say to each other of a command that waits for a key.
-//!
-//! One byte: 1 begun, 2 called (then the leader's term, u64), 3 accepted (then the former id and the last term, both u64), 4 over, 5 queued,
-//! 6 dropped.
+
+use base::layout::{Last, Layout, Plain};
 
 /// The session is on one node, the leader with its queue on another. The id is that of the forward that brought the
 /// command to the leader, or of the last acceptance.
@@ -32,44 +31,22 @@ pub enum WaitNews {
     Over,
 }
 
+base::tagged!(WaitNews, "message about a blocked command", {
+    1 => Begun,
+    2 => Called { term },
+    3 => Accepted { of, last_term },
+    4 => Over,
+    5 => Queued,
+    6 => Dropped,
+});
+
 impl WaitNews {
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
-        match self {
-            WaitNews::Begun => out.push(1),
-            WaitNews::Called { term } => {
-                out.push(2);
-                out.extend_from_slice(&term.to_le_bytes());
-            }
-            WaitNews::Accepted { of, last_term } => {
-                out.push(3);
-                out.extend_from_slice(&of.to_le_bytes());
-                out.extend_from_slice(&last_term.to_le_bytes());
-            }
-            WaitNews::Over => out.push(4),
-            WaitNews::Queued => out.push(5),
-            WaitNews::Dropped => out.push(6),
-        }
+        Plain::put(&self, out);
     }
 
     /// `None` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Option<WaitNews> {
-        let (&kind, rest) = bytes.split_first()?;
-        match (kind, rest) {
-            (1, []) => Some(WaitNews::Begun),
-            (2, term) => Some(WaitNews::Called {
-                term: u64::from_le_bytes(term.try_into().ok()?),
-            }),
-            (3, rest) => {
-                let (of, last_term) = rest.split_first_chunk()?;
-                Some(WaitNews::Accepted {
-                    of: u64::from_le_bytes(*of),
-                    last_term: u64::from_le_bytes(last_term.try_into().ok()?),
-                })
-            }
-            (4, []) => Some(WaitNews::Over),
-            (5, []) => Some(WaitNews::Queued),
-            (6, []) => Some(WaitNews::Dropped),
-            _ => None,
-        }
+        <Last>::decode(bytes, "message").ok()
     }
 }

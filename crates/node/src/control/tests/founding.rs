@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::layout::Versioned;
 use base::{ClusterId, NodeId};
 
 use super::network::{Network, address};

@@ -158,11 +158,11 @@ fn an_answer_for_another_start_or_cluster_is_not_taken() {
     assert_eq!(hear(&mut network, &map), None);
     let mut joining = network.local(1);
     joining.incarnation = Incarnation(1);
-    map.apply(&Change::join(joining.clone())).unwrap();
+    map.apply(&Change::Join(joining.clone())).unwrap();
     // With an earlier start of it.
     assert_eq!(hear(&mut network, &map), None);
     joining.incarnation = Incarnation(network.machines[1].disk.incarnation);
-    map.apply(&Change::join(joining)).unwrap();
+    map.apply(&Change::Join(joining)).unwrap();
     map.cluster = ClusterId(5);
     assert_eq!(hear(&mut network, &map), None);
     map.cluster = cluster;

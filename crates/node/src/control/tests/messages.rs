@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::layout::Versioned;
 use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
 use meta::{ClusterMap, Founder, Member, NodeStatus, Role};
 use proptest::prelude::*;

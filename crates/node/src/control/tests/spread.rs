@@ -76,7 +76,7 @@ const AT: Moment = Moment {
 impl Member {
     pub(super) fn new(shards: u32, cached: bool) -> Member {
         let mut map = ClusterMap::founding(base::ClusterId(4), &[founder(1)], shards, 3, 5);
-        map.apply(&Change::join(founder(9))).unwrap();
+        map.apply(&Change::Join(founder(9))).unwrap();
         let config = ControlConfig {
             verify_interval: Duration::ZERO,
             local: founder(9),
@@ -466,7 +466,7 @@ fn members_are_dialled_where_the_map_says() {
         address: "other:1".into(),
         ..founder(1)
     };
-    member.map.apply(&Change::join(moved)).unwrap();
+    member.map.apply(&Change::Join(moved)).unwrap();
     member.actions.clear();
     member.hear_map();
     assert!(member.actions.contains(&dial("other:1")));
