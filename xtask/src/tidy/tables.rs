@@ -30,6 +30,10 @@ const CODEC_PARTS: &[&str] = &[
     "_le_bytes",
     "_be_bytes",
     "field::",
+    "layout::",
+    "layout!",
+    "tagged!",
+    "converted!",
     "varint",
     "split_first_chunk",
 ];
@@ -136,12 +140,12 @@ mod tests {
     fn the_driver_and_the_front_end_have_no_codecs() {
         let sources = ["node", "runtime", "server"].map(|name| Text {
             path: format!("crates/{name}/src/a.rs"),
-            text: "use base::field::Fields;\nid.encode()\nid.to_le_bytes()".into(),
+            text: "use base::field::Fields;\nid.encode()\nid.to_le_bytes()\nuse base::layout::Plain;\nlayout!(A { a });\ntagged!(B, WHAT, {});".into(),
         });
         let found = check(&sources).into_iter().map(|it| (it.path, it.line));
         let expected = sources[1..]
             .iter()
-            .flat_map(|it| [1, 3].map(|line| (it.path.clone(), line)));
+            .flat_map(|it| [1, 3, 4, 5, 6].map(|line| (it.path.clone(), line)));
         assert_eq!(Vec::from_iter(found), Vec::from_iter(expected));
     }
 
