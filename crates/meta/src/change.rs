@@ -19,7 +19,8 @@ pub enum Change {
         /// The step.
         change: ResizeChange,
     },
-    /// A node joins, or comes back: then what it says of itself replaces what the map has.
+    /// A node joins, or comes back: then what it says of itself replaces what the map has. Its incarnation must not be below
+    /// the map's, and its lineage must include what the map has noted.
     Join(Founder),
     /// A node is to be used for something else.
     SetState {

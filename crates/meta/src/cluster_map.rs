@@ -123,7 +123,7 @@ pub struct Placement {
     pub role: Role,
 }
 
-/// A node that founds a cluster, with what it says of itself: see [`NodeEntry`].
+/// A node that bootstraps or joins a cluster, as it describes itself: see [`NodeEntry`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founder {
     /// The node.

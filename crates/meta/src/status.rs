@@ -22,7 +22,7 @@ pub struct NodeStatus {
     pub disk_total_bytes: u64,
     /// Bytes of memory that the process holds.
     pub memory_bytes: u64,
-    /// Bytes of memory that the process may hold; 0 if unknown.
+    /// Bytes of memory that the process may hold; 0 if unknown, as for older nodes.
     pub memory_limit_bytes: u64,
     /// Whether its log takes no more, as its disk is full.
     pub refuses_writes: bool,

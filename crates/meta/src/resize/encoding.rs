@@ -14,7 +14,7 @@ layout!(AddedShard {
     voters: List
 });
 layout!(Resize { shards, slots, bytes, is_equipped, is_retired, failure, remaining: List, task: Record<Optional> });
-layout!(SlotMove { first, last, from, to, bytes }, where "range of slots": |it| it.first <= it.last);
+layout!(SlotMove { first as "first slot", last as "last slot", from, to, bytes }, where "range of slots": |it| it.first <= it.last);
 layout!(Task {
     number,
     shards,

@@ -143,7 +143,8 @@ layout!(Shape { shards, replicas });
 struct Introduced;
 
 layout!(Founder as Introduced {
-    node, incarnation, lineage, name: Name, address: Name, redis: Name, version: Name, formats, zone: Appended<OrZero<Name>>
+    node, incarnation, lineage, name: Name, address: Name, redis as "address for clients": Name, version: Name, formats,
+    zone: Appended<OrZero<Name>>
 }, where "incarnation": |it| it.incarnation.0 > 0);
 
 /// A text of at most so many bytes that may be shown to people: it forges no lines of a log.

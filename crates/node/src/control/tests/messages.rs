@@ -232,6 +232,18 @@ fn a_list_of_hosts_has_a_limit() {
 }
 
 #[test]
+fn a_long_name_is_refused_and_a_long_reason_is_truncated() {
+    let is_read = |bytes| Message::decode(&introduction(vec!["a".repeat(bytes)]).encode()).is_ok();
+    assert_eq!([512, 513].map(is_read), [true, false]);
+    let declined = |bytes| Message::Declined {
+        cluster: ClusterId(5),
+        why: "a".repeat(bytes),
+    };
+    let received = Message::decode(&declined(5000).encode());
+    assert_eq!(received, Ok(Some(declined(4096))));
+}
+
+#[test]
 fn a_proposal_is_read_whole_and_names_its_proposer_among_the_founders() {
     let mut proposal = Proposal {
         hosts: vec!["a:1".into()],
