@@ -23,8 +23,6 @@ pub(crate) struct Counted {
 }
 
 const NO_ID: u16 = u16::MAX;
-/// Commands with lower ids have their counters in an array.
-const IDS: usize = 512;
 
 impl Counted {
     /// Of a command on data; `spec` is its record, or that of the subcommand that was called.
@@ -202,14 +200,17 @@ struct Counter {
 /// What one core counts of all commands.
 #[derive(Debug)]
 pub(super) struct Counters {
+    /// By command id.
     of_data: Box<[OnceLock<Box<Counter>>]>,
     others: Mutex<BTreeMap<&'static str, Counter>>,
 }
 
 impl Default for Counters {
     fn default() -> Counters {
+        let ids = commands::COMMANDS.iter().map(|command| command.id.0);
+        let last = ids.max().unwrap_or(0);
         Counters {
-            of_data: (0..IDS).map(|_| OnceLock::new()).collect(),
+            of_data: (0..=last).map(|_| OnceLock::new()).collect(),
             others: Mutex::default(),
         }
     }
@@ -301,5 +302,27 @@ impl CommandTotals {
         self.rejected = self.rejected.saturating_sub(earlier.rejected);
         self.failed = self.failed.saturating_sub(earlier.failed);
         self.latencies.subtract(&earlier.latencies);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_data_command_is_counted_once_and_without_the_lock() {
+        let counters = Counters::default();
+        for command in commands::COMMANDS {
+            let counted = Counted {
+                id: command.id.0,
+                name: &command.spec.name,
+            };
+            counters.note_call(counted, false, Duration::ZERO);
+        }
+        let mut totals = BTreeMap::new();
+        counters.add_to(&mut totals);
+        assert_eq!(totals.len(), commands::COMMANDS.len());
+        assert!(totals.values().all(|total| total.calls == 1));
+        assert!(counters.others.lock().unwrap().is_empty());
     }
 }
