@@ -1,5 +1,11 @@
 //! The clients of a node, as `CLIENT LIST` and `CLIENT KILL` see them.
 
+pub(crate) mod blocked;
+pub(crate) mod blocking_keys;
+pub(crate) mod logins;
+pub(crate) mod memory;
+pub(crate) mod pause;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{
@@ -14,9 +20,9 @@ use coordinator::sentinel::Transport;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use crate::acl::{BlockedCall, Login};
-use crate::blocking_keys::BlockingKeys;
-use crate::client_memory::{Account, Buffer, ClientMemory};
+use crate::access::{BlockedCall, Login};
+use crate::clients::blocking_keys::BlockingKeys;
+use crate::clients::memory::{Account, Buffer, ClientMemory};
 
 /// What is known of one client. Its own core writes; any core reads.
 #[derive(Debug)]

@@ -18,13 +18,13 @@ use runtime::SystemClock;
 use tokio::sync::futures::Notified;
 use tracing::debug;
 
-use crate::buffers::KEPT_BYTES;
-use crate::client_memory::Buffer;
 use crate::clients::Client;
+use crate::clients::memory::Buffer;
+use crate::ports::buffers::KEPT_BYTES;
+use crate::ports::stream::{Detached, Stream};
 use crate::server::CoreServer;
 use crate::session::{Asked, OVER_LIMIT, Session, Step};
 use crate::stats::Stats;
-use crate::stream::{Detached, Stream};
 
 /// A connection that a core serves.
 pub(crate) struct Connection {

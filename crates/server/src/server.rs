@@ -1,5 +1,10 @@
 //! What the sessions of a node share, and what those of one core share.
 
+pub(crate) mod listener;
+pub(crate) mod local;
+pub(crate) mod messages;
+pub(crate) mod statistics;
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,34 +22,34 @@ use resp::Limits;
 use runtime::{Core, Store, SystemClock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::acl::{self, AclLog, CATALOG, Confirmations, Departures};
-use crate::admin::Admin;
-use crate::audit::Audit;
-use crate::buffers::Buffers;
-use crate::client_memory;
+use crate::access::audit::Audit;
+use crate::access::{self, AclLog, CATALOG, Confirmations, Departures};
 use crate::clients::Clients;
-use crate::cluster_port::ClusterPort;
+use crate::clients::memory;
 use crate::connection::{Connection, Moving};
-use crate::key_events::{KeyEvents, Wanted};
-use crate::latency::Latency;
-use crate::listener::{Arrival, Cores};
-use crate::loading::Loading;
-use crate::local::Logins;
-use crate::messages;
-use crate::monitors::Monitors;
-use crate::pause::Pause;
-use crate::placement::Placement;
-use crate::port::Accepted;
-use crate::pubsub::{PubSub, Publications, Publisher};
-use crate::rate::Rate;
-use crate::sentinel::{Sentinel, SentinelFacts};
+use crate::messaging::key_events::{KeyEvents, Wanted};
+use crate::node::admin::Admin;
+use crate::node::loading::Loading;
+use crate::ports::buffers::Buffers;
+use crate::ports::cluster_port::ClusterPort;
+use crate::server::listener::{Arrival, Cores};
+use crate::server::local::Logins;
+use crate::stats::latency::Latency;
+
+use crate::clients::pause::Pause;
+use crate::messaging::monitors::Monitors;
+use crate::messaging::pubsub::{PubSub, Publications, Publisher};
+use crate::messaging::tracking::Tracking;
+use crate::ports::placement::Placement;
+use crate::ports::port::Accepted;
+use crate::ports::sentinel::{Sentinel, SentinelFacts};
+use crate::ports::stream::Stream;
 use crate::session::{Asked, Session};
 use crate::settings::initial::InitialSettings;
 use crate::settings::{Number, Settings, node_passwords};
-use crate::slowlog::SlowLog;
+use crate::stats::rate::Rate;
+use crate::stats::slowlog::SlowLog;
 use crate::stats::{Stats, Totals};
-use crate::stream::Stream;
-use crate::tracking::Tracking;
 
 /// What a server is told at its start.
 #[derive(Clone)]
@@ -406,7 +411,7 @@ impl Shared {
             }
             let password = settings.password().map(|password| password.text());
             if let Some(before) = users.follow(newer, password.as_deref()) {
-                acl::revoke(&before, &users, &clients, &pubsub, &departures);
+                access::revoke(&before, &users, &clients, &pubsub, &departures);
                 if confirmations.note_change() {
                     for client in clients.list() {
                         if confirmations.is_outdated(&client, &users) {
@@ -427,7 +432,7 @@ impl Shared {
             }
             let (budget, maxmemory) = (settings.text_of("maxmemory-clients"), settings.number(Number::MaxMemory));
             let maxmemory = usize::try_from(maxmemory).unwrap_or(0);
-            clients.memory.set_limit(client_memory::limit_bytes(&budget, maxmemory, process_bytes));
+            clients.memory.set_limit(memory::limit_bytes(&budget, maxmemory, process_bytes));
             let Some(store) = store.upgrade() else { return };
             let wanted = Wanted::parse(settings.text_of("notify-keyspace-events").as_bytes());
             key_events.set_wanted(wanted.unwrap_or_default(), &store);
@@ -623,14 +628,14 @@ impl CoreServer {
             Asked::Configure(change) => {
                 // Or a change right after an election would close the connection that makes it.
                 if !self.shared.confirmations.is_in_touch() {
-                    Box::pin(acl::confirm_logins(&self.shared, self.core.store())).await;
+                    Box::pin(access::confirm_logins(&self.shared, self.core.store())).await;
                 }
                 let reply = change.carry_out(self).await;
                 self.shared.departures.wait().await;
                 reply
             }
             Asked::Sentinel(lookup) => lookup.carry_out(self).await,
-            Asked::Save => crate::session_commands::save(&self.core).await,
+            Asked::Save => crate::session::handlers::save(&self.core).await,
             Asked::Shutdown(shutdown) => shutdown.carry_out(&self.core).await,
             Asked::Replicas(wait) => wait.carry_out(&self.core).await,
             Asked::Purge => {

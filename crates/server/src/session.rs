@@ -4,7 +4,10 @@
 mod access;
 mod cluster;
 mod counting;
+pub(crate) mod export;
+pub(crate) mod handlers;
 mod listening;
+pub(crate) mod render;
 mod scripts;
 mod sentinel;
 mod showing;
@@ -24,23 +27,23 @@ use keyspace::Lookups;
 use resp::{Parser, Protocol, ProtocolError};
 use runtime::{Core, ReadGuard, SystemClock};
 
-use crate::admin::AdminRequest;
-use crate::audit;
-use crate::client_memory::Buffer;
+use self::render::{render, render_freeing};
+use crate::access::audit;
 use crate::clients::Client;
-use crate::export::Export;
-use crate::loading;
-use crate::monitors::Monitoring;
-use crate::pause::Paused;
-use crate::pubsub::{Publications, Query, Subscriptions};
-use crate::render::{render, render_freeing};
+use crate::clients::memory::Buffer;
+use crate::clients::pause::Paused;
+use crate::messaging::monitors::Monitoring;
+use crate::messaging::pubsub::{Publications, Query, Subscriptions};
+use crate::messaging::tracking::Told;
+use crate::node::admin::AdminRequest;
+use crate::node::loading;
 use crate::server::{CoreServer, Shared};
-use crate::session_commands::{
-    self, ClientsQuery, Configure, ReplicaWait, SentinelLookup, SessionCommand, Shutdown,
-    SyncOptions, Tracked,
+use crate::session::export::Export;
+use crate::session::handlers::{
+    ClientsQuery, Configure, ReplicaWait, SentinelLookup, SessionCommand, Shutdown, SyncOptions,
+    Tracked,
 };
 use crate::stats::{Calls, Counted, End, Seen, Stats};
-use crate::tracking::Told;
 
 use cluster::ClusterSession;
 use scripts::TrackedScripts;
@@ -567,7 +570,7 @@ impl Session {
         if self.silence == Silence::Next {
             self.silence = Silence::None;
         }
-        if !self.publications.is_empty() && session_commands::role_of(args[0]) != Role::Publish {
+        if !self.publications.is_empty() && handlers::role_of(args[0]) != Role::Publish {
             return Outcome::Later;
         }
         let Some(command) = command else {
@@ -684,8 +687,8 @@ impl Session {
 
     #[inline(never)]
     fn take_session_command(&mut self, args: &[&[u8]], taking: &mut Taking<'_>) -> Outcome {
-        let Some(command) = session_commands::by_name(args[0]) else {
-            if session_commands::is_http(args[0]) {
+        let Some(command) = handlers::by_name(args[0]) else {
+            if handlers::is_http(args[0]) {
                 return self.end_http(taking);
             }
             return self.refuse(commands::unknown_command(args), taking);
@@ -708,7 +711,7 @@ impl Session {
             return self.queue_call(spec, args, taking);
         }
         if self.state.fence.is_raised()
-            && session_commands::changes_cluster(spec)
+            && handlers::changes_cluster(spec)
             && let Some(refusal) = self.state.fence.refusal(true)
         {
             return self.refuse(refusal, taking);

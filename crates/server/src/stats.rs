@@ -3,6 +3,10 @@
 mod calls;
 mod errors;
 mod histogram;
+pub(crate) mod latency;
+pub(crate) mod rate;
+pub(crate) mod redacted;
+pub(crate) mod slowlog;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

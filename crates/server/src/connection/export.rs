@@ -7,7 +7,7 @@ use commands::Reply;
 use tokio::time::timeout;
 
 use super::Serving;
-use crate::export::Export;
+use crate::session::export::Export;
 
 /// A client that reads nothing for this long is disconnected, which releases the snapshot files.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);

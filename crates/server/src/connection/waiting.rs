@@ -11,8 +11,8 @@ use commands::Reply;
 use coordinator::{Batch, Refusal, refusals};
 
 use super::Serving;
-use crate::client_memory::{Buffer, STALL};
 use crate::clients::Client;
+use crate::clients::memory::{Buffer, STALL};
 use crate::session::Session;
 
 /// So much is read of what comes behind a command that waits. What fits neither here nor into the buffer of the socket

@@ -1,4 +1,4 @@
-//! The access of a session beyond the check of each command; see [`crate::acl`].
+//! The access of a session beyond the check of each command; see [`crate::access`].
 
 use std::time::{Duration, Instant};
 

@@ -8,7 +8,7 @@ use coordinator::cluster::{Router, Routing, Topology};
 use runtime::SystemClock;
 
 use super::{Asked, Origin, Outcome, Session, Taking};
-use crate::cluster_port::ClusterPort;
+use crate::ports::cluster_port::ClusterPort;
 use crate::stats::Counted;
 
 /// The state that only a session on the cluster port has.
@@ -55,7 +55,7 @@ impl Session {
     /// The node's topology, brought up to date; `None` on the other ports.
     pub(crate) fn topology(&mut self) -> Option<Arc<Topology>> {
         let cluster = self.cluster.as_mut()?;
-        drop(crate::sentinel::observe(&self.shared));
+        drop(crate::ports::sentinel::observe(&self.shared));
         cluster.refresh();
         Some(Arc::clone(&cluster.router.topology))
     }

@@ -4,7 +4,7 @@ use commands::{Reply, Spec, Traits};
 use resp::Protocol;
 
 use super::Session;
-use crate::pubsub::{Message, Publications};
+use crate::messaging::pubsub::{Message, Publications};
 use crate::server::CoreServer;
 
 impl Session {

@@ -8,7 +8,7 @@ use super::Session;
 use super::showing::called;
 use crate::clients::Client;
 use crate::server::Shared;
-use crate::session_commands;
+use crate::session::handlers;
 
 /// The declared keys of the scripts that a tracking client waits for; `None` if their reads are not to be tracked.
 #[derive(Default)]
@@ -110,7 +110,7 @@ fn static_name(name: &str) -> Option<&'static str> {
     let mut words = name.split('|').map(str::as_bytes);
     let first = words.next()?;
     let data = commands::by_name(first).map(|command| &command.spec);
-    let spec = data.or_else(|| session_commands::by_name(first).map(|command| &command.spec))?;
+    let spec = data.or_else(|| handlers::by_name(first).map(|command| &command.spec))?;
     match words.next() {
         Some(subcommand) => Some(spec.subcommand(subcommand)?.name),
         None => Some(spec.name),

@@ -5,7 +5,7 @@ use commands::{Reply, Role, Spec, Traits};
 use runtime::SystemClock;
 
 use super::Session;
-use crate::pubsub::Kind;
+use crate::messaging::pubsub::Kind;
 
 /// Per connection on the Sentinel port, which needs no password.
 const SUBSCRIPTIONS_MAX: usize = 32;

@@ -8,13 +8,13 @@ use coordinator::Batch;
 use resp::{Parser, Protocol};
 
 use super::Session;
-use crate::acl::{Context, Entry};
+use crate::access::{Context, Entry};
 use crate::clients::Client;
-use crate::pause::Paused;
-use crate::session_commands::{self, Tracked};
+use crate::clients::pause::Paused;
+use crate::messaging::tracking::{Gathering, Told};
+use crate::session::handlers::{self, Tracked};
 use crate::settings::Number;
-use crate::slowlog::{SlowCall, shortened};
-use crate::tracking::{Gathering, Told};
+use crate::stats::slowlog::{SlowCall, shortened};
 
 impl Session {
     /// Whether a call that took so long is to be looked at.
@@ -34,7 +34,7 @@ impl Session {
         let (mut parser, mut args) = (Parser::new(), Vec::new());
         while let Ok(Some(length)) = parser.parse(input, &limits, &mut args) {
             let is_alone = |spec: &Spec| {
-                let command = session_commands::by_name(args[0]);
+                let command = handlers::by_name(args[0]);
                 let runs_here =
                     command.is_some_and(|command| (command.spec.on_data)(&args).is_none());
                 at_once && runs_here && !spec.flags.contains(Flags::FAST)
@@ -136,7 +136,7 @@ impl Session {
             id: 0,
             created_at: shared.now(),
             at: shared.now(),
-            client: session_commands::client_line(&self.client, shared),
+            client: handlers::client_line(&self.client, shared),
         };
         let most = shared.settings.number(Number::AcllogMaxLen);
         shared
@@ -259,6 +259,6 @@ impl Session {
 /// The record that a call falls under, if it is one.
 pub(super) fn called(args: &[&[u8]]) -> Option<&'static Spec> {
     let data = commands::by_name(args[0]).map(|command| &command.spec);
-    let spec = data.or_else(|| session_commands::by_name(args[0]).map(|command| &command.spec))?;
+    let spec = data.or_else(|| handlers::by_name(args[0]).map(|command| &command.spec))?;
     spec.check(args).ok()
 }

@@ -7,9 +7,9 @@ use commands::{Flags, Reply, Role, Spec, Traits};
 use coordinator::{LocalCall, Taken};
 
 use super::{Asked, Outcome, Session, Taking};
-use crate::render::render;
 use crate::server::CoreServer;
-use crate::session_commands::{self, Configure, selected};
+use crate::session::handlers::{self, Configure, selected};
+use crate::session::render::render;
 
 /// The replies of a transaction, of which some may still need the answers of other nodes.
 pub(crate) struct PendingExec {
@@ -138,7 +138,7 @@ impl Session {
             }
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             let since = Instant::now();
-            let command = session_commands::by_name(args[0]);
+            let command = handlers::by_name(args[0]);
             let mut reply =
                 command.map_or(Reply::Null, |command| (command.run)(self, &args, server));
             match self.asked.take() {

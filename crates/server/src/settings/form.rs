@@ -1,7 +1,7 @@
 //! What texts a setting takes, and the one form in which each value is kept and shown. Refusals are Redis's.
 
-use crate::key_events::Wanted;
-use crate::session_commands::parse_integer;
+use crate::messaging::key_events::Wanted;
+use crate::session::handlers::parse_integer;
 
 /// What a setting is.
 #[derive(Clone, Copy, Debug)]

@@ -1,0 +1,329 @@
+//! Publish and subscribe: who listens to what on this node, and how a message reaches all nodes.
+//!
+//! Every message goes to every node ([`coordinator::calls`]), whose answer is how many it has
+//! reached there. So whoever subscribed hears all that is published anywhere after his subscription was
+//! confirmed. A message that meets a broken connection is lost, as Redis has it: nothing is kept for those who
+//! are away.
+//!
+//! Messages wait for their subscriber in his [`Client`], up to a limit; one who is too slow is hung up on. What goes to
+//! many is handed out by a thread of its own ([`delivery`]).
+
+mod delivery;
+mod publisher;
+mod topics;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError};
+
+use commands::{Reply, glob};
+use coordinator::message::{self, Message as ToPeers};
+pub(crate) use coordinator::message::{Published as Message, TopicKind as Kind};
+use runtime::Store;
+
+use crate::clients::Client;
+use crate::messaging::key_events::may_get_events;
+
+pub(crate) use self::delivery::Audience;
+use self::delivery::Delivery;
+pub(crate) use self::publisher::{Publications, Publisher};
+use self::topics::Topics;
+
+/// What somebody wants to know of all nodes.
+pub(crate) enum Query {
+    /// The channels that somebody listens to, those that match if there is a pattern.
+    Names {
+        kind: Kind,
+        pattern: Option<Vec<u8>>,
+    },
+    /// How many listen to each.
+    CountListeners { kind: Kind, names: Vec<Vec<u8>> },
+    /// How many patterns there are.
+    CountPatterns,
+}
+
+/// Everybody who listens on this node.
+pub(crate) struct PubSub {
+    delivery: Arc<Delivery>,
+    /// The sum of [`subscription_bytes`].
+    memory_bytes: AtomicUsize,
+    /// The number of subscriptions that can receive keyspace events.
+    of_events: AtomicUsize,
+}
+
+/// The estimated memory of one subscription: its name is kept for the client and for the topic, each in a tree.
+pub(crate) fn subscription_bytes(name: &[u8]) -> usize {
+    2 * name.len() + 256
+}
+
+impl PubSub {
+    /// At most so many bytes of messages wait for one subscriber.
+    pub(crate) fn new(limit_bytes: usize) -> PubSub {
+        PubSub {
+            delivery: Arc::new(Delivery::new(limit_bytes)),
+            memory_bytes: AtomicUsize::new(0),
+            of_events: AtomicUsize::new(0),
+        }
+    }
+
+    pub(crate) fn has_event_subscribers(&self) -> bool {
+        self.of_events.load(Ordering::Relaxed) > 0
+    }
+
+    /// The estimated memory of all subscriptions on this node.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes.load(Ordering::Relaxed)
+    }
+
+    /// What one client listens to, at first nothing.
+    pub(crate) fn subscriptions(self: &Arc<Self>, client: Arc<Client>) -> Subscriptions {
+        Subscriptions {
+            all: Arc::clone(self),
+            client,
+            mine: Default::default(),
+        }
+    }
+
+    /// Hands a message to all who listen on this node; how many that are. One who listens to the channel and
+    /// to patterns that match gets it for each.
+    pub(crate) fn deliver(&self, message: Message<'_>) -> usize {
+        self.delivery.deliver(&[message], Audience::All)
+    }
+
+    /// As [`PubSub::deliver`] for each message in order, while the iterator is consumed. Consecutive messages for one channel
+    /// are delivered together.
+    pub(crate) fn deliver_all(&self, messages: &[Message<'_>]) -> impl Iterator<Item = usize> {
+        let runs = messages.chunk_by(|a, b| a.sharded == b.sharded && a.channel == b.channel);
+        runs.flat_map(|run| {
+            std::iter::repeat_n(self.delivery.deliver(run, Audience::All), run.len())
+        })
+    }
+
+    /// Hands a keyspace event to that audience on this node.
+    pub(crate) fn deliver_to(&self, message: Message<'_>, audience: Audience) {
+        self.delivery.deliver(&[message], audience);
+    }
+
+    /// Delivers a rare event to some of its subscribers on this node, ahead of any backlog.
+    pub(crate) fn deliver_if(
+        &self,
+        message: Message<'_>,
+        is_wanted: impl Fn(Kind, &Client) -> bool,
+    ) {
+        self.delivery.deliver_if(message, is_wanted);
+    }
+
+    /// The channels of that kind to which somebody listens on this node, those that match if there is a pattern.
+    pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> BTreeSet<Vec<u8>> {
+        let topics = self.delivery.topics();
+        let names = topics.names(kind);
+        let matching =
+            names.filter(|name| pattern.is_none_or(|pattern| glob::matches(pattern, name)));
+        matching.map(<[u8]>::to_vec).collect()
+    }
+
+    /// Shows every client with each channel and pattern to which it listens, and whether that is a pattern.
+    pub(crate) fn for_each(&self, mut show: impl FnMut(&Arc<Client>, &[u8], bool)) {
+        for kind in Kind::ALL {
+            self.for_each_of(kind, |client, name| {
+                show(client, name, kind == Kind::Pattern);
+            });
+        }
+    }
+
+    /// Shows every client with each name of that kind to which it listens.
+    pub(crate) fn for_each_of(&self, kind: Kind, mut show: impl FnMut(&Arc<Client>, &[u8])) {
+        let topics = self.delivery.topics();
+        for name in topics.names(kind) {
+            let listeners = topics.listeners_after(kind, name, 0);
+            listeners.for_each(|client| show(client, name));
+        }
+    }
+
+    /// How many listen to that on this node.
+    pub(crate) fn count(&self, kind: Kind, name: &[u8]) -> usize {
+        self.delivery.topics().count(kind, name)
+    }
+
+    /// How many channels or patterns of that kind there are on this node.
+    pub(crate) fn len(&self, kind: Kind) -> usize {
+        self.delivery.topics().names(kind).count()
+    }
+
+    /// Hands messages to all who listen, on all nodes, in this order; how many each has reached.
+    async fn publish(&self, publications: &Publications, store: &Store) -> Vec<i64> {
+        let messages = publications.messages();
+        let answers = store
+            .has_peers()
+            .then(|| store.broadcast(&ToPeers::Publish(messages.clone()).encode()));
+        let mut counts: Vec<i64> = self
+            .deliver_all(&messages)
+            .map(|count| count as i64)
+            .collect();
+        if let Some(answers) = answers {
+            for answer in answers.await {
+                message::add_counts(&answer, &mut counts);
+            }
+        }
+        counts
+    }
+
+    /// Hands messages to all who listen, on all nodes, and waits for none; how many they have reached here.
+    pub(crate) fn publish_unasked(&self, publications: &Publications, store: &Store) -> i64 {
+        let messages = publications.messages();
+        drop(store.broadcast(&ToPeers::Publish(messages.clone()).encode()));
+        self.deliver_all(&messages).sum::<usize>() as i64
+    }
+
+    /// Finds out on this node alone.
+    pub(crate) fn find_out_here(&self, query: Query) -> Reply<'static> {
+        let bulk = |name: Vec<u8>| Reply::Bulk(name.into());
+        match query {
+            Query::Names { kind, pattern } => {
+                let names = self.names(kind, pattern.as_deref());
+                Reply::Array(names.into_iter().map(bulk).collect())
+            }
+            Query::CountPatterns => self.len(Kind::Pattern).into(),
+            Query::CountListeners { kind, names } => {
+                let pairs = names.into_iter().flat_map(|name| {
+                    let count = self.count(kind, &name);
+                    [bulk(name), count.into()]
+                });
+                Reply::Array(pairs.collect())
+            }
+        }
+    }
+
+    /// Finds out on all nodes.
+    pub(crate) async fn find_out(&self, query: Query, store: &Store) -> Reply<'static> {
+        match query {
+            Query::Names { kind, pattern } => {
+                let names = self.names_everywhere(kind, pattern.as_deref(), store).await;
+                let names = names.into_iter().map(|name| Reply::Bulk(name.into()));
+                Reply::Array(names.collect())
+            }
+            Query::CountPatterns => {
+                let patterns = self.names_everywhere(Kind::Pattern, None, store).await;
+                Reply::Integer(patterns.len() as i64)
+            }
+            Query::CountListeners { kind, names } => {
+                let question =
+                    ToPeers::Counts(kind, names.iter().map(Vec::as_slice).collect()).encode();
+                let answers = store.broadcast(&question);
+                let counts = names.iter().map(|name| self.count(kind, name) as i64);
+                let mut counts: Vec<i64> = counts.collect();
+                for answer in answers.await {
+                    message::add_counts(&answer, &mut counts);
+                }
+                let pairs = names.into_iter().zip(counts);
+                let flat = pairs
+                    .flat_map(|(name, count)| [Reply::Bulk(name.into()), Reply::Integer(count)]);
+                Reply::Array(flat.collect())
+            }
+        }
+    }
+
+    async fn names_everywhere(
+        &self,
+        kind: Kind,
+        pattern: Option<&[u8]>,
+        store: &Store,
+    ) -> BTreeSet<Vec<u8>> {
+        let answers = store.broadcast(&ToPeers::Names(kind, pattern).encode());
+        let mut names = self.names(kind, pattern);
+        for answer in answers.await {
+            message::add_names(&answer, &mut names);
+        }
+        names
+    }
+}
+
+impl Drop for PubSub {
+    fn drop(&mut self) {
+        self.delivery.stop();
+    }
+}
+
+/// What one client listens to. When it goes, all of that ends.
+pub(crate) struct Subscriptions {
+    all: Arc<PubSub>,
+    client: Arc<Client>,
+    mine: [BTreeSet<Vec<u8>>; 3],
+}
+
+impl Subscriptions {
+    /// Whether it listens to anything.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.mine.iter().all(BTreeSet::is_empty)
+    }
+
+    /// What confirmations of that kind tell: channels and patterns are counted together.
+    pub(crate) fn count(&self, kind: Kind) -> usize {
+        match kind {
+            Kind::Shard => self.of(Kind::Shard).len(),
+            Kind::Channel | Kind::Pattern => {
+                self.of(Kind::Channel).len() + self.of(Kind::Pattern).len()
+            }
+        }
+    }
+
+    pub(crate) fn add(&mut self, kind: Kind, name: &[u8]) {
+        if self.mine[kind as usize].insert(name.to_vec()) {
+            self.all
+                .memory_bytes
+                .fetch_add(subscription_bytes(name), Ordering::Relaxed);
+            let of_events = may_get_events(kind, name).into();
+            self.all.of_events.fetch_add(of_events, Ordering::Relaxed);
+            self.change(|topics, client| topics.add(kind, name, client));
+        }
+    }
+
+    pub(crate) fn remove(&mut self, kind: Kind, name: &[u8]) {
+        if self.mine[kind as usize].remove(name) {
+            self.leave(kind, name);
+        }
+    }
+
+    fn leave(&self, kind: Kind, name: &[u8]) {
+        self.all
+            .memory_bytes
+            .fetch_sub(subscription_bytes(name), Ordering::Relaxed);
+        let of_events = may_get_events(kind, name).into();
+        self.all.of_events.fetch_sub(of_events, Ordering::Relaxed);
+        self.change(|topics, client| topics.remove(kind, name, client));
+    }
+
+    /// The names of that kind.
+    pub(crate) fn of(&self, kind: Kind) -> &BTreeSet<Vec<u8>> {
+        &self.mine[kind as usize]
+    }
+
+    /// Ends them all.
+    pub(crate) fn clear(&mut self) {
+        for kind in Kind::ALL {
+            for name in std::mem::take(&mut self.mine[kind as usize]) {
+                self.leave(kind, &name);
+            }
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Topics, &Arc<Client>)) {
+        let mut topics = self
+            .all
+            .delivery
+            .topics
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        change(&mut topics, &self.client);
+        let counts = Kind::ALL.map(|kind| self.of(kind).len());
+        self.client.note_subscriptions(counts);
+    }
+}
+
+impl Drop for Subscriptions {
+    fn drop(&mut self) {
+        if !self.is_empty() {
+            self.clear();
+        }
+    }
+}

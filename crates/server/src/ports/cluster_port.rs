@@ -1,0 +1,68 @@
+//! Drives [`coordinator::cluster`]: keeps the node's topology current for the sessions on `redis.cluster_port`.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use base::{ShardId, Slot};
+use coordinator::cluster::{Role, Roles, Topology};
+use coordinator::sentinel::{Discovery, Observation};
+
+use crate::messaging::pubsub::Kind;
+use crate::server::Shared;
+
+/// See the module.
+pub(crate) struct ClusterPort {
+    topology: Mutex<Arc<Topology>>,
+    /// Rises with each new topology, so that sessions need no lock to keep theirs.
+    version: AtomicU64,
+}
+
+impl ClusterPort {
+    /// `None` if the node has no cluster port.
+    pub(crate) fn new(discovery: &Discovery) -> Option<Arc<ClusterPort>> {
+        Some(Arc::new(ClusterPort {
+            topology: Mutex::new(Arc::new(Topology::new(discovery.own())?)),
+            version: AtomicU64::new(0),
+        }))
+    }
+
+    pub(crate) fn topology(&self) -> Arc<Topology> {
+        Arc::clone(&self.lock())
+    }
+
+    /// Read it before [`ClusterPort::topology`].
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Updates this node's roles and its topology. The lock on `discovery` keeps updates in order.
+    pub(crate) fn observe(&self, shared: &Shared, discovery: &mut Discovery, seen: &Observation) {
+        let store = shared.store();
+        let statuses = (0..).map(ShardId).zip(store.statuses());
+        let replicas = statuses
+            .filter(|(_, status)| status.applied > 0 && status.term > 0 && !status.quarantined)
+            .map(|(shard, status)| {
+                let (term, leads) = (status.term, status.led);
+                (shard, Role { term, leads })
+            });
+        let map = store.slot_map();
+        discovery.set_roles(Roles::new(&map, replicas));
+        let old = self.topology();
+        let new = Arc::new(old.next(discovery, seen, &map));
+        if new == old {
+            return;
+        }
+        *self.lock() = Arc::clone(&new);
+        self.version.fetch_add(1, Ordering::Release);
+        shared.pubsub.for_each_of(Kind::Shard, |client, channel| {
+            if client.is_on_cluster_port() && new.ends_subscriptions(&old, Slot::of_key(channel)) {
+                client.kill();
+            }
+        });
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Arc<Topology>> {
+        self.topology.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,209 @@
+//! Accepting clients and spreading them over the cores.
+
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use runtime::Core;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tracing::{debug, info, warn};
+
+use crate::connection::Moving;
+use crate::ports::port::{Accepted, Port};
+use crate::server::{CoreServer, Server};
+use crate::settings::Number;
+
+/// The listener of clients.
+#[derive(Debug)]
+pub struct Listener {
+    ports: Vec<Port>,
+    cores: Cores,
+}
+
+/// The ways to the cores of a node.
+pub(crate) type Cores = Vec<UnboundedSender<Arrival>>;
+
+/// A connection that a core is to serve from now on.
+pub(crate) enum Arrival {
+    /// It was just accepted, as the connection of that number.
+    New(Accepted, usize, OwnedSemaphorePermit),
+    /// Another core served it before.
+    Moved(Box<Moving>),
+}
+
+/// So many connections may be accepted and not yet counted against `maxclients`: a burst must not use up the open files.
+const UNCOUNTED: usize = 32;
+
+/// After an error that time may heal, such as too many open files.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// So often the node looks at its clients and takes figures that nobody has asked for.
+const LOOK_AFTER_EVERY: Duration = Duration::from_secs(1);
+/// Within so much of the process limit, the resident memory is read this often.
+const NEAR_LIMIT_BYTES: usize = 640 << 20;
+const NEAR_LIMIT_EVERY: Duration = Duration::from_millis(50);
+
+/// The connections that come to one core.
+#[derive(Debug)]
+pub struct Arrivals {
+    arrivals: UnboundedReceiver<Arrival>,
+    cores: Cores,
+}
+
+impl Listener {
+    /// Takes the ports over. Gives what each core is to [`serve`], in the
+    /// cores' order.
+    pub fn new(ports: Vec<Port>, cores: usize) -> (Listener, Vec<Arrivals>) {
+        let (cores, receivers): (Cores, Vec<_>) = (0..cores).map(|_| unbounded_channel()).unzip();
+        let arrivals = receivers
+            .into_iter()
+            .map(|arrivals| Arrivals {
+                arrivals,
+                cores: cores.clone(),
+            })
+            .collect();
+        (Listener { ports, cores }, arrivals)
+    }
+
+    /// Accepts connections and hands them to the cores that serve clients, until the cores are gone.
+    /// Runs inside a runtime.
+    ///
+    /// # Errors
+    /// When the runtime does not take the listener.
+    pub async fn run(self, server: &Server) -> std::io::Result<()> {
+        let mut ports = self
+            .ports
+            .into_iter()
+            .map(Port::open)
+            .collect::<Result<Vec<_>, _>>()?;
+        let mut number = 0;
+        // How often accepting has failed in a row.
+        let mut failures = 0_u64;
+        let uncounted = Arc::new(Semaphore::new(UNCOUNTED));
+        loop {
+            let permit = Arc::clone(&uncounted).acquire_owned().await;
+            let permit = permit.expect("the semaphore is never closed");
+            // So that a busy port does not starve the others.
+            ports.rotate_left(1);
+            let accepted = poll_fn(|context| {
+                let keepalive = server
+                    .shared()
+                    .settings
+                    .number(Number::TcpKeepalive)
+                    .unsigned_abs();
+                let mut polls = ports
+                    .iter()
+                    .map(|port| port.poll_accept(context, keepalive));
+                polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+            });
+            let accepted = match accepted.await {
+                Ok(None) => continue,
+                Ok(Some(accepted)) => {
+                    if failures > 0 {
+                        info!(failures, "accepting clients again");
+                        failures = 0;
+                    }
+                    accepted
+                }
+                Err(error) => {
+                    if failures == 0 {
+                        warn!(%error, "cannot accept clients; trying again every {PAUSE:?}");
+                    } else {
+                        debug!(%error, failures, "still cannot accept clients");
+                    }
+                    failures += 1;
+                    tokio::time::sleep(PAUSE).await;
+                    continue;
+                }
+            };
+            let core = &self.cores[server.placement().core_of(number)];
+            if core.send(Arrival::New(accepted, number, permit)).is_err() {
+                return Ok(());
+            }
+            number = number.wrapping_add(1);
+        }
+    }
+}
+
+/// Serves the connections of one core, for ever. Runs on that core's thread.
+pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
+    let Arrivals {
+        mut arrivals,
+        cores,
+    } = arrivals;
+    let index = core.index();
+    server.placement().note_thread(index);
+    if index == 0 {
+        tokio::task::spawn_local(follow_load(server.clone()));
+        tokio::task::spawn_local(look_after(server.clone()));
+        tokio::task::spawn_local(follow_memory(server.clone()));
+        tokio::task::spawn_local(crate::ports::sentinel::run(Arc::clone(server.shared())));
+        tokio::task::spawn_local(crate::access::keep_in_touch(
+            Rc::clone(&core),
+            Arc::clone(server.shared()),
+        ));
+        tokio::task::spawn_local(crate::settings::node_passwords::run(
+            Rc::clone(&core),
+            Arc::clone(server.shared()),
+        ));
+        tokio::task::spawn_local(runtime::repair_libraries(Rc::clone(&core)));
+        tokio::task::spawn_local(runtime::run_resizes(Rc::clone(&core)));
+        tokio::task::spawn_local(runtime::recover_transactions(Rc::clone(&core)));
+        tokio::task::spawn_local(crate::settings::initial::initialize(
+            Rc::clone(&core),
+            server.clone(),
+        ));
+    }
+    let core = CoreServer::new(core, &server, cores);
+    // Aborted with this task, when the node stops.
+    let mut accepting = tokio::task::JoinSet::new();
+    if index == 0 {
+        accepting.spawn_local(crate::server::local::accept(
+            Rc::clone(&core),
+            Arc::clone(server.shared()),
+        ));
+    }
+    while let Some(arrival) = arrivals.recv().await {
+        match arrival {
+            Arrival::New(accepted, number, permit) => core.start(accepted, number, permit),
+            Arrival::Moved(moving) => core.take_over(*moving),
+        }
+    }
+}
+
+/// Has as many cores serve clients as there is work for, for ever.
+async fn follow_load(server: Server) {
+    let store = server.shared().store();
+    let changed = |active| store.set_active_cores(active);
+    server.placement().follow_load(changed).await;
+}
+
+/// Does what is due every now and then, for ever.
+async fn look_after(server: Server) {
+    loop {
+        tokio::time::sleep(LOOK_AFTER_EVERY).await;
+        server.shared().look_after();
+    }
+}
+
+/// Fits the budget of clients to the resident memory. A few large requests can fill half of a small process within a second.
+async fn follow_memory(server: Server) {
+    let shared = server.shared();
+    loop {
+        let (resident, limit) = (
+            shared.store().watch_memory() as usize,
+            shared.config.process_bytes,
+        );
+        shared.clients.memory.note_resident(resident, limit);
+        let is_near = limit > 0 && resident + NEAR_LIMIT_BYTES > limit;
+        tokio::time::sleep(if is_near {
+            NEAR_LIMIT_EVERY
+        } else {
+            LOOK_AFTER_EVERY
+        })
+        .await;
+    }
+}

@@ -1,0 +1,87 @@
+//! Answers the [messages](coordinator::message) of other nodes.
+
+use std::sync::PoisonError;
+
+use base::Clock;
+use coordinator::message::{self, Message};
+use runtime::SystemClock;
+
+use crate::server::Shared;
+use crate::session::handlers::answer_clients;
+use crate::settings::node_passwords;
+
+pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
+    let pubsub = &shared.pubsub;
+    match message {
+        Message::Publish(all) => {
+            return message::encode_counts(pubsub.deliver_all(&all));
+        }
+        Message::Names(kind, pattern) => {
+            return message::encode_names(&pubsub.names(kind, pattern));
+        }
+        Message::Counts(kind, names) => {
+            return message::encode_counts(names.iter().map(|name| pubsub.count(kind, name)));
+        }
+        Message::Client(action, id) => {
+            return message::encode_done(shared.clients.act_on(id, action));
+        }
+        Message::Clients(args) => return answer_clients(&args, shared),
+        Message::IdleTime(shard, db, key) => {
+            if let Some(view) = shared.store().read_stale(shard.0 as usize) {
+                return coordinator::idle_time::answer(&view, db, key, view.now());
+            }
+        }
+        Message::Referral(host) => {
+            shared.sentinel.expect_client(host);
+            return message::encode_done(true);
+        }
+        Message::Scan(assignment) => {
+            let mut scans = shared.scans.lock().unwrap_or_else(PoisonError::into_inner);
+            return message::encode_done(scans.note(assignment, SystemClock.monotonic()));
+        }
+        Message::Password => {
+            return node_passwords::own(shared).map_or_else(Vec::new, |own| own.encode());
+        }
+        Message::SettingsVersion => {
+            return message::encode_version(shared.store().current_settings_version());
+        }
+        Message::Announce(announcement) => shared.sentinel.discovery().receive(announcement),
+        Message::Settings(encoded) => {
+            if let Ok(settings) = keyspace::Settings::decode(encoded) {
+                shared.store().hear_settings(settings);
+                shared.departures.wait_blocking();
+            }
+        }
+        Message::SettingsChange(version, changes) => {
+            let known = shared.store().settings();
+            if known.version() == version
+                && let Ok(settings) = known.changed(&changes)
+            {
+                shared.store().hear_settings(settings);
+            }
+            shared.departures.wait_blocking();
+            return message::encode_done(known.version() >= version);
+        }
+        Message::Pause(announcement) => {
+            let now = shared.now();
+            shared
+                .pause
+                .change(now, |pauses| pauses.receive(announcement, now));
+        }
+        // These are about replicas, and never reach a front end.
+        Message::Positions(..) | Message::Save(_) | Message::ReadIndex(_) => {}
+        Message::Monitor => shared.monitors.renew_remote(),
+        Message::Call(line) => shared.monitors.push(line, shared.config.output_limit_bytes),
+    }
+    Vec::new()
+}
+
+/// Repeats, once a second, the messages that nodes need if they were down or have joined since.
+pub(crate) fn repeat(shared: &Shared) {
+    let now = shared.now();
+    let pause = shared.pause.change(now, |pauses| pauses.repeat(now));
+    let monitor = shared.monitors.tick().then_some(Message::Monitor);
+    for message in pause.map(Message::Pause).into_iter().chain(monitor) {
+        drop(shared.store().broadcast(&message.encode()));
+    }
+}

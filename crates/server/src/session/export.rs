@@ -1,0 +1,177 @@
+//! Produces the reply to SYNC: an RDB file, framed as in Redis's diskless replication.
+//!
+//! Newlines keep the connection alive while the snapshots are taken. Then come `$EOF:` with a random marker, the file, and
+//! the marker again. A failure before the file is an error reply; a later one closes the connection without the marker.
+//!
+//! Each export has a thread, which blocks when the client reads slowly.
+
+use std::io::{self, BufWriter, ErrorKind, Write};
+use std::sync::Arc;
+use std::time::Instant;
+
+use base::Clock;
+use commands::{ExportedConfig, RdbFile, Reply};
+use coordinator::acl::{DEFAULT, Users, setting_of};
+use coordinator::capture::CaptureError;
+use coordinator::refusals;
+use keyspace::Settings;
+use runtime::{CAPTURES_MAX, CapturedShard, Core, Store, SystemClock};
+use tokio::sync::Semaphore;
+use tokio::sync::mpsc::{self, Receiver, Sender};
+use tracing::{info, warn};
+
+use crate::access::CATALOG;
+use crate::settings::table;
+
+const CHUNK_BYTES: usize = 64 << 10;
+const QUEUED_CHUNKS: usize = 4;
+
+static RUNNING: Semaphore = Semaphore::const_new(CAPTURES_MAX);
+
+/// What goes into the file.
+#[derive(Clone, Copy)]
+pub(crate) struct Export {
+    pub(crate) functions_only: bool,
+    pub(crate) users: bool,
+    pub(crate) settings: bool,
+}
+
+/// Bytes for the client, or the error reply that it gets instead of a file.
+type Output = Result<Vec<u8>, Reply<'static>>;
+
+impl Export {
+    /// Starts the thread. Dropping the receiver cancels the export.
+    pub(crate) async fn start(self, core: &Core) -> Result<Receiver<Output>, Reply<'static>> {
+        let permit = RUNNING.try_acquire().map_err(|_| {
+            Reply::error(format_args!(
+                "TRYAGAIN {CAPTURES_MAX} exports are running on this node already"
+            ))
+        })?;
+        let libraries = match self.functions_only {
+            true => Some(dump_functions(core).await?),
+            false => None,
+        };
+        let store = Arc::clone(core.store());
+        let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
+        let thread = std::thread::Builder::new().name("export".into());
+        let spawned = thread.spawn(move || {
+            self.run(&store, libraries.as_deref(), &sender);
+            drop(permit);
+        });
+        spawned.map_err(|error| {
+            Reply::error(format_args!("TRYAGAIN cannot start a thread: {error}"))
+        })?;
+        Ok(receiver)
+    }
+
+    fn run(self, store: &Store, libraries: Option<&[u8]>, sender: &Sender<Output>) {
+        let started = Instant::now();
+        let captured = match libraries {
+            Some(_) => Ok(Vec::new()),
+            None => store.capture(&|| Pipe(sender).write_all(b"\n").is_ok()),
+        };
+        match captured.map(|shards| self.write(shards, libraries, Pipe(sender))) {
+            Ok(Ok(())) => info!(
+                millis = started.elapsed().as_millis() as u64,
+                "exported an RDB file"
+            ),
+            Ok(Err(error)) => warn!(%error, "an export failed; the client's file is incomplete"),
+            Err(error) => {
+                let code = match error {
+                    CaptureError::Unavailable(_) => "CLUSTERDOWN",
+                    CaptureError::Disk(_) => "MISCONF",
+                    CaptureError::OldFormat | CaptureError::Cancelled => "ERR",
+                };
+                // The client may have disconnected.
+                sender
+                    .blocking_send(Err(Reply::error(format_args!("{code} {error}"))))
+                    .ok();
+            }
+        }
+    }
+
+    fn write(
+        self,
+        shards: Vec<CapturedShard<'_>>,
+        libraries: Option<&[u8]>,
+        pipe: Pipe<'_>,
+    ) -> io::Result<()> {
+        let mut random = [0; 20];
+        getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
+        let marker = random.map(|byte| format!("{byte:02x}")).concat();
+        let mut out = BufWriter::with_capacity(CHUNK_BYTES, pipe);
+        write!(out, "$EOF:{marker}\r\n")?;
+        out.flush()?;
+        let mut file = RdbFile::new(out, SystemClock.now())?;
+        if let Some(payload) = libraries {
+            file.libraries(payload)?;
+        }
+        for captured in shards {
+            let (shard, index) = (captured.snapshot.shard, captured.snapshot.index);
+            file.shard(shard, index, captured.into_keyspace()?, |settings| {
+                ExportedConfig {
+                    users: self.users.then(|| users(settings)),
+                    settings: self.settings.then(|| changed_settings(settings)),
+                }
+            })?;
+        }
+        let mut out = file.finish()?;
+        out.write_all(marker.as_bytes())?;
+        out.flush()
+    }
+}
+
+async fn dump_functions(core: &Core) -> Result<Vec<u8>, Reply<'static>> {
+    if core.store().shards() == 0 {
+        return Err(refusals::no_shards(&core.store().why_not()));
+    }
+    coordinator::libraries::dump(core).await
+}
+
+/// The default user is left out while it only follows each node's configuration file.
+fn users(settings: &Settings) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let password = settings.get("requirepass").map(String::from_utf8_lossy);
+    let has_default = password.is_some() || settings.get(&setting_of(DEFAULT)).is_some();
+    let users = Users::new(&CATALOG);
+    users.follow(
+        settings,
+        password.as_deref().filter(|hash| !hash.is_empty()),
+    );
+    let users = users
+        .all()
+        .into_iter()
+        .filter(|user| has_default || user.name() != DEFAULT);
+    users
+        .map(|user| (user.name().into(), user.describe()))
+        .collect()
+}
+
+/// `requirepass` is exported as the default user's password.
+fn changed_settings(settings: &Settings) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let is_setting =
+        |name: &str| name != "requirepass" && table::by_name(name.as_bytes()).is_some();
+    let settings = settings.iter().filter(|(name, _)| is_setting(name));
+    settings
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect()
+}
+
+/// Hands bytes to the connection.
+struct Pipe<'s>(&'s Sender<Output>);
+
+impl Write for Pipe<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        match self.0.blocking_send(Ok(chunk.to_vec())) {
+            Ok(()) => Ok(chunk.len()),
+            Err(_) => Err(io::Error::new(
+                ErrorKind::BrokenPipe,
+                "the client disconnected or stopped reading",
+            )),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,210 @@
+//! What CONFIG knows of this node alone, each with its true value; [`crate::settings`] has what holds for the cluster.
+
+use std::str::FromStr;
+
+use base::Db;
+use resp::Limits;
+use runtime::Fsync;
+
+use crate::ports::open_files::allow_clients;
+use crate::server::Shared;
+
+/// One setting.
+pub(crate) struct Parameter {
+    /// Redis's name.
+    pub(crate) name: &'static str,
+    /// What is in force.
+    pub(crate) get: fn(&Shared) -> String,
+    pub(crate) set: Set,
+}
+
+/// What `CONFIG SET` does with a setting.
+pub(crate) enum Set {
+    /// It takes effect at once.
+    Now {
+        /// Says why a value is refused.
+        check: fn(&Shared, &[u8]) -> Result<(), String>,
+        /// Puts a value in force that `check` has let pass.
+        apply: fn(&Shared, &[u8]),
+    },
+    /// That key of the configuration decides it, when the node starts.
+    AtStart(&'static str),
+    /// It cannot be changed, for that reason.
+    Never(&'static str),
+}
+
+impl Parameter {
+    /// Whether the value is another one than that in force. Setting what is in force changes nothing
+    /// and is always accepted.
+    pub(super) fn differs(&self, shared: &Shared, value: &[u8]) -> bool {
+        !(self.get)(shared)
+            .as_bytes()
+            .eq_ignore_ascii_case(value.trim_ascii())
+    }
+}
+
+/// All of them, by name.
+pub(crate) const PARAMETERS: &[Parameter] = &[
+    Parameter {
+        name: "activedefrag",
+        get: |_| "no".into(),
+        set: Set::Never("the allocator, mimalloc, does not support active defragmentation"),
+    },
+    Parameter {
+        name: "appendfsync",
+        get: |shared| match shared.store().fsync() {
+            Fsync::Always => "always".into(),
+            Fsync::EverySec => "everysec".into(),
+            Fsync::Never => "no".into(),
+        },
+        set: Set::AtStart("storage.fsync"),
+    },
+    Parameter {
+        name: "appendonly",
+        get: |_| "yes".into(),
+        set: Set::Never("the write-ahead log cannot be disabled"),
+    },
+    Parameter {
+        name: "bind",
+        get: |shared| shared.facts.redis_address.ip().to_string(),
+        set: Set::AtStart("redis.bind_host"),
+    },
+    Parameter {
+        name: "client-output-buffer-limit",
+        get: |shared| {
+            let limit = shared.config.output_limit_bytes;
+            let pubsub = shared.config.pubsub_limit_bytes;
+            format!("normal {limit} 0 0 slave 0 0 0 pubsub {pubsub} 0 0")
+        },
+        set: Set::AtStart("redis.output_buffer_limit"),
+    },
+    Parameter {
+        name: "client-query-buffer-limit",
+        get: |shared| shared.config.query_limit_bytes.to_string(),
+        set: Set::AtStart("redis.query_buffer_limit"),
+    },
+    Parameter {
+        name: "cluster-enabled",
+        get: |_| "no".into(),
+        set: Set::Never("clients see the cluster as one standalone Redis"),
+    },
+    Parameter {
+        name: "daemonize",
+        get: |_| "no".into(),
+        set: Set::Never("can't set immutable config: a node runs in the foreground"),
+    },
+    Parameter {
+        name: "databases",
+        get: |_| Db::COUNT.to_string(),
+        set: Set::Never("the number of databases is fixed"),
+    },
+    Parameter {
+        name: "io-threads",
+        get: |shared| shared.store().cores().to_string(),
+        set: Set::Never("it is set at startup with --threads"),
+    },
+    Parameter {
+        name: "logfile",
+        get: |_| String::new(),
+        set: Set::Never("the log is written to standard error"),
+    },
+    Parameter {
+        name: "masterauth",
+        get: |_| String::new(),
+        set: Set::Never(FOLLOWS),
+    },
+    Parameter {
+        name: "maxclients",
+        get: |shared| shared.max_clients().to_string(),
+        set: Set::Now {
+            check: |shared, value| max_clients(shared, value).map(|_| ()),
+            apply: |shared, value| {
+                if let Ok(most) = max_clients(shared, value) {
+                    shared.set_max_clients(most);
+                }
+            },
+        },
+    },
+    Parameter {
+        name: "port",
+        get: |shared| match shared.facts.redis_address {
+            address if shared.facts.tls_address == Some(address) => "0".into(),
+            address => address.port().to_string(),
+        },
+        set: Set::AtStart("redis.bind_port"),
+    },
+    Parameter {
+        name: "protected-mode",
+        get: |shared| {
+            if shared.config.protected {
+                "yes".into()
+            } else {
+                "no".into()
+            }
+        },
+        set: Set::Never(
+            "it is determined by redis.bind_host and redis.password in the configuration",
+        ),
+    },
+    Parameter {
+        name: "proto-max-bulk-len",
+        get: |_| Limits::default().bulk_bytes.to_string(),
+        set: Set::Never("the length of a string is limited to 512 MiB"),
+    },
+    Parameter {
+        name: "rdbchecksum",
+        get: |_| "yes".into(),
+        set: Set::Never("checksums are always enabled"),
+    },
+    Parameter {
+        name: "replicaof",
+        get: |_| String::new(),
+        set: Set::Never(FOLLOWS),
+    },
+    Parameter {
+        name: "slaveof",
+        get: |_| String::new(),
+        set: Set::Never(FOLLOWS),
+    },
+    Parameter {
+        name: "tls-port",
+        get: |shared| {
+            shared
+                .facts
+                .tls_address
+                .map_or(0, |address| address.port())
+                .to_string()
+        },
+        set: Set::AtStart("redis.tls_port"),
+    },
+    Parameter {
+        name: "unixsocket",
+        get: |shared| {
+            shared
+                .facts
+                .unix_socket
+                .clone()
+                .unwrap_or_default()
+                .display()
+                .to_string()
+        },
+        set: Set::AtStart("redis.unix_socket"),
+    },
+];
+
+const FOLLOWS: &str = "replication uses Raft; see the `cluster` section of the configuration";
+
+fn max_clients(shared: &Shared, value: &[u8]) -> Result<usize, String> {
+    let text = std::str::from_utf8(value).unwrap_or_default();
+    let most = i128::from_str(text).map_err(|_| "argument couldn't be parsed into an integer")?;
+    let most = u32::try_from(most)
+        .ok()
+        .filter(|most| *most > 0)
+        .ok_or("argument must be between 1 and 4294967295 inclusive")?;
+    match allow_clients(most, shared.store().cores()) {
+        allowed if allowed < most => Err(format!(
+            "the open file limit allows {allowed} clients; raise it (ulimit -n) and restart the node"
+        )),
+        _ => Ok(most as usize),
+    }
+}

@@ -1,0 +1,476 @@
+//! What each section of INFO tells.
+
+use base::{Db, ShardId};
+use platform::Process;
+
+use super::super::redis_version;
+use super::Fields;
+use crate::messaging::pubsub::Kind;
+use crate::ports::placement::LOOK_EVERY;
+use crate::server::Shared;
+use crate::settings::Number;
+
+/// What a node takes without any data, roughly. Beside little data it is most of what there is, and no sign that memory is
+/// fragmented.
+const PROCESS_BYTES: u64 = 64 << 20;
+
+pub(super) fn server(shared: &Shared, fields: &mut Fields) {
+    let facts = &shared.facts;
+    let system = rustix::system::uname();
+    let now = shared.now();
+    let uptime = now.since(facts.started).as_secs();
+    fields.put("redis_version", redis_version(shared));
+    // No commit of Redis is in it.
+    fields.put("redis_git_sha1", "00000000");
+    fields.put("redis_git_dirty", 0);
+    fields.put("redis_build_id", facts.version);
+    fields.put("server_name", "piccolo");
+    fields.put("piccolo_version", facts.version);
+    fields.put("redis_mode", "standalone");
+    fields.put(
+        "os",
+        format_args!(
+            "{} {} {}",
+            system.sysname().to_string_lossy(),
+            system.release().to_string_lossy(),
+            system.machine().to_string_lossy()
+        ),
+    );
+    fields.put("arch_bits", usize::BITS);
+    fields.put("monotonic_clock", "POSIX clock_gettime");
+    fields.put("multiplexing_api", platform::MULTIPLEXING_API);
+    fields.put("process_id", std::process::id());
+    fields.put("process_supervised", "no");
+    fields.put("run_id", &facts.run_id);
+    fields.put("tcp_port", facts.redis_address.port());
+    fields.put("server_time_usec", now.millis() * 1000);
+    fields.put("uptime_in_seconds", uptime);
+    fields.put("uptime_in_days", uptime / (24 * 60 * 60));
+    let looks_a_second = 1000 / LOOK_EVERY.as_millis();
+    fields.put("hz", looks_a_second);
+    fields.put("configured_hz", looks_a_second);
+    fields.put("lru_clock", now.millis() / 1000 % (1 << 24));
+    if let Ok(executable) = std::env::current_exe() {
+        fields.put("executable", executable.display());
+    }
+    fields.put("config_file", &facts.config_file);
+    fields.put(
+        "io_threads_active",
+        u8::from(shared.placement().active() > 1),
+    );
+}
+
+pub(super) fn clients(shared: &Shared, fields: &mut Fields) {
+    fields.put("connected_clients", shared.clients.len());
+    fields.put("cluster_connections", 0);
+    fields.put("maxclients", shared.max_clients());
+    fields.put("blocked_clients", shared.clients.blocked());
+    fields.put("tracking_clients", shared.tracking.figures().clients);
+    let (keys, on_nokey) = crate::clients::blocking_keys::count(&shared.clients);
+    fields.put("total_blocking_keys", keys);
+    fields.put("total_blocking_keys_on_nokey", on_nokey);
+}
+
+pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
+    let (used, peak) = shared.memory_used();
+    let startup = shared.memory_at_start();
+    let data = used.saturating_sub(startup);
+    let resident = Process::current().resident_bytes();
+    fields.put("used_memory", used);
+    fields.put("used_memory_human", human(used));
+    if let Some(resident) = resident {
+        fields.put("used_memory_rss", resident);
+        fields.put("used_memory_rss_human", human(resident));
+    }
+    fields.put("used_memory_peak", peak);
+    fields.put("used_memory_peak_human", human(peak));
+    fields.put("used_memory_peak_perc", percent(used, peak));
+    fields.put("used_memory_overhead", startup);
+    fields.put("used_memory_startup", startup);
+    fields.put("used_memory_dataset", data);
+    fields.put("used_memory_dataset_perc", percent(data, data));
+    let keyspaces = shared.store().keyspace_metrics();
+    let retained: usize = keyspaces.map(|keyspace| keyspace.retained_bytes).sum();
+    fields.put("used_memory_retained", retained);
+    if let Some(resident) = resident {
+        let ratio = resident as f64 / (used + PROCESS_BYTES) as f64;
+        fields.put("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
+        let beside = i128::from(resident) - i128::from(used);
+        fields.put("mem_fragmentation_bytes", beside);
+    }
+    if let Some(total) = platform::ram_bytes() {
+        fields.put("total_system_memory", total);
+        fields.put("total_system_memory_human", human(total));
+    }
+    let limit = shared.settings.text_of("maxmemory").parse().unwrap_or(0);
+    // What was loaded is in every shard, what was called in some.
+    let scripts = shared
+        .store()
+        .keyspace_metrics()
+        .map(|keyspace| keyspace.scripts);
+    fields.put("number_of_cached_scripts", scripts.max().unwrap_or(0));
+    let libraries = shared
+        .store()
+        .keyspace_metrics()
+        .map(|keyspace| keyspace.libraries);
+    fields.put("number_of_libraries", libraries.max().unwrap_or(0));
+    // The interpreter frees a script's values when it ends, so only the sources remain.
+    let sources = shared.store().keyspace_metrics();
+    let (scripts, libraries) = sources.fold((0, 0), |sum, keyspace| {
+        (
+            sum.0 + keyspace.script_bytes.0,
+            sum.1 + keyspace.script_bytes.1,
+        )
+    });
+    fields.put("used_memory_lua", scripts);
+    fields.put("used_memory_lua_human", human(scripts as u64));
+    fields.put("used_memory_vm_eval", scripts);
+    fields.put("used_memory_vm_functions", libraries);
+    fields.put("used_memory_vm_total", scripts + libraries);
+    fields.put("allocator_allocated", used);
+    fields.put("maxmemory", limit);
+    fields.put("maxmemory_human", human(limit));
+    fields.put(
+        "maxmemory_policy",
+        shared.settings.text_of("maxmemory-policy"),
+    );
+    let guard = shared.store().memory_guard_bytes().unwrap_or(0) as u64;
+    fields.put("memory_guard", guard);
+    fields.put("memory_guard_human", human(guard));
+    if let Some(limit) = runtime::MemoryLimit::detect(shared.store().cores()) {
+        fields.put("process_memory_limit", limit.bytes);
+        fields.put("process_memory_limit_source", limit.source);
+    }
+    if let Some(bytes) = base::spare::bytes() {
+        fields.put("process_memory_spare", bytes);
+    }
+    fields.put("mem_not_counted_for_evict", 0);
+    fields.put("mem_replication_backlog", 0);
+    fields.put("mem_total_replication_buffers", 0);
+    fields.put("mem_clients_slaves", 0);
+    let clients = shared.clients.list().into_iter();
+    let bytes = clients.map(|client| client.waiting_bytes() + client.input_bytes());
+    fields.put("mem_clients_normal", bytes.sum::<usize>());
+    fields.put("client_memory_used", shared.clients.memory.used_bytes());
+    fields.put("client_memory_limit", shared.clients.memory.limit_bytes());
+    fields.put("mem_cluster_links", 0);
+    fields.put(
+        "mem_allocator",
+        runtime::small_address_space().map_or("mimalloc", |_| "libc"),
+    );
+    fields.put("active_defrag_running", 0);
+    let (pending, freed) = shared.store().lazy_frees();
+    fields.put("lazyfree_pending_objects", pending);
+    fields.put("lazyfreed_objects", freed);
+}
+
+/// The log stands for Redis's AOF, and a snapshot for both its dump file and its rewrite. A log that fails ends the process;
+/// one without free space refuses writes.
+pub(super) fn persistence(shared: &Shared, fields: &mut Fields) {
+    let snapshot = shared
+        .store()
+        .keyspace_metrics()
+        .any(|keyspace| keyspace.snapshot_running);
+    let saves = shared.store().save_status();
+    let status = |has_failed| if has_failed { "err" } else { "ok" };
+    let seconds =
+        |time: Option<std::time::Duration>| time.map_or(-1, |time| i128::from(time.as_secs()));
+    let running = saves.running_since.map(|since| since.elapsed());
+    let last_save = saves.last_save.unwrap_or(shared.facts.started);
+    fields.put("loading", u8::from(shared.loading.is_on()));
+    fields.put("async_loading", 0);
+    fields.put("rdb_changes_since_last_save", saves.unsaved_entries);
+    fields.put("rdb_bgsave_in_progress", u8::from(running.is_some()));
+    fields.put("rdb_last_save_time", last_save.seconds());
+    fields.put("rdb_last_bgsave_status", status(saves.has_failed));
+    fields.put("rdb_last_bgsave_time_sec", seconds(saves.last_duration));
+    fields.put("rdb_current_bgsave_time_sec", seconds(running));
+    fields.put("rdb_saves", saves.saves);
+    fields.put("aof_enabled", 1);
+    fields.put(
+        "aof_rewrite_in_progress",
+        u8::from(snapshot || running.is_some()),
+    );
+    fields.put("aof_rewrite_scheduled", u8::from(saves.is_scheduled));
+    fields.put("aof_last_bgrewrite_status", status(saves.has_failed));
+    fields.put(
+        "aof_last_write_status",
+        status(shared.store().is_disk_full()),
+    );
+    fields.put("module_fork_in_progress", 0);
+}
+
+pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
+    let totals = shared.totals();
+    let [commands, input, output] = shared.rates();
+    let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
+    fields.put("total_connections_received", totals.connections);
+    fields.put("total_commands_processed", totals.commands);
+    fields.put("instantaneous_ops_per_sec", commands);
+    fields.put("total_net_input_bytes", totals.input_bytes);
+    fields.put("total_net_output_bytes", totals.output_bytes);
+    fields.put("instantaneous_input_kbps", kilobytes(input));
+    fields.put("instantaneous_output_kbps", kilobytes(output));
+    fields.put("rejected_connections", totals.rejected);
+    fields.put("sync_full", 0);
+    fields.put("sync_partial_ok", 0);
+    fields.put("sync_partial_err", 0);
+    fields.put("expired_subkeys", totals.expired_fields);
+    fields.put("expired_keys", totals.expired);
+    // Reads never remove an expired key; the log does.
+    fields.put("expired_keys_active", totals.expired);
+    fields.put("evicted_keys", totals.evicted);
+    fields.put("evicted_clients", totals.evicted_clients);
+    fields.put("keyspace_hits", totals.hits);
+    fields.put("keyspace_misses", totals.misses);
+    fields.put("pubsub_channels", shared.pubsub.len(Kind::Channel));
+    fields.put("pubsub_patterns", shared.pubsub.len(Kind::Pattern));
+    fields.put("pubsubshard_channels", shared.pubsub.len(Kind::Shard));
+    fields.put("latest_fork_usec", 0);
+    fields.put("total_forks", 0);
+    fields.put("migrate_cached_sockets", 0);
+    fields.put("slave_expires_tracked_keys", 0);
+    fields.put("active_defrag_hits", 0);
+    fields.put("active_defrag_misses", 0);
+    let tracking = shared.tracking.figures();
+    fields.put("tracking_total_keys", tracking.keys);
+    fields.put("tracking_total_items", tracking.items);
+    fields.put("tracking_total_prefixes", tracking.prefixes);
+    fields.put("unexpected_error_replies", 0);
+    fields.put("total_error_replies", totals.errors.values().sum::<u64>());
+    let denied = shared.acl_log();
+    for (reason, name) in [
+        ("auth", "auth"),
+        ("command", "cmd"),
+        ("key", "key"),
+        ("channel", "channel"),
+    ] {
+        let field = format!("acl_access_denied_{name}");
+        fields.put(&field, denied.count(reason));
+    }
+    drop(denied);
+    fields.put("total_reads_processed", totals.reads);
+    fields.put("total_writes_processed", totals.writes);
+    let across = shared.store().cross_shard_stats();
+    fields.put("cross_shard_transactions", across.transactions);
+    fields.put("cross_shard_commands", across.commands);
+    fields.put("transaction_conflicts", across.conflicts);
+    fields.put("transaction_recoveries", across.recoveries);
+    fields.put("lock_waits", across.lock_waits);
+    fields.put("lock_wait_usec", across.lock_wait_micros);
+    fields.put("lock_holders", across.lock_holders);
+    fields.put("decision_records", across.decision_records);
+    fields.put("write_pauses", across.write_pauses);
+}
+
+/// How often each command ran, and how long it took: a write until it was replicated and on disk.
+pub(super) fn command_stats(shared: &Shared, fields: &mut Fields) {
+    for (name, command) in shared.totals().calls {
+        let micros = command.nanos / 1000;
+        let each = command.nanos as f64 / 1000.0 / command.calls.max(1) as f64;
+        fields.put(
+            &format!("cmdstat_{name}"),
+            format_args!(
+                "calls={},usec={micros},usec_per_call={each:.2},rejected_calls={},failed_calls={}",
+                command.calls, command.rejected, command.failed
+            ),
+        );
+    }
+}
+
+pub(super) fn latency_stats(shared: &Shared, fields: &mut Fields) {
+    if shared.settings.number(Number::LatencyTracking) == 0 {
+        return;
+    }
+    let percentiles = shared.settings.text_of("latency-tracking-info-percentiles");
+    let percentiles = percentiles.split_whitespace();
+    let percentiles: Vec<f64> = percentiles.filter_map(|word| word.parse().ok()).collect();
+    for (name, command) in shared.totals().calls {
+        // Calls from scripts have no latencies.
+        if command.nanos == 0 {
+            continue;
+        }
+        let figures = percentiles.iter().map(|percent| {
+            let micros = command.latencies.percentile(*percent) as f64 / 1000.0;
+            format!("p{percent}={micros:.3}")
+        });
+        let figures: Vec<String> = figures.collect();
+        let field = format!("latency_percentiles_usec_{name}");
+        fields.put(&field, figures.join(","));
+    }
+}
+
+/// Replication between nodes is not Redis's, so to a client each node stands alone.
+pub(super) fn replication(shared: &Shared, fields: &mut Fields) {
+    fields.put("role", "master");
+    fields.put("connected_slaves", 0);
+    fields.put("master_failover_state", "no-failover");
+    fields.put("master_replid", &shared.facts.run_id);
+    fields.put("master_replid2", "0".repeat(40));
+    fields.put("master_repl_offset", 0);
+    fields.put("second_repl_offset", -1);
+    fields.put("repl_backlog_active", 0);
+    fields.put("repl_backlog_size", 0);
+    fields.put("repl_backlog_first_byte_offset", 0);
+    fields.put("repl_backlog_histlen", 0);
+}
+
+pub(super) fn cpu(_: &Shared, fields: &mut Fields) {
+    let Some(time) = Process::current().cpu_time() else {
+        return;
+    };
+    for (name, seconds) in [
+        ("used_cpu_sys", time.system),
+        ("used_cpu_user", time.user),
+        ("used_cpu_sys_children", time.children_system),
+        ("used_cpu_user_children", time.children_user),
+    ] {
+        fields.put(name, format_args!("{seconds:.6}"));
+    }
+    if let Some(time) = Process::current().main_thread_time() {
+        fields.put(
+            "used_cpu_sys_main_thread",
+            format_args!("{:.6}", time.system),
+        );
+        fields.put(
+            "used_cpu_user_main_thread",
+            format_args!("{:.6}", time.user),
+        );
+    }
+}
+
+pub(super) fn error_stats(shared: &Shared, fields: &mut Fields) {
+    // Each core has counted its own selection of the codes that scripts make up.
+    let mut errors = crate::stats::ErrorCounts::default();
+    for (prefix, count) in shared.totals().errors {
+        errors.add(&prefix, count);
+    }
+    for (prefix, count) in errors.by_code() {
+        fields.put(
+            &format!("errorstat_{prefix}"),
+            format_args!("count={count}"),
+        );
+    }
+}
+
+pub(super) fn cluster(_: &Shared, fields: &mut Fields) {
+    fields.put("cluster_enabled", 0);
+}
+
+pub(super) fn keyspace(shared: &Shared, fields: &mut Fields) {
+    keyspace_of(shared, fields, |_| true);
+}
+
+/// Counts the keys in this node's replicas of some shards.
+pub(super) fn keyspace_of(shared: &Shared, fields: &mut Fields, counts: impl Fn(ShardId) -> bool) {
+    let metrics: Vec<_> = shared.store().keyspace_metrics().collect();
+    for (at, db) in Db::all().enumerate() {
+        let (mut keys, mut expires, mut hashes) = (0, 0, 0);
+        let mut ttls = 0;
+        for (shard, keyspace) in metrics.iter().enumerate() {
+            if !counts(ShardId(shard as u32)) {
+                continue;
+            }
+            let expiring = keyspace.expiring[at];
+            keys += keyspace.keys[at];
+            expires += expiring;
+            hashes += keyspace.hashes_with_expiry[at];
+            ttls += u128::from(shared.store().average_ttl_millis(shard, db)) * expiring as u128;
+        }
+        if keys > 0 {
+            let average = ttls / (expires.max(1) as u128);
+            fields.put(
+                &format!("db{}", db.number()),
+                format_args!("keys={keys},expires={expires},avg_ttl={average},subexpiry={hashes}"),
+            );
+        }
+    }
+}
+
+/// The round trip of a peer is -1 until it is known.
+pub(super) fn piccolo(shared: &Shared, fields: &mut Fields) {
+    let facts = &shared.facts;
+    let store = shared.store();
+    let peers = shared.peers();
+    let alive = peers.iter().filter(|peer| peer.alive).count();
+    let shards = store.shards();
+    let led = store.statuses().iter().filter(|shard| shard.led).count();
+    fields.put("piccolo_version", facts.version);
+    fields.put("node_id", facts.node_id);
+    fields.put("node_name", &facts.node_name);
+    fields.put("peer_address", &facts.peer_address);
+    fields.put("redis_address", facts.redis_address);
+    let http_address = facts.http_address.map(|address| address.to_string());
+    fields.put("http_address", http_address.unwrap_or_default());
+    let cluster = shared.cluster();
+    // Empty while the node belongs to none.
+    let id = cluster.cluster_id.map(|id| id.to_string());
+    fields.put("cluster_id", id.unwrap_or_default());
+    fields.put("cluster_state", cluster.state);
+    fields.put("nodes_known", peers.len() + 1);
+    fields.put("nodes_alive", alive + 1);
+    fields.put("shards", shards);
+    fields.put("shards_led", led);
+    fields.put("fsync", store.fsync());
+    for (number, peer) in peers.iter().enumerate() {
+        let rtt = peer
+            .rtt_micros
+            .map_or(-1, |micros| i64::try_from(micros).unwrap_or(i64::MAX));
+        fields.put(
+            &format!("peer{number}"),
+            format_args!(
+                "name={},address={},state={},rtt_us={rtt}",
+                without_commas(&peer.name),
+                without_commas(&peer.address),
+                without_commas(&peer.state),
+            ),
+        );
+    }
+}
+
+/// A comma would end the value within its line.
+fn without_commas(text: &str) -> String {
+    text.replace(',', "_")
+}
+
+/// A part of a whole as Redis writes it; all of nothing is all.
+fn percent(part: u64, whole: u64) -> String {
+    let percent = match whole {
+        0 => 100.0,
+        whole => part as f64 / whole as f64 * 100.0,
+    };
+    format!("{percent:.2}%")
+}
+
+/// A size as Redis writes it for people: `1.50M`.
+fn human(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["K", "M", "G", "T", "P"];
+    if bytes < 1024 {
+        return format!("{bytes}B");
+    }
+    let (mut size, mut unit) = (bytes as f64 / 1024.0, 0);
+    while size >= 1024.0 && unit + 1 < UNITS.len() {
+        size /= 1024.0;
+        unit += 1;
+    }
+    format!("{size:.2}{}", UNITS[unit])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_written_as_in_redis() {
+        for (bytes, text) in [
+            (0, "0B"),
+            (1023, "1023B"),
+            (1024, "1.00K"),
+            (993_568, "970.28K"),
+            (1 << 30, "1.00G"),
+            (u64::MAX, "16384.00P"),
+        ] {
+            assert_eq!(human(bytes), text);
+        }
+    }
+}

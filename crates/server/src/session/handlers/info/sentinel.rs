@@ -1,0 +1,52 @@
+//! INFO on the Sentinel port. It needs no password, so it reveals no more than discovery does.
+
+use coordinator::sentinel::Transport;
+
+use super::super::redis_version;
+use super::{Fields, Section};
+use crate::ports::sentinel::observe;
+use crate::server::Shared;
+
+pub(super) const SECTIONS: &[Section] = &[
+    Section {
+        title: "Server",
+        default: true,
+        write: server,
+    },
+    Section {
+        title: "Sentinel",
+        default: true,
+        write: sentinel,
+    },
+];
+
+fn server(shared: &Shared, fields: &mut Fields) {
+    fields.put("redis_version", redis_version(shared));
+    fields.put("redis_mode", "sentinel");
+    fields.put("run_id", &shared.facts.run_id);
+}
+
+fn sentinel(shared: &Shared, fields: &mut Fields) {
+    let (facts, nodes) = (&shared.facts.sentinel, shared.cluster().members.max(1));
+    let transport = match facts.endpoints.sentinel {
+        [Some(_), _] => Transport::Plain,
+        [None, _] => Transport::Tls,
+    };
+    let discovery = observe(shared);
+    let (master, status) = discovery
+        .master(transport)
+        .map_or((discovery.own(), "odown"), |master| (master, "ok"));
+    let (name, host, port) = (
+        &facts.name,
+        &master.endpoints.host,
+        master.port(transport).unwrap_or_default(),
+    );
+    fields.put("sentinel_masters", 1);
+    fields.put(
+        "master0",
+        format_args!(
+            "name={name},status={status},address={host}:{port},slaves={},sentinels={nodes}",
+            nodes - 1
+        ),
+    );
+}

@@ -1,0 +1,227 @@
+//! PICCOLO: what an administrator asks of the cluster. It is carried out by the owner of the node.
+
+use commands::{Categories, Flags, Reply, Spec, Traits};
+
+use super::argument::{SYNTAX, is, refusal};
+use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
+use crate::node::admin::AdminRequest;
+use crate::server::CoreServer;
+use crate::session::{Asked, Session};
+
+const SUBCOMMAND: Spec = Spec {
+    arity: 2,
+    flags: Flags::ADMIN
+        .with(Flags::NOSCRIPT)
+        .with(Flags::LOADING)
+        .with(Flags::STALE),
+    categories: Categories::DANGEROUS,
+    group: "server",
+    since: "7.2.0",
+    complexity: "O(N), N being the number of nodes and shards",
+    ..Spec::EMPTY
+};
+
+pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
+    spec: Spec {
+        name: "piccolo",
+        since: "7.2.0",
+        summary: "Inspects and manages the cluster.",
+        subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS, Traits::OF_CLUSTER),
+        on_data,
+        ..CONTAINER
+    },
+    run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+}];
+
+/// The subcommand, if it is one that the shards run.
+fn on_data(args: &[&[u8]]) -> Option<&'static commands::Command> {
+    match args.get(1)? {
+        name if is(name, "import") => Some(&commands::import::IMPORT),
+        name if is(name, "imported") => Some(&commands::import::IMPORTED),
+        _ => None,
+    }
+}
+
+const SUBCOMMANDS: &[SessionCommand] = &[
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|health",
+            flags: Flags::NOSCRIPT
+                .with(Flags::STALE)
+                .with(Flags::FAST)
+                .with(Flags::NO_AUTH),
+            categories: Categories::CONNECTION,
+            summary: "Returns OK if this node has caught up and can serve.",
+            complexity: "O(1)",
+            traits: Traits::REPORTS,
+            ..SUBCOMMAND
+        },
+        run: |session, _, _| match session.shared.readiness() {
+            Ok(()) => Reply::Ok,
+            Err(reason) => Reply::error(format_args!("NOTREADY {reason}")),
+        },
+    },
+    help_of("piccolo|help", "server"),
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|import",
+            arity: -5,
+            flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::WRITE),
+            summary: "Applies a batch of another server's writes; used by `piccolo import`.",
+            complexity: "Depends on the commands in the batch",
+            syntax: "name operation token [argument [argument ...]]",
+            // The batches that follow a claim hold data.
+            is_audited: Some(|args| args.get(3).is_some_and(|arg| is(arg, "claim"))),
+            ..SUBCOMMAND
+        },
+        run: |_, _, _| unreachable!("the shards run it"),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|imported",
+            arity: 3,
+            flags: Flags::ADMIN.with(Flags::NOSCRIPT),
+            summary: "Returns each shard's position in an import; used by `piccolo import`.",
+            syntax: "name",
+            traits: Traits::REPORTS,
+            ..SUBCOMMAND
+        },
+        run: |_, _, _| unreachable!("the shards run it"),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|node",
+            arity: 4,
+            summary: "Removes, drains or undrains a node.",
+            syntax: "REMOVE node | DRAIN node | UNDRAIN node",
+            ..SUBCOMMAND
+        },
+        run: node,
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|replicas",
+            arity: 3,
+            summary: "Changes the replication factor, and returns the progress as JSON.",
+            syntax: "count",
+            ..SUBCOMMAND
+        },
+        run: replicas,
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|shard",
+            arity: -4,
+            summary: "Moves a shard's replica, transfers its leadership, or changes the number of shards.",
+            syntax: "MOVE shard from-node to-node | LEAD shard node | RESIZE shards [DRYRUN]",
+            ..SUBCOMMAND
+        },
+        run: shard,
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|status",
+            summary: "Returns the status of nodes and shards as JSON.",
+            traits: Traits::REPORTS,
+            ..SUBCOMMAND
+        },
+        run: |session, _, _| ask(session, AdminRequest::Status),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "piccolo|verify",
+            arity: -2,
+            summary: "Starts a consistency check of all shards, or returns its progress, as JSON.",
+            syntax: "[index [index ...]]",
+            traits: Traits::REPORTS,
+            ..SUBCOMMAND
+        },
+        run: verify,
+    },
+];
+
+/// The answer is that of the owner; this reply is not shown.
+fn ask(session: &mut Session, request: AdminRequest) -> Reply<'static> {
+    session.asked = Some(Asked::Admin(request));
+    Reply::Ok
+}
+
+fn node(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    let request = match args[2] {
+        word if is(word, "remove") => AdminRequest::NodeRemove,
+        word if is(word, "drain") => AdminRequest::NodeDrain,
+        word if is(word, "undrain") => AdminRequest::NodeUndrain,
+        _ => return SYNTAX,
+    };
+    match name(args[3]) {
+        Ok(name) => ask(session, request(name)),
+        Err(refusal) => refusal,
+    }
+}
+
+fn shard(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    let request = || match args[2..] {
+        [word, shard, from, to] if is(word, "move") => Ok(AdminRequest::ShardMove {
+            shard: number(shard)?,
+            from: name(from)?,
+            to: name(to)?,
+        }),
+        [word, shard, node] if is(word, "lead") => Ok(AdminRequest::ShardLead {
+            shard: number(shard)?,
+            node: name(node)?,
+        }),
+        [word, shards] if is(word, "resize") => resize(shards, false),
+        [word, shards, option] if is(word, "resize") && is(option, "dryrun") => {
+            resize(shards, true)
+        }
+        _ => Err(SYNTAX),
+    };
+    match request() {
+        Ok(request) => ask(session, request),
+        Err(refusal) => refusal,
+    }
+}
+
+fn replicas(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    match number(args[2]) {
+        Ok(count) => ask(session, AdminRequest::Replicas(count)),
+        Err(_) => refusal("ERR invalid replication factor: expected an odd number from 1 to 7"),
+    }
+}
+
+fn resize(shards: &[u8], dry_run: bool) -> Result<AdminRequest, Reply<'static>> {
+    let invalid = refusal("ERR invalid number of shards: expected a positive integer");
+    Ok(AdminRequest::ShardResize {
+        shards: number(shards).map_err(|_| invalid)?,
+        dry_run,
+        slot_bytes: Vec::new(),
+    })
+}
+
+fn verify(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    let index = |arg: &&[u8]| std::str::from_utf8(arg).ok()?.parse().ok();
+    match args[2..].iter().map(index).collect() {
+        Some(after) => ask(session, AdminRequest::Verify(after)),
+        None => refusal("ERR a log index must be a non-negative integer"),
+    }
+}
+
+/// The name or the id of a node.
+fn name(arg: &[u8]) -> Result<String, Reply<'static>> {
+    const MOST_BYTES: usize = 1024;
+    std::str::from_utf8(arg)
+        .ok()
+        .filter(|name| !name.is_empty() && name.len() <= MOST_BYTES)
+        .map(str::to_owned)
+        .ok_or(refusal("ERR invalid node: expected a name or an id"))
+}
+
+/// The number of a shard.
+fn number(arg: &[u8]) -> Result<u32, Reply<'static>> {
+    std::str::from_utf8(arg)
+        .ok()
+        .and_then(|number| number.parse().ok())
+        .ok_or(refusal(
+            "ERR invalid shard: expected a non-negative integer",
+        ))
+}

@@ -1,0 +1,338 @@
+//! SUBSCRIBE and PUBLISH and their kin.
+
+use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Role, Spec, Traits};
+
+use super::argument::{bulk, word};
+use super::{HELP, SessionCommand, help, run_subcommand, specs};
+use crate::messaging::key_events::may_get_events;
+use crate::messaging::pubsub::{Kind, Query, subscription_bytes};
+use crate::session::{Asked, Session};
+use crate::settings::Number;
+
+const LISTENING: Flags = Flags::PUBSUB
+    .with(Flags::NOSCRIPT)
+    .with(Flags::LOADING)
+    .with(Flags::STALE);
+
+const PUBSUB: Spec = Spec {
+    flags: LISTENING,
+    categories: Categories::NONE,
+    group: "pubsub",
+    since: "2.0.0",
+    ..Spec::EMPTY
+};
+
+const PUBLISHING: Flags = Flags::PUBSUB
+    .with(Flags::LOADING)
+    .with(Flags::STALE)
+    .with(Flags::FAST);
+
+const SUBSCRIBING: Traits = Traits::RUNS_WHILE_LOADING.with(Traits::FOR_SUBSCRIBERS);
+
+const SUBCOMMAND: Spec = Spec {
+    flags: Flags::PUBSUB.with(Flags::LOADING).with(Flags::STALE),
+    since: "2.8.0",
+    ..PUBSUB
+};
+
+const PER_NAME: &str = "O(N), N being the number of channels or patterns given";
+
+pub(super) const COMMANDS: &[SessionCommand] = &[
+    SessionCommand {
+        spec: Spec {
+            name: "subscribe",
+            arity: -2,
+            flags: LISTENING.with(Flags::DENYOOM),
+            summary: "Subscribes to channels.",
+            complexity: PER_NAME,
+            syntax: "channel [channel ...]",
+            role: Role::Subscribe,
+            traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
+            ..PUBSUB
+        },
+        run: |session, args, _| subscribe(session, Kind::Channel, &args[1..]),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "unsubscribe",
+            arity: -1,
+            summary: "Unsubscribes from the given channels, or from all.",
+            complexity: PER_NAME,
+            syntax: "[channel [channel ...]]",
+            role: Role::Unsubscribe,
+            traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
+            ..PUBSUB
+        },
+        run: |session, args, _| unsubscribe(session, Kind::Channel, &args[1..]),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "psubscribe",
+            arity: -2,
+            flags: LISTENING.with(Flags::DENYOOM),
+            summary: "Subscribes to channel patterns.",
+            complexity: PER_NAME,
+            syntax: "pattern [pattern ...]",
+            role: Role::SubscribePatterns,
+            traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
+            ..PUBSUB
+        },
+        run: |session, args, _| subscribe(session, Kind::Pattern, &args[1..]),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "punsubscribe",
+            arity: -1,
+            summary: "Unsubscribes from the given patterns, or from all.",
+            complexity: PER_NAME,
+            syntax: "[pattern [pattern ...]]",
+            role: Role::Unsubscribe,
+            traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
+            ..PUBSUB
+        },
+        run: |session, args, _| unsubscribe(session, Kind::Pattern, &args[1..]),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "ssubscribe",
+            arity: -2,
+            flags: LISTENING.with(Flags::DENYOOM),
+            keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)],
+            since: "7.0.0",
+            summary: "Subscribes to shard channels.",
+            complexity: PER_NAME,
+            syntax: "shardchannel [shardchannel ...]",
+            role: Role::Subscribe,
+            traits: SUBSCRIBING,
+            ..PUBSUB
+        },
+        run: |session, args, _| subscribe(session, Kind::Shard, &args[1..]),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "sunsubscribe",
+            arity: -1,
+            keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)],
+            since: "7.0.0",
+            summary: "Unsubscribes from the given shard channels, or from all.",
+            complexity: PER_NAME,
+            syntax: "[shardchannel [shardchannel ...]]",
+            role: Role::Unsubscribe,
+            traits: SUBSCRIBING,
+            ..PUBSUB
+        },
+        run: |session, args, _| unsubscribe(session, Kind::Shard, &args[1..]),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "publish",
+            arity: 3,
+            flags: PUBLISHING,
+            summary: "Sends a message to a channel's subscribers on all nodes.",
+            complexity: "O(N+M), N being the number of subscribers and M the number of subscribed patterns",
+            syntax: "channel message",
+            traits: Traits::PAUSED_AS_WRITE.with(Traits::AWAITS_LOAD),
+            role: Role::Publish,
+            ..PUBSUB
+        },
+        run: |session, args, _| session.publish(false, args),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "spublish",
+            arity: 3,
+            flags: PUBLISHING,
+            keys: &[KeySpec::one(1, KeyFlags::NOT_KEY)],
+            since: "7.0.0",
+            summary: "Sends a message to a shard channel's subscribers on all nodes.",
+            complexity: "O(N), N being the number of subscribers",
+            syntax: "shardchannel message",
+            traits: Traits::PAUSED_AS_WRITE.with(Traits::AWAITS_LOAD),
+            role: Role::Publish,
+            ..PUBSUB
+        },
+        run: |session, args, _| session.publish(true, args),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "pubsub",
+            arity: -2,
+            flags: Flags::NONE,
+            since: "2.8.0",
+            summary: "Inspects subscriptions on all nodes.",
+            complexity: "Depends on the subcommand",
+            subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
+            traits: Traits::AWAITS_LOAD,
+            ..PUBSUB
+        },
+        run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+    },
+];
+
+const SUBCOMMANDS: &[SessionCommand] = &[
+    SessionCommand {
+        spec: Spec {
+            name: "pubsub|channels",
+            arity: -2,
+            summary: "Lists the channels that have subscribers.",
+            complexity: "O(N), N being the number of active channels",
+            syntax: "[pattern]",
+            ..SUBCOMMAND
+        },
+        run: |session, args, _| names(session, Kind::Channel, args),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "pubsub|help",
+            group: "pubsub",
+            since: "6.2.0",
+            ..HELP
+        },
+        run: help,
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "pubsub|numpat",
+            arity: 2,
+            summary: "Counts the patterns that have subscribers.",
+            complexity: "O(N), N being the number of active patterns",
+            ..SUBCOMMAND
+        },
+        run: |session, _, _| ask(session, Query::CountPatterns),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "pubsub|numsub",
+            arity: -2,
+            summary: "Counts the subscribers of channels.",
+            complexity: PER_NAME,
+            syntax: "[channel [channel ...]]",
+            ..SUBCOMMAND
+        },
+        run: |session, args, _| count(session, Kind::Channel, args),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "pubsub|shardchannels",
+            arity: -2,
+            since: "7.0.0",
+            summary: "Lists the shard channels that have subscribers.",
+            complexity: "O(N), N being the number of active channels",
+            syntax: "[pattern]",
+            ..SUBCOMMAND
+        },
+        run: |session, args, _| names(session, Kind::Shard, args),
+    },
+    SessionCommand {
+        spec: Spec {
+            name: "pubsub|shardnumsub",
+            arity: -2,
+            since: "7.0.0",
+            summary: "Counts the subscribers of shard channels.",
+            complexity: PER_NAME,
+            syntax: "[shardchannel [shardchannel ...]]",
+            ..SUBCOMMAND
+        },
+        run: |session, args, _| count(session, Kind::Shard, args),
+    },
+];
+
+/// The words of confirmations.
+fn words(kind: Kind) -> [Reply<'static>; 2] {
+    match kind {
+        Kind::Channel => [word("subscribe"), word("unsubscribe")],
+        Kind::Pattern => [word("psubscribe"), word("punsubscribe")],
+        Kind::Shard => [word("ssubscribe"), word("sunsubscribe")],
+    }
+}
+
+/// Whether the new ones among these subscriptions would exceed `maxmemory`. Data counts too, unless it can be evicted.
+fn exceeds_maxmemory(session: &Session, kind: Kind, names: &[&[u8]]) -> bool {
+    let shared = &session.shared;
+    let limit = shared.settings.number(Number::MaxMemory) as u64;
+    if limit == 0 || session.is_on_sentinel_port() {
+        return false;
+    }
+    let known = session.subscriptions.of(kind);
+    let new = names.iter().filter(|name| !known.contains(**name));
+    let added: usize = new.map(|name| subscription_bytes(name)).sum();
+    let data = match shared.settings.text_of("maxmemory-policy").as_str() {
+        "noeviction" => shared.memory_used().0,
+        _ => 0,
+    };
+    added > 0 && data + (shared.pubsub.memory_bytes() + added) as u64 > limit
+}
+
+/// One confirmation for each name; the last is the reply.
+fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'static> {
+    if exceeds_maxmemory(session, kind, names) {
+        return commands::eviction::OOM;
+    }
+    let [confirmation, _] = words(kind);
+    // What comes from now on may be of the new ones, and then has to wait for their confirmation.
+    session.hear_before();
+    for name in names {
+        session.subscriptions.add(kind, name);
+        let count = session.subscriptions.count(kind) as i64;
+        let words = vec![confirmation.clone(), bulk(*name), Reply::Integer(count)];
+        session.several.push(Reply::Push(words));
+    }
+    if names.iter().any(|name| may_get_events(kind, name)) && !session.is_on_sentinel_port() {
+        session.shared.follow_subscribers();
+        session.awaits_events = true;
+    }
+    session.last_of_several()
+}
+
+fn unsubscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'static> {
+    let [_, confirmation] = words(kind);
+    let all: Vec<Vec<u8>> = match names {
+        [] => session.subscriptions.of(kind).iter().cloned().collect(),
+        names => names.iter().map(|name| name.to_vec()).collect(),
+    };
+    let confirm = |session: &mut Session, name: Reply<'static>| {
+        let count = session.subscriptions.count(kind) as i64;
+        let words = vec![confirmation.clone(), name, Reply::Integer(count)];
+        session.several.push(Reply::Push(words));
+    };
+    for name in &all {
+        session.subscriptions.remove(kind, name);
+        confirm(session, bulk(name.as_slice()));
+    }
+    if all.is_empty() {
+        confirm(session, Reply::Null);
+    }
+    // Messages of what ends here came before the word that it has ended.
+    session.hear_before();
+    session.last_of_several()
+}
+
+fn ask(session: &mut Session, query: Query) -> Reply<'static> {
+    // Cluster clients add up the replies of all nodes.
+    if session.is_on_cluster_port() {
+        return session.shared.pubsub.find_out_here(query);
+    }
+    session.asked = Some(Asked::PubSub(query));
+    Reply::Null
+}
+
+fn names(session: &mut Session, kind: Kind, args: &[&[u8]]) -> Reply<'static> {
+    if args.len() > 3 {
+        return wrong_arguments(args);
+    }
+    let pattern = args.get(2).map(|pattern| pattern.to_vec());
+    ask(session, Query::Names { kind, pattern })
+}
+
+fn count(session: &mut Session, kind: Kind, args: &[&[u8]]) -> Reply<'static> {
+    let names = args[2..].iter().map(|name| name.to_vec()).collect();
+    ask(session, Query::CountListeners { kind, names })
+}
+
+/// What Redis says of a subcommand that has the right name and too many arguments.
+fn wrong_arguments(args: &[&[u8]]) -> Reply<'static> {
+    Reply::error(format_args!(
+        "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
+        String::from_utf8_lossy(args[1])
+    ))
+}

@@ -1,0 +1,291 @@
+//! SENTINEL's discovery subcommands, and ROLE. Fields that have no meaning here are left out.
+
+use std::net::IpAddr;
+
+use commands::{Flags, Reply, Spec, Traits};
+use coordinator::sentinel::{Announcement, Health, Transport};
+
+use super::argument::{bulk, refusal, word};
+use super::{Run, SessionCommand, help_of, run_subcommand, specs_with};
+use crate::ports::sentinel::{observe, refer, refer_to_all};
+use crate::server::{CoreServer, Shared};
+use crate::session::{Asked, Session};
+
+const UNKNOWN_NAME: Reply<'static> = refusal("ERR No such master with that name");
+
+const CONTAINER: Spec = Spec {
+    name: "sentinel",
+    arity: -2,
+    group: "sentinel",
+    since: "2.8.4",
+    summary: "Lets clients in Sentinel mode find a node that can serve.",
+    complexity: "O(N), N being the number of nodes and shards",
+    ..Spec::EMPTY
+};
+
+pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
+    spec: Spec {
+        subcommands: &specs_with::<{ SUBCOMMANDS.len() }>(
+            SUBCOMMANDS,
+            Traits::RUNS_WHILE_LOADING
+                .with(Traits::REPORTS)
+                .with(Traits::ON_SENTINEL_PORT),
+        ),
+        ..CONTAINER
+    },
+    run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+}];
+
+const fn subcommand(
+    name: &'static str,
+    syntax: &'static str,
+    summary: &'static str,
+    run: Run,
+) -> SessionCommand {
+    let flags = Flags::NOSCRIPT
+        .with(Flags::LOADING)
+        .with(Flags::STALE)
+        .with(Flags::NO_MULTI);
+    let arity = if syntax.is_empty() { 2 } else { 3 };
+    SessionCommand {
+        spec: Spec {
+            name,
+            arity,
+            flags,
+            syntax,
+            summary,
+            ..CONTAINER
+        },
+        run,
+    }
+}
+
+const SUBCOMMANDS: &[SessionCommand] = &[
+    subcommand(
+        "sentinel|get-master-addr-by-name",
+        "master-name",
+        "Returns the address of a node that can serve, preferably the leader.",
+        |session, args, _| match is_known(session, args) {
+            true => look_up(session, Form::Address),
+            false => Reply::NullArray,
+        },
+    ),
+    help_of("sentinel|help", "sentinel"),
+    subcommand(
+        "sentinel|master",
+        "master-name",
+        "Describes the node that is named as master.",
+        |session, args, _| match is_known(session, args) {
+            true => look_up(session, Form::State),
+            false => UNKNOWN_NAME,
+        },
+    ),
+    subcommand(
+        "sentinel|masters",
+        "",
+        "Returns a list with the one master.",
+        |session, _, _| look_up(session, Form::List),
+    ),
+    subcommand(
+        "sentinel|myid",
+        "",
+        "Returns this node's run id.",
+        |session, _, _| bulk(&*session.shared.facts.run_id),
+    ),
+    subcommand(
+        "sentinel|replicas",
+        "master-name",
+        "Lists the reachable nodes other than the master.",
+        replicas,
+    ),
+    subcommand(
+        "sentinel|sentinels",
+        "master-name",
+        "Lists the reachable nodes other than this one.",
+        sentinels,
+    ),
+    subcommand(
+        "sentinel|slaves",
+        "master-name",
+        "An alias of SENTINEL REPLICAS.",
+        replicas,
+    ),
+];
+
+fn is_known(session: &Session, args: &[&[u8]]) -> bool {
+    args[2] == session.shared.facts.sentinel.name.as_bytes()
+}
+
+/// The shape of a lookup's reply.
+enum Form {
+    Address,
+    State,
+    List,
+    Replicas,
+}
+
+/// A request for addresses to connect to.
+pub(crate) struct SentinelLookup {
+    form: Form,
+    host: IpAddr,
+    transport: Transport,
+}
+
+fn look_up(session: &mut Session, form: Form) -> Reply<'static> {
+    let client = session.client();
+    session.asked = Some(Asked::Sentinel(SentinelLookup {
+        form,
+        host: client.address().ip(),
+        transport: client.transport(),
+    }));
+    Reply::Null
+}
+
+impl SentinelLookup {
+    /// Never an error: redis-py and redis-rb would raise it instead of asking the next node.
+    pub(crate) async fn carry_out(self, server: &CoreServer) -> Reply<'static> {
+        let shared = server.shared();
+        let master = refer(shared, server.core.store(), self.host, self.transport);
+        match self.form {
+            Form::Replicas => {
+                refer_to_all(shared, self.host).await;
+                list_replicas(shared, self.transport)
+            }
+            Form::Address => master.await.map_or(Reply::NullArray, |master| {
+                let port = master.port(self.transport).unwrap_or_default();
+                Reply::Array(vec![bulk(master.endpoints.host), bulk(port.to_string())])
+            }),
+            Form::State => self.state(shared, master.await),
+            Form::List => Reply::Array(vec![self.state(shared, master.await)]),
+        }
+    }
+
+    fn state(&self, shared: &Shared, master: Option<Announcement>) -> Reply<'static> {
+        let flags = if master.is_some() {
+            "master"
+        } else {
+            "s_down,o_down,master,disconnected"
+        };
+        let node = master.unwrap_or_else(|| shared.sentinel.discovery().own().clone());
+        let cluster = shared.cluster();
+        let others = cluster.members.saturating_sub(1).to_string();
+        let more = [
+            ("role-reported", "master"),
+            (
+                "down-after-milliseconds",
+                &shared.store().config().election.as_millis().to_string(),
+            ),
+            ("num-slaves", &others),
+            ("num-other-sentinels", &others),
+            ("quorum", &(cluster.voters / 2 + 1).to_string()),
+        ];
+        describe(
+            &shared.facts.sentinel.name,
+            &node,
+            node.port(self.transport).unwrap_or_default(),
+            flags,
+            &more,
+        )
+    }
+}
+
+fn describe(
+    name: &str,
+    node: &Announcement,
+    port: u16,
+    flags: &str,
+    more: &[(&'static str, &str)],
+) -> Reply<'static> {
+    let common = [
+        ("name", name),
+        ("ip", &node.endpoints.host),
+        ("port", &port.to_string()),
+        ("runid", &node.run_id),
+        ("flags", flags),
+    ];
+    Reply::Map(
+        common
+            .iter()
+            .chain(more)
+            .map(|&(field, value)| (word(field), bulk(value)))
+            .collect(),
+    )
+}
+
+fn replicas(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    if !is_known(session, args) {
+        return UNKNOWN_NAME;
+    }
+    look_up(session, Form::Replicas)
+}
+
+fn list_replicas(shared: &Shared, transport: Transport) -> Reply<'static> {
+    let discovery = observe(shared);
+    let master = discovery.master(transport).unwrap_or(discovery.own());
+    let others = discovery.nodes().filter(|it| it.node != master.node);
+    let described = others.filter_map(|it| {
+        let port = it.port(transport)?;
+        let (flags, link) = if it.health == Health::Down {
+            ("s_down,slave", "err")
+        } else {
+            ("slave", "ok")
+        };
+        let more = [
+            ("master-link-status", link),
+            ("master-host", &master.endpoints.host),
+            ("master-port", &master.port(transport)?.to_string()),
+        ];
+        Some(describe(
+            &format!("{}:{port}", it.endpoints.host),
+            it,
+            port,
+            flags,
+            &more,
+        ))
+    });
+    Reply::Array(described.collect())
+}
+
+/// Lists ports of the kind that the client is connected to, because it will use the same password and TLS settings there.
+fn sentinels(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    if !is_known(session, args) {
+        return UNKNOWN_NAME;
+    }
+    let (discovery, transport) = (observe(&session.shared), session.client().transport());
+    let others = discovery
+        .nodes()
+        .filter(|it| it.node != discovery.own().node);
+    let described = others.filter_map(|it| {
+        let ports = if session.is_on_sentinel_port() {
+            it.endpoints.sentinel
+        } else {
+            it.endpoints.client
+        };
+        Some(describe(
+            &it.run_id,
+            it,
+            ports[transport as usize]?,
+            "sentinel",
+            &[],
+        ))
+    });
+    Reply::Array(described.collect())
+}
+
+pub(super) fn role(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+    if session.is_on_sentinel_port() {
+        return Reply::Array(vec![
+            word("sentinel"),
+            Reply::Array(vec![bulk(&*session.shared.facts.sentinel.name)]),
+        ]);
+    }
+    if let Some(topology) = session.topology() {
+        return super::cluster::role(&topology);
+    }
+    session.note_role_check();
+    Reply::Array(vec![
+        word("master"),
+        Reply::Integer(0),
+        Reply::Array(Vec::new()),
+    ])
+}
