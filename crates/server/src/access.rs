@@ -1,19 +1,14 @@
-//! The connection side of access control: `ACL LOG`, and disconnecting clients whose user has changed. Users and checks are in
-//! [`coordinator::acl`].
+//! The connection side of access control: `ACL LOG`, the audit log, and disconnecting clients whose user has changed. Users and checks
+//! are in [`coordinator::acl`].
 
 pub(crate) mod audit;
-mod log;
-mod revoke;
+pub(crate) mod log;
+pub(crate) mod revoke;
 
-use std::sync::LazyLock;
+use coordinator::acl::{Catalog, User};
 
-use coordinator::acl::Catalog;
-
-pub(crate) use crate::clients::blocked::BlockedCall;
-pub(crate) use crate::clients::logins::{Confirmations, Login, confirm_logins, keep_in_touch};
-pub(crate) use log::{AclLog, Context, Entry};
-pub(crate) use revoke::{Departures, revoke};
-
-/// The commands that rules can name.
-pub(crate) static CATALOG: LazyLock<Catalog> =
-    LazyLock::new(|| Catalog::new(crate::session::handlers::all().map(|command| &command.spec)));
+/// Whether the call is well-formed, and the user may make it.
+pub(crate) fn may_run(user: &User, catalog: &Catalog, args: &[&[u8]]) -> bool {
+    let spec = catalog.by_name(args[0]).and_then(|it| it.check(args).ok());
+    spec.is_some_and(|spec| user.check(spec, args).is_ok())
+}

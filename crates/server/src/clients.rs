@@ -11,18 +11,26 @@ use std::net::SocketAddr;
 use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering,
 };
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use base::{Db, NodeId, Timestamp};
+use commands::Reply;
 use coordinator::acl::DEFAULT;
 use coordinator::message::ClientAction;
 use coordinator::sentinel::Transport;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use crate::access::{BlockedCall, Login};
+use crate::clients::blocked::BlockedCall;
 use crate::clients::blocking_keys::BlockingKeys;
+use crate::clients::logins::Login;
 use crate::clients::memory::{Account, Buffer, ClientMemory};
+use crate::lock::lock;
+
+const UNBLOCKED: Reply<'static> = Reply::Error(std::borrow::Cow::Borrowed(
+    "UNBLOCKED client unblocked via CLIENT UNBLOCK",
+));
 
 /// What is known of one client. Its own core writes; any core reads.
 #[derive(Debug)]
@@ -218,9 +226,7 @@ impl Client {
     }
 
     pub(crate) fn described(&self) -> MutexGuard<'_, Described> {
-        self.described
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.described)
     }
 
     pub(crate) fn note_activity(&self, now: Timestamp) {
@@ -249,7 +255,7 @@ impl Client {
 
     /// The bytes of messages that it has not taken yet.
     pub(crate) fn waiting_bytes(&self) -> usize {
-        let pushes = self.pushes.lock().unwrap_or_else(PoisonError::into_inner);
+        let pushes = lock(&self.pushes);
         pushes.bytes.len()
     }
 
@@ -298,7 +304,7 @@ impl Client {
     /// Has a message sent to it, in the form of its protocol; at most so many bytes wait.
     pub(crate) fn push<'f>(&self, frame: impl FnOnce(bool) -> &'f [u8], limit_bytes: usize) {
         let frame = frame(self.described().resp3);
-        let mut pushes = self.pushes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pushes = lock(&self.pushes);
         if pushes.over {
             return;
         }
@@ -327,14 +333,14 @@ impl Client {
     /// Ends the connection, and frees its pending messages at once.
     pub(crate) fn evict(&self) {
         self.kill();
-        let mut pushes = self.pushes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pushes = lock(&self.pushes);
         (pushes.bytes, pushes.over) = (Vec::new(), true);
         self.account.record(Buffer::Pushes, 0);
     }
 
     /// Moves the messages that wait to the end of `out`.
     pub(crate) fn take_pushes(&self, out: &mut Vec<u8>) {
-        let mut pushes = self.pushes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pushes = lock(&self.pushes);
         if out.is_empty() {
             std::mem::swap(out, &mut pushes.bytes);
         } else {
@@ -405,7 +411,7 @@ impl Client {
     }
 
     /// Resolves when it was unblocked; whether it is to be told.
-    pub(crate) async fn unblocked(&self) -> bool {
+    async fn unblocked(&self) -> bool {
         loop {
             self.unblocked.notified().await;
             // What was meant for an earlier wait may have come too late for that.
@@ -414,6 +420,20 @@ impl Client {
                 ends if ends == Waiting::EndsWithError as u8 => return true,
                 _ => {}
             }
+        }
+    }
+
+    /// Resolves when the client is to wait no longer, with its reply.
+    pub(crate) async fn wait_over(&self, timeout: Option<Duration>) -> Reply<'static> {
+        let with_error = match timeout {
+            Some(timeout) => tokio::time::timeout(timeout, self.unblocked())
+                .await
+                .unwrap_or(false),
+            None => self.unblocked().await,
+        };
+        match with_error {
+            true => self.blocked_call.refusal().unwrap_or(UNBLOCKED),
+            false => Reply::NullArray,
         }
     }
 
@@ -480,7 +500,7 @@ impl Clients {
         now: Timestamp,
         most: usize,
     ) -> Option<Arc<Client>> {
-        let mut connected = self.lock();
+        let mut connected = lock(&self.connected);
         if connected.len() >= most {
             return None;
         }
@@ -529,7 +549,7 @@ impl Clients {
     }
 
     pub(crate) fn remove(&self, id: u64) {
-        let mut connected = self.lock();
+        let mut connected = lock(&self.connected);
         connected.remove(&id);
         if connected.is_empty() {
             self.emptied.notify_waiters();
@@ -550,22 +570,22 @@ impl Clients {
 
     /// Whether the client of that id is connected.
     pub(crate) fn has(&self, id: u64) -> bool {
-        self.lock().contains_key(&id)
+        lock(&self.connected).contains_key(&id)
     }
 
     /// All that are connected, by id.
     pub(crate) fn list(&self) -> Vec<Arc<Client>> {
-        self.lock().values().cloned().collect()
+        lock(&self.connected).values().cloned().collect()
     }
 
     /// Those of that number, if it is connected.
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
-        self.lock().get(&id).cloned()
+        lock(&self.connected).get(&id).cloned()
     }
 
     /// How many wait for a key, for replicas or for the end of a pause.
     pub(crate) fn blocked(&self) -> usize {
-        let connected = self.lock();
+        let connected = lock(&self.connected);
         connected
             .values()
             .filter(|client| client.is_blocked())
@@ -573,12 +593,6 @@ impl Clients {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.lock().len()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Client>>> {
-        self.connected
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.connected).len()
     }
 }

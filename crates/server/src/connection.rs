@@ -1,9 +1,8 @@
 //! One client connection: the only place that reads and writes its socket.
 
+pub(crate) mod acceptor;
 mod export;
 mod waiting;
-
-pub(crate) use waiting::over;
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -22,13 +21,13 @@ use crate::clients::Client;
 use crate::clients::memory::Buffer;
 use crate::ports::buffers::KEPT_BYTES;
 use crate::ports::stream::{Detached, Stream};
-use crate::server::CoreServer;
 use crate::session::{Asked, OVER_LIMIT, Session, Step};
+use crate::shared::CoreServer;
 use crate::stats::Stats;
 
 /// A connection that a core serves.
-pub(crate) struct Connection {
-    stream: Stream,
+pub(crate) struct Connection<S = Stream> {
+    stream: S,
     /// Decides which core serves it.
     number: usize,
     session: Session,
@@ -47,37 +46,18 @@ const TAKEN_KEPT_BYTES: usize = 64 << 10;
 
 const CUT_OFF: &str = "the node is cut off, and its client uses Sentinel discovery";
 
-/// A connection on its way from one core to another.
-pub(crate) struct Moving {
-    stream: Detached,
-    number: usize,
-    session: Session,
-    input: Vec<u8>,
-}
+/// A connection that moves from one core to another.
+pub(crate) type Moving = Connection<Detached>;
 
 impl Moving {
-    pub(crate) fn client_id(&self) -> u64 {
-        self.session.client().id()
-    }
-
-    pub(crate) fn number(&self) -> usize {
-        self.number
-    }
-
     /// Belongs to the calling thread's core from now on, which counts with `stats`.
-    pub(crate) fn arrive(self, stats: Arc<Stats>) -> io::Result<Connection> {
-        let Moving {
-            stream,
-            number,
-            mut session,
-            input,
-        } = self;
-        session.move_to(stats);
+    fn arrive(mut self, stats: Arc<Stats>) -> io::Result<Connection> {
+        self.session.move_to(stats);
         Ok(Connection {
-            stream: stream.attach()?,
-            number,
-            session,
-            input,
+            stream: self.stream.attach()?,
+            number: self.number,
+            session: self.session,
+            input: self.input,
         })
     }
 }
@@ -89,7 +69,7 @@ enum End {
 }
 
 impl Connection {
-    pub(crate) fn new(stream: Stream, number: usize, session: Session) -> Connection {
+    fn new(stream: Stream, number: usize, session: Session) -> Connection {
         Connection {
             stream,
             number,
@@ -98,12 +78,8 @@ impl Connection {
         }
     }
 
-    pub(crate) fn client_id(&self) -> u64 {
-        self.session.client().id()
-    }
-
     /// Serves it until either side ends it, or until it is to move to another core.
-    pub(crate) async fn serve(self, server: &CoreServer) -> Option<Moving> {
+    async fn serve(self, server: &CoreServer) -> Option<Moving> {
         let Connection {
             stream,
             number,
@@ -438,7 +414,7 @@ impl Serving<'_, '_, '_> {
             output.clear();
         }
         // On the heap, or every idle connection would have room for the largest of them.
-        let answer = Box::pin(self.server.ask(asked));
+        let answer = Box::pin(asked.carry_out(self.server));
         if blocks {
             let blocked_in = session.block_in_last_command();
             let reply = self.block_on(answer, session).await?;

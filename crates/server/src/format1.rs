@@ -1,14 +1,12 @@
-//! The commands that ACL rules may name while the cluster uses format 1.
-//!
-//! A format 1 node disables a user whose rules name a command that it does not know. Rules are stored by name, so a
-//! category stays valid on such a node, whatever commands it has gained. The lists are those of `da5d37e`: never change them.
+//! What clients may not do while the cluster uses an old format, because its older nodes would not understand it.
 
-use base::Format;
-use commands::Spec;
+use base::{Feature, Format};
+use commands::{Reply, Spec};
+use coordinator::acl::Catalog;
+use keyspace::Policy;
+use runtime::Store;
 
-use crate::access::CATALOG;
-
-/// The session commands without subcommands.
+/// The session commands of format 1 without subcommands. This list and the next are those of `da5d37e`: never change them.
 const PLAIN: &str = "asking auth bgrewriteaof bgsave debug discard echo exec failover hello info lastsave lolwut migrate \
         monitor multi ping psubscribe psync publish punsubscribe quit readonly readwrite replconf replicaof reset \
         role save select shutdown slaveof spublish ssubscribe subscribe sunsubscribe sync time unsubscribe \
@@ -48,8 +46,55 @@ const CONTAINERS: &[(&str, &str)] = &[
     ("slowlog", "get help len reset"),
 ];
 
+/// The value of a setting that the format does not allow to change.
+pub(crate) fn fixed_setting(name: &str, format: Format) -> Option<u64> {
+    commands::format1::fixed_setting(name).filter(|_| format.lacks(Feature::ScriptLimits))
+}
+
+/// Refuses an eviction policy that nodes of the format in use would ignore.
+pub(crate) fn check_policy(name: &str, value: &[u8], format: Format) -> Result<(), String> {
+    let is_lrm =
+        name == "maxmemory-policy" && matches!(Policy::of_name(value), Some(Policy::Lrm(_)));
+    match is_lrm && format.lacks(Feature::LrmEviction) {
+        true => Err("the LRM policies are not available until the cluster uses format 3; upgrade all nodes first".into()),
+        false => Ok(()),
+    }
+}
+
+/// Refuses classes of keyspace events for which a format 1 node would take the whole value for invalid, and publish nothing.
+pub(crate) fn check_events(name: &str, value: &str, format: Format) -> Result<(), String> {
+    let is_new = name == "notify-keyspace-events" && value.contains(['o', 'c', 'S', 'T', 'I', 'V']);
+    match is_new && format.lacks(Feature::EventClasses) {
+        true => Err("the classes 'o' and 'c' and subkey channels are not available while the cluster uses format 1; upgrade all nodes first".into()),
+        false => Ok(()),
+    }
+}
+
+/// The refusal of `CLIENT TRACKING` on a node that cannot receive the changes of all shards.
+pub(crate) fn tracking_refusal(store: &Store) -> Option<Reply<'static>> {
+    (store.format().lacks(Feature::RemoteEvents) && store.replica_statuses().len() < store.shards()).then(|| {
+        Reply::error(
+            "ERR CLIENT TRACKING is not supported by this node: it lacks a replica of some shards and would miss \
+             their changes; upgrade all nodes, or use one with replicas of all shards, see PICCOLO STATUS",
+        )
+    })
+}
+
+/// The refusal of ACL rules that name a command which a format 1 node does not know: it would disable the user. Rules are stored
+/// by name, so a category stays valid on such a node, whatever commands it has gained.
+pub(crate) fn rules_refusal(
+    rules: &[&[u8]],
+    catalog: &Catalog,
+    format: Format,
+) -> Option<Reply<'static>> {
+    let is_new = |rule: &&[u8]| names_new_command(rule, catalog);
+    (format.lacks(Feature::CommandOptions) && rules.iter().any(is_new)).then(|| {
+        Reply::error("ERR ACL rules cannot name a newer command while the cluster uses format 1; upgrade all nodes first")
+    })
+}
+
 /// Whether a rule, or a selector of rules, names a command or subcommand that format 1 lacks.
-pub(crate) fn names_new_command(rule: &[u8]) -> bool {
+fn names_new_command(rule: &[u8], catalog: &Catalog) -> bool {
     let rule = String::from_utf8_lossy(rule);
     let words = rule
         .split_ascii_whitespace()
@@ -60,7 +105,7 @@ pub(crate) fn names_new_command(rule: &[u8]) -> bool {
         let command = name.split('|').next().unwrap_or(name);
         let spec = [name, command]
             .into_iter()
-            .find_map(|name| CATALOG.by_name(name.as_bytes()));
+            .find_map(|name| catalog.by_name(name.as_bytes()));
         spec.is_some_and(is_new)
     })
 }
@@ -82,19 +127,20 @@ fn is_new(spec: &Spec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::session::handlers::CATALOG;
 
     #[test]
     fn rules_of_format_1_are_told_from_newer_ones() {
         let old = "+get -@write +@all +select|0 +script +script|load -client|list +piccolo ~+sentinel +unknown";
         for rule in old.split(' ').chain(["(+get ~a)"]) {
-            assert!(!names_new_command(rule.as_bytes()), "{rule}");
+            assert!(!names_new_command(rule.as_bytes(), &CATALOG), "{rule}");
         }
         let new = "+SENTINEL -sentinel|master +piccolo|verify +script|show -commandlog +module|loadex +trimslots|a";
         for rule in new.split(' ').chain(["(~a +hotkeys)"]) {
-            assert!(names_new_command(rule.as_bytes()), "{rule}");
+            assert!(names_new_command(rule.as_bytes(), &CATALOG), "{rule}");
         }
         for command in commands::COMMANDS {
-            let is_new = names_new_command(format!("+{}", command.spec.name).as_bytes());
+            let is_new = names_new_command(format!("+{}", command.spec.name).as_bytes(), &CATALOG);
             assert_eq!(
                 is_new,
                 command.format() > Format::V1 && command.spec.name != "swapdb",

@@ -2,6 +2,7 @@
 //! and encodes the replies in order.
 
 mod access;
+mod asked;
 mod cluster;
 mod counting;
 pub(crate) mod export;
@@ -20,8 +21,8 @@ use std::time::{Duration, Instant};
 use base::{Clock, Db, ShardId};
 use commands::transient::SHORT_OF_MEMORY;
 use commands::{Categories, Command, Flags, Handler, Reply, Role, ScriptObserver, Spec, Traits};
-use coordinator::cluster::FanOut;
-use coordinator::message::{ClientAction, Message};
+
+use coordinator::message::Message;
 use coordinator::{Batch, Hold, LocalCall, Round, Taken, refusals};
 use keyspace::Lookups;
 use resp::{Parser, Protocol, ProtocolError};
@@ -33,18 +34,16 @@ use crate::clients::Client;
 use crate::clients::memory::Buffer;
 use crate::clients::pause::Paused;
 use crate::messaging::monitors::Monitoring;
-use crate::messaging::pubsub::{Publications, Query, Subscriptions};
-use crate::messaging::tracking::Told;
-use crate::node::admin::AdminRequest;
+use crate::messaging::pubsub::{Publications, Subscriptions};
+use crate::messaging::tracking::Tracked;
+
 use crate::node::loading;
-use crate::server::{CoreServer, Shared};
-use crate::session::export::Export;
-use crate::session::handlers::{
-    ClientsQuery, Configure, ReplicaWait, SentinelLookup, SessionCommand, Shutdown, SyncOptions,
-    Tracked,
-};
+use crate::shared::{CoreServer, Shared};
+
+use crate::session::handlers::{SessionCommand, SyncOptions};
 use crate::stats::{Calls, Counted, End, Seen, Stats};
 
+pub(crate) use asked::Asked;
 use cluster::ClusterSession;
 use scripts::TrackedScripts;
 use sentinel::Origin;
@@ -82,42 +81,6 @@ pub(crate) enum Step {
     Pause,
     /// Send the output and end the connection, for the reason given.
     Close(&'static str),
-}
-
-/// What a command asks others for.
-pub(crate) enum Asked {
-    /// The owner of the node.
-    Admin(AdminRequest),
-    /// The other nodes.
-    PubSub(Query),
-    /// The node that has the client.
-    Client(ClientAction, u64),
-    /// The other nodes, to list or kill their clients.
-    Clients(ClientsQuery),
-    /// The other nodes, to take this encoded message. The reply is `OK`.
-    Broadcast(Vec<u8>),
-    /// The shards without a replica here, for their events. Then comes the reply, or another request.
-    Events(Box<Result<Reply<'static>, Asked>>),
-    /// Whoever the commands of a transaction ask.
-    Exec(Box<PendingExec>),
-    /// All nodes.
-    Configure(Configure),
-    /// A replica of each shard. The connection streams the reply itself.
-    Export(Export),
-    /// The node that Sentinel discovery names.
-    Sentinel(SentinelLookup),
-    /// The shards that this node answers for on the cluster port.
-    FanOut(Box<FanOut>),
-    /// All nodes, for snapshots.
-    Save,
-    /// This node, to stop.
-    Shutdown(Shutdown),
-    /// The replicas, for their progress. The client is blocked meanwhile.
-    Replicas(ReplicaWait),
-    /// The threads of this node, to return their free memory.
-    Purge,
-    /// Nobody: it only waits.
-    Sleep(Duration),
 }
 
 /// Which replies the client does without (`CLIENT REPLY`).
@@ -197,7 +160,6 @@ pub(crate) struct Session {
     pub(crate) monitoring: Option<Monitoring>,
     /// How it is told of changes, if it is.
     pub(crate) tracked: Option<Tracked>,
-    told: Option<Told>,
 }
 
 /// What one command led to.
@@ -297,7 +259,6 @@ impl Session {
             accepted: None,
             monitoring: None,
             tracked: None,
-            told: None,
         };
         session.note_login(None);
         session
@@ -531,7 +492,9 @@ impl Session {
             return Outcome::Later;
         }
         if taking.paused != Paused::Nothing && self.waits_for(taking.paused, args)
-            || self.is_loading && self.state.access.is_authenticated() && loading::delays(args)
+            || self.is_loading
+                && self.state.access.is_authenticated()
+                && handlers::awaits_load(args)
         {
             taking.held = true;
             return Outcome::Later;

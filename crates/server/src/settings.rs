@@ -4,6 +4,7 @@
 //! ([`keyspace::Settings`]); [`runtime::Store`] tells of newer ones, wherever they were changed. What is looked at for each command
 //! stands ready as a number.
 
+pub(crate) mod events;
 mod form;
 pub(crate) mod initial;
 pub(crate) mod node_passwords;
@@ -12,9 +13,8 @@ pub(crate) mod table;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use base::{Feature, Format};
 use coordinator::acl::Password;
-use keyspace::Policy;
+
 use table::Setting;
 
 /// Settings that stand ready as numbers.
@@ -55,16 +55,6 @@ const NUMBERS: [(Number, &str); 10] = [
     (Number::TcpKeepalive, "tcp-keepalive"),
     (Number::ServeStaleData, "replica-serve-stale-data"),
 ];
-
-/// Refuses a value, in its stored form, that nodes of the format in use would ignore.
-pub(crate) fn check_format(name: &str, value: &[u8], format: Format) -> Result<(), String> {
-    let is_lrm =
-        name == "maxmemory-policy" && matches!(Policy::of_name(value), Some(Policy::Lrm(_)));
-    match is_lrm && format.lacks(Feature::LrmEviction) {
-        true => Err("the LRM policies are not available until the cluster uses format 3; upgrade all nodes first".into()),
-        false => Ok(()),
-    }
-}
 
 /// Refuses a value, in its stored form, that promises a protection which a cluster with so many voters per shard does not give.
 pub(crate) fn check_protection(name: &str, value: &str, voters: usize) -> Result<(), String> {

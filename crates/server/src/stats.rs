@@ -1,21 +1,24 @@
-//! Counters of one core. Each has one writer, so that counting costs next to nothing.
+//! What a node measures about its clients' calls. The counters here are those of one core. Each has one writer, so that counting costs next to nothing.
 
 mod calls;
 mod errors;
 mod histogram;
 pub(crate) mod latency;
-pub(crate) mod rate;
+pub(crate) mod metrics;
+mod rate;
 pub(crate) mod redacted;
 pub(crate) mod slowlog;
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use keyspace::{Lookups, ScriptCalls};
 
 use calls::Counters;
+
+use crate::lock::lock;
 pub(crate) use calls::{Calls, CommandTotals, Counted, End, Seen};
 pub(crate) use errors::ErrorCounts;
 pub use histogram::Latencies;
@@ -84,13 +87,13 @@ impl Stats {
     #[cold]
     pub(crate) fn note_error(&self, text: &str) {
         let prefix = text.split(' ').next().unwrap_or_default();
-        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut errors = lock(&self.errors);
         errors.add(prefix, 1);
     }
 
     /// Forgets the errors, so that other codes can be counted.
     pub(crate) fn reset_errors(&self) {
-        *self.errors.lock().unwrap_or_else(PoisonError::into_inner) = ErrorCounts::default();
+        *lock(&self.errors) = ErrorCounts::default();
     }
 
     /// A connection was accepted.
@@ -150,7 +153,7 @@ impl Totals {
             totals.rejected += read(&stats.rejected);
             totals.input_bytes += read(&stats.input_bytes);
             totals.output_bytes += read(&stats.output_bytes);
-            let errors = stats.errors.lock().unwrap_or_else(PoisonError::into_inner);
+            let errors = lock(&stats.errors);
             for (prefix, count) in errors.by_code() {
                 *totals.errors.entry(prefix.clone()).or_default() += count;
             }

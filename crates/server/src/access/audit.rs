@@ -5,14 +5,14 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use commands::{Categories, Flags, Role, Spec, Traits};
 use tracing::{debug, info, warn};
 
-use crate::session::handlers::is_parameter;
+use crate::lock::lock;
 use crate::stats::redacted::{REDACTED, redacted};
 
 /// Operators filter the log by it (`docs/security.md`).
@@ -76,7 +76,7 @@ impl Audit {
         self.handshakes.renew("TLS handshake failed");
     }
 
-    /// A command has passed the ACL check; `queued` if it waits for an EXEC.
+    /// A command has passed the ACL check; `queued` if it waits for an EXEC. `is_parameter` knows the names of `CONFIG SET`.
     pub(crate) fn command(
         &self,
         spec: &Spec,
@@ -84,11 +84,12 @@ impl Audit {
         user: &str,
         address: SocketAddr,
         queued: bool,
+        is_parameter: fn(&[u8]) -> bool,
     ) {
         if !is_action(spec, args) {
             return;
         }
-        let (user, command) = (word(user.as_bytes()), line(spec, args));
+        let (user, command) = (word(user.as_bytes()), line(spec, args, is_parameter));
         if spec.has(Traits::OF_CLUSTER)
             && self.is_repeated(&(user.clone(), address.ip(), command.clone()))
         {
@@ -100,7 +101,7 @@ impl Audit {
     }
 
     fn is_repeated(&self, request: &Request) -> bool {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last);
         let last = last.replace((request.clone(), Instant::now()));
         last.is_some_and(|(last, at)| last == *request && at.elapsed() < REPEAT)
     }
@@ -125,7 +126,7 @@ impl Audit {
     }
 }
 
-fn line(spec: &Spec, args: &[&[u8]]) -> String {
+fn line(spec: &Spec, args: &[&[u8]], is_parameter: fn(&[u8]) -> bool) -> String {
     let shown = redacted(args)
         .enumerate()
         .map(|(place, arg)| match (spec.role, place) {

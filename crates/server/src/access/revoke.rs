@@ -5,56 +5,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use commands::Role;
-use coordinator::acl::{User, Users};
+use coordinator::acl::{Catalog, User, Users};
 
+use super::may_run;
+use crate::clients::blocked::Departures;
 use crate::clients::{Client, Clients};
 use crate::messaging::pubsub::PubSub;
-use crate::session::handlers;
-
-/// How long the reply to a change waits for [`Departures`]. Other nodes wait twice as long for this one.
-const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(1);
-const DEPARTURE_POLL: Duration = Duration::from_millis(1);
-
-/// Counts the blocked calls that have lost their permission but are still queued at a shard: each holds a clone. A change of
-/// users is acknowledged once they have left, so that they take nothing that is pushed after it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Departures(Arc<()>);
-
-impl Departures {
-    fn are_pending(&self, since: Instant) -> bool {
-        Arc::strong_count(&self.0) > 1 && since.elapsed() < DEPARTURE_TIMEOUT
-    }
-
-    pub(crate) async fn wait(&self) {
-        let since = Instant::now();
-        while self.are_pending(since) {
-            tokio::time::sleep(DEPARTURE_POLL).await;
-        }
-    }
-
-    /// As [`Departures::wait`], for a thread that serves no clients.
-    pub(crate) fn wait_blocking(&self) {
-        let since = Instant::now();
-        while self.are_pending(since) {
-            std::thread::sleep(DEPARTURE_POLL);
-        }
-    }
-
-    /// Closes a connection that has lost its access.
-    pub(crate) fn close(&self, clients: &Clients, client: &Client) {
-        client.blocked_call.depart(self);
-        client.note_revoked();
-        clients.kill(client);
-    }
-}
 
 /// Applies a change of users to their clients. `before` is what [`Users::follow`] has returned.
 pub(crate) fn revoke(
     before: &[Arc<User>],
     users: &Users,
+    catalog: &Catalog,
     clients: &Clients,
     pubsub: &PubSub,
     departures: &Departures,
@@ -71,7 +35,7 @@ pub(crate) fn revoke(
         if user.is_unrestricted() {
             continue;
         }
-        if *old != user && receives_too_much(&client, old, &user) {
+        if *old != user && receives_too_much(&client, old, &user, catalog) {
             departures.close(clients, &client);
             continue;
         }
@@ -96,14 +60,11 @@ pub(crate) fn revoke(
 
 /// Whether the client receives calls, invalidations or an export that `user` may not. A tracking client is closed rather than
 /// silenced, because it would go on trusting its cache.
-fn receives_too_much(client: &Client, old: &User, user: &User) -> bool {
-    let may_run = |args: &[&[u8]]| {
-        let spec = handlers::by_name(args[0]).and_then(|it| it.spec.check(args).ok());
-        spec.is_some_and(|spec| user.check(spec, args).is_ok())
-    };
+fn receives_too_much(client: &Client, old: &User, user: &User, catalog: &Catalog) -> bool {
+    let may_run = |args: &[&[u8]]| may_run(user, catalog, args);
     let is_tracking = client.redirect() >= 0;
-    let is_exporting =
-        handlers::role_of(client.described().last_command.as_bytes()) == Role::Export;
+    let last = catalog.by_name(client.described().last_command.as_bytes());
+    let is_exporting = last.is_some_and(|spec| spec.role == Role::Export);
     client.monitors() && !may_run(&[b"monitor"])
         || is_exporting && !may_run(&[b"sync"])
         || is_tracking && !(may_run(&[b"client", b"tracking", b"on"]) && user.reads_keys_of(old))

@@ -1,11 +1,13 @@
 //! The call that a client is blocked in, kept so that a change of its user can refuse it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use commands::{Reply, Spec};
 use coordinator::acl::{Denial, Refused, User};
 
-use crate::access::Departures;
+use super::{Client, Clients};
+use crate::lock::lock;
 
 /// Empty while the client is not blocked.
 #[derive(Debug, Default)]
@@ -21,7 +23,7 @@ struct Call {
 
 impl BlockedCall {
     pub(crate) fn begin(&self, spec: &'static Spec, args: &[&[u8]]) {
-        *self.lock() = Some(Box::new(Call {
+        *lock(&self.0) = Some(Box::new(Call {
             spec,
             args: args.iter().map(|arg| arg.to_vec()).collect(),
             refused: None,
@@ -31,12 +33,12 @@ impl BlockedCall {
 
     /// Returns the entry for `ACL LOG` if the call was refused.
     pub(crate) fn end(&self) -> Option<Denial> {
-        self.lock().take()?.refused?.denial
+        lock(&self.0).take()?.refused?.denial
     }
 
     /// Checks the call against the user's rules. Returns whether it is refused.
     pub(crate) fn check(&self, user: &User) -> bool {
-        let mut call = self.lock();
+        let mut call = lock(&self.0);
         let Some(call) = call.as_mut() else {
             return false;
         };
@@ -49,17 +51,50 @@ impl BlockedCall {
 
     /// The error, if [`BlockedCall::check`] has refused the call.
     pub(crate) fn refusal(&self) -> Option<Reply<'static>> {
-        Some(self.lock().as_ref()?.refused.as_ref()?.reply.clone())
+        Some(lock(&self.0).as_ref()?.refused.as_ref()?.reply.clone())
     }
 
     /// Counts the call among `departures` until it ends.
     pub(crate) fn depart(&self, departures: &Departures) {
-        if let Some(call) = self.lock().as_mut() {
+        if let Some(call) = lock(&self.0).as_mut() {
             call.departure = Some(departures.clone());
         }
     }
+}
 
-    fn lock(&self) -> MutexGuard<'_, Option<Box<Call>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+/// How long the reply to a change waits for [`Departures`]. Other nodes wait twice as long for this one.
+const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(1);
+const DEPARTURE_POLL: Duration = Duration::from_millis(1);
+
+/// Counts the blocked calls that have lost their permission but are still queued at a shard: each holds a clone. A change of
+/// users is acknowledged once they have left, so that they take nothing that is pushed after it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Departures(Arc<()>);
+
+impl Departures {
+    fn are_pending(&self, since: Instant) -> bool {
+        Arc::strong_count(&self.0) > 1 && since.elapsed() < DEPARTURE_TIMEOUT
+    }
+
+    pub(crate) async fn wait(&self) {
+        let since = Instant::now();
+        while self.are_pending(since) {
+            tokio::time::sleep(DEPARTURE_POLL).await;
+        }
+    }
+
+    /// As [`Departures::wait`], for a thread that serves no clients.
+    pub(crate) fn wait_blocking(&self) {
+        let since = Instant::now();
+        while self.are_pending(since) {
+            std::thread::sleep(DEPARTURE_POLL);
+        }
+    }
+
+    /// Closes a connection that has lost its access.
+    pub(crate) fn close(&self, clients: &Clients, client: &Client) {
+        client.blocked_call.depart(self);
+        client.note_revoked();
+        clients.kill(client);
     }
 }

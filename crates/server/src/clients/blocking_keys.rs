@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use commands::blocking::Wait;
 use coordinator::Batch;
 
 use crate::clients::Clients;
+use crate::lock::lock;
 
 /// One client's keys: a hash of each with its database, and whether deleting it unblocks the client.
 #[derive(Debug, Default)]
@@ -18,15 +19,11 @@ pub(crate) struct Noted<'k>(&'k BlockingKeys);
 
 impl Drop for Noted<'_> {
     fn drop(&mut self) {
-        *self.0.lock() = Vec::new();
+        *lock(&self.0.0) = Vec::new();
     }
 }
 
 impl BlockingKeys {
-    fn lock(&self) -> MutexGuard<'_, Vec<(u64, bool)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes the keys of a batch that [blocks](Batch::blocks).
     pub(crate) fn note(&self, batch: &Batch) -> Noted<'_> {
         let (command, db, args) = batch.blocking_call();
@@ -34,7 +31,7 @@ impl BlockingKeys {
             let ends_on_delete = wait.group(command, &args).is_some();
             let hasher = BuildHasherDefault::<DefaultHasher>::default();
             let hash = |key| (hasher.hash_one((db.number(), key)), ends_on_delete);
-            *self.lock() = args[wait.keys].iter().map(hash).collect();
+            *lock(&self.0) = args[wait.keys].iter().map(hash).collect();
         }
         Noted(self)
     }
@@ -44,7 +41,7 @@ impl BlockingKeys {
 pub(crate) fn count(clients: &Clients) -> (usize, usize) {
     let mut keys = HashMap::<u64, bool>::new();
     for client in clients.list() {
-        for &(key, ends_on_delete) in client.blocking_keys.lock().iter() {
+        for &(key, ends_on_delete) in lock(&client.blocking_keys.0).iter() {
             *keys.entry(key).or_default() |= ends_on_delete;
         }
     }

@@ -10,18 +10,18 @@
 //! - While a node is *cut off*, the commands of unconfirmed logins wait for the confirmation instead of a leader. They would reach that
 //!   before the node has caught up. A node that has long had a leader of some shard is not cut off: it serves the others without shard 0.
 
-use std::rc::Rc;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use coordinator::acl::{Password, Users};
 use coordinator::message::{self, Message};
-use runtime::{Core, Store};
+use runtime::Store;
 use tokio::sync::Notify;
 
 use crate::clients::Client;
-use crate::server::Shared;
+use crate::lock::lock;
+use crate::node::Links;
 
 const ASK_EVERY: Duration = Duration::from_millis(250);
 /// The least time between two questions. One follows each login and each answer that confirms nothing.
@@ -71,7 +71,7 @@ impl State {
 impl Confirmations {
     /// A login that has just succeeded.
     pub(crate) fn login(&self, password: Option<&[u8]>) -> Login {
-        let period = self.lock().period;
+        let period = lock(&self.state).period;
         self.logged_in.notify_one();
         Login {
             password: password.map(Password::digest_of),
@@ -80,7 +80,7 @@ impl Confirmations {
     }
 
     pub(crate) fn is_in_touch(&self) -> bool {
-        self.lock().is_in_touch()
+        lock(&self.state).is_in_touch()
     }
 
     /// Whether the client's commands must wait, because the node is cut off and its login is not confirmed.
@@ -90,14 +90,14 @@ impl Confirmations {
     }
 
     fn is_unconfirmed(&self, client: &Client) -> bool {
-        let first_unconfirmed = self.lock().first_unconfirmed;
+        let first_unconfirmed = lock(&self.state).first_unconfirmed;
         let login = &client.described().login;
         (login.as_ref()).is_some_and(|login| login.period >= first_unconfirmed)
     }
 
     /// The users have changed. Returns whether the node is out of touch, so that its logins must be checked.
     pub(crate) fn note_change(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let is_in_touch = state.is_in_touch();
         if is_in_touch {
             state.first_unconfirmed = state.begin_period();
@@ -107,7 +107,7 @@ impl Confirmations {
 
     /// Whether the client's login is unconfirmed and would now fail.
     pub(crate) fn is_outdated(&self, client: &Client, users: &Users) -> bool {
-        let first_unconfirmed = self.lock().first_unconfirmed;
+        let first_unconfirmed = lock(&self.state).first_unconfirmed;
         let described = client.described();
         described.login.as_ref().is_some_and(|login| {
             let user = users.get(&described.user);
@@ -116,58 +116,52 @@ impl Confirmations {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Asks the leader of shard 0 once. Returns whether this node's settings are current.
-pub(crate) async fn confirm_logins(shared: &Shared, store: &Arc<Store>) -> bool {
-    let Some(leader) = store.statuses().first().and_then(|shard| shard.leader) else {
-        return false;
-    };
-    let confirmations = &shared.confirmations;
-    let (period, asked_at) = (confirmations.lock().begin_period(), Instant::now());
-    let current = if leader == store.config().node {
-        store.current_settings_version()
-    } else {
-        let question = Message::SettingsVersion.encode();
-        let Ok(answer) = store.calls.call(leader, &question, IN_TOUCH_FOR).await else {
-            confirmations.lock().asked_at = None;
+    /// Asks the leader of shard 0 once. Returns whether this node's settings are current.
+    pub(crate) async fn confirm(&self, store: &Store, links: &Links) -> bool {
+        let Some(leader) = store.statuses().first().and_then(|shard| shard.leader) else {
             return false;
         };
-        if answer.is_empty() {
-            // A leader of an earlier release does not know the question. Having caught up with it is the best evidence.
-            shared.cluster().readiness.is_ok().then_some(0)
+        let (period, asked_at) = (lock(&self.state).begin_period(), Instant::now());
+        let current = if leader == store.config().node {
+            store.current_settings_version()
         } else {
-            message::decode_version(&answer)
-        }
-    };
-    let is_current = current.is_some_and(|current| current <= store.settings().version());
-    if is_current {
-        let mut state = confirmations.lock();
-        state.first_unconfirmed = state.first_unconfirmed.max(period);
-        state.asked_at = state.asked_at.max(Some(asked_at));
-    }
-    is_current
-}
-
-/// Runs for ever, on one core.
-pub(crate) async fn keep_in_touch(core: Rc<Core>, shared: Arc<Shared>) {
-    let (store, confirmations) = (core.store(), &shared.confirmations);
-    let mut led_since = None;
-    loop {
-        let is_current = confirm_logins(&shared, store).await;
-        let is_led = store.statuses().iter().any(|shard| shard.leader.is_some());
-        led_since = is_led.then(|| led_since.unwrap_or_else(Instant::now));
-        let is_connected = confirmations.is_in_touch()
-            || led_since.is_some_and(|since| since.elapsed() > 2 * store.config().election)
-            || store.shards() == 0;
-        (confirmations.is_connected).store(is_connected, Ordering::Release);
-        tokio::time::sleep(ASK_PAUSE).await;
+            let question = Message::SettingsVersion.encode();
+            let Ok(answer) = store.calls.call(leader, &question, IN_TOUCH_FOR).await else {
+                lock(&self.state).asked_at = None;
+                return false;
+            };
+            if answer.is_empty() {
+                // A leader of an earlier release does not know the question. Having caught up with it is the best evidence.
+                (links.cluster)().readiness.is_ok().then_some(0)
+            } else {
+                message::decode_version(&answer)
+            }
+        };
+        let is_current = current.is_some_and(|current| current <= store.settings().version());
         if is_current {
-            let logged_in = shared.confirmations.logged_in.notified();
-            drop(tokio::time::timeout(ASK_EVERY, logged_in).await);
+            let mut state = lock(&self.state);
+            state.first_unconfirmed = state.first_unconfirmed.max(period);
+            state.asked_at = state.asked_at.max(Some(asked_at));
+        }
+        is_current
+    }
+
+    /// Runs for ever, on one core.
+    pub(crate) async fn keep_in_touch(&self, store: &Store, links: &Links) {
+        let mut led_since = None;
+        loop {
+            let is_current = self.confirm(store, links).await;
+            let is_led = store.statuses().iter().any(|shard| shard.leader.is_some());
+            led_since = is_led.then(|| led_since.unwrap_or_else(Instant::now));
+            let is_connected = self.is_in_touch()
+                || led_since.is_some_and(|since| since.elapsed() > 2 * store.config().election)
+                || store.shards() == 0;
+            self.is_connected.store(is_connected, Ordering::Release);
+            tokio::time::sleep(ASK_PAUSE).await;
+            if is_current {
+                let logged_in = self.logged_in.notified();
+                drop(tokio::time::timeout(ASK_EVERY, logged_in).await);
+            }
         }
     }
 }

@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use base::Clock;
 use runtime::SystemClock;
 
 use crate::clients::Client;
+use crate::lock::lock;
 
 /// Buffers count in multiples of this, rounded down, so that ordinary requests never touch the shared sum.
 const UNIT_BYTES: usize = 16 << 10;
@@ -112,7 +113,7 @@ impl ClientMemory {
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<u64, Weak<Client>>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.clients)
     }
 
     /// Disconnects clients until the budget holds. Those who cannot be spared keep a quarter of it, whatever the others take.
@@ -121,7 +122,7 @@ impl ClientMemory {
         if limit == 0 || self.used_bytes() <= limit {
             return;
         }
-        let _evicting = self.evicting.lock().unwrap_or_else(PoisonError::into_inner);
+        let _evicting = lock(&self.evicting);
         let clients: Vec<_> = self.clients().values().filter_map(Weak::upgrade).collect();
         let (mut used, mut evictable, mut candidates) = (0, 0, Vec::new());
         for client in &clients {

@@ -1,12 +1,14 @@
 //! CLIENT PAUSE: for a while commands, or those that write, are not taken. [`coordinator::pause`] keeps the nodes in step.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use base::Timestamp;
 use coordinator::pause::{Mode, Pauses};
 use tokio::sync::Notify;
+
+use crate::lock::lock;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -29,7 +31,7 @@ pub(crate) enum Paused {
 impl Pause {
     /// Changes the state, and has the paused clients check it again.
     pub(crate) fn change<R>(&self, now: Timestamp, change: impl FnOnce(&mut Pauses) -> R) -> R {
-        let mut pauses = self.pauses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pauses = lock(&self.pauses);
         let (before, result) = (self.until(), change(&mut pauses));
         self.writes
             .store(pauses.until(Mode::Writes, now), Ordering::Relaxed);

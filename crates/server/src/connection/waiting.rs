@@ -7,7 +7,6 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
-use commands::Reply;
 use coordinator::{Batch, Refusal, refusals};
 
 use super::Serving;
@@ -30,10 +29,6 @@ const HELD_BACK: Duration = STALL.saturating_add(Duration::from_secs(5));
 /// An invalidation for a blocked client waits this long for the reply, which it must follow if one entry caused both.
 const REPLY_FIRST: Duration = Duration::from_millis(50);
 
-const UNBLOCKED: Reply<'static> = Reply::Error(std::borrow::Cow::Borrowed(
-    "UNBLOCKED client unblocked via CLIENT UNBLOCK",
-));
-
 /// What happens while a client waits.
 enum Event {
     /// The command has its answer, or the pause is over.
@@ -50,7 +45,7 @@ impl Serving<'_, '_, '_> {
     /// Submits a batch, and reports a hang-up to the coordinator meanwhile. The replies are awaited even then: the client may
     /// have closed only its sending side.
     pub(super) async fn submit(&mut self, batch: &mut Batch, session: &Session) {
-        let _gathering = session.gather_invalidations(batch);
+        let _invalidations = session.batch_invalidations(batch);
         let mut submitted = pin!(self.server.core.run_batch(batch));
         tokio::select! {
             biased;
@@ -121,7 +116,7 @@ impl Serving<'_, '_, '_> {
     ) -> io::Result<bool> {
         let client = session.client();
         let ended = async {
-            let reply = over(&client, timeout).await;
+            let reply = client.wait_over(timeout).await;
             if session.must_rediscover() {
                 refusals::CUT_OFF
             } else {
@@ -260,22 +255,5 @@ impl Serving<'_, '_, '_> {
         self.client.account.hold(Buffer::Input, input.len());
         self.client.note_activity(server.shared().about_now());
         Ok(read != Some(0))
-    }
-}
-
-/// Resolves when the client is to wait no longer, with what it is told.
-pub(crate) async fn over(client: &Client, timeout: Option<Duration>) -> Reply<'static> {
-    let mut unblocked = pin!(client.unblocked());
-    let with_error = match timeout {
-        Some(timeout) => {
-            let unblocked = tokio::time::timeout(timeout, unblocked).await;
-            unblocked.unwrap_or(false)
-        }
-        None => unblocked.as_mut().await,
-    };
-    if with_error {
-        client.blocked_call.refusal().unwrap_or(UNBLOCKED)
-    } else {
-        Reply::NullArray
     }
 }

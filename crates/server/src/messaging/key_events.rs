@@ -5,123 +5,18 @@
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, Weak};
 
 use base::Slot;
 use coordinator::cluster::Topology;
 use keyspace::{CLIENT_EVENT, Class, Classes, called_args};
 use runtime::{Heard, Store, Topics};
 
+use crate::lock::lock;
 use crate::messaging::pubsub::{Audience, Kind, Message, PubSub};
-use crate::ports::cluster_port::ClusterPort;
-
-/// `K`: published by key.
-const BY_KEY: u32 = 1 << 16;
-/// `E`: published by event.
-const BY_EVENT: u32 = 1 << 17;
-/// `m`: reads that find nothing. They leave no entry, so this is never published.
-const MISSES: u32 = 1 << 20;
-/// `S`: published by key, with the fields of a hash.
-const FIELDS_BY_KEY: u32 = 1 << 24;
-/// `T`: likewise by event.
-const FIELDS_BY_EVENT: u32 = 1 << 25;
-/// `I`: published by key and field.
-const BY_FIELD: u32 = 1 << 26;
-/// `V`: published by event and key, with the fields.
-const FIELDS_BY_BOTH: u32 = 1 << 27;
-
-/// The letters that choose channels, in the order in which Redis prints them.
-const CHANNELS: [(u8, u32); 6] = [
-    (b'K', BY_KEY),
-    (b'E', BY_EVENT),
-    (b'S', FIELDS_BY_KEY),
-    (b'T', FIELDS_BY_EVENT),
-    (b'I', BY_FIELD),
-    (b'V', FIELDS_BY_BOTH),
-];
-
-/// The letters of `notify-keyspace-events`, in the order in which Redis prints them, but for `A`, the channels and `m`.
-/// `d` is of modules, and never published.
-const LETTERS: [(u8, u32); 13] = [
-    (b'g', Class::Generic as u32),
-    (b'$', Class::String as u32),
-    (b'l', Class::List as u32),
-    (b's', Class::Set as u32),
-    (b'h', Class::Hash as u32),
-    (b'z', Class::SortedSet as u32),
-    (b'x', Class::Expired as u32),
-    (b'e', Class::Evicted as u32),
-    (b't', Class::Stream as u32),
-    (b'd', 1 << 19),
-    (b'n', Class::New as u32),
-    (b'o', Class::Overwritten as u32),
-    (b'c', Class::TypeChanged as u32),
-];
-
-/// What `A` stands for: all but `m`, `n`, `o` and `c`.
-const ALL: u32 = Classes::ALL.bits() as u32 | 1 << 19;
-
-/// The setting `notify-keyspace-events`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Wanted(u32);
-
-impl Wanted {
-    /// Reads letters; none if one of them means nothing.
-    pub(crate) fn parse(letters: &[u8]) -> Option<Wanted> {
-        let flag = |letter: &u8| match letter {
-            b'A' => Some(ALL),
-            b'm' => Some(MISSES),
-            letter => {
-                let found = LETTERS
-                    .iter()
-                    .chain(&CHANNELS)
-                    .find(|(known, _)| known == letter);
-                found.map(|(_, flag)| *flag)
-            }
-        };
-        let mut flags = letters.iter().map(flag);
-        let sum = flags.try_fold(0, |sum, flag| Some(sum | flag?))?;
-        Some(Wanted(sum))
-    }
-
-    fn has(self, flag: u32) -> bool {
-        self.0 & flag == flag
-    }
-
-    /// What has to be noticed for it; nothing unless it is published on some channel.
-    fn classes(self) -> Classes {
-        let of_keys = match self.0 & (BY_KEY | BY_EVENT) {
-            0 => Classes::default(),
-            _ => Classes::of_bits(self.0 as u16),
-        };
-        let of_fields = self.0 & (FIELDS_BY_KEY | FIELDS_BY_EVENT | BY_FIELD | FIELDS_BY_BOTH);
-        match of_fields != 0 && self.has(Class::Hash as u32) {
-            true => of_keys.with(Class::Fields),
-            false => of_keys,
-        }
-    }
-}
-
-/// As Redis prints it.
-impl std::fmt::Display for Wanted {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let all = self.has(ALL);
-        if all {
-            f.write_str("A")?;
-        }
-        for (letter, flag) in LETTERS {
-            if self.has(flag) && !(all && ALL & flag != 0) {
-                write!(f, "{}", char::from(letter))?;
-            }
-        }
-        for (letter, flag) in CHANNELS.into_iter().chain([(b'm', MISSES)]) {
-            if self.has(flag) {
-                write!(f, "{}", char::from(letter))?;
-            }
-        }
-        Ok(())
-    }
-}
+use crate::settings::events::{
+    BY_EVENT, BY_FIELD, BY_KEY, FIELDS_BY_BOTH, FIELDS_BY_EVENT, FIELDS_BY_KEY, Wanted,
+};
 
 /// Whether a subscription to this channel or pattern can receive keyspace events.
 pub(crate) fn may_get_events(kind: Kind, name: &[u8]) -> bool {
@@ -138,11 +33,13 @@ pub(crate) fn may_get_events(kind: Kind, name: &[u8]) -> bool {
 /// read.
 #[derive(Default)]
 pub(crate) struct KeyEvents {
+    /// Weak, because the store holds the listener.
+    pub(super) store: Weak<Store>,
     wanted: AtomicU32,
     /// Whether all changes are needed for CLIENT TRACKING.
-    tracked: AtomicBool,
+    pub(super) tracked: AtomicBool,
     /// Whether calls of scripts are needed for MONITOR.
-    monitored: AtomicBool,
+    pub(super) monitored: AtomicBool,
     /// Whether a client of this node subscribes to keyspace events.
     subscribed: AtomicBool,
     /// Held while one of them changes, until the shards know.
@@ -151,66 +48,59 @@ pub(crate) struct KeyEvents {
 
 impl KeyEvents {
     /// Those of a store, of which nothing is wanted at first.
-    pub(crate) fn of(
+    pub(crate) fn new(store: &Arc<Store>) -> Arc<KeyEvents> {
+        let store = Arc::downgrade(store);
+        Arc::new(KeyEvents {
+            store,
+            ..KeyEvents::default()
+        })
+    }
+
+    /// Passes on what the shards report: events to `pubsub`, the calls of scripts to `called`, and all of one entry to `changed`.
+    pub(crate) fn listen(
+        self: Arc<Self>,
         store: &Store,
-        pubsub: &Arc<PubSub>,
-        cluster_port: Option<Arc<ClusterPort>>,
+        pubsub: Arc<PubSub>,
+        topology: impl Fn() -> Option<Arc<Topology>> + Send + Sync + 'static,
         called: impl Fn(&Heard<'_>) + Send + Sync + 'static,
         changed: impl Fn(&[Heard<'_>]) + Send + Sync + 'static,
-    ) -> Arc<KeyEvents> {
-        let events = Arc::<KeyEvents>::default();
-        let (own, pubsub) = (Arc::clone(&events), Arc::clone(pubsub));
+    ) {
         store.set_notice_listener(move |heard| {
-            let topology = cluster_port.as_ref().map(|port| port.topology());
-            own.publish(heard, &pubsub, topology.as_deref(), &called);
-            if own.tracked.load(Ordering::Relaxed) {
+            self.publish(heard, &pubsub, topology().as_deref(), &called);
+            if self.tracked.load(Ordering::Relaxed) {
                 changed(heard);
             }
         });
-        events
     }
 
     pub(crate) fn wanted(&self) -> Wanted {
         Wanted(self.wanted.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn set_wanted(&self, wanted: Wanted, store: &Store) {
-        let _changing = self.lock();
+    pub(crate) fn set_wanted(&self, wanted: Wanted) {
+        let _changing = lock(&self.changing);
         self.wanted.store(wanted.0, Ordering::Relaxed);
-        self.want(store);
+        self.want();
     }
 
-    /// All changes are needed from now on, or no longer: as that says, which others may change meanwhile.
-    pub(crate) fn set_tracked(&self, is_tracked: impl FnOnce() -> bool, store: &Store) {
-        let _changing = self.lock();
-        let tracked = is_tracked();
-        if self.tracked.swap(tracked, Ordering::Relaxed) != tracked {
-            self.want(store);
+    /// Sets one of the flags to what `is_needed` returns under the lock: others may change that meanwhile.
+    pub(super) fn set(&self, flag: &AtomicBool, is_needed: impl FnOnce() -> bool) {
+        let _changing = lock(&self.changing);
+        let is_needed = is_needed();
+        if flag.swap(is_needed, Ordering::Relaxed) != is_needed {
+            self.want();
         }
     }
 
-    /// Follows whether any subscription can receive keyspace events.
-    pub(crate) fn follow_subscribers(&self, pubsub: &PubSub, store: &Store) {
-        let _changing = self.lock();
-        let subscribed = pubsub.has_event_subscribers();
-        if self.subscribed.swap(subscribed, Ordering::Relaxed) != subscribed {
-            self.want(store);
-        }
+    /// Has the events of all shards come to this node as long as a client subscribes to them.
+    pub(crate) fn follow_subscribers(&self, pubsub: &PubSub) {
+        self.set(&self.subscribed, || pubsub.has_event_subscribers());
     }
 
-    /// Whether calls of scripts are needed.
-    pub(crate) fn set_monitored(&self, monitored: bool, store: &Store) {
-        let _changing = self.lock();
-        if self.monitored.swap(monitored, Ordering::Relaxed) != monitored {
-            self.want(store);
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn want(&self, store: &Store) {
+    fn want(&self) {
+        let Some(store) = self.store.upgrade() else {
+            return;
+        };
         let of_keys = match self.tracked.load(Ordering::Relaxed) {
             true => Classes::EVERY.and(self.wanted().classes()),
             false => self.wanted().classes(),
@@ -312,28 +202,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_are_read_and_printed_as_redis_does() {
-        for (letters, printed) in [
-            ("", ""),
-            ("KEA", "AKE"),
-            ("Kg$lshzxetd", "AK"),
-            ("Elg", "glE"),
-            ("KEAmn", "AnKEm"),
-            ("cEo", "ocE"),
-            ("Ex", "xE"),
-            ("g", "g"),
-            ("VhIKTS", "hKSTIV"),
-        ] {
-            let wanted = Wanted::parse(letters.as_bytes());
-            assert_eq!(
-                wanted.map(|wanted| wanted.to_string()).as_deref(),
-                Some(printed)
-            );
-        }
-        assert_eq!(Wanted::parse(b"KEq"), None);
-    }
-
-    #[test]
     fn only_some_subscriptions_can_get_events() {
         for pattern in ["*", "_?key*", "__k*", "__keyspace@0__:*", "__subkey*"] {
             assert!(may_get_events(Kind::Pattern, pattern.as_bytes()));
@@ -344,16 +212,5 @@ mod tests {
         assert!(may_get_events(Kind::Channel, b"__keyevent@0__:set"));
         assert!(!may_get_events(Kind::Channel, b"*"));
         assert!(!may_get_events(Kind::Shard, b"__keyevent@0__:set"));
-    }
-
-    #[test]
-    fn nothing_is_noticed_that_is_not_published() {
-        let classes = |letters: &str| Wanted::parse(letters.as_bytes()).map(Wanted::classes);
-        assert_eq!(classes("g$"), Some(Classes::default()));
-        assert_eq!(classes("Kx"), Some(Classes::default().with(Class::Expired)));
-        assert_eq!(classes("gS"), Some(Classes::default()));
-        assert_eq!(classes("hT"), Some(Classes::default().with(Class::Fields)));
-        assert_eq!(classes("AE"), Some(Classes::ALL));
-        assert_eq!(classes("EnAm"), Some(Classes::ALL.with(Class::New)));
     }
 }

@@ -4,15 +4,16 @@
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use base::{Clock, Db, Timestamp};
+use base::{Clock, Db};
 use coordinator::message::Message;
 use keyspace::called_args;
 use runtime::{Heard, Store, SystemClock};
 
+use super::key_events::KeyEvents;
 use crate::clients::Client;
-use crate::server::Shared;
+use crate::lock::lock;
 use crate::stats::redacted::redacted;
 
 /// Calls are broadcast for so many seconds after the last request.
@@ -23,8 +24,10 @@ const REMOTE_LINE_BYTES: usize = 64 << 10;
 const TRUNCATED: &str = " \"(truncated)\"\r\n";
 
 /// See the module.
-#[derive(Debug, Default)]
 pub(crate) struct Monitors {
+    events: Arc<KeyEvents>,
+    /// At most so many bytes wait for each.
+    limit_bytes: usize,
     clients: Mutex<Vec<Arc<Client>>>,
     /// Whether there are any: sessions look at this alone.
     any: AtomicBool,
@@ -34,11 +37,21 @@ pub(crate) struct Monitors {
 
 /// A client sees the calls as long as this is there.
 pub(crate) struct Monitoring {
-    shared: Arc<Shared>,
+    monitors: Arc<Monitors>,
     client: Arc<Client>,
 }
 
 impl Monitors {
+    pub(crate) fn new(events: Arc<KeyEvents>, limit_bytes: usize) -> Arc<Monitors> {
+        Arc::new(Monitors {
+            events,
+            limit_bytes,
+            clients: Mutex::default(),
+            any: AtomicBool::new(false),
+            remote: AtomicU8::new(0),
+        })
+    }
+
     #[inline]
     pub(crate) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed) || self.any_remote()
@@ -65,31 +78,20 @@ impl Monitors {
         self.any.load(order)
     }
 
-    /// What is to hear of the calls of scripts.
-    pub(crate) fn listener(
-        monitors: &Arc<Monitors>,
-        limit_bytes: usize,
-    ) -> impl Fn(&Heard<'_>) + Send + Sync + use<> {
-        let monitors = Arc::clone(monitors);
-        move |heard| {
-            let args = called_args(heard.text);
-            monitors.show(
-                &args,
-                (&"lua", heard.db, SystemClock.now()),
-                limit_bytes,
-                None,
-            );
-        }
+    /// Shows a call that a replica on this node has applied for a script.
+    pub(crate) fn show_applied(&self, heard: &Heard<'_>) {
+        self.show(&called_args(heard.text), &"lua", heard.db, None);
     }
 
-    /// Shows a call to all of them; at most so many bytes wait for each. With `others`, also to the monitors of other nodes.
+    /// Shows a call to all of them. With `others`, also to the monitors of other nodes.
     pub(crate) fn show(
         &self,
         args: &[&[u8]],
-        (caller, db, at): (&dyn Display, Db, Timestamp),
-        limit_bytes: usize,
+        caller: &dyn Display,
+        db: Db,
         others: Option<&Store>,
     ) {
+        let at = SystemClock.now();
         let mut line = format!(
             "+{}.{:03}000 [{} {caller}]",
             at.millis() / 1000,
@@ -99,7 +101,7 @@ impl Monitors {
         // Quoting may turn a byte into four, and each monitor gets a copy.
         let size_bytes: usize = args.iter().map(|arg| arg.len()).sum();
         let is_whole = size_bytes <= REMOTE_LINE_BYTES
-            || base::spare::covers(4 * size_bytes * (1 + self.lock().len()));
+            || base::spare::covers(4 * size_bytes * (1 + lock(&self.clients).len()));
         let (mut fits, mut is_cut) = (line.len(), false);
         for arg in redacted(args) {
             is_cut = !is_whole && line.len() + arg.len() > REMOTE_LINE_BYTES;
@@ -115,7 +117,7 @@ impl Monitors {
         }
         let is_long = fits < line.len();
         line.push_str(if is_cut { TRUNCATED } else { "\r\n" });
-        self.push(line.as_bytes(), limit_bytes);
+        self.push(line.as_bytes());
         if let Some(store) = others.filter(|_| self.any_remote()) {
             if is_long {
                 line.replace_range(fits.., TRUNCATED);
@@ -125,35 +127,31 @@ impl Monitors {
     }
 
     /// Sends a line to the monitors of this node.
-    pub(crate) fn push(&self, line: &[u8], limit_bytes: usize) {
-        for client in self.lock().iter() {
-            client.push(|_| line, limit_bytes);
+    pub(crate) fn push(&self, line: &[u8]) {
+        for client in lock(&self.clients).iter() {
+            client.push(|_| line, self.limit_bytes);
         }
     }
 
     /// Changes who sees the calls.
-    fn change(&self, shared: &Shared, change: impl FnOnce(&mut Vec<Arc<Client>>)) {
-        let mut clients = self.lock();
+    fn change(&self, change: impl FnOnce(&mut Vec<Arc<Client>>)) {
+        let mut clients = lock(&self.clients);
         change(&mut clients);
         let any = !clients.is_empty();
         self.any.store(any, Ordering::Relaxed);
         // Under the lock, so that two who change it at once leave it as it is.
-        shared.key_events.set_monitored(any, shared.store());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<Client>>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+        self.events.set(&self.events.monitored, || any);
     }
 }
 
 impl Monitoring {
     /// From now on the client sees all calls.
-    pub(crate) fn begin(shared: &Arc<Shared>, client: Arc<Client>) -> Monitoring {
+    pub(crate) fn begin(monitors: &Arc<Monitors>, client: Arc<Client>) -> Monitoring {
         client.note_monitoring(true);
         let seen_by = Arc::clone(&client);
-        shared.monitors.change(shared, |all| all.push(seen_by));
+        monitors.change(|all| all.push(seen_by));
         Monitoring {
-            shared: Arc::clone(shared),
+            monitors: Arc::clone(monitors),
             client,
         }
     }
@@ -163,8 +161,8 @@ impl Drop for Monitoring {
     fn drop(&mut self) {
         self.client.note_monitoring(false);
         let own = self.client.id();
-        let monitors = &self.shared.monitors;
-        monitors.change(&self.shared, |all| all.retain(|client| client.id() != own));
+        self.monitors
+            .change(|all| all.retain(|client| client.id() != own));
     }
 }
 

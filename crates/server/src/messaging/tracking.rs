@@ -1,8 +1,8 @@
-//! Client-side caching: who has read which keys, and is told when they change (CLIENT TRACKING).
+//! Client-side caching: who has read which keys, and is notified when they change (CLIENT TRACKING).
 //!
-//! What changes is heard from every shard, as keyspace events are. A key is noted before it is read, and for as
-//! long as the client that reads it waits for the reply it stays noted whatever is heard: so no change after the read is missed,
-//! while one that came before it may be told needlessly.
+//! What changes is received from every shard, as keyspace events are. A key is noted before it is read, and for as
+//! long as the client that reads it waits for the reply it stays noted whatever is received: so no change after the read is missed,
+//! while one that came before it may be notified needlessly.
 //!
 //! The keys that a script reads are noted as it calls the commands. If it is forwarded, they come with its reply, and
 //! those that have changed meanwhile are invalidated at once. In format 1, its declared keys stand in for them.
@@ -10,15 +10,15 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use keyspace::{CLIENT_EVENT, Class, REPLICA_GONE, noticed_client};
 use resp::{Protocol, encode};
-use runtime::{Heard, Store};
+use runtime::Heard;
 
+use super::key_events::KeyEvents;
 use crate::clients::{Client, Clients};
-use crate::server::Shared;
-use crate::session::handlers::Tracked;
+use crate::lock::lock;
 
 /// Of so many keys at least it is looked which can go.
 const LOOKED_AT: usize = 1000;
@@ -26,12 +26,15 @@ const LOOKED_AT: usize = 1000;
 /// With more changes during a forwarded script, all keys that it has read count as changed.
 const RECENT_MAX: usize = 4096;
 
-/// The channel on which a client of RESP2 is told, if another one redirects to it.
+/// The channel on which a client of RESP2 is notified, if another one redirects to it.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// See the module.
-#[derive(Debug, Default)]
 pub(crate) struct Tracking {
+    events: Arc<KeyEvents>,
+    clients: Arc<Clients>,
+    /// At most so many bytes of invalidations wait for a client.
+    limit_bytes: usize,
     state: Mutex<State>,
     any: AtomicBool,
 }
@@ -41,13 +44,13 @@ struct State {
     /// Who has read a key.
     keys: HashMap<Vec<u8>, Vec<u64>>,
     trackers: BTreeMap<u64, Tracker>,
-    /// By the client that writes: see [`Gathering`].
-    gathered: BTreeMap<u64, Gathered>,
+    /// By the client that writes: see [`InvalidationBatch`].
+    batched: BTreeMap<u64, Batched>,
 }
 
-/// The flushes and broadcasts that a [`Gathering`] holds back.
+/// The flushes and broadcasts that a [`InvalidationBatch`] holds back.
 #[derive(Debug, Default)]
-struct Gathered {
+struct Batched {
     has_flushed: bool,
     keys: BTreeSet<Vec<u8>>,
 }
@@ -56,9 +59,12 @@ struct Gathered {
 struct Tracker {
     client: Arc<Client>,
     redirect: Option<Arc<Client>>,
-    /// It is told of all keys that begin with one of these, whether it has read them or not.
+    /// Those of [`Tracking`].
+    clients: Arc<Clients>,
+    limit_bytes: usize,
+    /// It is notified of all keys that begin with one of these, whether it has read them or not.
     prefixes: Option<Vec<Vec<u8>>>,
-    /// It is not told of its own writes.
+    /// It is not notified of its own writes.
     no_loop: bool,
     /// Its cache was flushed, and it has read nothing since.
     is_flushed: bool,
@@ -114,9 +120,9 @@ fn changes<'k>(heard: &[Heard<'k>]) -> (Changes<'k>, Vec<u64>) {
     (changes, flushes)
 }
 
-/// Figures for INFO: clients, keys, and how often a client has read one, and prefixes.
+/// Metrics for INFO: clients, keys, and how often a client has read one, and prefixes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Figures {
+pub(crate) struct TrackingMetrics {
     pub(crate) clients: usize,
     pub(crate) keys: usize,
     pub(crate) items: usize,
@@ -124,89 +130,85 @@ pub(crate) struct Figures {
 }
 
 impl Tracking {
-    /// What is to hear of all changes, those that were made together at once.
-    pub(crate) fn listener(
-        tracking: &Arc<Tracking>,
-        clients: &Arc<Clients>,
-        store: &Arc<Store>,
+    pub(crate) fn new(
+        events: Arc<KeyEvents>,
+        clients: Arc<Clients>,
         limit_bytes: usize,
-    ) -> impl Fn(&[Heard<'_>]) + Send + Sync + use<> {
-        let (tracking, clients) = (Arc::clone(tracking), Arc::clone(clients));
-        let store = Arc::downgrade(store);
-        move |heard| {
-            let (changes, flushes) = changes(heard);
-            if !flushes.iter().all(|author| tracking.gather_flush(*author)) {
-                let is_sharded = store.upgrade().is_some_and(|store| store.shards() > 1);
-                tracking.all_changed(is_sharded, &clients, limit_bytes);
-            }
-            if heard.iter().any(|heard| heard.event == REPLICA_GONE) {
-                tracking.hang_up(&clients);
-            }
-            tracking.changed(&changes, &clients, limit_bytes);
-        }
+    ) -> Arc<Tracking> {
+        Arc::new(Tracking {
+            events,
+            clients,
+            limit_bytes,
+            state: Mutex::default(),
+            any: AtomicBool::new(false),
+        })
     }
 
-    /// Whether anybody is to be told of anything.
+    /// Receives the changes that were made together.
+    pub(crate) fn receive(&self, heard: &[Heard<'_>]) {
+        let (changes, flushes) = changes(heard);
+        if !flushes.iter().all(|author| self.batch_flush(*author)) {
+            let store = self.events.store.upgrade();
+            self.all_changed(store.is_some_and(|store| store.shards() > 1));
+        }
+        if heard.iter().any(|heard| heard.event == REPLICA_GONE) {
+            self.hang_up();
+        }
+        self.changed(&changes);
+    }
+
+    /// Whether anybody is to be notified of anything.
     #[inline]
     pub(crate) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
 
-    /// A client is to be told, or another one in its place.
-    fn begin(&self, tracker: Tracker) {
-        let mut state = self.lock();
-        state.trackers.insert(tracker.client.id(), tracker);
-        self.any.store(true, Ordering::Relaxed);
-    }
-
-    fn end(&self, client: &Client) {
-        let mut state = self.lock();
-        state.trackers.remove(&client.id());
+    /// Adds or removes a tracker. The shards report all changes while there is any.
+    fn change_trackers(&self, change: impl FnOnce(&mut BTreeMap<u64, Tracker>)) {
+        let mut state = lock(&self.state);
+        change(&mut state.trackers);
         if state.trackers.is_empty() {
             state.keys = HashMap::new();
-            self.any.store(false, Ordering::Relaxed);
         }
+        self.any
+            .store(!state.trackers.is_empty(), Ordering::Relaxed);
+        drop(state);
+        self.events.set(&self.events.tracked, || self.any());
     }
 
     /// A client is about to read keys.
     pub(crate) fn note<'k>(&self, client: &Client, keys: impl Iterator<Item = &'k [u8]>) {
         client.note_reading(true);
-        self.lock().note(client.id(), keys);
+        lock(&self.state).note(client.id(), keys);
     }
 
     /// Begins or ends recording the changes that [`Tracking::note_late`] needs.
     pub(crate) fn record_changes(&self, client: &Client, is_on: bool) {
-        if let Some(tracker) = self.lock().trackers.get_mut(&client.id()) {
+        if let Some(tracker) = lock(&self.state).trackers.get_mut(&client.id()) {
             tracker.recent = is_on.then(|| tracker.recent.take().unwrap_or_default());
         }
     }
 
     /// A client's script has read these keys, or unknown ones, on another node.
-    pub(crate) fn note_late(
-        &self,
-        client: &Client,
-        keys: Option<&[&[u8]]>,
-        clients: &Clients,
-        limit_bytes: usize,
-    ) {
-        let mut state = self.lock();
+    pub(crate) fn note_late(&self, client: &Client, keys: Option<&[&[u8]]>) {
+        let mut state = lock(&self.state);
         state.note(client.id(), keys.into_iter().flatten().copied());
         let Some(tracker) = state.trackers.get(&client.id()) else {
             return;
         };
         let (Some(keys), Some(recent)) = (keys, &tracker.recent) else {
-            return tracker.tell(None, clients, limit_bytes);
+            return tracker.notify(None);
         };
         for key in keys.iter().filter(|key| recent.may_contain(key)) {
-            tracker.tell(Some(&[*key]), clients, limit_bytes);
+            tracker.notify(Some(&[*key]));
         }
     }
 
-    /// Keys have changed. Who has read some is told of each; who is told by prefix, of all with that at once.
-    fn changed(&self, changes: &Changes<'_>, clients: &Clients, limit_bytes: usize) {
-        let mut state = self.lock();
+    /// Keys have changed. Who has read some is notified of each; who is notified by prefix, of all with that at once.
+    fn changed(&self, changes: &Changes<'_>) {
+        let mut state = lock(&self.state);
         for (key, author) in changes {
-            state.invalidate(key, *author, clients, limit_bytes);
+            state.invalidate(key, *author);
         }
         for tracker in state.trackers.values_mut() {
             if let Some(mut recent) = tracker.recent.take() {
@@ -220,24 +222,24 @@ impl Tracking {
         }
         let mut due = Vec::new();
         for (key, author) in changes {
-            match state.gathered.get_mut(author) {
-                Some(gathered) => drop(gathered.keys.insert(key.to_vec())),
+            match state.batched.get_mut(author) {
+                Some(batched) => drop(batched.keys.insert(key.to_vec())),
                 None => due.push((*key, *author)),
             }
         }
-        state.broadcast(&due, clients, limit_bytes);
+        state.broadcast(&due);
     }
 
     /// Whether a flush by that client is reported later.
-    fn gather_flush(&self, author: u64) -> bool {
-        let mut state = self.lock();
-        let gathered = state.gathered.get_mut(&author);
-        gathered.map(|it| it.has_flushed = true).is_some()
+    fn batch_flush(&self, author: u64) -> bool {
+        let mut state = lock(&self.state);
+        let batched = state.batched.get_mut(&author);
+        batched.map(|it| it.has_flushed = true).is_some()
     }
 
     /// All keys may have changed. Each of several shards reports a `FLUSHALL`, so empty caches are skipped then.
-    fn all_changed(&self, is_sharded: bool, clients: &Clients, limit_bytes: usize) {
-        let State { keys, trackers, .. } = &mut *self.lock();
+    fn all_changed(&self, is_sharded: bool) {
+        let State { keys, trackers, .. } = &mut *lock(&self.state);
         // A client that waits, or is in MULTI, may read its keys after the flush.
         let waiting = trackers.iter().filter(|(_, one)| one.client.is_reading());
         let waiting: HashSet<u64> = waiting.map(|(id, _)| *id).collect();
@@ -247,7 +249,7 @@ impl Tracking {
         });
         for (id, tracker) in trackers {
             if !(is_sharded && tracker.is_flushed) {
-                tracker.tell(None, clients, limit_bytes);
+                tracker.notify(None);
             }
             tracker.is_flushed = tracker.prefixes.is_none() && !waiting.contains(id);
             if let Some(recent) = &mut tracker.recent {
@@ -256,36 +258,36 @@ impl Tracking {
         }
     }
 
-    /// In format 1, this node will not hear of all changes any more. Clients notice that a connection ends, and forget what they keep.
-    fn hang_up(&self, clients: &Clients) {
-        let told: Vec<Arc<Client>> = {
-            let state = self.lock();
+    /// In format 1, this node will not receive all changes any more. Clients notice that a connection ends, and forget what they keep.
+    fn hang_up(&self) {
+        let trackers: Vec<Arc<Client>> = {
+            let state = lock(&self.state);
             let trackers = state.trackers.values();
             trackers
                 .map(|tracker| Arc::clone(&tracker.client))
                 .collect()
         };
-        told.iter().for_each(|client| clients.kill(client));
+        trackers.iter().for_each(|client| self.clients.kill(client));
     }
 
     /// Lets go of keys beyond that number, but of none that somebody is waiting for. To be called whenever a client has all that it
-    /// has asked for: then each tells of about as many as it has read since.
-    pub(crate) fn forget_beyond(&self, most: usize, clients: &Clients, limit_bytes: usize) {
-        let mut state = self.lock();
+    /// has asked for: then each invalidates about as many as it has read since.
+    pub(crate) fn forget_beyond(&self, most: usize) {
+        let mut state = lock(&self.state);
         let over = state.keys.len().saturating_sub(most);
         let can_go = |readers: &[u64]| !readers.iter().any(|id| state.waits(*id));
         let looked_at = state.keys.iter().take((2 * over).max(LOOKED_AT));
         let keys = looked_at.filter(|(_, readers)| can_go(readers));
         let keys: Vec<Vec<u8>> = keys.map(|(key, _)| key.clone()).take(over).collect();
         for key in keys {
-            state.invalidate(&key, 0, clients, limit_bytes);
+            state.invalidate(&key, 0);
         }
     }
 
-    pub(crate) fn figures(&self) -> Figures {
-        let state = self.lock();
+    pub(crate) fn metrics(&self) -> TrackingMetrics {
+        let state = lock(&self.state);
         let prefixes = state.trackers.values();
-        Figures {
+        TrackingMetrics {
             clients: state.trackers.len(),
             keys: state.keys.len(),
             items: state.keys.values().map(Vec::len).sum(),
@@ -295,93 +297,115 @@ impl Tracking {
                 .sum(),
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// While this lives, the flushes and the broadcast invalidations that a client of this node causes are held back. Each shard
 /// reports its own part of a command, and tracking clients get them as one message, before the writer gets its reply.
-pub(crate) struct Gathering {
-    shared: Arc<Shared>,
+pub(crate) struct InvalidationBatch {
+    tracking: Arc<Tracking>,
     author: u64,
 }
 
-impl Gathering {
-    pub(crate) fn begin(shared: &Arc<Shared>, author: u64) -> Gathering {
-        let gathered = Gathered::default();
-        shared.tracking.lock().gathered.insert(author, gathered);
-        let shared = Arc::clone(shared);
-        Gathering { shared, author }
+impl InvalidationBatch {
+    pub(crate) fn begin(tracking: &Arc<Tracking>, author: u64) -> InvalidationBatch {
+        let batched = Batched::default();
+        lock(&tracking.state).batched.insert(author, batched);
+        let tracking = Arc::clone(tracking);
+        InvalidationBatch { tracking, author }
     }
 }
 
-impl Drop for Gathering {
+impl Drop for InvalidationBatch {
     fn drop(&mut self) {
-        let (tracking, clients) = (&self.shared.tracking, &self.shared.clients);
-        let limit_bytes = self.shared.config.pubsub_limit_bytes;
-        let gathered = tracking.lock().gathered.remove(&self.author);
-        let Gathered { has_flushed, keys } = gathered.unwrap_or_default();
+        let tracking = &self.tracking;
+        let batched = lock(&tracking.state).batched.remove(&self.author);
+        let Batched { has_flushed, keys } = batched.unwrap_or_default();
         if has_flushed {
-            tracking.all_changed(true, clients, limit_bytes);
+            tracking.all_changed(true);
         }
         let keys: Vec<_> = keys.iter().map(|key| (&key[..], self.author)).collect();
-        tracking.lock().broadcast(&keys, clients, limit_bytes);
+        lock(&tracking.state).broadcast(&keys);
     }
 }
 
-/// A client is told of changes as long as this is there.
-pub(crate) struct Told {
-    shared: Arc<Shared>,
+/// The options of `CLIENT TRACKING`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TrackingOptions {
+    /// The client that gets the invalidations in its place; 0 for itself.
+    pub(crate) redirect: u64,
+    /// It tracks all keys with these prefixes; without any, those that it reads.
+    pub(crate) prefixes: Option<Vec<Vec<u8>>>,
+    /// Only reads after `CLIENT CACHING YES` count, or all but those after `CLIENT CACHING NO`.
+    pub(crate) opt_in: bool,
+    pub(crate) opt_out: bool,
+    pub(crate) no_loop: bool,
+    /// CLIENT CACHING was called: it holds for the next command.
+    pub(crate) caching: bool,
+}
+
+impl TrackingOptions {
+    /// Whether `CLIENT CACHING` may say that word.
+    pub(crate) fn takes_caching(&self, word: &[u8]) -> bool {
+        self.opt_in && word.eq_ignore_ascii_case(b"yes")
+            || self.opt_out && word.eq_ignore_ascii_case(b"no")
+    }
+
+    /// Whether the keys of the command at hand are to be noted.
+    pub(crate) fn notes(&self) -> bool {
+        self.prefixes.is_none() && (!self.opt_in || self.caching) && !(self.opt_out && self.caching)
+    }
+}
+
+/// A client gets invalidations as long as this lives.
+pub(crate) struct Tracked {
+    tracking: Arc<Tracking>,
     client: Arc<Client>,
+    pub(crate) options: TrackingOptions,
 }
 
-impl Told {
-    /// From now on it is told in that way, or another one in its place.
+impl Tracked {
+    /// Begins to track the client, or changes the options of the `old` one; the keys that it has read stay tracked.
     pub(crate) fn begin(
-        shared: &Arc<Shared>,
+        old: Option<Tracked>,
+        tracking: &Arc<Tracking>,
         client: &Arc<Client>,
+        options: TrackingOptions,
         redirect: Option<Arc<Client>>,
-        how: &Tracked,
-    ) -> Told {
-        let told = Told {
-            shared: Arc::clone(shared),
+    ) -> Tracked {
+        client.note_redirect(redirect.as_ref().map_or(0, |to| to.id() as i64));
+        client.described().broadcast = options.prefixes.is_some();
+        let tracker = Tracker {
             client: Arc::clone(client),
-        };
-        told.change(redirect, how);
-        shared
-            .key_events
-            .set_tracked(|| shared.tracking.any(), shared.store());
-        told
-    }
-
-    /// The same in another way; what was read before counts.
-    pub(crate) fn change(&self, redirect: Option<Arc<Client>>, how: &Tracked) {
-        let to = redirect.as_ref().map_or(0, |client| client.id() as i64);
-        self.client.note_redirect(to);
-        let prefixes = how.prefixes();
-        self.client.described().broadcast = prefixes.is_some();
-        self.shared.tracking.begin(Tracker {
-            client: Arc::clone(&self.client),
             redirect,
-            prefixes,
-            no_loop: how.no_loop,
+            clients: Arc::clone(&tracking.clients),
+            limit_bytes: tracking.limit_bytes,
+            prefixes: options.prefixes.clone(),
+            no_loop: options.no_loop,
             is_flushed: false,
             recent: None,
-        });
+        };
+        tracking.change_trackers(|trackers| drop(trackers.insert(client.id(), tracker)));
+        match old {
+            Some(mut old) => {
+                old.options = options;
+                old
+            }
+            None => Tracked {
+                tracking: Arc::clone(tracking),
+                client: Arc::clone(client),
+                options,
+            },
+        }
     }
 }
 
-impl Drop for Told {
+impl Drop for Tracked {
     fn drop(&mut self) {
         self.client.note_redirect(-1);
         self.client.described().broadcast = false;
-        let shared = &self.shared;
-        shared.tracking.end(&self.client);
-        shared
-            .key_events
-            .set_tracked(|| shared.tracking.any(), shared.store());
+        let id = self.client.id();
+        self.tracking
+            .change_trackers(|trackers| drop(trackers.remove(&id)));
     }
 }
 
@@ -401,20 +425,20 @@ impl State {
         }
     }
 
-    /// Tells those who have read the key.
-    fn invalidate(&mut self, key: &[u8], author: u64, clients: &Clients, limit_bytes: usize) {
-        for id in self.readers_to_tell(key, author) {
+    /// Notifies those who have read the key.
+    fn invalidate(&mut self, key: &[u8], author: u64) {
+        for id in self.readers_to_notify(key, author) {
             if let Some(reader) = self.trackers.get(&id)
                 && reader.prefixes.is_none()
                 && !reader.ignores(author)
             {
-                reader.tell(Some(&[key]), clients, limit_bytes);
+                reader.notify(Some(&[key]));
             }
         }
     }
 
     /// Sends one message for each prefix that some of these keys have. Each key comes with its author.
-    fn broadcast(&self, changes: &[(&[u8], u64)], clients: &Clients, limit_bytes: usize) {
+    fn broadcast(&self, changes: &[(&[u8], u64)]) {
         for tracker in self.trackers.values() {
             for prefix in tracker.prefixes.iter().flatten() {
                 let keys = changes
@@ -422,7 +446,7 @@ impl State {
                     .filter(|(key, author)| key.starts_with(prefix) && !tracker.ignores(*author));
                 let keys: Vec<&[u8]> = keys.map(|(key, _)| *key).collect();
                 if !keys.is_empty() {
-                    tracker.tell(Some(&keys), clients, limit_bytes);
+                    tracker.notify(Some(&keys));
                 }
             }
         }
@@ -435,9 +459,9 @@ impl State {
     }
 
     /// Those who have read the key. It is forgotten, but for those who wait for a reply: it may be of the value that the key
-    /// has had since. It also stays for the `NOLOOP` client that wrote it, who is not told, and who may have read it again
+    /// has had since. It also stays for the `NOLOOP` client that wrote it, who is not notified, and who may have read it again
     /// before a follower applied that write.
-    fn readers_to_tell(&mut self, key: &[u8], author: u64) -> Vec<u64> {
+    fn readers_to_notify(&mut self, key: &[u8], author: u64) -> Vec<u64> {
         let Some(readers) = self.keys.remove(key) else {
             return Vec::new();
         };
@@ -459,22 +483,22 @@ impl Tracker {
         self.no_loop && author == self.client.id()
     }
 
-    /// Tells of these keys, or of all.
-    fn tell(&self, keys: Option<&[&[u8]]>, clients: &Clients, limit_bytes: usize) {
+    /// Invalidates these keys, or of all.
+    fn notify(&self, keys: Option<&[&[u8]]>) {
         let Some(to) = &self.redirect else {
             let frame = frame(true, keys);
             self.client
-                .push(|resp3| if resp3 { &frame } else { &[] }, limit_bytes);
+                .push(|resp3| if resp3 { &frame } else { &[] }, self.limit_bytes);
             return;
         };
-        if clients.has(to.id()) {
+        if self.clients.has(to.id()) {
             let frames = [false, true].map(|resp3| frame(resp3, keys));
             let listens = to.subscriptions() != [0; 3];
             let frame = |resp3: bool| match (resp3, listens) {
                 (false, false) => &[][..],
                 (resp3, _) => &frames[usize::from(resp3)],
             };
-            to.push(frame, limit_bytes);
+            to.push(frame, self.limit_bytes);
             return;
         }
         let mut broken = Vec::new();
@@ -482,7 +506,7 @@ impl Tracker {
         encode::bulk(&mut broken, b"tracking-redir-broken");
         encode::integer(&mut broken, to.id() as i64);
         self.client
-            .push(|resp3| if resp3 { &broken } else { &[] }, limit_bytes);
+            .push(|resp3| if resp3 { &broken } else { &[] }, self.limit_bytes);
     }
 }
 

@@ -6,10 +6,8 @@
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use commands::{Reply, Traits};
+use commands::Reply;
 use tokio::sync::Notify;
-
-use crate::session::handlers;
 
 /// Client libraries know the first word, and try again.
 pub(crate) const LOADING: Reply<'static> = Reply::Error(Cow::Borrowed(
@@ -42,14 +40,4 @@ impl Loading {
             changed.await;
         }
     }
-}
-
-/// Whether a call waits for the end of the load.
-#[cold]
-pub(crate) fn delays(args: &[&[u8]]) -> bool {
-    let command = args.first().and_then(|name| handlers::by_name(name));
-    command.is_some_and(|command| {
-        let called = command.spec.called(args).unwrap_or(&command.spec);
-        command.spec.has(Traits::AWAITS_LOAD) && !called.has(Traits::RUNS_WHILE_LOADING)
-    })
 }

@@ -1,14 +1,15 @@
 //! Drives [`coordinator::cluster`]: keeps the node's topology current for the sessions on `redis.cluster_port`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use base::{ShardId, Slot};
 use coordinator::cluster::{Role, Roles, Topology};
 use coordinator::sentinel::{Discovery, Observation};
+use runtime::Store;
 
-use crate::messaging::pubsub::Kind;
-use crate::server::Shared;
+use crate::lock::lock;
+use crate::messaging::pubsub::{Kind, PubSub};
 
 /// See the module.
 pub(crate) struct ClusterPort {
@@ -27,7 +28,7 @@ impl ClusterPort {
     }
 
     pub(crate) fn topology(&self) -> Arc<Topology> {
-        Arc::clone(&self.lock())
+        Arc::clone(&lock(&self.topology))
     }
 
     /// Read it before [`ClusterPort::topology`].
@@ -37,8 +38,13 @@ impl ClusterPort {
     }
 
     /// Updates this node's roles and its topology. The lock on `discovery` keeps updates in order.
-    pub(crate) fn observe(&self, shared: &Shared, discovery: &mut Discovery, seen: &Observation) {
-        let store = shared.store();
+    pub(crate) fn observe(
+        &self,
+        store: &Store,
+        pubsub: &PubSub,
+        discovery: &mut Discovery,
+        seen: &Observation,
+    ) {
         let statuses = (0..).map(ShardId).zip(store.statuses());
         let replicas = statuses
             .filter(|(_, status)| status.applied > 0 && status.term > 0 && !status.quarantined)
@@ -53,16 +59,12 @@ impl ClusterPort {
         if new == old {
             return;
         }
-        *self.lock() = Arc::clone(&new);
+        *lock(&self.topology) = Arc::clone(&new);
         self.version.fetch_add(1, Ordering::Release);
-        shared.pubsub.for_each_of(Kind::Shard, |client, channel| {
+        pubsub.for_each_of(Kind::Shard, |client, channel| {
             if client.is_on_cluster_port() && new.ends_subscriptions(&old, Slot::of_key(channel)) {
                 client.kill();
             }
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Arc<Topology>> {
-        self.topology.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

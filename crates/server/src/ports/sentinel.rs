@@ -4,18 +4,20 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use base::Clock;
 use coordinator::message::{self, Message, Published};
-use coordinator::sentinel::{
-    Announcement, Discovery, Endpoints, Observation, Referrals, Transport,
-};
+use coordinator::sentinel::{Announcement, Discovery, Observation, Referrals, Transport};
 use runtime::{Store, SystemClock};
 
+use super::cluster_port::ClusterPort;
+use crate::clients::Clients;
+use crate::lock::lock;
 use crate::messaging::pubsub::{Kind, PubSub};
-use crate::server::{NodeFacts, Shared};
+use crate::node::loading::Loading;
+use crate::node::{Links, NodeFacts};
 
 const TICK: Duration = Duration::from_millis(100);
 /// An unchanged announcement is repeated this often, in case it was lost.
@@ -23,52 +25,58 @@ const REPEAT: Duration = Duration::from_secs(1);
 /// The events that may wait for one subscriber on the Sentinel port.
 const EVENT_BYTES_MAX: usize = 64 << 10;
 
-/// How a node presents itself to Sentinel clients.
-#[derive(Clone, Debug, Default)]
-pub struct SentinelFacts {
-    /// The master name.
-    pub name: String,
-    /// The advertised addresses.
-    pub endpoints: Endpoints,
-    /// See [`Referrals::new`].
-    pub is_behind_nat: bool,
-}
-
 /// See the module.
 pub(crate) struct Sentinel {
+    /// The master name.
+    name: String,
+    /// Its topology follows from the announcements.
+    pub(crate) cluster_port: Option<Arc<ClusterPort>>,
     discovery: Mutex<Discovery>,
     referrals: Mutex<Referrals>,
     is_cut_off: AtomicBool,
     /// The subscribers on the Sentinel port, who must not see applications' messages.
     pub(crate) events: Arc<PubSub>,
+    store: Arc<Store>,
+    links: Arc<Links>,
+    loading: Arc<Loading>,
+    pubsub: Arc<PubSub>,
 }
 
 impl Sentinel {
-    pub(crate) fn new(facts: &NodeFacts, store: &Store) -> Sentinel {
+    pub(crate) fn new(
+        facts: &NodeFacts,
+        store: &Arc<Store>,
+        links: &Arc<Links>,
+        loading: &Arc<Loading>,
+        pubsub: &Arc<PubSub>,
+    ) -> Sentinel {
         let (config, endpoints) = (store.config(), facts.sentinel.endpoints.clone());
+        let discovery = Discovery::new(
+            config.node,
+            facts.run_id.clone(),
+            endpoints,
+            config.election,
+        );
         Sentinel {
-            discovery: Mutex::new(Discovery::new(
-                config.node,
-                facts.run_id.clone(),
-                endpoints,
-                config.election,
-            )),
+            name: facts.sentinel.name.clone(),
+            cluster_port: ClusterPort::new(&discovery),
+            discovery: Mutex::new(discovery),
             referrals: Mutex::new(Referrals::new(facts.sentinel.is_behind_nat)),
             is_cut_off: AtomicBool::new(false),
             events: Arc::new(PubSub::new(EVENT_BYTES_MAX)),
+            store: Arc::clone(store),
+            links: Arc::clone(links),
+            loading: Arc::clone(loading),
+            pubsub: Arc::clone(pubsub),
         }
     }
 
     pub(crate) fn discovery(&self) -> MutexGuard<'_, Discovery> {
-        self.discovery
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.discovery)
     }
 
     pub(crate) fn referrals(&self) -> MutexGuard<'_, Referrals> {
-        self.referrals
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.referrals)
     }
 
     /// A client on `host` is being sent to this node.
@@ -79,120 +87,110 @@ impl Sentinel {
     pub(crate) fn is_cut_off(&self) -> bool {
         self.is_cut_off.load(Ordering::Relaxed)
     }
-}
 
-/// The node's knowledge, brought up to date.
-pub(crate) fn observe(shared: &Shared) -> MutexGuard<'_, Discovery> {
-    let (cluster, store) = (shared.cluster(), shared.store());
-    let seen = Observation {
-        is_running: !shared.loading.is_on() && !cluster.is_stopping,
-        has_quorum: matches!(cluster.state, "ok" | "degraded"),
-        leaders: store.statuses().iter().map(|shard| shard.leader).collect(),
-        reachable: store.calls.reachable().collect(),
-        members: cluster.members,
-    };
-    let mut discovery = shared.sentinel.discovery();
-    discovery.observe(SystemClock.monotonic(), &seen);
-    if let Some(port) = &shared.cluster_port {
-        port.observe(shared, &mut discovery, &seen);
-    }
-    discovery
-}
-
-/// The master for a client on `host`. Another node is named only after it has confirmed the referral: it may have just been cut
-/// off, and would then keep the client for ever.
-pub(crate) async fn refer(
-    shared: &Shared,
-    store: &Arc<Store>,
-    host: IpAddr,
-    transport: Transport,
-) -> Option<Announcement> {
-    let master = observe(shared).master(transport)?.clone();
-    // The client must get an event even if this master fails before the next tick.
-    publish_switch(shared, SystemClock.monotonic(), transport);
-    if master.node != store.config().node {
-        let (referral, timeout) = (Message::Referral(host), store.config().election / 2);
-        let call = store.calls.call(master.node, &referral.encode(), timeout);
-        if call.await == Ok(message::encode_done(true)) {
-            return Some(master);
-        }
-    }
-    let own = shared.sentinel.discovery().own().clone();
-    own.serves(transport).then(|| {
-        shared.sentinel.expect_client(host);
-        own
-    })
-}
-
-/// A client on `host` may connect to any node.
-pub(crate) async fn refer_to_all(shared: &Shared, host: IpAddr) {
-    shared.sentinel.expect_client(host);
-    let answers = shared.store().broadcast(&Message::Referral(host).encode());
-    // One unresponsive node must not fail the lookup.
-    tokio::time::timeout(shared.store().config().election / 2, answers)
-        .await
-        .ok();
-}
-
-/// Runs for ever, on one core.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    let (mut last, mut repeat_at) = (None, Duration::ZERO);
-    loop {
-        let now = SystemClock.monotonic();
-        let (own, is_cut_off) = {
-            let discovery = observe(&shared);
-            (discovery.own().clone(), discovery.is_cut_off(now))
+    /// The node's knowledge, brought up to date.
+    pub(crate) fn observe(&self) -> MutexGuard<'_, Discovery> {
+        let (cluster, store) = ((self.links.cluster)(), &self.store);
+        let seen = Observation {
+            is_running: !self.loading.is_on() && !cluster.is_stopping,
+            has_quorum: matches!(cluster.state, "ok" | "degraded"),
+            leaders: store.statuses().iter().map(|shard| shard.leader).collect(),
+            reachable: store.calls.reachable().collect(),
+            members: cluster.members,
         };
-        shared
-            .sentinel
-            .is_cut_off
-            .store(is_cut_off, Ordering::Relaxed);
-        let state = Some((
-            own.clone(),
-            is_cut_off,
-            shared.store().calls.reachable().collect::<BTreeSet<_>>(),
-        ));
-        if state != last || now >= repeat_at {
-            (last, repeat_at) = (state, now + REPEAT);
-            drop(shared.store().broadcast(&Message::Announce(own).encode()));
-            if is_cut_off {
-                shared
-                    .clients
-                    .list()
-                    .iter()
-                    .for_each(|client| client.wake_if_referred());
+        let mut discovery = self.discovery();
+        discovery.observe(SystemClock.monotonic(), &seen);
+        if let Some(port) = &self.cluster_port {
+            port.observe(store, &self.pubsub, &mut discovery, &seen);
+        }
+        discovery
+    }
+
+    /// The master for a client on `host`. Another node is named only after it has confirmed the referral: it may have just been cut
+    /// off, and would then keep the client for ever.
+    pub(crate) async fn refer(&self, host: IpAddr, transport: Transport) -> Option<Announcement> {
+        let store = &self.store;
+        let master = self.observe().master(transport)?.clone();
+        // The client must get an event even if this master fails before the next tick.
+        self.publish_switch(SystemClock.monotonic(), transport);
+        if master.node != store.config().node {
+            let (referral, timeout) = (Message::Referral(host), store.config().election / 2);
+            let call = store.calls.call(master.node, &referral.encode(), timeout);
+            if call.await == Ok(message::encode_done(true)) {
+                return Some(master);
             }
         }
-        for transport in [Transport::Plain, Transport::Tls] {
-            publish_switch(&shared, now, transport);
-        }
-        tokio::time::sleep(TICK).await;
+        let own = self.discovery().own().clone();
+        own.serves(transport).then(|| {
+            self.expect_client(host);
+            own
+        })
     }
-}
 
-fn publish_switch(shared: &Shared, now: Duration, transport: Transport) {
-    let Some(nodes) = shared.sentinel.discovery().take_switch(now, transport) else {
-        return;
-    };
-    let [old, new] = nodes.map(|it| {
-        format!(
-            "{} {}",
-            it.endpoints.host,
-            it.port(transport).unwrap_or_default()
-        )
-    });
-    let text = format!("{} {old} {new}", shared.facts.sentinel.name);
-    let event = Published {
-        sharded: false,
-        channel: b"+switch-master",
-        text: text.as_bytes(),
-    };
-    shared
-        .sentinel
-        .events
-        .deliver_if(event, |_, client| client.transport() == transport);
-    // An application's `PSUBSCRIBE *` does not expect it.
-    shared.pubsub.deliver_if(event, |kind, client| {
-        kind == Kind::Channel && client.transport() == transport
-    });
+    /// A client on `host` may connect to any node.
+    pub(crate) async fn refer_to_all(&self, host: IpAddr) {
+        self.expect_client(host);
+        let answers = self.store.broadcast(&Message::Referral(host).encode());
+        // One unresponsive node must not fail the lookup.
+        tokio::time::timeout(self.store.config().election / 2, answers)
+            .await
+            .ok();
+    }
+
+    /// Runs for ever, on one core.
+    pub(crate) async fn run(&self, clients: &Clients) {
+        let (mut last, mut repeat_at) = (None, Duration::ZERO);
+        loop {
+            let now = SystemClock.monotonic();
+            let (own, is_cut_off) = {
+                let discovery = self.observe();
+                (discovery.own().clone(), discovery.is_cut_off(now))
+            };
+            self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+            let state = Some((
+                own.clone(),
+                is_cut_off,
+                self.store.calls.reachable().collect::<BTreeSet<_>>(),
+            ));
+            if state != last || now >= repeat_at {
+                (last, repeat_at) = (state, now + REPEAT);
+                drop(self.store.broadcast(&Message::Announce(own).encode()));
+                if is_cut_off {
+                    clients
+                        .list()
+                        .iter()
+                        .for_each(|client| client.wake_if_referred());
+                }
+            }
+            for transport in [Transport::Plain, Transport::Tls] {
+                self.publish_switch(now, transport);
+            }
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    fn publish_switch(&self, now: Duration, transport: Transport) {
+        let Some(nodes) = self.discovery().take_switch(now, transport) else {
+            return;
+        };
+        let [old, new] = nodes.map(|it| {
+            format!(
+                "{} {}",
+                it.endpoints.host,
+                it.port(transport).unwrap_or_default()
+            )
+        });
+        let text = format!("{} {old} {new}", self.name);
+        let event = Published {
+            sharded: false,
+            channel: b"+switch-master",
+            text: text.as_bytes(),
+        };
+        self.events
+            .deliver_if(event, |_, client| client.transport() == transport);
+        // An application's `PSUBSCRIBE *` does not expect it.
+        self.pubsub.deliver_if(event, |kind, client| {
+            kind == Kind::Channel && client.transport() == transport
+        });
+    }
 }

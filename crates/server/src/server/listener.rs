@@ -7,14 +7,15 @@ use std::task::Poll;
 use std::time::Duration;
 
 use runtime::Core;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tracing::{debug, info, warn};
 
-use crate::connection::Moving;
-use crate::ports::port::{Accepted, Port};
-use crate::server::{CoreServer, Server};
-use crate::settings::Number;
+use super::{Server, local, messages};
+use crate::connection::acceptor::{Acceptor, Arrival, Cores};
+use crate::ports::port::Port;
+use crate::settings::{Number, initial};
+use crate::shared::{CoreServer, Shared};
 
 /// The listener of clients.
 #[derive(Debug)]
@@ -23,24 +24,13 @@ pub struct Listener {
     cores: Cores,
 }
 
-/// The ways to the cores of a node.
-pub(crate) type Cores = Vec<UnboundedSender<Arrival>>;
-
-/// A connection that a core is to serve from now on.
-pub(crate) enum Arrival {
-    /// It was just accepted, as the connection of that number.
-    New(Accepted, usize, OwnedSemaphorePermit),
-    /// Another core served it before.
-    Moved(Box<Moving>),
-}
-
 /// So many connections may be accepted and not yet counted against `maxclients`: a burst must not use up the open files.
 const UNCOUNTED: usize = 32;
 
 /// After an error that time may heal, such as too many open files.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// So often the node looks at its clients and takes figures that nobody has asked for.
+/// So often the node looks at its clients and samples metrics that nobody has asked for.
 const LOOK_AFTER_EVERY: Duration = Duration::from_secs(1);
 /// Within so much of the process limit, the resident memory is read this often.
 const NEAR_LIMIT_BYTES: usize = 640 << 20;
@@ -119,7 +109,7 @@ impl Listener {
                     continue;
                 }
             };
-            let core = &self.cores[server.placement().core_of(number)];
+            let core = &self.cores[server.shared.placement.core_of(number)];
             if core.send(Arrival::New(accepted, number, permit)).is_err() {
                 return Ok(());
             }
@@ -134,64 +124,70 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
         mut arrivals,
         cores,
     } = arrivals;
-    let index = core.index();
-    server.placement().note_thread(index);
-    if index == 0 {
-        tokio::task::spawn_local(follow_load(server.clone()));
-        tokio::task::spawn_local(look_after(server.clone()));
-        tokio::task::spawn_local(follow_memory(server.clone()));
-        tokio::task::spawn_local(crate::ports::sentinel::run(Arc::clone(server.shared())));
-        tokio::task::spawn_local(crate::access::keep_in_touch(
-            Rc::clone(&core),
-            Arc::clone(server.shared()),
-        ));
-        tokio::task::spawn_local(crate::settings::node_passwords::run(
-            Rc::clone(&core),
-            Arc::clone(server.shared()),
-        ));
-        tokio::task::spawn_local(runtime::repair_libraries(Rc::clone(&core)));
-        tokio::task::spawn_local(runtime::run_resizes(Rc::clone(&core)));
-        tokio::task::spawn_local(runtime::recover_transactions(Rc::clone(&core)));
-        tokio::task::spawn_local(crate::settings::initial::initialize(
-            Rc::clone(&core),
-            server.clone(),
-        ));
-    }
-    let core = CoreServer::new(core, &server, cores);
+    let (index, logins) = (core.index(), server.logins);
+    server.shared.placement.note_thread(index);
+    let server = CoreServer::new(core, &server.shared);
     // Aborted with this task, when the node stops.
     let mut accepting = tokio::task::JoinSet::new();
     if index == 0 {
-        accepting.spawn_local(crate::server::local::accept(
-            Rc::clone(&core),
-            Arc::clone(server.shared()),
-        ));
+        start_tasks(&server);
+        accepting.spawn_local(local::accept(Rc::clone(&server), logins));
     }
+    let acceptor = Acceptor::new(server, cores);
     while let Some(arrival) = arrivals.recv().await {
         match arrival {
-            Arrival::New(accepted, number, permit) => core.start(accepted, number, permit),
-            Arrival::Moved(moving) => core.take_over(*moving),
+            Arrival::New(accepted, number, permit) => acceptor.start(accepted, number, permit),
+            Arrival::Moved(moving) => acceptor.take_over(*moving),
         }
     }
 }
 
-/// Has as many cores serve clients as there is work for, for ever.
-async fn follow_load(server: Server) {
-    let store = server.shared().store();
-    let changed = |active| store.set_active_cores(active);
-    server.placement().follow_load(changed).await;
+/// Starts the tasks that a node needs once.
+fn start_tasks(server: &Rc<CoreServer>) {
+    fn spawn(server: &Rc<CoreServer>, task: impl AsyncFnOnce(&Shared, &Core) + 'static) {
+        let server = Rc::clone(server);
+        tokio::task::spawn_local(async move { task(server.shared(), &server.core).await });
+    }
+    spawn(server, async |shared, _| {
+        let changed = |active| shared.store().set_active_cores(active);
+        shared.placement.follow_load(changed).await;
+    });
+    spawn(server, async |shared, _| look_after(shared).await);
+    spawn(server, async |shared, _| follow_memory(shared).await);
+    spawn(server, async |shared, _| {
+        shared.sentinel.run(&shared.clients).await;
+    });
+    spawn(server, async |shared, core| {
+        let logins = &shared.confirmations;
+        logins.keep_in_touch(core.store(), &shared.links).await;
+    });
+    spawn(server, async |shared, core| {
+        shared.password_survey.run(core, &shared.links).await;
+    });
+    tokio::task::spawn_local(runtime::repair_libraries(Rc::clone(&server.core)));
+    tokio::task::spawn_local(runtime::run_resizes(Rc::clone(&server.core)));
+    tokio::task::spawn_local(runtime::recover_transactions(Rc::clone(&server.core)));
+    spawn(server, async |shared, core| {
+        initial::initialize(&shared.config.initial_settings, core, &shared.links).await;
+    });
 }
 
-/// Does what is due every now and then, for ever.
-async fn look_after(server: Server) {
+/// Does what is due every second, for ever.
+async fn look_after(shared: &Shared) {
     loop {
         tokio::time::sleep(LOOK_AFTER_EVERY).await;
-        server.shared().look_after();
+        shared.audit.renew();
+        shared.metrics.memory_used();
+        shared.metrics.rates();
+        shared.end_idle(shared.about_now());
+        shared.limit_tracked_keys();
+        shared.key_events.follow_subscribers(&shared.pubsub);
+        messages::repeat(shared);
     }
 }
 
 /// Fits the budget of clients to the resident memory. A few large requests can fill half of a small process within a second.
-async fn follow_memory(server: Server) {
-    let shared = server.shared();
+async fn follow_memory(shared: &Shared) {
     loop {
         let (resident, limit) = (
             shared.store().watch_memory() as usize,

@@ -16,10 +16,11 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::Instant;
 
 use crate::clients::Client;
-use crate::connection::over;
-use crate::server::{CoreServer, Server, Shared};
+
+use super::Server;
 use crate::session::handlers::authenticate;
 use crate::session::{Asked, Session, Step};
+use crate::shared::CoreServer;
 
 const BACKLOG: usize = 256;
 const STOPPING: &str = "TRYAGAIN the node is stopping; nothing was executed";
@@ -142,25 +143,15 @@ impl Server {
             credentials,
             outcome,
         };
-        self.shared()
-            .logins
-            .0
-            .send(login)
-            .await
-            .map_err(|_| STOPPING)?;
+        self.logins.0.send(login).await.map_err(|_| STOPPING)?;
         client.await.map_err(|_| STOPPING)?
     }
 }
 
 /// Admits local clients on this core. Once the future is dropped, they are refused.
-pub(crate) async fn accept(core: Rc<CoreServer>, shared: Arc<Shared>) {
-    let mut logins = shared
-        .logins
-        .1
-        .lock()
-        .await
-        .take()
-        .expect("only one core accepts");
+pub(crate) async fn accept(core: Rc<CoreServer>, logins: Arc<Logins>) {
+    let shared = core.shared();
+    let mut logins = logins.1.lock().await.take().expect("only one core accepts");
     while let Some(login) = logins.recv().await {
         let client = shared.clients.add(
             login.address,
@@ -172,7 +163,7 @@ pub(crate) async fn accept(core: Rc<CoreServer>, shared: Arc<Shared>) {
         let client = client.expect("there is no limit");
         client.described().library_name = "http".into();
         let session = Session::new(
-            Arc::clone(&shared),
+            Arc::clone(shared),
             Arc::clone(&client),
             Arc::clone(&core.stats),
         );
@@ -348,7 +339,7 @@ async fn run(
                 session.keeps_replies = true;
                 let _keys = link.client.blocking_keys.note(&batch);
                 let _blocked = link.client.block();
-                let over = over(link.client, Some(timeout));
+                let over = link.client.wait_over(Some(timeout));
                 link.unless_closed(session.wait_for_keys(&mut batch, &core.core, over))
                     .await?;
                 session.has_waited();
@@ -357,13 +348,13 @@ async fn run(
             Step::Ask(asked @ Asked::Replicas(_)) => {
                 let _blocked = link.client.block();
                 let blocked_in = session.block_in_last_command();
-                let reply = link.unless_closed(Box::pin(core.ask(asked))).await?;
+                let reply = link.unless_closed(Box::pin(asked.carry_out(core))).await?;
                 drop(blocked_in);
                 session.has_waited();
                 session.answer_asked(&reply, taken, &mut output);
             }
             Step::Ask(asked) => {
-                session.answer_asked(&Box::pin(core.ask(asked)).await, taken, &mut output);
+                session.answer_asked(&Box::pin(asked.carry_out(core)).await, taken, &mut output);
             }
             Step::Publish(publications) => {
                 let counts = core.publish(&publications).await;

@@ -1,14 +1,12 @@
 //! Answers the [messages](coordinator::message) of other nodes.
 
-use std::sync::PoisonError;
-
 use base::Clock;
 use coordinator::message::{self, Message};
 use runtime::SystemClock;
 
-use crate::server::Shared;
+use crate::lock::lock;
 use crate::session::handlers::answer_clients;
-use crate::settings::node_passwords;
+use crate::shared::Shared;
 
 pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
     let pubsub = &shared.pubsub;
@@ -36,11 +34,14 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
             return message::encode_done(true);
         }
         Message::Scan(assignment) => {
-            let mut scans = shared.scans.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut scans = lock(&shared.scans);
             return message::encode_done(scans.note(assignment, SystemClock.monotonic()));
         }
         Message::Password => {
-            return node_passwords::own(shared).map_or_else(Vec::new, |own| own.encode());
+            return shared
+                .password_survey
+                .own(shared.store())
+                .map_or_else(Vec::new, |own| own.encode());
         }
         Message::SettingsVersion => {
             return message::encode_version(shared.store().current_settings_version());
@@ -71,7 +72,7 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
         // These are about replicas, and never reach a front end.
         Message::Positions(..) | Message::Save(_) | Message::ReadIndex(_) => {}
         Message::Monitor => shared.monitors.renew_remote(),
-        Message::Call(line) => shared.monitors.push(line, shared.config.output_limit_bytes),
+        Message::Call(line) => shared.monitors.push(line),
     }
     Vec::new()
 }

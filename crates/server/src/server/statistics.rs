@@ -47,7 +47,7 @@ impl Server {
     /// See [`Statistics`].
     pub fn statistics(&self) -> Statistics {
         let shared = self.shared();
-        let calls = shared.totals().calls.into_iter();
+        let calls = shared.metrics.totals().calls.into_iter();
         Statistics {
             info: full_info(shared),
             commands: calls
@@ -60,7 +60,7 @@ impl Server {
     /// See [`Load`].
     pub fn load(&self) -> Load {
         let shared = self.shared();
-        let totals = shared.totals();
+        let totals = shared.metrics.totals();
         let (mut reads, mut writes) = <(Latencies, Latencies)>::default();
         for (name, calls) in &totals.calls {
             match commands::by_name(name.as_bytes()) {
@@ -76,7 +76,7 @@ impl Server {
             writes,
             input_bytes: totals.input_bytes,
             output_bytes: totals.output_bytes,
-            memory_bytes: shared.memory_used().0,
+            memory_bytes: shared.metrics.memory_used().0,
             resident_bytes: platform::Process::current().resident_bytes(),
             clients: shared.clients.len(),
             keys: shared

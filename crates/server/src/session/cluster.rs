@@ -32,7 +32,7 @@ impl ClusterSession {
 impl Session {
     /// To be called before a connection's first command.
     pub(crate) fn detect_cluster_port(&mut self) {
-        let Some(port) = self.shared.cluster_port.clone() else {
+        let Some(port) = self.shared.sentinel.cluster_port.clone() else {
             return;
         };
         let (version, topology) = (port.version(), port.topology());
@@ -55,7 +55,7 @@ impl Session {
     /// The node's topology, brought up to date; `None` on the other ports.
     pub(crate) fn topology(&mut self) -> Option<Arc<Topology>> {
         let cluster = self.cluster.as_mut()?;
-        drop(crate::ports::sentinel::observe(&self.shared));
+        drop(self.shared.sentinel.observe());
         cluster.refresh();
         Some(Arc::clone(&cluster.router.topology))
     }

@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tracing::{info, warn};
 
-use crate::access::CATALOG;
+use crate::session::handlers::CATALOG;
 use crate::settings::table;
 
 const CHUNK_BYTES: usize = 64 << 10;

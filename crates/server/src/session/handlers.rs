@@ -32,13 +32,13 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use commands::{Flags, Reply, Role, Spec, Traits};
+use coordinator::acl::Catalog;
 
-use crate::server::{CoreServer, Shared};
 use crate::session::Session;
+use crate::shared::{CoreServer, Shared};
 
-pub(crate) use argument::parse_integer;
 pub(crate) use authentication::authenticate;
-pub(crate) use client::{ClientsQuery, Tracked, answer_clients, line as client_line};
+pub(crate) use client::{ClientsQuery, answer_clients, line as client_line};
 pub(crate) use config::{Configure, is_parameter};
 pub(crate) use connection::selected;
 pub(crate) use info::full_info;
@@ -93,6 +93,10 @@ const SUBJECTS: &[&[SessionCommand]] = &[
     piccolo::COMMANDS,
     pubsub::COMMANDS,
 ];
+
+/// The data commands and these, with their subcommands.
+pub(crate) static CATALOG: LazyLock<Catalog> =
+    LazyLock::new(|| Catalog::new(all().map(|command| &command.spec)));
 
 /// The command of that name, in any case.
 pub(crate) fn by_name(name: &[u8]) -> Option<&'static SessionCommand> {
@@ -214,4 +218,14 @@ fn help(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let container = by_name(args[0]).expect("it was just found by this name");
     let lines = &LINES[container.spec.name];
     Reply::Array(lines.iter().map(|line| Reply::Simple(line)).collect())
+}
+
+/// Whether a call waits for the end of the load.
+#[cold]
+pub(crate) fn awaits_load(args: &[&[u8]]) -> bool {
+    let command = args.first().and_then(|name| by_name(name));
+    command.is_some_and(|command| {
+        let called = command.spec.called(args).unwrap_or(&command.spec);
+        command.spec.has(Traits::AWAITS_LOAD) && !called.has(Traits::RUNS_WHILE_LOADING)
+    })
 }

@@ -5,7 +5,7 @@ use resp::Protocol;
 
 use super::Session;
 use crate::messaging::pubsub::{Message, Publications};
-use crate::server::CoreServer;
+use crate::shared::CoreServer;
 
 impl Session {
     /// Appends how many the messages of [`Step::Publish`](super::Step::Publish) have reached.

@@ -1,33 +1,30 @@
 //! What a session learns from its scripts: how many commands they call, and which keys those read.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use commands::{Flags, ScriptEvent, ScriptObserver, Traced};
 
 use super::Session;
 use super::showing::called;
 use crate::clients::Client;
-use crate::server::Shared;
+use crate::lock::lock;
 use crate::session::handlers;
+use crate::shared::Shared;
 
 /// The declared keys of the scripts that a tracking client waits for; `None` if their reads are not to be tracked.
 #[derive(Default)]
 pub(super) struct TrackedScripts(Mutex<Option<Vec<Vec<u8>>>>);
 
 impl TrackedScripts {
-    fn lock(&self) -> MutexGuard<'_, Option<Vec<Vec<u8>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn add<'k>(&self, declared: impl Iterator<Item = &'k [u8]>) {
-        let mut keys = self.lock();
+        let mut keys = lock(&self.0);
         keys.get_or_insert_default()
             .extend(declared.map(<[u8]>::to_vec));
     }
 
     /// All scripts are answered. Returns whether any was tracked.
     pub(super) fn clear(&self) -> bool {
-        self.lock().take().is_some()
+        lock(&self.0).take().is_some()
     }
 }
 
@@ -48,7 +45,7 @@ impl Session {
                 if !client.is_reading() {
                     return;
                 }
-                match (event, &mut *tracked.lock()) {
+                match (event, &mut *lock(&tracked.0)) {
                     (_, None) | (ScriptEvent::Finished(_) | ScriptEvent::Committed(_), _) => {}
                     (ScriptEvent::Forwarded, Some(declared)) => {
                         tracking.note(&client, declared.iter().map(Vec::as_slice));
@@ -56,8 +53,7 @@ impl Session {
                     }
                     (ScriptEvent::Delegated, Some(_)) => tracking.record_changes(&client, true),
                     (ScriptEvent::Read(keys), Some(_)) => {
-                        let limit_bytes = shared.config.pubsub_limit_bytes;
-                        tracking.note_late(&client, keys, &shared.clients, limit_bytes);
+                        tracking.note_late(&client, keys);
                     }
                     (ScriptEvent::Called(args), Some(_)) => {
                         if let Some(spec) = called(args)
@@ -75,18 +71,12 @@ impl Session {
 
 /// Counts the calls of a script that was forwarded or ran as a transaction, and shows them to the monitors of all nodes.
 fn report(trace: &[u8], client: &Client, shared: &Shared) {
-    let totals = || {
-        let totals = shared.script_calls.lock();
-        totals.unwrap_or_else(PoisonError::into_inner)
-    };
+    let totals = || lock(&shared.metrics.script_calls);
     for record in Traced::all(trace) {
         match record {
-            Traced::Call(db, args) => shared.monitors.show(
-                &args,
-                (&"lua", db, shared.now()),
-                shared.config.output_limit_bytes,
-                Some(shared.store()),
-            ),
+            Traced::Call(db, args) => shared
+                .monitors
+                .show(&args, &"lua", db, Some(shared.store())),
             Traced::Command(name, counts) => {
                 client.counters.commands.add(counts.calls as usize);
                 let Some(name) = static_name(name) else {

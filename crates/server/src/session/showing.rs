@@ -8,11 +8,12 @@ use coordinator::Batch;
 use resp::{Parser, Protocol};
 
 use super::Session;
-use crate::access::{Context, Entry};
+use crate::access::log::{Context, Entry};
 use crate::clients::Client;
 use crate::clients::pause::Paused;
-use crate::messaging::tracking::{Gathering, Told};
-use crate::session::handlers::{self, Tracked};
+use crate::lock::lock;
+use crate::messaging::tracking::{InvalidationBatch, Tracked, TrackingOptions};
+use crate::session::handlers::{self};
 use crate::settings::Number;
 use crate::stats::slowlog::{SlowCall, shortened};
 
@@ -94,14 +95,10 @@ impl Session {
         };
         if called(args).is_some_and(|spec| !is_hidden(spec)) {
             let address = self.client.address();
-            let limit = shared.config.output_limit_bytes;
-            let at = shared.now();
-            shared.monitors.show(
-                args,
-                (&address, self.state.db, at),
-                limit,
-                Some(shared.store()),
-            );
+
+            shared
+                .monitors
+                .show(args, &address, self.state.db, Some(shared.store()));
         }
     }
 
@@ -109,9 +106,14 @@ impl Session {
     #[cold]
     pub(super) fn audit(&self, spec: &Spec, args: &[&[u8]]) {
         let (user, address) = (self.state.access.user().name(), self.client.address());
-        self.shared
-            .audit
-            .command(spec, args, user, address, self.in_transaction());
+        self.shared.audit.command(
+            spec,
+            args,
+            user,
+            address,
+            self.in_transaction(),
+            handlers::is_parameter,
+        );
     }
 
     /// Adds an entry to `ACL LOG`.
@@ -139,9 +141,7 @@ impl Session {
             client: handlers::client_line(&self.client, shared),
         };
         let most = shared.settings.number(Number::AcllogMaxLen);
-        shared
-            .acl_log()
-            .add(entry, usize::try_from(most).unwrap_or(usize::MAX));
+        lock(&shared.acl_log).add(entry, usize::try_from(most).unwrap_or(usize::MAX));
     }
 
     /// Logs the coordinator's last denial, if there is one.
@@ -152,30 +152,30 @@ impl Session {
         }
     }
 
-    /// Has the client told of changes in another way, or of none.
-    pub(crate) fn track(&mut self, how: Option<Tracked>, redirect: Option<Arc<Client>>) {
-        self.told = match (&how, self.told.take()) {
-            (None, _) => None,
-            (Some(how), Some(told)) => {
-                told.change(redirect, how);
-                Some(told)
-            }
-            (Some(how), None) => Some(Told::begin(&self.shared, &self.client, redirect, how)),
-        };
-        let no_loop = how.as_ref().is_some_and(|how| how.no_loop);
-        self.state.caller.marks_writes = no_loop.then(|| self.client.id());
-        self.state.caller.tracks = how.as_ref().is_some_and(|how| how.prefixes().is_none());
-        if how.is_none() {
-            self.client.note_reading(false);
+    /// Sets the options of client-side caching, or turns it off.
+    pub(crate) fn track(
+        &mut self,
+        options: Option<TrackingOptions>,
+        redirect: Option<Arc<Client>>,
+    ) {
+        let (caller, client) = (&mut self.state.caller, &self.client);
+        caller.marks_writes = options
+            .as_ref()
+            .filter(|it| it.no_loop)
+            .map(|_| client.id());
+        caller.tracks = options.as_ref().is_some_and(|it| it.prefixes.is_none());
+        let (old, tracking) = (self.tracked.take(), &self.shared.tracking);
+        self.tracked = options.map(|it| Tracked::begin(old, tracking, client, it, redirect));
+        if self.tracked.is_none() {
+            client.note_reading(false);
         }
-        self.tracked = how;
     }
 
     /// Makes the shards' invalidations for a batch arrive as those of one server. The result must live while the batch runs.
     #[inline]
-    pub(crate) fn gather_invalidations(&self, batch: &mut Batch) -> Option<Gathering> {
+    pub(crate) fn batch_invalidations(&self, batch: &mut Batch) -> Option<InvalidationBatch> {
         (self.shared.tracking.any() && batch.mark_transaction(self.client.id()))
-            .then(|| Gathering::begin(&self.shared, self.client.id()))
+            .then(|| InvalidationBatch::begin(&self.shared.tracking, self.client.id()))
     }
 
     /// The client is told when what it is about to read changes.
@@ -185,6 +185,7 @@ impl Session {
         let (Some(tracked), Some(spec)) = (&mut self.tracked, called(args)) else {
             return;
         };
+        let tracked = &mut tracked.options;
         let notes = tracked.notes();
         // It holds for one command, or for one transaction.
         let spares_it = spec.has(Traits::KEEPS_CACHING);

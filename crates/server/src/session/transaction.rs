@@ -7,9 +7,9 @@ use commands::{Flags, Reply, Role, Spec, Traits};
 use coordinator::{LocalCall, Taken};
 
 use super::{Asked, Outcome, Session, Taking};
-use crate::server::CoreServer;
 use crate::session::handlers::{self, Configure, selected};
 use crate::session::render::render;
+use crate::shared::CoreServer;
 
 /// The replies of a transaction, of which some may still need the answers of other nodes.
 pub(crate) struct PendingExec {
@@ -31,7 +31,7 @@ impl PendingExec {
 
     pub(crate) async fn carry_out(mut self, server: &CoreServer) -> Reply<'static> {
         for (position, asked) in std::mem::take(&mut self.asks) {
-            self.replies[position] = server.ask(asked).await;
+            self.replies[position] = asked.carry_out(server).await;
         }
         self.into_reply()
     }
@@ -174,7 +174,7 @@ impl Session {
         Configure::begin_all(changes, Arc::clone(&self.shared), &server.core);
         all.extend(replies);
         if let Some(tracked) = &mut self.tracked {
-            tracked.caching = false;
+            tracked.options.caching = false;
         }
         PendingExec {
             replies: all,

@@ -1,7 +1,6 @@
 //! What texts a setting takes, and the one form in which each value is kept and shown. Refusals are Redis's.
 
-use crate::messaging::key_events::Wanted;
-use crate::session::handlers::parse_integer;
+use super::events::Wanted;
 
 /// What a setting is.
 #[derive(Clone, Copy, Debug)]
@@ -44,8 +43,8 @@ impl Form {
         let text = std::str::from_utf8(value).map_err(|_| "argument must be UTF-8")?;
         match self {
             Form::Number(least, most) => {
-                let number =
-                    parse_integer(value).ok_or("argument couldn't be parsed into an integer")?;
+                let number = keyspace::number_of(value)
+                    .ok_or("argument couldn't be parsed into an integer")?;
                 within(i128::from(number), least, most)
             }
             Form::Memory(least, most) => {

@@ -4,20 +4,19 @@
 //! the version of the settings, so a node with stale settings never undoes a `CONFIG SET`.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
+
 use std::time::Duration;
 
-use base::Feature;
-use commands::{Reply, format1};
+use commands::Reply;
 use coordinator::settings::{Changes, change_at};
 use runtime::Core;
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::check_format;
 use super::form::Form;
 use super::table::{self, SETTINGS, Setting};
-use crate::Server;
+use crate::format1;
+use crate::node::Links;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -109,11 +108,11 @@ impl InitialSettings {
                 .filter(|(name, _)| current.get(name).is_none());
             let (mut changes, mut deferred) = (Changes::new(), None);
             for (&name, value) in missing {
-                if store.format().lacks(Feature::ScriptLimits)
-                    && format1::fixed_setting(name).is_some()
-                {
+                if format1::fixed_setting(name, store.format()).is_some() {
                     deferred = Some(format!("{name} is fixed while the cluster uses format 1"));
-                } else if let Err(why) = check_format(name, value.as_bytes(), store.format()) {
+                } else if let Err(why) =
+                    format1::check_policy(name, value.as_bytes(), store.format())
+                {
                     deferred = Some(why);
                 } else {
                     changes.push((name.to_owned(), Some(value.clone().into_bytes())));
@@ -132,13 +131,11 @@ impl InitialSettings {
 }
 
 /// Runs on one core until the cluster has a value for each initial setting.
-pub(crate) async fn initialize(core: Rc<Core>, server: Server) {
-    let shared = server.shared();
-    let initial = &shared.config.initial_settings;
-    while initial.is_pending() && shared.cluster().readiness.is_err() {
+pub(crate) async fn initialize(initial: &InitialSettings, core: &Core, links: &Links) {
+    while initial.is_pending() && (links.cluster)().readiness.is_err() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    while let Err(error) = initial.store(&core).await {
+    while let Err(error) = initial.store(core).await {
         // A full disk or a rolling upgrade must not keep the node from becoming ready.
         if initial.is_pending.send_replace(false) {
             warn!(error, "cannot store all of [settings] yet; retrying");

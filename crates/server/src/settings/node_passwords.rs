@@ -4,8 +4,6 @@
 //! without a password inherits that: it arrives with the cluster map, before any data. The hash is removed once no member has a
 //! password. A rolling restart thus adds or removes the password.
 
-use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use base::Feature;
@@ -17,7 +15,7 @@ use runtime::{Core, Store};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::server::Shared;
+use crate::node::Links;
 
 /// The setting with the hash. Both names have a space, so `CONFIG` does not know them.
 const HASH: &str = "redis.password hash";
@@ -47,14 +45,6 @@ pub fn password_warning(store: &Store) -> Option<String> {
         None => "local clients can read all data there without a password",
     };
     Some(format!("redis.password is not set on {names}: {effect}"))
-}
-
-/// This node's answer to [`Message::Password`]; `None` until it has joined.
-pub(crate) fn own(shared: &Shared) -> Option<NodePassword> {
-    (shared.store().shards() > 0).then(|| NodePassword {
-        name: shared.facts.node_name.clone(),
-        password: shared.settings.file_password.clone(),
-    })
 }
 
 /// What to store, given the answers of `nodes` in a cluster of `members`.
@@ -87,61 +77,78 @@ fn changes(settings: &Settings, nodes: &[NodePassword], members: usize) -> Chang
         .collect()
 }
 
-/// Returns whether all members have answered.
-async fn survey(core: &Core, shared: &Shared) -> bool {
-    let (store, members) = (core.store(), shared.cluster().members);
-    let settings = store.settings();
-    if settings.get("requirepass").is_some() {
-        return true;
-    }
-    let answers = store.broadcast(&Message::Password.encode()).await;
-    let others = answers.iter().filter_map(|it| NodePassword::decode(it));
-    let nodes: Vec<_> = own(shared).into_iter().chain(others).collect();
-    let changes = changes(&settings, &nodes, members);
-    if !changes.is_empty() {
-        // If it fails, the next survey finds the same difference.
-        let shards = store.shards() as u32;
-        if let Some(reply) = change_at(core, shards, Some(&settings), &changes).await {
-            tracing::debug!(?reply, "recorded which nodes have a redis.password");
+/// This node's part in the surveys.
+pub(crate) struct PasswordSurvey {
+    own: NodePassword,
+    /// For the survey that a node without a password makes itself before it is ready. It may have joined before the leader's first
+    /// one, or have been the last with a password.
+    first_wanted: Notify,
+    first_done: Notify,
+}
+
+impl PasswordSurvey {
+    pub(crate) fn new(name: String, settings: &super::Settings) -> PasswordSurvey {
+        let password = settings.file_password.clone();
+        PasswordSurvey {
+            own: NodePassword { name, password },
+            first_wanted: Notify::new(),
+            first_done: Notify::new(),
         }
     }
-    nodes.len() >= members
-}
 
-/// The survey that a node without a password makes itself before it is ready. It may have joined before the leader's first one, or
-/// have been the last with a password.
-#[derive(Debug, Default)]
-pub(crate) struct FirstSurvey {
-    wanted: Notify,
-    done: Notify,
-}
-
-/// Requests the [`FirstSurvey`], and waits for it for a bounded time.
-pub(crate) async fn settle(shared: &Shared) {
-    if shared.settings.file_password.is_none() {
-        shared.first_survey.wanted.notify_one();
-        drop(timeout(SURVEY_EVERY, shared.first_survey.done.notified()).await);
+    /// This node's answer to [`Message::Password`]; `None` until it has joined.
+    pub(crate) fn own(&self, store: &Store) -> Option<NodePassword> {
+        (store.shards() > 0).then(|| self.own.clone())
     }
-}
 
-/// Runs for ever, on one core.
-pub(crate) async fn run(core: Rc<Core>, shared: Arc<Shared>) {
-    let (store, first) = (core.store(), &shared.first_survey);
-    let mut pause = RETRY_EVERY;
-    loop {
-        let is_first = timeout(pause, first.wanted.notified()).await.is_ok();
-        let is_due = (is_first || store.leads(0))
-            && store.format().has(Feature::InheritedPassword)
-            && shared.cluster().members > 0;
-        let is_complete = is_due && survey(&core, &shared).await;
-        if is_first {
-            first.done.notify_one();
+    /// Requests the first survey, and waits for it for a bounded time.
+    pub(crate) async fn settle(&self) {
+        if self.own.password.is_none() {
+            self.first_wanted.notify_one();
+            drop(timeout(SURVEY_EVERY, self.first_done.notified()).await);
         }
-        pause = if is_complete {
-            SURVEY_EVERY
-        } else {
-            RETRY_EVERY
-        };
+    }
+
+    /// Runs for ever, on one core.
+    pub(crate) async fn run(&self, core: &Core, links: &Links) {
+        let store = core.store();
+        let mut pause = RETRY_EVERY;
+        loop {
+            let is_first = timeout(pause, self.first_wanted.notified()).await.is_ok();
+            let is_due = (is_first || store.leads(0))
+                && store.format().has(Feature::InheritedPassword)
+                && (links.cluster)().members > 0;
+            let is_complete = is_due && self.survey(core, links).await;
+            if is_first {
+                self.first_done.notify_one();
+            }
+            pause = if is_complete {
+                SURVEY_EVERY
+            } else {
+                RETRY_EVERY
+            };
+        }
+    }
+
+    /// Returns whether all members have answered.
+    async fn survey(&self, core: &Core, links: &Links) -> bool {
+        let (store, members) = (core.store(), (links.cluster)().members);
+        let settings = store.settings();
+        if settings.get("requirepass").is_some() {
+            return true;
+        }
+        let answers = store.broadcast(&Message::Password.encode()).await;
+        let others = answers.iter().filter_map(|it| NodePassword::decode(it));
+        let nodes: Vec<_> = self.own(store).into_iter().chain(others).collect();
+        let changes = changes(&settings, &nodes, members);
+        if !changes.is_empty() {
+            // If it fails, the next survey finds the same difference.
+            let shards = store.shards() as u32;
+            if let Some(reply) = change_at(core, shards, Some(&settings), &changes).await {
+                tracing::debug!(?reply, "recorded which nodes have a redis.password");
+            }
+        }
+        nodes.len() >= members
     }
 }
 

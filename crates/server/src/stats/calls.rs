@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use commands::{Command, Reply, Spec};
 
 use super::histogram::{Histogram, Latencies};
 use super::{Stats, add, read};
+use crate::lock::lock;
 
 /// A command, or a subcommand, as one that calls are counted of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -221,7 +222,7 @@ impl Counters {
         if let Some(counter) = self.of_data.get(usize::from(command.id)) {
             return count(counter.get_or_init(Box::default));
         }
-        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut others = lock(&self.others);
         count(others.entry(*command.name).or_default());
     }
 
@@ -270,7 +271,7 @@ impl Counters {
                 totals.entry(command.spec.name).or_default().add(counter);
             }
         }
-        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = lock(&self.others);
         for (name, counter) in others.iter() {
             totals.entry(name).or_default().add(counter);
         }

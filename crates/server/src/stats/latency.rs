@@ -1,10 +1,12 @@
 //! Moments at which something took long: LATENCY.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use base::Timestamp;
+
+use crate::lock::lock;
 
 /// So many samples are kept of each event.
 const SAMPLES: usize = 160;
@@ -35,7 +37,7 @@ impl Latency {
     pub(crate) fn note(&self, event: &'static str, at: Timestamp, took: Duration) {
         let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         let second = at.millis() / 1000;
-        let mut events = self.lock();
+        let mut events = lock(&self.0);
         let event = events.entry(event).or_default();
         event.longest = event.longest.max(millis);
         match event.samples.back_mut() {
@@ -49,20 +51,16 @@ impl Latency {
 
     /// All events, by name.
     pub(crate) fn events(&self) -> BTreeMap<&'static str, Event> {
-        self.lock().clone()
+        lock(&self.0).clone()
     }
 
     /// Forgets these events, or all; how many there were.
     pub(crate) fn reset(&self, names: &[&[u8]]) -> usize {
-        let mut events = self.lock();
+        let mut events = lock(&self.0);
         let before = events.len();
         let is_meant = |event: &str| names.contains(&event.as_bytes());
         events.retain(|event, _| !names.is_empty() && !is_meant(event));
         before - events.len()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, Event>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

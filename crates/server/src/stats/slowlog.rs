@@ -5,11 +5,12 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use base::Timestamp;
 
+use crate::lock::lock;
 use crate::stats::redacted::redacted;
 
 /// So many arguments are kept of a call, and so many bytes of each.
@@ -40,7 +41,7 @@ struct Kept {
 impl SlowLog {
     /// Adds a call, numbers it, and keeps `most`.
     pub(crate) fn add(&self, mut call: SlowCall, most: usize) {
-        let mut kept = self.lock();
+        let mut kept = lock(&self.0);
         call.id = kept.next_id;
         kept.next_id += 1;
         kept.calls.push_front(call);
@@ -48,19 +49,15 @@ impl SlowLog {
     }
 
     pub(crate) fn newest(&self, count: usize) -> Vec<SlowCall> {
-        self.lock().calls.iter().take(count).cloned().collect()
+        lock(&self.0).calls.iter().take(count).cloned().collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.lock().calls.len()
+        lock(&self.0).calls.len()
     }
 
     pub(crate) fn clear(&self) {
-        self.lock().calls.clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Kept> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).calls.clear();
     }
 }
 

@@ -13,6 +13,7 @@ use tracing::warn;
 
 use super::{Kind, Message, Topics};
 use crate::clients::Client;
+use crate::lock::lock;
 
 /// To more than this a message is handed out elsewhere, so many at a time: who begins or ceases to listen waits for
 /// no more.
@@ -222,7 +223,7 @@ impl Delivery {
     }
 
     fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.backlog)
     }
 }
 

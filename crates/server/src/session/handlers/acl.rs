@@ -4,7 +4,6 @@
 
 use std::borrow::Cow;
 
-use base::Feature;
 use commands::permission::Denied;
 use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 use coordinator::acl::{DEFAULT, Selector, User, setting_of};
@@ -12,11 +11,12 @@ use coordinator::settings::UserChange;
 
 use super::argument::{NOT_AN_INTEGER, bulk, is, parse_integer, refusal, shown, word};
 use super::config::Configure;
-use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
-use crate::access::{CATALOG, Entry};
+use super::{CATALOG, CONTAINER, SessionCommand, help_of, run_subcommand, specs};
+use crate::access::log::Entry;
 use crate::format1;
-use crate::server::CoreServer;
+use crate::lock::lock;
 use crate::session::{Asked, Session};
+use crate::shared::CoreServer;
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
@@ -222,20 +222,10 @@ fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
         rules: args[3..].iter().map(|rule| rule.to_vec()).collect(),
         all_channels: session.shared.settings.text_of("acl-pubsub-default") == "allchannels",
     };
-    // A format 1 node disables a user whose rules name a command that it does not know.
-    if session
-        .shared
-        .store()
-        .format()
-        .lacks(Feature::CommandOptions)
-        && change
-            .rules
-            .iter()
-            .any(|rule| format1::names_new_command(rule))
+    if let Some(refusal) =
+        format1::rules_refusal(&args[3..], &CATALOG, session.shared.store().format())
     {
-        return refusal(
-            "ERR ACL rules cannot name a newer command while the cluster uses format 1; upgrade all nodes first",
-        );
+        return refusal;
     }
     if let Err(refusal) = change.resolve(&session.shared.users) {
         return refusal;
@@ -355,7 +345,7 @@ fn log(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     let count = match args[2..] {
         [] => 10,
         [word] if is(word, "reset") => {
-            session.shared.acl_log().clear();
+            lock(&session.shared.acl_log).clear();
             return Reply::Ok;
         }
         [count] => match parse_integer(count) {
@@ -365,7 +355,7 @@ fn log(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
         _ => return super::argument::SYNTAX,
     };
     let now = session.shared.now();
-    let entries = session.shared.acl_log().newest(count).into_iter();
+    let entries = lock(&session.shared.acl_log).newest(count).into_iter();
     let told = |entry: Entry| {
         let age = now.since(entry.at).as_secs_f64();
         Reply::Map(vec![

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use commands::Reply;
+pub(super) use keyspace::number_of as parse_integer;
 
 pub(super) const NOT_AN_INTEGER: Reply<'static> =
     refusal("ERR value is not an integer or out of range");
@@ -16,13 +17,6 @@ pub(super) const fn refusal(text: &'static str) -> Reply<'static> {
 /// Whether the argument is that word, in any case.
 pub(super) fn is(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
-}
-
-/// A whole number in the only form that Redis accepts: no sign but `-`, no leading zeros, no spaces.
-pub(crate) fn parse_integer(arg: &[u8]) -> Option<i64> {
-    let text = std::str::from_utf8(arg).ok()?;
-    let number: i64 = text.parse().ok()?;
-    (number.to_string() == text).then_some(number)
 }
 
 /// `ON` or `OFF`.

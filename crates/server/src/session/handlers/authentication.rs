@@ -7,8 +7,8 @@ use resp::Protocol;
 use super::argument::{SYNTAX, is, parse_integer, refusal, shown, word};
 use super::client::name_refusal;
 use super::{SessionCommand, redis_version};
-use crate::server::CoreServer;
 use crate::session::Session;
+use crate::shared::CoreServer;
 
 const WRONG_PASSWORD: Reply<'static> =
     refusal("WRONGPASS invalid username-password pair or user is disabled.");

@@ -7,7 +7,6 @@ mod tracking;
 
 pub(crate) use list::line;
 pub(crate) use query::{ClientsQuery, answer_clients};
-pub(crate) use tracking::Tracked;
 
 use base::Timestamp;
 use commands::{Categories, Flags, Reply, Role, Spec, Traits};
@@ -16,8 +15,8 @@ use coordinator::pause::{Mode, Pauses};
 
 use super::argument::{SYNTAX, bulk, is, on_off, parse_integer, refusal, shown};
 use super::{CONTAINER, HELP, SessionCommand, help, run_subcommand, specs_with};
-use crate::server::CoreServer;
 use crate::session::{Asked, Session, Silence};
+use crate::shared::CoreServer;
 
 const NAME_REFUSED: Reply<'static> =
     refusal("ERR Client names cannot contain spaces, newlines or special characters.");

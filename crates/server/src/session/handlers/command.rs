@@ -6,8 +6,8 @@ use commands::{Categories, Flags, Reply, Spec, Traits, getkeys, glob};
 
 use super::argument::{SYNTAX, bulk, is};
 use super::{HELP, SessionCommand, all, help, run_subcommand, specs_with};
-use crate::server::CoreServer;
 use crate::session::Session;
+use crate::shared::CoreServer;
 
 const SUBCOMMAND: Spec = Spec {
     flags: Flags::LOADING.with(Flags::STALE),

@@ -5,18 +5,18 @@ pub(super) mod parameters;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use base::Feature;
-use commands::{Flags, Reply, Role, Spec, Traits, format1, glob};
+use commands::{Flags, Reply, Role, Spec, Traits, glob};
 use coordinator::settings::{Changes, UserChange, change};
 use coordinator::{Replicas, refusals};
 use runtime::Core;
 
 use super::argument::{SYNTAX, bulk, shown};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
-use crate::server::{CoreServer, Shared};
+use crate::format1;
 use crate::session::{Asked, Session};
+use crate::settings::check_protection;
 use crate::settings::table::{self, SETTINGS, Setting};
-use crate::settings::{check_format, check_protection};
+use crate::shared::{CoreServer, Shared};
 
 use parameters::{PARAMETERS, Parameter, Set};
 
@@ -122,18 +122,14 @@ impl Known {
                 let password = shared.settings.password();
                 password.map_or_else(String::new, |_| HIDDEN.into())
             }
-            Known::Cluster(setting) => match fixed_value(setting, shared) {
-                Some(value) => value.to_string(),
-                None => shared.settings.text(setting),
-            },
+            Known::Cluster(setting) => {
+                match format1::fixed_setting(setting.name, shared.store().format()) {
+                    Some(value) => value.to_string(),
+                    None => shared.settings.text(setting),
+                }
+            }
         }
     }
-}
-
-/// The value of a setting that the format in use does not allow to change.
-fn fixed_value(setting: &Setting, shared: &Shared) -> Option<u64> {
-    format1::fixed_setting(setting.name)
-        .filter(|_| shared.store().format().lacks(Feature::ScriptLimits))
 }
 
 /// All names, former ones too.
@@ -297,8 +293,9 @@ fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
 impl Configure {
     /// Adds a change, or says why it is refused.
     fn add(&mut self, known: Known, value: &[u8], shared: &Shared) -> Result<(), String> {
+        let format = shared.store().format();
         let parameter = match known {
-            Known::Cluster(setting) if fixed_value(setting, shared).is_some() => {
+            Known::Cluster(setting) if format1::fixed_setting(setting.name, format).is_some() => {
                 // A copy of all settings can be set again.
                 if setting.read(value)? == known.value(shared) {
                     return Ok(());
@@ -310,18 +307,12 @@ impl Configure {
             Known::Cluster(setting) => {
                 if value != HIDDEN.as_bytes() || known.value(shared) != HIDDEN {
                     let text = setting.read(value)?;
-                    check_format(setting.name, text.as_bytes(), shared.store().format())?;
+                    format1::check_policy(setting.name, text.as_bytes(), format)?;
                     // A copy of all settings can be set again.
                     if text != known.value(shared) {
                         check_protection(setting.name, &text, shared.cluster().voters)?;
                     }
-                    // A format 1 node would take the whole value for invalid, and publish nothing.
-                    if setting.name == "notify-keyspace-events"
-                        && text.contains(['o', 'c', 'S', 'T', 'I', 'V'])
-                        && shared.store().format().lacks(Feature::EventClasses)
-                    {
-                        return Err("the classes 'o' and 'c' and subkey channels are not available while the cluster uses format 1; upgrade all nodes first".into());
-                    }
+                    format1::check_events(setting.name, &text, format)?;
                     if setting.name == "requirepass" {
                         self.cluster.push(shared.users.with_password(&text));
                     }
@@ -359,6 +350,6 @@ fn rewrite(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static>
 }
 
 fn reset_stat(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    session.shared.reset_stats();
+    session.shared.metrics.reset();
     Reply::Ok
 }

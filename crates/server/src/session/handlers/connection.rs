@@ -5,8 +5,8 @@ use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, bulk, parse_integer, refusal};
-use crate::server::CoreServer;
 use crate::session::Session;
+use crate::shared::CoreServer;
 
 const CONNECTION: Spec = Spec {
     categories: Categories::CONNECTION,

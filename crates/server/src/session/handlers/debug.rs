@@ -7,8 +7,8 @@ use resp::Protocol;
 
 use super::SessionCommand;
 use super::argument::{is, refusal, shown, word};
-use crate::server::CoreServer;
 use crate::session::{Asked, Session};
+use crate::shared::CoreServer;
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {

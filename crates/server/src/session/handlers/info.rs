@@ -13,8 +13,8 @@ use coordinator::cluster::Topology;
 
 use super::SessionCommand;
 use super::argument::is;
-use crate::server::{CoreServer, Shared};
 use crate::session::Session;
+use crate::shared::{CoreServer, Shared};
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {

@@ -4,9 +4,9 @@ use commands::{Flags, Reply, Spec, Traits};
 
 use super::argument::{is, word};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
-use crate::server::CoreServer;
 use crate::session::Session;
 use crate::settings::Number;
+use crate::shared::CoreServer;
 use crate::stats::CommandTotals;
 use crate::stats::latency::Event;
 
@@ -121,7 +121,7 @@ fn number(number: u64) -> Reply<'static> {
 
 /// Of a container, all subcommands are told.
 fn histogram(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    let calls = session.shared.totals().calls;
+    let calls = session.shared.metrics.totals().calls;
     let told = |name: &str| match args[2..] {
         [] => true,
         ref wanted => wanted.iter().any(|wanted| {

@@ -4,8 +4,8 @@ use commands::{Flags, KeyFlags, KeySpec, Reply, Spec};
 
 use super::argument::{is, word};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
-use crate::server::CoreServer;
 use crate::session::{Asked, Session};
+use crate::shared::CoreServer;
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
@@ -92,8 +92,8 @@ const SUBCOMMANDS: &[SessionCommand] = &[
 
 fn stats(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let shared = &session.shared;
-    let (used, peak) = shared.memory_used();
-    let startup = shared.memory_at_start();
+    let (used, peak) = shared.metrics.memory_used();
+    let startup = shared.metrics.memory_at_start();
     let data = used.saturating_sub(startup);
     let keys: usize = shared
         .store()
@@ -136,7 +136,7 @@ fn stats(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
 const MUCH_BYTES: u64 = 256 << 20;
 
 fn doctor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    let (used, peak) = session.shared.memory_used();
+    let (used, peak) = session.shared.metrics.memory_used();
     let resident = platform::Process::current()
         .resident_bytes()
         .unwrap_or(used);

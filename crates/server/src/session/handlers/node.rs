@@ -7,8 +7,8 @@ use commands::{Flags, Reply, Spec, Traits};
 use super::SessionCommand;
 use super::argument::bulk;
 use crate::messaging::monitors::Monitoring;
-use crate::server::CoreServer;
 use crate::session::Session;
+use crate::shared::CoreServer;
 
 pub(super) const COMMANDS: &[SessionCommand] = &[
     SessionCommand {
@@ -65,7 +65,10 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
 /// Its own call is not shown.
 fn monitor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     if session.monitoring.is_none() {
-        session.monitoring = Some(Monitoring::begin(&session.shared, session.client()));
+        session.monitoring = Some(Monitoring::begin(
+            &session.shared.monitors,
+            session.client(),
+        ));
     }
     session.awaits_events = true;
     session.broadcast(&coordinator::message::Message::Monitor)

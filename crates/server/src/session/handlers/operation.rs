@@ -4,8 +4,8 @@ use commands::{Categories, Flags, Reply, Spec, Traits};
 
 use super::argument::{is, refusal};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
-use crate::server::CoreServer;
 use crate::session::Session;
+use crate::shared::CoreServer;
 
 pub(super) const ADMINISTRATION: Spec = Spec {
     flags: Flags::ADMIN

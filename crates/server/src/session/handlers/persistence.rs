@@ -8,8 +8,8 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use super::SessionCommand;
 use super::argument::{SYNTAX, is, refusal};
-use crate::server::CoreServer;
 use crate::session::{Asked, Session};
+use crate::shared::CoreServer;
 
 const SAVING: Spec = Spec {
     arity: 1,

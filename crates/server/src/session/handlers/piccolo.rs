@@ -5,8 +5,8 @@ use commands::{Categories, Flags, Reply, Spec, Traits};
 use super::argument::{SYNTAX, is, refusal};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
 use crate::node::admin::AdminRequest;
-use crate::server::CoreServer;
 use crate::session::{Asked, Session};
+use crate::shared::CoreServer;
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,

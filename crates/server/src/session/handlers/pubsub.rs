@@ -257,7 +257,7 @@ fn exceeds_maxmemory(session: &Session, kind: Kind, names: &[&[u8]]) -> bool {
     let new = names.iter().filter(|name| !known.contains(**name));
     let added: usize = new.map(|name| subscription_bytes(name)).sum();
     let data = match shared.settings.text_of("maxmemory-policy").as_str() {
-        "noeviction" => shared.memory_used().0,
+        "noeviction" => shared.metrics.memory_used().0,
         _ => 0,
     };
     added > 0 && data + (shared.pubsub.memory_bytes() + added) as u64 > limit
@@ -278,7 +278,10 @@ fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'stati
         session.several.push(Reply::Push(words));
     }
     if names.iter().any(|name| may_get_events(kind, name)) && !session.is_on_sentinel_port() {
-        session.shared.follow_subscribers();
+        session
+            .shared
+            .key_events
+            .follow_subscribers(&session.shared.pubsub);
         session.awaits_events = true;
     }
     session.last_of_several()

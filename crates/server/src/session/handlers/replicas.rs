@@ -12,9 +12,9 @@ use runtime::{Copies, Core, Fsync};
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, parse_integer, refusal};
 use crate::clients::Client;
-use crate::connection::over;
-use crate::server::CoreServer;
+
 use crate::session::{Asked, Session};
+use crate::shared::CoreServer;
 
 const MODE: Spec = Spec {
     arity: 1,
@@ -178,7 +178,7 @@ impl ReplicaWait {
     /// Waits for the copies, the timeout or `CLIENT UNBLOCK`.
     pub(crate) async fn carry_out(self, core: &Core) -> Reply<'static> {
         let mut ended_by = None;
-        let over = async { ended_by = Some(over(&self.client, self.timeout).await) };
+        let over = async { ended_by = Some(self.client.wait_over(self.timeout).await) };
         let copies = self.goal.wait(core, over).await;
         match ended_by {
             Some(error @ Reply::Error(_)) => error,

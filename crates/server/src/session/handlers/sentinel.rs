@@ -7,9 +7,9 @@ use coordinator::sentinel::{Announcement, Health, Transport};
 
 use super::argument::{bulk, refusal, word};
 use super::{Run, SessionCommand, help_of, run_subcommand, specs_with};
-use crate::ports::sentinel::{observe, refer, refer_to_all};
-use crate::server::{CoreServer, Shared};
+
 use crate::session::{Asked, Session};
+use crate::shared::{CoreServer, Shared};
 
 const UNKNOWN_NAME: Reply<'static> = refusal("ERR No such master with that name");
 
@@ -145,10 +145,10 @@ impl SentinelLookup {
     /// Never an error: redis-py and redis-rb would raise it instead of asking the next node.
     pub(crate) async fn carry_out(self, server: &CoreServer) -> Reply<'static> {
         let shared = server.shared();
-        let master = refer(shared, server.core.store(), self.host, self.transport);
+        let master = shared.sentinel.refer(self.host, self.transport);
         match self.form {
             Form::Replicas => {
-                refer_to_all(shared, self.host).await;
+                shared.sentinel.refer_to_all(self.host).await;
                 list_replicas(shared, self.transport)
             }
             Form::Address => master.await.map_or(Reply::NullArray, |master| {
@@ -220,7 +220,7 @@ fn replicas(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
 }
 
 fn list_replicas(shared: &Shared, transport: Transport) -> Reply<'static> {
-    let discovery = observe(shared);
+    let discovery = shared.sentinel.observe();
     let master = discovery.master(transport).unwrap_or(discovery.own());
     let others = discovery.nodes().filter(|it| it.node != master.node);
     let described = others.filter_map(|it| {
@@ -251,7 +251,10 @@ fn sentinels(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'st
     if !is_known(session, args) {
         return UNKNOWN_NAME;
     }
-    let (discovery, transport) = (observe(&session.shared), session.client().transport());
+    let (discovery, transport) = (
+        session.shared.sentinel.observe(),
+        session.client().transport(),
+    );
     let others = discovery
         .nodes()
         .filter(|it| it.node != discovery.own().node);

@@ -4,8 +4,8 @@ use commands::{Flags, Reply, Spec, Traits};
 
 use super::argument::{bulk, parse_integer, refusal};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
-use crate::server::CoreServer;
 use crate::session::Session;
+use crate::shared::CoreServer;
 use crate::stats::slowlog::SlowCall;
 
 pub(super) const SUBCOMMAND: Spec = Spec {

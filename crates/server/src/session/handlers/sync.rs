@@ -4,9 +4,10 @@ use commands::{Flags, Reply, Role, Spec, Traits};
 
 use super::SessionCommand;
 use super::argument::{SYNTAX, is, refusal, shown};
-use crate::server::CoreServer;
+use crate::access::may_run;
 use crate::session::export::Export;
 use crate::session::{Asked, Session};
+use crate::shared::CoreServer;
 
 const REPLICATION: Spec = Spec {
     flags: Flags::ADMIN
@@ -110,10 +111,7 @@ fn sync(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
         return NO_REPLICAS;
     }
     // SYNC grants all keys, as in Redis, but no password hashes or settings.
-    let may_run = |args: &[&[u8]]| {
-        let spec = super::by_name(args[0]).and_then(|command| command.spec.check(args).ok());
-        spec.is_some_and(|spec| session.state.access.user().check(spec, args).is_ok())
-    };
+    let may_run = |args: &[&[u8]]| may_run(session.state.access.user(), &super::CATALOG, args);
     let export = Export {
         functions_only: options.functions_only,
         users: may_run(&[b"acl", b"list"]),

@@ -32,8 +32,9 @@ use base::{ClusterId, NodeId, Timestamp};
 use runtime::{Core, Fsync, Store};
 
 use crate::clients::Client;
-use crate::server::{ClusterFacts, Config, CoreServer, Links, NodeFacts, PeerFacts, Server};
 use crate::session::{Session, Step};
+use crate::shared::CoreServer;
+use crate::{ClusterFacts, Config, Links, NodeFacts, PeerFacts, Server};
 
 /// A node of which only the Redis side is there.
 struct Node {
@@ -122,7 +123,7 @@ impl Node {
             }),
         };
         let server = Server::new(config, facts, Arc::clone(&store), links);
-        let core = CoreServer::new(Core::new(0, store), &server, Vec::new());
+        let core = CoreServer::new(Core::new(0, store), server.shared());
         Node { server, core }
     }
 
@@ -167,7 +168,7 @@ impl Talk {
                 Step::Submit(_) | Step::Wait { .. } => panic!("there is no shard"),
                 // Here no other node is asked, and the answer is there at once.
                 Step::Ask(asked) => {
-                    let reply = at_once(self.core.ask(asked));
+                    let reply = at_once(asked.carry_out(&self.core));
                     self.session.answer_asked(&reply, taken, &mut output);
                 }
                 Step::Publish(publications) => {

@@ -4,8 +4,8 @@ use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Role, Spec, Traits};
 
 use super::SessionCommand;
 use super::argument::refusal;
-use crate::server::CoreServer;
 use crate::session::Session;
+use crate::shared::CoreServer;
 
 const TRANSACTION: Spec = Spec {
     arity: 1,

@@ -8,8 +8,8 @@ use commands::Reply;
 
 use super::list::{capabilities, flags, node_name};
 use crate::clients::Client;
-use crate::server::Shared;
 use crate::session::handlers::argument::{SYNTAX, is, parse_integer, refusal, shown};
+use crate::shared::Shared;
 
 /// The letters that `FLAGS` accepts. No client here has some of them.
 const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";

@@ -5,8 +5,8 @@ use std::fmt::Write;
 use commands::Reply;
 
 use crate::clients::Client;
-use crate::server::{CoreServer, Shared};
 use crate::session::Session;
+use crate::shared::{CoreServer, Shared};
 
 /// Some client libraries reject unknown fields here, so `node` is only in CLIENT LIST.
 pub(super) fn info(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {

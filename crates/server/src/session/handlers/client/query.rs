@@ -9,9 +9,9 @@ use runtime::Store;
 
 use super::filters::{Action, Filters};
 use super::list::{append_line, node_name, verbatim};
-use crate::server::{CoreServer, Shared};
 use crate::session::handlers::argument::{is, refusal};
 use crate::session::{Asked, Session};
+use crate::shared::{CoreServer, Shared};
 
 /// The limit of one node's lines.
 const LIST_BYTES: usize = 32 << 20;

@@ -1,44 +1,14 @@
 //! CLIENT TRACKING, TRACKINGINFO, CACHING and GETREDIR.
 
-use base::Feature;
 use commands::Reply;
 
-use crate::server::CoreServer;
+use crate::format1;
+use crate::messaging::tracking::{Tracked, TrackingOptions};
 use crate::session::Session;
 use crate::session::handlers::argument::{
     NOT_AN_INTEGER, SYNTAX, bulk, is, parse_integer, refusal, word,
 };
-
-/// How a session has its client told of changes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tracked {
-    /// The client that is told in its place; 0 for itself.
-    redirect: u64,
-    /// It is told of all keys with these prefixes; without any, of those that it reads.
-    prefixes: Option<Vec<Vec<u8>>>,
-    /// Only reads after `CLIENT CACHING YES` count, or all but those after `CLIENT CACHING NO`.
-    opt_in: bool,
-    opt_out: bool,
-    pub(crate) no_loop: bool,
-    /// CLIENT CACHING was called: it holds for the next command.
-    pub(crate) caching: bool,
-}
-
-impl Tracked {
-    pub(crate) fn prefixes(&self) -> Option<Vec<Vec<u8>>> {
-        self.prefixes.clone()
-    }
-
-    /// Whether `CLIENT CACHING` may say that word.
-    pub(crate) fn takes_caching(&self, word: &[u8]) -> bool {
-        self.opt_in && is(word, "yes") || self.opt_out && is(word, "no")
-    }
-
-    /// Whether the keys of the command at hand are to be noted.
-    pub(crate) fn notes(&self) -> bool {
-        self.prefixes.is_none() && (!self.opt_in || self.caching) && !(self.opt_out && self.caching)
-    }
-}
+use crate::shared::CoreServer;
 
 pub(super) fn tracking(
     session: &mut Session,
@@ -65,24 +35,15 @@ pub(super) fn tracking(
         session.track(None, None);
         return Reply::Ok;
     }
-    if let Some(refusal) = contradiction(&wanted, session.tracked.as_ref()) {
+    if let Some(refusal) = contradiction(&wanted, options(session)) {
         return refusal;
     }
-    let store = server.core.store();
-    if store.format().lacks(Feature::RemoteEvents)
-        && store.replica_statuses().len() < store.shards()
-    {
-        return refusal(
-            "ERR CLIENT TRACKING is not supported by this node: it lacks a replica of some shards and would miss \
-             their changes; upgrade all nodes, or use one with replicas of all shards, see PICCOLO STATUS",
-        );
+    if let Some(refusal) = format1::tracking_refusal(server.core.store()) {
+        return refusal;
     }
     if let (Some(new), Some(old)) = (
         &mut wanted.prefixes,
-        session
-            .tracked
-            .as_ref()
-            .and_then(|old| old.prefixes.as_ref()),
+        options(session).and_then(|old| old.prefixes.as_ref()),
     ) {
         new.extend_from_slice(old);
         new.dedup();
@@ -92,8 +53,12 @@ pub(super) fn tracking(
     Reply::Ok
 }
 
-fn parse(mut options: &[&[u8]]) -> Result<Tracked, Reply<'static>> {
-    let mut wanted = Tracked::default();
+fn options(session: &Session) -> Option<&TrackingOptions> {
+    session.tracked.as_ref().map(|tracked| &tracked.options)
+}
+
+fn parse(mut options: &[&[u8]]) -> Result<TrackingOptions, Reply<'static>> {
+    let mut wanted = TrackingOptions::default();
     let (mut broadcast, mut prefixes) = (false, Vec::new());
     loop {
         options = match options {
@@ -138,7 +103,7 @@ fn parse(mut options: &[&[u8]]) -> Result<Tracked, Reply<'static>> {
 }
 
 /// Why these options are refused, by themselves or beside those that hold.
-fn contradiction(new: &Tracked, old: Option<&Tracked>) -> Option<Reply<'static>> {
+fn contradiction(new: &TrackingOptions, old: Option<&TrackingOptions>) -> Option<Reply<'static>> {
     if old.is_some_and(|old| old.prefixes.is_some() != new.prefixes.is_some()) {
         return Some(refusal(
             "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it \
@@ -186,7 +151,10 @@ fn contradiction(new: &Tracked, old: Option<&Tracked>) -> Option<Reply<'static>>
 }
 
 pub(super) fn caching(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    let Some(tracked) = &mut session.tracked else {
+    let Some(Tracked {
+        options: tracked, ..
+    }) = &mut session.tracked
+    else {
         return refusal(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
         );
@@ -212,16 +180,11 @@ pub(super) fn caching(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> 
 
 /// -1 without tracking, 0 where nobody else is told.
 pub(super) fn get_redirect(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    Reply::Integer(
-        session
-            .tracked
-            .as_ref()
-            .map_or(-1, |tracked| tracked.redirect as i64),
-    )
+    Reply::Integer(options(session).map_or(-1, |tracked| tracked.redirect as i64))
 }
 
 pub(super) fn info(session: &mut Session, args: &[&[u8]], server: &CoreServer) -> Reply<'static> {
-    let tracked = session.tracked.clone();
+    let tracked = options(session).cloned();
     let mut flags = vec![if tracked.is_some() { "on" } else { "off" }];
     let tracked = tracked.unwrap_or_default();
     let set = [

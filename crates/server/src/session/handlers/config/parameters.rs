@@ -7,7 +7,7 @@ use resp::Limits;
 use runtime::Fsync;
 
 use crate::ports::open_files::allow_clients;
-use crate::server::Shared;
+use crate::shared::Shared;
 
 /// One setting.
 pub(crate) struct Parameter {

@@ -3,7 +3,7 @@
 use coordinator::cluster::Topology;
 
 use super::{Fields, Section, sections};
-use crate::server::Shared;
+use crate::shared::Shared;
 
 /// Appends the fields of a section.
 pub(super) fn write(section: &Section, shared: &Shared, topology: &Topology, fields: &mut Fields) {

@@ -5,10 +5,11 @@ use platform::Process;
 
 use super::super::redis_version;
 use super::Fields;
+use crate::lock::lock;
 use crate::messaging::pubsub::Kind;
 use crate::ports::placement::LOOK_EVERY;
-use crate::server::Shared;
 use crate::settings::Number;
+use crate::shared::Shared;
 
 /// What a node takes without any data, roughly. Beside little data it is most of what there is, and no sign that memory is
 /// fragmented.
@@ -54,10 +55,7 @@ pub(super) fn server(shared: &Shared, fields: &mut Fields) {
         fields.put("executable", executable.display());
     }
     fields.put("config_file", &facts.config_file);
-    fields.put(
-        "io_threads_active",
-        u8::from(shared.placement().active() > 1),
-    );
+    fields.put("io_threads_active", u8::from(shared.placement.active() > 1));
 }
 
 pub(super) fn clients(shared: &Shared, fields: &mut Fields) {
@@ -65,15 +63,15 @@ pub(super) fn clients(shared: &Shared, fields: &mut Fields) {
     fields.put("cluster_connections", 0);
     fields.put("maxclients", shared.max_clients());
     fields.put("blocked_clients", shared.clients.blocked());
-    fields.put("tracking_clients", shared.tracking.figures().clients);
+    fields.put("tracking_clients", shared.tracking.metrics().clients);
     let (keys, on_nokey) = crate::clients::blocking_keys::count(&shared.clients);
     fields.put("total_blocking_keys", keys);
     fields.put("total_blocking_keys_on_nokey", on_nokey);
 }
 
 pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
-    let (used, peak) = shared.memory_used();
-    let startup = shared.memory_at_start();
+    let (used, peak) = shared.metrics.memory_used();
+    let startup = shared.metrics.memory_at_start();
     let data = used.saturating_sub(startup);
     let resident = Process::current().resident_bytes();
     fields.put("used_memory", used);
@@ -201,8 +199,8 @@ pub(super) fn persistence(shared: &Shared, fields: &mut Fields) {
 }
 
 pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
-    let totals = shared.totals();
-    let [commands, input, output] = shared.rates();
+    let totals = shared.metrics.totals();
+    let [commands, input, output] = shared.metrics.rates();
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     fields.put("total_connections_received", totals.connections);
     fields.put("total_commands_processed", totals.commands);
@@ -232,13 +230,13 @@ pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
     fields.put("slave_expires_tracked_keys", 0);
     fields.put("active_defrag_hits", 0);
     fields.put("active_defrag_misses", 0);
-    let tracking = shared.tracking.figures();
+    let tracking = shared.tracking.metrics();
     fields.put("tracking_total_keys", tracking.keys);
     fields.put("tracking_total_items", tracking.items);
     fields.put("tracking_total_prefixes", tracking.prefixes);
     fields.put("unexpected_error_replies", 0);
     fields.put("total_error_replies", totals.errors.values().sum::<u64>());
-    let denied = shared.acl_log();
+    let denied = lock(&shared.acl_log);
     for (reason, name) in [
         ("auth", "auth"),
         ("command", "cmd"),
@@ -265,7 +263,7 @@ pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
 
 /// How often each command ran, and how long it took: a write until it was replicated and on disk.
 pub(super) fn command_stats(shared: &Shared, fields: &mut Fields) {
-    for (name, command) in shared.totals().calls {
+    for (name, command) in shared.metrics.totals().calls {
         let micros = command.nanos / 1000;
         let each = command.nanos as f64 / 1000.0 / command.calls.max(1) as f64;
         fields.put(
@@ -285,7 +283,7 @@ pub(super) fn latency_stats(shared: &Shared, fields: &mut Fields) {
     let percentiles = shared.settings.text_of("latency-tracking-info-percentiles");
     let percentiles = percentiles.split_whitespace();
     let percentiles: Vec<f64> = percentiles.filter_map(|word| word.parse().ok()).collect();
-    for (name, command) in shared.totals().calls {
+    for (name, command) in shared.metrics.totals().calls {
         // Calls from scripts have no latencies.
         if command.nanos == 0 {
             continue;
@@ -342,7 +340,7 @@ pub(super) fn cpu(_: &Shared, fields: &mut Fields) {
 pub(super) fn error_stats(shared: &Shared, fields: &mut Fields) {
     // Each core has counted its own selection of the codes that scripts make up.
     let mut errors = crate::stats::ErrorCounts::default();
-    for (prefix, count) in shared.totals().errors {
+    for (prefix, count) in shared.metrics.totals().errors {
         errors.add(&prefix, count);
     }
     for (prefix, count) in errors.by_code() {
@@ -391,7 +389,7 @@ pub(super) fn keyspace_of(shared: &Shared, fields: &mut Fields, counts: impl Fn(
 pub(super) fn piccolo(shared: &Shared, fields: &mut Fields) {
     let facts = &shared.facts;
     let store = shared.store();
-    let peers = shared.peers();
+    let peers = (shared.links.peers)();
     let alive = peers.iter().filter(|peer| peer.alive).count();
     let shards = store.shards();
     let led = store.statuses().iter().filter(|shard| shard.led).count();

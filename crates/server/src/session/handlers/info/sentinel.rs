@@ -4,8 +4,8 @@ use coordinator::sentinel::Transport;
 
 use super::super::redis_version;
 use super::{Fields, Section};
-use crate::ports::sentinel::observe;
-use crate::server::Shared;
+
+use crate::shared::Shared;
 
 pub(super) const SECTIONS: &[Section] = &[
     Section {
@@ -32,7 +32,7 @@ fn sentinel(shared: &Shared, fields: &mut Fields) {
         [Some(_), _] => Transport::Plain,
         [None, _] => Transport::Tls,
     };
-    let discovery = observe(shared);
+    let discovery = shared.sentinel.observe();
     let (master, status) = discovery
         .master(transport)
         .map_or((discovery.own(), "odown"), |master| (master, "ok"));

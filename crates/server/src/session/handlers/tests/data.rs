@@ -134,7 +134,7 @@ impl DataNode {
                         talk.session.answer(batch, taken, &mut output, &talk.core);
                     }
                     Step::Ask(asked) => {
-                        let reply = talk.core.ask(asked).await;
+                        let reply = asked.carry_out(&talk.core).await;
                         talk.session.answer_asked(&reply, taken, &mut output);
                     }
                     Step::Publish(publications) => {

@@ -236,11 +236,9 @@ fn replacing_a_value_is_published() {
     assert!(refusal.contains("uses format 1"), "{refusal}");
     let (shared, wanted) = (
         node.node.server.shared(),
-        crate::messaging::key_events::Wanted::parse(b"Kg$oc"),
+        crate::settings::events::Wanted::parse(b"Kg$oc"),
     );
-    shared
-        .key_events
-        .set_wanted(wanted.unwrap(), shared.store());
+    shared.key_events.set_wanted(wanted.unwrap());
     node.say(&mut listener, "SUBSCRIBE __keyspace@0__:k");
     for (lines, expected) in [
         ("SET k 1\nINCR k\nAPPEND k 1", "set incrby append"),

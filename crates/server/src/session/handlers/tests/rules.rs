@@ -7,7 +7,7 @@ use commands::permission::Denied;
 use coordinator::acl::{User, Users, setting_of};
 use keyspace::Settings;
 
-use crate::access::CATALOG;
+use crate::session::handlers::CATALOG;
 
 fn after(rules: &str) -> Result<String, String> {
     Ok(made_by(rules)?.root().describe_commands())

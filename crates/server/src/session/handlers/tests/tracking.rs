@@ -164,7 +164,7 @@ fn contradictions_are_refused() {
 #[test]
 fn who_is_gone_is_told_nothing_and_costs_nothing() {
     let (node, reader, mut writer) = tracking("BCAST");
-    let trackers = |node: &DataNode| node.node.server.shared().tracking.figures().clients;
+    let trackers = |node: &DataNode| node.node.server.shared().tracking.metrics().clients;
     assert_eq!(trackers(&node), 1);
     drop(reader);
     assert_eq!(trackers(&node), 0);
@@ -234,17 +234,17 @@ fn the_limit_of_tracked_keys_is_a_setting() {
 fn beyond_a_number_keys_go_that_nobody_waits_for() {
     let (node, mut reader, _) = tracking("");
     let shared = node.node.server.shared();
-    let forget = || shared.tracking.forget_beyond(2, &shared.clients, 1 << 20);
+    let forget = || shared.tracking.forget_beyond(2);
     node.say(&mut reader, "MGET a b c d e");
     forget();
     assert_eq!(
-        (shared.tracking.figures().keys, told(&reader).len()),
+        (shared.tracking.metrics().keys, told(&reader).len()),
         (5, 0)
     );
     wait_for_input(&reader);
     forget();
     forget();
-    assert_eq!(shared.tracking.figures().keys, 2);
+    assert_eq!(shared.tracking.metrics().keys, 2);
     assert_eq!(told(&reader).matches("invalidate").count(), 3);
 }
 
@@ -267,8 +267,6 @@ fn a_key_that_changes_during_a_forwarded_script_is_invalidated() {
     shared.tracking.record_changes(&reader.client, true);
     node.say(&mut writer, "SET a 1");
     let keys: &[&[u8]] = &[b"a", b"b"];
-    shared
-        .tracking
-        .note_late(&reader.client, Some(keys), &shared.clients, 1 << 20);
+    shared.tracking.note_late(&reader.client, Some(keys));
     assert_eq!(told(&reader), OF_A);
 }

@@ -1,0 +1,156 @@
+//! Admits connections to one core, and hands them on when another core is to serve them.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::{Connection, Moving};
+use crate::ports::port::Accepted;
+use crate::ports::stream::Stream;
+use crate::session::Session;
+use crate::shared::CoreServer;
+
+const DENIED: &[u8] = b"-DENIED Piccolo is in protected mode: it listens on a non-loopback address without a password, so it accepts \
+    only local clients. Set redis.password, or set redis.bind_host to 127.0.0.1.\r\n";
+
+/// The ways to the cores of a node.
+pub(crate) type Cores = Vec<UnboundedSender<Arrival>>;
+
+/// A connection that a core is to serve from now on.
+pub(crate) enum Arrival {
+    /// It was just accepted, as the connection of that number.
+    New(Accepted, usize, OwnedSemaphorePermit),
+    /// Another core served it before.
+    Moved(Box<Moving>),
+}
+
+/// See the module.
+pub(crate) struct Acceptor {
+    server: Rc<CoreServer>,
+    cores: Cores,
+    /// See [`Stream::handshake`].
+    handshake_turn: Semaphore,
+}
+
+impl Acceptor {
+    pub(crate) fn new(server: Rc<CoreServer>, cores: Cores) -> Rc<Acceptor> {
+        Rc::new(Acceptor {
+            server,
+            cores,
+            handshake_turn: Semaphore::new(1),
+        })
+    }
+
+    /// Serves a connection that was accepted, or sends its client the reason why not.
+    pub(crate) fn start(
+        self: &Rc<Self>,
+        accepted: Accepted,
+        number: usize,
+        permit: OwnedSemaphorePermit,
+    ) {
+        self.server.stats.note_connection();
+        let shared = self.server.shared();
+        let Accepted {
+            stream,
+            address,
+            local_address,
+            descriptor,
+        } = accepted;
+        let stream = match stream.attach() {
+            Ok(stream) => stream,
+            Err(error) => return tracing::debug!(%error, "cannot register a client's socket"),
+        };
+        let is_local =
+            address.ip().to_canonical().is_loopback() || address.ip() == local_address.ip();
+        if shared.config.protected && !is_local && !shared.needs_password() {
+            return self.refuse(stream, DENIED, permit);
+        }
+        let most = shared.max_clients();
+        let Some(client) =
+            shared
+                .clients
+                .add(address, local_address, descriptor, shared.now(), most)
+        else {
+            return self.refuse(stream, b"-ERR max number of clients reached\r\n", permit);
+        };
+        let mut session = Session::new(Arc::clone(shared), client, Arc::clone(&self.server.stats));
+        session.detect_origin();
+        session.detect_cluster_port();
+        if stream.is_encrypted() {
+            session.client().note_encrypted();
+            tokio::task::spawn_local(Rc::clone(self).serve_tls(stream, number, session));
+        } else {
+            self.serve(Connection::new(stream, number, session));
+        }
+    }
+
+    /// During its handshake, the client already counts against `maxclients` and can be killed.
+    async fn serve_tls(self: Rc<Self>, mut stream: Stream, number: usize, session: Session) {
+        let client = session.client();
+        tokio::select! {
+            biased;
+            () = client.killed() => {}
+            outcome = stream.handshake(&self.handshake_turn) => match outcome {
+                Ok(()) => return self.serve(Connection::new(stream, number, session)),
+                Err(error) => self.server.shared().audit.handshake_failed(client.address(), &error),
+            },
+        }
+        self.server.shared().clients.remove(client.id());
+    }
+
+    /// `permit` accounts for the open file. A TLS client may stall, so it must not hold one of the listener's.
+    fn refuse(
+        self: &Rc<Self>,
+        stream: Stream,
+        why: &'static [u8],
+        mut permit: OwnedSemaphorePermit,
+    ) {
+        self.server.stats.note_rejected();
+        if stream.is_encrypted() {
+            let Ok(own) = Arc::clone(&self.server.shared().tls_refusals).try_acquire_owned() else {
+                return;
+            };
+            permit = own;
+        }
+        let acceptor = Rc::clone(self);
+        tokio::task::spawn_local(async move {
+            if let Err(error) = stream.refuse(why, &acceptor.handshake_turn).await {
+                tracing::debug!(%error, "cannot send a refused client the reason");
+            }
+            drop(permit);
+        });
+    }
+
+    /// Serves a connection that another core served before.
+    pub(crate) fn take_over(self: &Rc<Self>, moving: Moving) {
+        let id = moving.session.client().id();
+        match moving.arrive(Arc::clone(&self.server.stats)) {
+            Ok(connection) => self.serve(connection),
+            Err(error) => {
+                tracing::warn!(client = id, %error, "lost a client while moving it to another thread");
+                self.server.shared().clients.remove(id);
+            }
+        }
+    }
+
+    fn serve(self: &Rc<Self>, connection: Connection) {
+        let acceptor = Rc::clone(self);
+        tokio::task::spawn_local(async move {
+            let id = connection.session.client().id();
+            let moved = match connection.serve(&acceptor.server).await {
+                None => false,
+                Some(moving) => {
+                    let target =
+                        &acceptor.cores[acceptor.server.shared().placement.core_of(moving.number)];
+                    // The other end goes only when the node stops.
+                    target.send(Arrival::Moved(Box::new(moving))).is_ok()
+                }
+            };
+            if !moved {
+                acceptor.server.shared().clients.remove(id);
+            }
+        });
+    }
+}

@@ -1,0 +1,123 @@
+//! Commands that others answer: other nodes, the replicas, or the owner of this node.
+
+use std::time::Duration;
+
+use base::Feature;
+use commands::Reply;
+use coordinator::cluster::FanOut;
+use coordinator::message::{self, ClientAction, Message};
+
+use super::export::Export;
+use super::handlers::{self, ClientsQuery, Configure, ReplicaWait, SentinelLookup, Shutdown};
+use super::transaction::PendingExec;
+use crate::messaging::pubsub::Query;
+use crate::node::admin::AdminRequest;
+use crate::shared::CoreServer;
+
+/// What a command asks others for.
+pub(crate) enum Asked {
+    /// The owner of the node.
+    Admin(AdminRequest),
+    /// The other nodes.
+    PubSub(Query),
+    /// The node that has the client.
+    Client(ClientAction, u64),
+    /// The other nodes, to list or kill their clients.
+    Clients(ClientsQuery),
+    /// The other nodes, to take this encoded message. The reply is `OK`.
+    Broadcast(Vec<u8>),
+    /// The shards without a replica here, for their events. Then comes the reply, or another request.
+    Events(Box<Result<Reply<'static>, Asked>>),
+    /// Whoever the commands of a transaction ask.
+    Exec(Box<PendingExec>),
+    /// All nodes.
+    Configure(Configure),
+    /// A replica of each shard. The connection streams the reply itself.
+    Export(Export),
+    /// The node that Sentinel discovery names.
+    Sentinel(SentinelLookup),
+    /// The shards that this node answers for on the cluster port.
+    FanOut(Box<FanOut>),
+    /// All nodes, for snapshots.
+    Save,
+    /// This node, to stop.
+    Shutdown(Shutdown),
+    /// The replicas, for their progress. The client is blocked meanwhile.
+    Replicas(ReplicaWait),
+    /// The threads of this node, to return their free memory.
+    Purge,
+    /// Nobody: it only waits.
+    Sleep(Duration),
+}
+
+impl Asked {
+    /// Has others find out, or do, what a command asks for.
+    pub(crate) async fn carry_out(self, server: &CoreServer) -> Reply<'static> {
+        let (core, shared) = (&server.core, server.shared());
+        match self {
+            Asked::Admin(request) => match administer(server, request).await {
+                Ok(text) => Reply::Bulk(text.into_bytes().into()),
+                Err(text) => Reply::error(text),
+            },
+            Asked::Export(_) => Reply::error("ERR SYNC needs a connection of its own"),
+            Asked::FanOut(_) => {
+                Reply::error("ERR this command needs a connection to the cluster port")
+            }
+            Asked::Configure(change) => {
+                // Or a change right after an election would close the connection that makes it.
+                if !shared.confirmations.is_in_touch() {
+                    Box::pin(shared.confirmations.confirm(core.store(), &shared.links)).await;
+                }
+                let reply = change.carry_out(server).await;
+                shared.departures.wait().await;
+                reply
+            }
+            Asked::Sentinel(lookup) => lookup.carry_out(server).await,
+            Asked::Save => handlers::save(core).await,
+            Asked::Shutdown(shutdown) => shutdown.carry_out(core).await,
+            Asked::Replicas(wait) => wait.carry_out(core).await,
+            Asked::Purge => {
+                core.store().purge_memory().await;
+                Reply::Ok
+            }
+            Asked::Sleep(time) => {
+                tokio::time::sleep(time).await;
+                Reply::Ok
+            }
+            Asked::PubSub(query) => shared.pubsub.find_out(query, core.store()).await,
+            Asked::Client(action, id) => {
+                let answers = core
+                    .store()
+                    .broadcast(&Message::Client(action, id).encode());
+                Reply::Integer(answers.await.contains(&message::encode_done(true)).into())
+            }
+            Asked::Clients(query) => query.carry_out(core.store()).await,
+            Asked::Broadcast(message) => {
+                core.store().broadcast(&message).await;
+                Reply::Ok
+            }
+            Asked::Events(then) => {
+                if let Some(subscribed) = core.store().subscribing() {
+                    subscribed.await;
+                }
+                match *then {
+                    Ok(reply) => reply,
+                    Err(asked) => Box::pin(asked.carry_out(server)).await,
+                }
+            }
+            Asked::Exec(exec) => Box::pin(exec.carry_out(server)).await,
+        }
+    }
+}
+
+async fn administer(server: &CoreServer, mut request: AdminRequest) -> Result<String, String> {
+    let store = server.core.store();
+    // Otherwise the request is refused.
+    if let AdminRequest::ShardResize { slot_bytes, .. } = &mut request
+        && store.shards() > 0
+        && store.format().has(Feature::Resize)
+    {
+        *slot_bytes = Box::pin(server.core.slot_sizes()).await?;
+    }
+    (server.shared().links.admin)(request).await
+}

@@ -1,0 +1,372 @@
+//! What the sessions of a node share, and what those of one core share. It connects the parts that the layers below define.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use base::{Clock, Timestamp};
+use coordinator::Pool;
+use coordinator::acl::{Catalog, Users};
+use coordinator::cluster::Scans;
+use resp::Limits;
+use runtime::{Core, Heard, Store, SystemClock};
+use tokio::sync::Semaphore;
+
+use crate::access::audit::Audit;
+use crate::access::log::AclLog;
+use crate::access::revoke::revoke;
+use crate::clients::blocked::Departures;
+use crate::clients::logins::Confirmations;
+use crate::clients::pause::Pause;
+use crate::clients::{Clients, memory};
+use crate::messaging::key_events::KeyEvents;
+use crate::messaging::monitors::Monitors;
+use crate::messaging::pubsub::{PubSub, Publications, Publisher};
+use crate::messaging::tracking::Tracking;
+use crate::node::loading::Loading;
+use crate::node::{ClusterFacts, Links, NodeFacts};
+use crate::ports::buffers::Buffers;
+use crate::ports::placement::Placement;
+use crate::ports::sentinel::Sentinel;
+use crate::settings::events::Wanted;
+use crate::settings::initial::InitialSettings;
+use crate::settings::node_passwords::PasswordSurvey;
+use crate::settings::{Number, Settings};
+use crate::stats::Stats;
+use crate::stats::latency::Latency;
+use crate::stats::metrics::Metrics;
+use crate::stats::slowlog::SlowLog;
+
+/// Whoever attacks must not fill the log as well.
+const ATTACK_LOGGED_EVERY_MS: u64 = 60_000;
+
+/// So many TLS clients at a time get a handshake only to learn why they are refused. Further ones are disconnected.
+const TLS_REFUSALS_MAX: usize = 8;
+
+/// The configuration of a server. It has no `Debug`, because it holds the password.
+#[derive(Clone)]
+pub struct Config {
+    /// The clients that may be connected at once.
+    pub max_clients: usize,
+    /// What clients must show, if anything.
+    pub password: Option<String>,
+    /// Whether clients from other machines are refused while there is no password.
+    pub protected: bool,
+    /// The most bytes of one command.
+    pub query_limit_bytes: usize,
+    /// The most bytes of replies that wait for a connection at once; it is hung up on beyond.
+    pub output_limit_bytes: usize,
+    /// The most bytes of published messages that wait for a connection; it is hung up on beyond.
+    pub pubsub_limit_bytes: usize,
+    /// The memory limit of the process, from which the budget of all clients follows; 0 if unknown.
+    pub process_bytes: usize,
+    /// Values for the cluster settings that have none yet.
+    pub initial_settings: InitialSettings,
+}
+
+/// What all sessions of a node share.
+pub(crate) struct Shared {
+    pub(crate) config: Config,
+    pub(crate) facts: NodeFacts,
+    pub(crate) links: Arc<Links>,
+    pub(crate) loading: Arc<Loading>,
+    store: Arc<Store>,
+    pub(crate) settings: Settings,
+    pub(crate) password_survey: PasswordSurvey,
+    pub(crate) clients: Arc<Clients>,
+    max_clients: AtomicUsize,
+    pub(crate) pause: Pause,
+    pub(crate) departures: Departures,
+    pub(crate) confirmations: Confirmations,
+    pub(crate) metrics: Metrics,
+    pub(crate) slowlog: SlowLog,
+    pub(crate) latency: Latency,
+    pub(crate) pubsub: Arc<PubSub>,
+    pub(crate) key_events: Arc<KeyEvents>,
+    pub(crate) monitors: Arc<Monitors>,
+    pub(crate) tracking: Arc<Tracking>,
+    catalog: &'static Catalog,
+    pub(crate) users: Users,
+    pub(crate) acl_log: Mutex<AclLog>,
+    pub(crate) audit: Audit,
+    /// When an attack was last logged, in milliseconds; 0 for never.
+    attack_logged: AtomicU64,
+    pub(crate) sentinel: Sentinel,
+    pub(crate) scans: Mutex<Scans>,
+    pub(crate) placement: Placement,
+    pub(crate) tls_refusals: Arc<Semaphore>,
+}
+
+/// What the sessions of one core share.
+pub(crate) struct CoreServer {
+    pub(crate) core: Rc<Core>,
+    pub(crate) buffers: Buffers,
+    pub(crate) stats: Arc<Stats>,
+    shared: Arc<Shared>,
+    pub(crate) pool: Pool,
+    publisher: Publisher,
+}
+
+impl Shared {
+    /// `catalog` has the commands that ACL rules can name.
+    pub(crate) fn new(
+        config: Config,
+        facts: NodeFacts,
+        store: Arc<Store>,
+        links: Links,
+        catalog: &'static Catalog,
+    ) -> Arc<Shared> {
+        let (links, loading) = (Arc::new(links), Arc::default());
+        let settings = Settings::new(config.password.as_deref());
+        let clients = Arc::new(Clients::of(facts.node_id));
+        let pubsub = Arc::new(PubSub::new(config.pubsub_limit_bytes));
+        let events = KeyEvents::new(&store);
+        let shared = Arc::new(Shared {
+            password_survey: PasswordSurvey::new(facts.node_name.clone(), &settings),
+            max_clients: AtomicUsize::new(config.max_clients),
+            pause: Pause::default(),
+            departures: Departures::default(),
+            confirmations: Confirmations::default(),
+            metrics: Metrics::new(&store, &clients.memory, facts.started),
+            slowlog: SlowLog::default(),
+            latency: Latency::default(),
+            monitors: Monitors::new(Arc::clone(&events), config.output_limit_bytes),
+            tracking: Tracking::new(
+                Arc::clone(&events),
+                Arc::clone(&clients),
+                config.pubsub_limit_bytes,
+            ),
+            key_events: events,
+            catalog,
+            users: Users::new(catalog),
+            acl_log: Mutex::default(),
+            audit: Audit::default(),
+            attack_logged: AtomicU64::new(0),
+            sentinel: Sentinel::new(&facts, &store, &links, &loading, &pubsub),
+            scans: Mutex::default(),
+            placement: Placement::new(store.cores()),
+            tls_refusals: Arc::new(Semaphore::new(TLS_REFUSALS_MAX)),
+            config,
+            facts,
+            links,
+            loading,
+            store,
+            settings,
+            clients,
+            pubsub,
+        });
+        shared.follow_store();
+        shared
+    }
+
+    /// Subscribes to the store's events and settings. Neither callback may keep the store alive.
+    fn follow_store(self: &Arc<Self>) {
+        let port = self.sentinel.cluster_port.clone();
+        let (monitors, tracking) = (Arc::clone(&self.monitors), Arc::clone(&self.tracking));
+        Arc::clone(&self.key_events).listen(
+            &self.store,
+            Arc::clone(&self.pubsub),
+            move || port.as_ref().map(|port| port.topology()),
+            move |call: &Heard<'_>| monitors.show_applied(call),
+            move |changes: &[Heard<'_>]| tracking.receive(changes),
+        );
+        let shared = Arc::downgrade(self);
+        self.store.set_settings_follower(move |newer| {
+            if let Some(shared) = shared.upgrade() {
+                shared.follow_settings(newer);
+            }
+        });
+    }
+
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        SystemClock.now()
+    }
+
+    /// The time to within some milliseconds, for little.
+    pub(crate) fn about_now(&self) -> Timestamp {
+        let now = platform::coarse_unix_time();
+        Timestamp::from_millis(now.as_secs() * 1000 + u64::from(now.subsec_millis()))
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterFacts {
+        (self.links.cluster)()
+    }
+
+    pub(crate) fn readiness(&self) -> Result<(), &'static str> {
+        if self.loading.is_on() {
+            return Err("the node is loading its data");
+        }
+        self.cluster().readiness?;
+        // The other nodes stay ready, so that a load balancer still lets SCRIPT KILL through.
+        if self.store.leads_busy_shard() {
+            return Err("the node is busy running a script");
+        }
+        match self.config.initial_settings.is_pending() {
+            true => Err("the node is storing its initial settings"),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn needs_password(&self) -> bool {
+        !self.users.default_user().is_open()
+    }
+
+    /// Has this node go by newer settings of the cluster.
+    fn follow_settings(&self, newer: &Arc<keyspace::Settings>) {
+        let Shared {
+            settings,
+            users,
+            clients,
+            departures,
+            ..
+        } = self;
+        let (overruled, inherited) = (settings.overrules_file(), settings.inherits_password());
+        settings.follow(newer);
+        if settings.inherits_password() && !inherited {
+            tracing::warn!(
+                "redis.password is not set on this node: clients need the cluster's password until it is removed \
+                 from all nodes"
+            );
+        }
+        let password = settings.password().map(|password| password.text());
+        if let Some(before) = users.follow(newer, password.as_deref()) {
+            revoke(
+                &before,
+                users,
+                self.catalog,
+                clients,
+                &self.pubsub,
+                departures,
+            );
+            if self.confirmations.note_change() {
+                for client in clients.list() {
+                    if self.confirmations.is_outdated(&client, users) {
+                        departures.close(clients, &client);
+                    }
+                }
+            }
+            if self.loading.is_on() {
+                // They were admitted by outdated credentials.
+                clients.list().iter().for_each(|client| client.kill());
+            }
+        }
+        if settings.overrules_file() && !overruled {
+            tracing::warn!(
+                "redis.password in this node's configuration is ignored: CONFIG SET requirepass overrides it \
+                 for the cluster"
+            );
+        }
+        let budget = settings.text_of("maxmemory-clients");
+        let maxmemory = usize::try_from(settings.number(Number::MaxMemory)).unwrap_or(0);
+        let limit = memory::limit_bytes(&budget, maxmemory, self.config.process_bytes);
+        clients.memory.set_limit(limit);
+        let wanted = Wanted::parse(settings.text_of("notify-keyspace-events").as_bytes());
+        self.key_events.set_wanted(wanted.unwrap_or_default());
+    }
+
+    /// A client speaks HTTP, as a web page may make a browser do that can reach this port.
+    pub(crate) fn note_attack(&self, address: SocketAddr) {
+        let now = self.now().millis().max(1);
+        let last = self.attack_logged.load(Ordering::Relaxed);
+        if now.saturating_sub(last) >= ATTACK_LOGGED_EVERY_MS || last > now {
+            self.attack_logged.store(now, Ordering::Relaxed);
+            tracing::warn!(
+                %address,
+                "possible attack: a client sent POST or Host: as a command, as a web page can make a \
+                 browser do (cross-protocol scripting); its connection was closed"
+            );
+        }
+    }
+
+    pub(crate) fn max_clients(&self) -> usize {
+        self.max_clients.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_max_clients(&self, most: usize) {
+        self.max_clients.store(most, Ordering::Relaxed);
+    }
+
+    /// Hangs up on clients that have said nothing for longer than the setting `timeout` allows, but for those that listen, watch or wait for a key.
+    pub(crate) fn end_idle(&self, now: Timestamp) {
+        let seconds = self.settings.number(Number::Timeout);
+        let Some(seconds) = u64::try_from(seconds).ok().filter(|seconds| *seconds > 0) else {
+            return;
+        };
+        for client in self.clients.list() {
+            let waits =
+                client.is_blocked() || client.monitors() || client.subscriptions() != [0; 3];
+            if now.since(client.active()).as_secs() > seconds && !waits {
+                client.kill();
+            }
+        }
+    }
+
+    /// Whether writes that add data are certain to be refused now. Only the leader of all shards can know that, unless even
+    /// an empty node is over the limit.
+    pub(crate) fn is_over_maxmemory(&self) -> bool {
+        let limit = self.settings.number(Number::MaxMemory).unsigned_abs();
+        // The peak spares a node that never was at the limit the locks of its keyspaces.
+        let peak = self.metrics.memory_peak.load(Ordering::Relaxed);
+        limit > 0
+            && peak.max(self.metrics.memory_at_start()) > limit
+            && self.metrics.memory_used().0 > limit
+            && self.settings.text_of("maxmemory-policy") == "noeviction"
+            && (self.metrics.memory_at_start() > limit
+                || self.store().statuses().iter().all(|shard| shard.led))
+    }
+
+    /// Enforces `tracking-table-max-keys`.
+    pub(crate) fn limit_tracked_keys(&self) {
+        if let Ok(most @ 1..) = usize::try_from(self.settings.number(Number::TrackingTableMaxKeys))
+        {
+            self.tracking.forget_beyond(most);
+        }
+    }
+
+    pub(crate) fn limits(&self, authenticated: bool) -> Limits {
+        if authenticated {
+            Limits {
+                query_bytes: self.config.query_limit_bytes,
+                ..Limits::default()
+            }
+        } else {
+            Limits::unauthenticated()
+        }
+    }
+}
+
+impl CoreServer {
+    pub(crate) fn new(core: Rc<Core>, shared: &Arc<Shared>) -> Rc<CoreServer> {
+        let stats = Arc::clone(&shared.metrics.cores[core.index()]);
+        Rc::new(CoreServer {
+            core,
+            buffers: Buffers::default(),
+            stats,
+            shared: Arc::clone(shared),
+
+            pool: Pool::default(),
+            publisher: Publisher::default(),
+        })
+    }
+
+    /// What all sessions of the node share.
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    /// Hands messages to all who listen, on all nodes; how many each has reached.
+    pub(crate) async fn publish(&self, publications: &Publications) -> Vec<i64> {
+        let (pubsub, store) = (&self.shared.pubsub, self.core.store());
+        self.publisher.publish(publications, pubsub, store).await
+    }
+
+    /// Whether another core is to serve the connection of that number.
+    pub(crate) fn is_moved(&self, number: usize) -> bool {
+        self.shared.placement.core_of(number) != self.core.index()
+    }
+}
