@@ -52,7 +52,7 @@ pub(crate) type Moving = Connection<Detached>;
 impl Moving {
     /// Belongs to the calling thread's core from now on, which counts with `stats`.
     fn arrive(mut self, stats: Arc<Stats>) -> io::Result<Connection> {
-        self.session.move_to(stats);
+        self.session.calls.stats = stats;
         Ok(Connection {
             stream: self.stream.attach()?,
             number: self.number,
@@ -243,7 +243,7 @@ impl Serving<'_, '_, '_> {
                         batch = rest;
                     }
                     session.finish(&mut output, server).await;
-                    if let Some(why) = session.closing {
+                    if let Some(why) = session.replies.closing {
                         return self.close_after(&output, why).await;
                     }
                     !self.input.is_empty()
@@ -270,11 +270,11 @@ impl Serving<'_, '_, '_> {
                         }
                         session.state.fence.raise_to_close();
                     }
-                    session.has_waited();
+                    session.calls.has_waited();
                     self.client.account.set_awaits_write(true);
                     (taken, output) = (Vec::new(), buffers.take());
                     session.answer(batch, &commands, &mut output, server);
-                    if let Some(why) = session.closing {
+                    if let Some(why) = session.replies.closing {
                         self.send(&output).await?;
                         return Ok(End::Closed(why));
                     }
@@ -295,7 +295,7 @@ impl Serving<'_, '_, '_> {
                         return Ok(End::Closed("the connection ended before the reply"));
                     };
                     session.answer_asked(&reply, &taken[from..], &mut output);
-                    if let Some(why) = session.closing {
+                    if let Some(why) = session.replies.closing {
                         self.send(&output).await?;
                         return Ok(End::Closed(why));
                     }
@@ -419,7 +419,7 @@ impl Serving<'_, '_, '_> {
             let blocked_in = session.block_in_last_command();
             let reply = self.block_on(answer, session).await?;
             drop(blocked_in);
-            session.has_waited();
+            session.calls.has_waited();
             return Ok(reply);
         }
         Ok(Some(answer.await).filter(|reply| !stops || *reply != Reply::Ok))

@@ -77,7 +77,7 @@ impl Acceptor {
         };
         let mut session = Session::new(Arc::clone(shared), client, Arc::clone(&self.server.stats));
         session.detect_origin();
-        session.detect_cluster_port();
+
         if stream.is_encrypted() {
             session.client().note_encrypted();
             tokio::task::spawn_local(Rc::clone(self).serve_tls(stream, number, session));

@@ -215,7 +215,7 @@ async fn serve(mut session: Session, login: Login, core: &CoreServer) {
         client.counters.output_bytes.add(output_bytes);
         let has_ended = output.is_err();
         if link
-            .unless_closed(link.outbox.send((output, session.keeps_replies)))
+            .unless_closed(link.outbox.send((output, session.replies.are_kept)))
             .await
             .is_err()
             || has_ended
@@ -314,7 +314,7 @@ async fn run(
             }
             Step::NeedsInput => input = &[],
             Step::Submit(mut batch) => {
-                session.keeps_replies |= batch.may_write();
+                session.replies.are_kept |= batch.may_write();
                 let mut is_rest = false;
                 loop {
                     if replies.len() + output.len() > limits.reply_bytes && is_rest {
@@ -336,13 +336,13 @@ async fn run(
             Step::Wait { mut batch, timeout } => {
                 let left = deadline.saturating_duration_since(Instant::now());
                 let timeout = timeout.map_or(left, |timeout| timeout.min(left));
-                session.keeps_replies = true;
+                session.replies.are_kept = true;
                 let _keys = link.client.blocking_keys.note(&batch);
                 let _blocked = link.client.block();
                 let over = link.client.wait_over(Some(timeout));
                 link.unless_closed(session.wait_for_keys(&mut batch, &core.core, over))
                     .await?;
-                session.has_waited();
+                session.calls.has_waited();
                 session.answer(batch, taken, &mut output, core);
             }
             Step::Ask(asked @ Asked::Replicas(_)) => {
@@ -350,7 +350,7 @@ async fn run(
                 let blocked_in = session.block_in_last_command();
                 let reply = link.unless_closed(Box::pin(asked.carry_out(core))).await?;
                 drop(blocked_in);
-                session.has_waited();
+                session.calls.has_waited();
                 session.answer_asked(&reply, taken, &mut output);
             }
             Step::Ask(asked) => {
@@ -369,11 +369,11 @@ async fn run(
             }
             Step::Close(_) => return Err(CallError::Closed),
         }
-        if session.closing.is_some() {
+        if session.replies.closing.is_some() {
             return Err(CallError::Closed);
         }
         if replies.len() + output.len() > limits.reply_bytes {
-            if !session.keeps_replies {
+            if !session.replies.are_kept {
                 return Err(CallError::TooLarge(limits.reply_bytes));
             }
             let (mut parser, mut args, refusal) = (Parser::new(), Vec::new(), too_large());

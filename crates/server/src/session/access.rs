@@ -108,7 +108,8 @@ impl Session {
 
     /// For `WAIT` and `WAITAOF`, whose arguments name no keys.
     pub(crate) fn block_in_last_command(&self) -> Option<BlockedIn<'_>> {
-        self.accepted
+        self.calls
+            .accepted
             .map(|spec| self.block_in(spec, &[spec.name.as_bytes()]))
     }
 

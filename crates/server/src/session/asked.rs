@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use base::Feature;
 use commands::Reply;
+use coordinator::LocalCall;
 use coordinator::cluster::FanOut;
 use coordinator::message::{self, ClientAction, Message};
 
 use super::export::Export;
 use super::handlers::{self, ClientsQuery, Configure, ReplicaWait, SentinelLookup, Shutdown};
 use super::transaction::PendingExec;
-use crate::messaging::pubsub::Query;
+use crate::messaging::pubsub::{Publications, Query};
 use crate::node::admin::AdminRequest;
 use crate::shared::CoreServer;
 
@@ -120,4 +121,40 @@ async fn administer(server: &CoreServer, mut request: AdminRequest) -> Result<St
         *slot_bytes = Box::pin(server.core.slot_sizes()).await?;
     }
     (server.shared().links.admin)(request).await
+}
+
+/// What the commands that were taken have left to be done.
+#[derive(Default)]
+pub(crate) struct Pending {
+    /// Set by a command that others are to answer; its own reply is not shown.
+    pub(super) asked: Option<Asked>,
+    /// Set by a command whose reply promises the events of all shards.
+    pub(super) awaits_events: bool,
+    /// Messages that wait to be published, before anything else is done.
+    pub(super) publications: Publications,
+    /// The commands of the connection in the EXEC that is in flight.
+    pub(super) calls: Vec<LocalCall>,
+    /// What [`Session::finish`](super::Session::finish) has to wait for: replies of other nodes within an EXEC, and the memory of a flush.
+    pub(super) exec: Option<Box<PendingExec>>,
+    pub(super) awaits_freeing: bool,
+}
+
+impl Pending {
+    /// Whether the reply of the current command has to wait for subscriptions to other nodes.
+    pub(super) fn must_await_events(&mut self, server: &CoreServer) -> bool {
+        std::mem::take(&mut self.awaits_events) && server.core.store().subscribing().is_some()
+    }
+
+    /// Hands out the messages that a command of a transaction published. The reply counts those whom they reached
+    /// on this node: what other nodes say would come too late.
+    pub(super) fn publish_at_once(&mut self, server: &CoreServer) -> Option<Reply<'static>> {
+        let publications = std::mem::take(&mut self.publications);
+        if publications.is_empty() {
+            return None;
+        }
+        let pubsub = &server.shared().pubsub;
+        Some(Reply::Integer(
+            pubsub.publish_unasked(&publications, server.core.store()),
+        ))
+    }
 }

@@ -7,8 +7,10 @@ use commands::Command;
 use coordinator::cluster::{Router, Routing, Topology};
 use runtime::SystemClock;
 
-use super::{Asked, Origin, Outcome, Session, Taking};
+use super::taking::{Outcome, Taking};
+use super::{Asked, Origin, Session};
 use crate::ports::cluster_port::ClusterPort;
+use crate::shared::Shared;
 use crate::stats::Counted;
 
 /// The state that only a session on the cluster port has.
@@ -20,6 +22,19 @@ pub(super) struct ClusterSession {
 }
 
 impl ClusterSession {
+    /// `None` unless `local_port` is the cluster port.
+    pub(super) fn on_port(shared: &Shared, local_port: u16) -> Option<Box<ClusterSession>> {
+        let port = shared.sentinel.cluster_port.clone()?;
+        let (version, topology) = (port.version(), port.topology());
+        (topology.own().port == local_port).then(|| {
+            Box::new(ClusterSession {
+                port,
+                version,
+                router: Router::new(topology),
+            })
+        })
+    }
+
     /// To be called before each round.
     pub(super) fn refresh(&mut self) {
         let version = self.port.version();
@@ -30,56 +45,46 @@ impl ClusterSession {
 }
 
 impl Session {
-    /// To be called before a connection's first command.
-    pub(crate) fn detect_cluster_port(&mut self) {
-        let Some(port) = self.shared.sentinel.cluster_port.clone() else {
-            return;
-        };
-        let (version, topology) = (port.version(), port.topology());
-        if topology.own().port == self.client.local_address().port() {
-            self.client.note_cluster_port();
-            // A Sentinel lookup from the same host was not this client's.
-            self.origin = Origin::ClusterPort;
-            self.cluster = Some(Box::new(ClusterSession {
-                port,
-                version,
-                router: Router::new(topology),
-            }));
-        }
-    }
-
+    #[inline]
     pub(crate) fn is_on_cluster_port(&self) -> bool {
-        self.cluster.is_some()
+        matches!(self.origin, Origin::ClusterPort(_))
     }
 
     /// The node's topology, brought up to date; `None` on the other ports.
     pub(crate) fn topology(&mut self) -> Option<Arc<Topology>> {
-        let cluster = self.cluster.as_mut()?;
+        let Origin::ClusterPort(cluster) = &mut self.origin else {
+            return None;
+        };
         drop(self.shared.sentinel.observe());
         cluster.refresh();
         Some(Arc::clone(&cluster.router.topology))
     }
+}
 
+impl Taking<'_> {
     /// Takes a data command, unless it runs as on the ordinary port.
     #[inline(never)]
     pub(super) fn take_on_cluster_port(
         &mut self,
+        session: &mut Session,
         command: &'static Command,
         counted: Counted,
         args: &[&[u8]],
-        taking: &mut Taking<'_>,
     ) -> Option<Outcome> {
-        let router = &mut self.cluster.as_mut()?.router;
-        match router.route(&self.state, command, args, || SystemClock.monotonic()) {
+        let Origin::ClusterPort(cluster) = &mut session.origin else {
+            return None;
+        };
+        let router = &mut cluster.router;
+        match router.route(&session.state, command, args, || SystemClock.monotonic()) {
             Routing::Execute => None,
             Routing::Moved(moved) => {
-                self.accepted = None;
-                self.count_rejected(&command.spec, args);
-                Some(self.refuse(moved, taking))
+                session.calls.accepted = None;
+                session.calls.count_rejected(&command.spec, args);
+                Some(self.refuse(session, moved))
             }
-            Routing::FanOut(call) if taking.round.settle() => {
-                taking.current = Some(counted);
-                Some(self.ask(Asked::FanOut(Box::new(call))))
+            Routing::FanOut(call) if self.round.settle() => {
+                self.current = Some(counted);
+                Some(session.defer(Asked::FanOut(Box::new(call))))
             }
             Routing::FanOut(_) => Some(Outcome::Later),
         }

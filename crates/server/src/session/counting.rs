@@ -1,21 +1,93 @@
-//! How the calls of a session come into the statistics.
+//! How the calls of a session come into the statistics, the slow log and `LATENCY`.
 
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use commands::{Reply, Spec};
+use base::Db;
+use commands::{Flags, Reply, Role, Spec};
+use resp::Parser;
 
-use super::{Outcome, Session, Taking};
-use crate::stats::Counted;
+use super::handlers::{self, called};
+use super::taking::{Outcome, Taking};
+use crate::clients::Client;
+use crate::settings::Number;
+use crate::shared::Shared;
+use crate::stats::slowlog::{SlowCall, shortened};
+use crate::stats::{Calls, Counted, Seen, Stats};
 
-impl Session {
-    /// The command at hand has come to that.
+/// The calls of one session that are not counted yet.
+pub(crate) struct CallStats {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    /// Those of the core that serves the client.
+    pub(crate) stats: Arc<Stats>,
+    /// The last command that the client was noted with, and its database.
+    noted: (&'static str, Db),
+    /// The record of the current command, if it was found fit to run.
+    pub(super) accepted: Option<&'static Spec>,
+    /// Whether it was answered with an error.
+    pub(super) failed: bool,
+    /// The queued data commands.
+    pub(super) queued: Calls,
+    /// When the session last began to take commands.
+    pub(super) began: Instant,
+    /// What was taken and has no reply yet, and where in the input that began.
+    unanswered: Calls,
+    pub(super) unanswered_from: usize,
+    /// The replies that those have got so far.
+    seen: Seen,
+}
+
+impl CallStats {
+    pub(super) fn new(shared: Arc<Shared>, client: Arc<Client>, stats: Arc<Stats>) -> CallStats {
+        CallStats {
+            shared,
+            client,
+            stats,
+            noted: ("", Db::default()),
+            accepted: None,
+            failed: false,
+            queued: Calls::default(),
+            began: Instant::now(),
+            unanswered: Calls::default(),
+            unanswered_from: 0,
+            seen: Seen::default(),
+        }
+    }
+
+    /// Shows the last command in `CLIENT LIST`.
+    #[inline]
+    pub(super) fn note_command(&mut self, name: &'static str, db: Db) {
+        if self.noted != (name, db) {
+            self.noted = (name, db);
+            self.client.note_command(name, db);
+        }
+    }
+
+    /// Counts an error reply of the current command.
+    #[inline(always)]
+    pub(super) fn note_if_error(&mut self, reply: &Reply<'_>) {
+        if let Reply::Error(text) = reply {
+            self.stats.note_error(text);
+            self.failed = true;
+        }
+    }
+
+    /// The next of the unanswered calls has got its reply.
+    #[inline]
+    pub(super) fn note_reply(&mut self, reply: &Reply<'_>) {
+        self.unanswered
+            .note_reply(&mut self.seen, reply, &self.stats);
+    }
+
+    /// The current command has come to that.
     #[inline(always)]
     pub(super) fn count(&mut self, outcome: Outcome, taking: &mut Taking<'_>) {
         let current = taking.current.take();
         match outcome {
             Outcome::Replied if current.is_some() => taking.replied.push(current, self.failed),
             Outcome::Replied | Outcome::Later => {}
-            Outcome::Gathered | Outcome::Asked | Outcome::Published => {
+            Outcome::Batched | Outcome::Asked | Outcome::Published => {
                 taking.unanswered_from.get_or_insert(taking.consumed);
                 match taking.inner.take() {
                     None => self.unanswered.push(current, false),
@@ -43,7 +115,7 @@ impl Session {
         taking.server.buffers.give_calls(replied);
     }
 
-    /// The command at hand has waited for a key. That was no work, and does not make it a slow one.
+    /// The current command has waited for a key. That was no work, and does not make it a slow one.
     pub(crate) fn has_waited(&mut self) {
         self.began = Instant::now();
     }
@@ -54,6 +126,7 @@ impl Session {
         self.stats.note_calls(&self.unanswered, took);
         self.client.counters.commands.add(self.unanswered.counted());
         self.unanswered.clear();
+        self.seen = Seen::default();
         if self.is_slow(took) {
             let from = self.unanswered_from.min(taken.len());
             self.note_slow_calls(&taken[from..], false, took);
@@ -72,19 +145,15 @@ impl Session {
 
     /// A command of the session has run within a transaction since then.
     pub(super) fn count_queued(&self, spec: &'static Spec, reply: &Reply<'_>, since: Instant) {
-        let failed = match reply {
-            Reply::Error(text) => {
-                self.stats.note_error(text);
-                true
-            }
-            _ => false,
-        };
+        if let Reply::Error(text) = reply {
+            self.stats.note_error(text);
+        }
         self.client.counters.commands.add(1);
         self.stats
-            .note_call(Counted::of(spec), failed, since.elapsed());
+            .note_call(Counted::of(spec), reply.is_error(), since.elapsed());
     }
 
-    /// The command at hand, one of the session, is counted by itself, as it may take longer than its share; and it may
+    /// The current command, one of the session, is counted by itself, as it may take longer than its share; and it may
     /// be about to tell how often those before it ran.
     #[cold]
     pub(super) fn begin_alone(&mut self, taking: &mut Taking<'_>) -> Instant {
@@ -106,6 +175,71 @@ impl Session {
         if let Some(command) = taking.current.take() {
             self.client.counters.commands.add(1);
             self.stats.note_call(command, self.failed, took);
+        }
+    }
+
+    /// Whether a call that took so long is to be looked at.
+    #[inline]
+    fn is_slow(&self, took: Duration) -> bool {
+        let settings = &self.shared.settings;
+        let slowlog = settings.number(Number::SlowlogLogSlowerThan);
+        let threshold = settings.number(Number::LatencyMonitorThreshold);
+        slowlog >= 0 && took.as_micros() >= slowlog as u128
+            || threshold > 0 && took.as_millis() >= threshold as u128
+    }
+
+    /// These commands took so long each. Those that are timed alone were noted when they ran, if they were answered at once.
+    #[cold]
+    fn note_slow_calls(&self, mut input: &[u8], at_once: bool, took: Duration) {
+        let limits = self.shared.limits(true);
+        let (mut parser, mut args) = (Parser::new(), Vec::new());
+        while let Ok(Some(length)) = parser.parse(input, &limits, &mut args) {
+            let is_alone = |spec: &Spec| {
+                let command = handlers::by_name(args[0]);
+                let runs_here =
+                    command.is_some_and(|command| (command.spec.on_data)(&args).is_none());
+                at_once && runs_here && !spec.flags.contains(Flags::FAST)
+            };
+            if !args.is_empty()
+                && let Some(spec) = called(&args)
+                && !is_alone(spec)
+            {
+                self.note_slow(&args, took);
+            }
+            input = &input[length..];
+        }
+    }
+
+    /// A call took so long.
+    #[cold]
+    fn note_slow(&self, args: &[&[u8]], took: Duration) {
+        let Some(spec) = called(args) else { return };
+        let shared = &self.shared;
+        let (settings, now) = (&shared.settings, shared.now());
+        let threshold = settings.number(Number::LatencyMonitorThreshold);
+        if threshold > 0 && took.as_millis() >= threshold as u128 {
+            let is_fast = spec.flags.contains(Flags::FAST);
+            let event = if is_fast { "fast-command" } else { "command" };
+            shared.latency.note(event, now, took);
+        }
+        let slower_than = settings.number(Number::SlowlogLogSlowerThan);
+        let most = settings.number(Number::SlowlogMaxLen);
+        let most = usize::try_from(most).unwrap_or(usize::MAX);
+        if slower_than >= 0
+            && took.as_micros() >= slower_than as u128
+            && most > 0
+            // Of a transaction it is not known how long each of its commands took.
+            && (!spec.flags.contains(Flags::SKIP_SLOWLOG) || spec.role == Role::Exec)
+        {
+            let call = SlowCall {
+                id: 0,
+                at: now,
+                took,
+                args: shortened(args),
+                address: self.client.address(),
+                client: self.client.described().name.clone(),
+            };
+            shared.slowlog.add(call, most);
         }
     }
 }

@@ -229,3 +229,10 @@ pub(crate) fn awaits_load(args: &[&[u8]]) -> bool {
         command.spec.has(Traits::AWAITS_LOAD) && !called.has(Traits::RUNS_WHILE_LOADING)
     })
 }
+
+/// The record that a call falls under, if it is one.
+pub(crate) fn called(args: &[&[u8]]) -> Option<&'static Spec> {
+    let data = commands::by_name(args[0]).map(|command| &command.spec);
+    let spec = data.or_else(|| by_name(args[0]).map(|command| &command.spec))?;
+    spec.check(args).ok()
+}

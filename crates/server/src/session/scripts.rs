@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 use commands::{Flags, ScriptEvent, ScriptObserver, Traced};
 
 use super::Session;
-use super::showing::called;
+use super::handlers::{CATALOG, called};
 use crate::clients::Client;
 use crate::lock::lock;
-use crate::session::handlers;
+
 use crate::shared::Shared;
 
 /// The declared keys of the scripts that a tracking client waits for; `None` if their reads are not to be tracked.
@@ -79,11 +79,11 @@ fn report(trace: &[u8], client: &Client, shared: &Shared) {
                 .show(&args, &"lua", db, Some(shared.store())),
             Traced::Command(name, counts) => {
                 client.counters.commands.add(counts.calls as usize);
-                let Some(name) = static_name(name) else {
+                let Some(spec) = CATALOG.by_name(name.as_bytes()) else {
                     continue;
                 };
                 let mut totals = totals();
-                let total = totals.commands.entry(name).or_default();
+                let total = totals.commands.entry(spec.name).or_default();
                 total.calls += counts.calls;
                 total.failed += counts.failed;
                 total.rejected += counts.rejected;
@@ -92,17 +92,5 @@ fn report(trace: &[u8], client: &Client, shared: &Shared) {
                 *totals().errors.entry(prefix.to_owned()).or_default() += count;
             }
         }
-    }
-}
-
-/// The same name from the command table; `name` is that of a command, or `command|subcommand`.
-fn static_name(name: &str) -> Option<&'static str> {
-    let mut words = name.split('|').map(str::as_bytes);
-    let first = words.next()?;
-    let data = commands::by_name(first).map(|command| &command.spec);
-    let spec = data.or_else(|| handlers::by_name(first).map(|command| &command.spec))?;
-    match words.next() {
-        Some(subcommand) => Some(spec.subcommand(subcommand)?.name),
-        None => Some(spec.name),
     }
 }

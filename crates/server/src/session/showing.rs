@@ -1,88 +1,21 @@
-//! What others see of a session's calls, and how a pause holds them up: SLOWLOG, LATENCY, MONITOR, CLIENT PAUSE.
+//! What others see of a session's calls, and how a pause holds them up: MONITOR, the audit log, ACL LOG, tracking, CLIENT PAUSE.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use commands::{Categories, Flags, Role, Spec, Traits};
 use coordinator::Batch;
-use resp::{Parser, Protocol};
+use resp::Protocol;
 
 use super::Session;
+use super::handlers::{self, called};
 use crate::access::log::{Context, Entry};
 use crate::clients::Client;
 use crate::clients::pause::Paused;
 use crate::lock::lock;
 use crate::messaging::tracking::{InvalidationBatch, Tracked, TrackingOptions};
-use crate::session::handlers::{self};
 use crate::settings::Number;
-use crate::stats::slowlog::{SlowCall, shortened};
 
 impl Session {
-    /// Whether a call that took so long is to be looked at.
-    #[inline]
-    pub(super) fn is_slow(&self, took: Duration) -> bool {
-        let settings = &self.shared.settings;
-        let slowlog = settings.number(Number::SlowlogLogSlowerThan);
-        let threshold = settings.number(Number::LatencyMonitorThreshold);
-        slowlog >= 0 && took.as_micros() >= slowlog as u128
-            || threshold > 0 && took.as_millis() >= threshold as u128
-    }
-
-    /// These commands took so long each. Those that are timed alone were noted when they ran, if they were answered at once.
-    #[cold]
-    pub(super) fn note_slow_calls(&self, mut input: &[u8], at_once: bool, took: Duration) {
-        let limits = self.shared.limits(true);
-        let (mut parser, mut args) = (Parser::new(), Vec::new());
-        while let Ok(Some(length)) = parser.parse(input, &limits, &mut args) {
-            let is_alone = |spec: &Spec| {
-                let command = handlers::by_name(args[0]);
-                let runs_here =
-                    command.is_some_and(|command| (command.spec.on_data)(&args).is_none());
-                at_once && runs_here && !spec.flags.contains(Flags::FAST)
-            };
-            if !args.is_empty()
-                && let Some(spec) = called(&args)
-                && !is_alone(spec)
-            {
-                self.note_slow(&args, took);
-            }
-            input = &input[length..];
-        }
-    }
-
-    /// A call took so long.
-    #[cold]
-    pub(super) fn note_slow(&self, args: &[&[u8]], took: Duration) {
-        let Some(spec) = called(args) else { return };
-        let shared = &self.shared;
-        let (settings, now) = (&shared.settings, shared.now());
-        let threshold = settings.number(Number::LatencyMonitorThreshold);
-        if threshold > 0 && took.as_millis() >= threshold as u128 {
-            let is_fast = spec.flags.contains(Flags::FAST);
-            let event = if is_fast { "fast-command" } else { "command" };
-            shared.latency.note(event, now, took);
-        }
-        let slower_than = settings.number(Number::SlowlogLogSlowerThan);
-        let most = settings.number(Number::SlowlogMaxLen);
-        let most = usize::try_from(most).unwrap_or(usize::MAX);
-        if slower_than >= 0
-            && took.as_micros() >= slower_than as u128
-            && most > 0
-            // Of a transaction it is not known how long each of its commands took.
-            && (!spec.flags.contains(Flags::SKIP_SLOWLOG) || spec.role == Role::Exec)
-        {
-            let call = SlowCall {
-                id: 0,
-                at: now,
-                took,
-                args: shortened(args),
-                address: self.client.address(),
-                client: self.client.described().name.clone(),
-            };
-            shared.slowlog.add(call, most);
-        }
-    }
-
     /// Shows a call to those who see all.
     #[cold]
     pub(super) fn show(&self, args: &[&[u8]]) {
@@ -223,9 +156,9 @@ impl Session {
             || self.monitoring.is_some()
             || self.tracked.is_some()
 // It is woken when the node is cut off.
-|| self.origin == super::Origin::Referred
+|| matches!(self.origin, super::Origin::Referred)
 // Another client may redirect what it is told.
-            || self.protocol == Protocol::Resp3
+            || self.replies.protocol == Protocol::Resp3
     }
 
     /// Whether the command has to wait.
@@ -255,11 +188,4 @@ impl Session {
             .filter_map(|shard| store.read_for_status(shard))
             .any(|keyspace| commands::declares_no_writes(&keyspace, spec.role, args))
     }
-}
-
-/// The record that a call falls under, if it is one.
-pub(super) fn called(args: &[&[u8]]) -> Option<&'static Spec> {
-    let data = commands::by_name(args[0]).map(|command| &command.spec);
-    let spec = data.or_else(|| handlers::by_name(args[0]).map(|command| &command.spec))?;
-    spec.check(args).ok()
 }

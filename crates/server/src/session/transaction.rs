@@ -6,7 +6,8 @@ use std::time::Instant;
 use commands::{Flags, Reply, Role, Spec, Traits};
 use coordinator::{LocalCall, Taken};
 
-use super::{Asked, Outcome, Session, Taking};
+use super::taking::{Outcome, Taking};
+use super::{Asked, Session};
 use crate::session::handlers::{self, Configure, selected};
 use crate::session::render::render;
 use crate::shared::CoreServer;
@@ -63,56 +64,7 @@ impl Session {
     /// Ends the transaction without running it.
     pub(crate) fn discard(&mut self) {
         self.state.discard();
-        self.queued.clear();
-    }
-
-    pub(super) fn queue_call(
-        &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        taking: &mut Taking<'_>,
-    ) -> Outcome {
-        if spec.has(Traits::OF_CLUSTER) || spec.flags.contains(Flags::NO_MULTI) {
-            return self.refuse(
-                Reply::error("ERR Command not allowed inside a transaction"),
-                taking,
-            );
-        }
-        if let Some(refusal) = self.refusal_to_queue(spec, args) {
-            return self.refuse(refusal, taking);
-        }
-        let selects = (spec.role == Role::Select)
-            .then(|| selected(args[1]).ok())
-            .flatten();
-        let taken = taking
-            .round
-            .queue_local(&mut self.state, spec, args, selects);
-        self.taken(taken, taking.output)
-    }
-
-    pub(super) fn exec(&mut self, taking: &mut Taking<'_>) -> Outcome {
-        let (mut taken, calls) = taking.round.exec(&mut self.state);
-        self.log_denial(true);
-        match (&mut taken, calls) {
-            (Taken::Later, _) => {}
-            (_, None) => self.queued.clear(),
-            (Taken::Reply(reply), Some(calls)) => {
-                let exec = self.run_calls(calls, Vec::new(), taking.server);
-                // It may have had CLIENT PAUSE.
-                taking.paused = self.shared.pause.state(|| self.shared.now());
-                if exec.asks_others() {
-                    return self.ask(Asked::Exec(Box::new(exec)));
-                }
-                *reply = exec.into_reply();
-            }
-            (Taken::Batched, Some(calls)) => {
-                taking.inner = Some(std::mem::take(&mut self.queued));
-                self.calls = calls;
-            }
-        }
-        let outcome = self.taken(taken, taking.output);
-        taking.output.append(&mut self.heard_after);
-        outcome
+        self.calls.queued.clear();
     }
 
     /// Puts the replies of the session's own commands among those of the shard.
@@ -141,7 +93,7 @@ impl Session {
             let command = handlers::by_name(args[0]);
             let mut reply =
                 command.map_or(Reply::Null, |command| (command.run)(self, &args, server));
-            match self.asked.take() {
+            match self.pending.asked.take() {
                 Some(Asked::Configure(change)) => changes.push(change),
                 Some(Asked::Purge) => server.core.store().begin_memory_purge(),
                 Some(
@@ -153,22 +105,28 @@ impl Session {
                 _ => {}
             }
             // The array has room for one reply to a command. Further confirmations of subscriptions follow it.
-            self.heard_after.append(&mut self.heard_before);
+            self.replies
+                .pushes_after
+                .append(&mut self.replies.pushes_before);
             if matches!(
                 spec.role,
                 Role::Subscribe | Role::SubscribePatterns | Role::Unsubscribe
             ) {
-                self.several.push(reply);
-                reply = self.several.remove(0);
+                self.replies.several.push(reply);
+                reply = self.replies.several.remove(0);
             }
-            for surplus in std::mem::take(&mut self.several) {
-                render(&surplus, self.protocol, &mut self.heard_after);
+            for surplus in std::mem::take(&mut self.replies.several) {
+                render(
+                    &surplus,
+                    self.replies.protocol,
+                    &mut self.replies.pushes_after,
+                );
             }
-            let reply = self.publish_at_once(server).unwrap_or(reply);
-            if self.must_await_events() {
+            let reply = self.pending.publish_at_once(server).unwrap_or(reply);
+            if self.pending.must_await_events(server) {
                 asks.push((all.len(), Asked::Events(Box::new(Ok(reply.clone())))));
             }
-            self.count_queued(spec, &reply, since);
+            self.calls.count_queued(spec, &reply, since);
             all.push(reply);
         }
         Configure::begin_all(changes, Arc::clone(&self.shared), &server.core);
@@ -181,5 +139,56 @@ impl Session {
             asks,
             is_silent: false,
         }
+    }
+}
+
+impl Taking<'_> {
+    pub(super) fn queue_call(
+        &mut self,
+        session: &mut Session,
+        spec: &'static Spec,
+        args: &[&[u8]],
+    ) -> Outcome {
+        if spec.has(Traits::OF_CLUSTER) || spec.flags.contains(Flags::NO_MULTI) {
+            return self.refuse(
+                session,
+                Reply::error("ERR Command not allowed inside a transaction"),
+            );
+        }
+        if let Some(refusal) = session.refusal_to_queue(spec, args) {
+            return self.refuse(session, refusal);
+        }
+        let selects = (spec.role == Role::Select)
+            .then(|| selected(args[1]).ok())
+            .flatten();
+        let taken = self
+            .round
+            .queue_local(&mut session.state, spec, args, selects);
+        session.taken(taken, self.output)
+    }
+
+    pub(super) fn exec(&mut self, session: &mut Session) -> Outcome {
+        let (mut taken, calls) = self.round.exec(&mut session.state);
+        session.log_denial(true);
+        match (&mut taken, calls) {
+            (Taken::Later, _) => {}
+            (_, None) => session.calls.queued.clear(),
+            (Taken::Reply(reply), Some(calls)) => {
+                let exec = session.run_calls(calls, Vec::new(), self.server);
+                // It may have had CLIENT PAUSE.
+                self.paused = session.shared.pause.state(|| session.shared.now());
+                if exec.asks_others() {
+                    return session.defer(Asked::Exec(Box::new(exec)));
+                }
+                *reply = exec.into_reply();
+            }
+            (Taken::Batched, Some(calls)) => {
+                self.inner = Some(std::mem::take(&mut session.calls.queued));
+                session.pending.calls = calls;
+            }
+        }
+        let outcome = session.taken(taken, self.output);
+        self.output.append(&mut session.replies.pushes_after);
+        outcome
     }
 }

@@ -6,7 +6,8 @@ use base::Db;
 use keyspace::{Keyspace, Located, Sought};
 use resp::{Limits, Parser, ProtocolError};
 
-use super::{Outcome, Session, Step, Taking};
+use super::taking::{Outcome, Taking};
+use super::{Session, Step};
 
 const COMMANDS: usize = Keyspace::PREFETCHED;
 
@@ -54,39 +55,41 @@ impl<'i> Window<'i> {
     }
 }
 
-impl Session {
+impl Taking<'_> {
     /// Takes commands until the input ends or the connection has something else to do.
-    pub(super) fn take_some(&mut self, input: &[u8], taking: &mut Taking<'_>) -> Step {
-        let limits = self.shared.limits(self.state.access.is_authenticated());
-        let flush_at = self.flush_at();
-        if taking.output.len() >= flush_at || taking.round.is_full() {
+    pub(super) fn take_some(&mut self, session: &mut Session, input: &[u8]) -> Step {
+        let limits = session
+            .shared
+            .limits(session.state.access.is_authenticated());
+        let flush_at = session.flush_at();
+        if self.output.len() >= flush_at || self.round.is_full() {
             return Step::Flush;
         }
-        let mut window = Window::new(taking.server.buffers.take_args());
+        let mut window = Window::new(self.server.buffers.take_args());
         let step = loop {
-            let rest = &input[taking.consumed..];
+            let rest = &input[self.consumed..];
             if rest.is_empty() {
                 break Step::NeedsInput;
             }
-            window.fill(&self.parser, rest, &limits);
+            window.fill(&session.parser, rest, &limits);
             if window.len == 0 {
-                match self.parser.parse(rest, &limits, &mut window.args) {
+                match session.parser.parse(rest, &limits, &mut window.args) {
                     Ok(None) => break Step::NeedsInput,
-                    Ok(Some(length)) if window.args.is_empty() => taking.consumed += length,
+                    Ok(Some(length)) if window.args.is_empty() => self.consumed += length,
                     Ok(Some(length)) => window.set_one(length),
                     Err(ProtocolError::InlineEscapes) => {
-                        if let Some(step) = self.take_escaped(rest, flush_at, taking) {
+                        if let Some(step) = self.take_escaped(session, rest, flush_at) {
                             break step;
                         }
                     }
-                    Err(error) => break self.protocol_error(&error, taking),
+                    Err(error) => break self.protocol_error(session, &error),
                 }
             }
-            if let Some(step) = self.take_window(&window, flush_at, taking) {
+            if let Some(step) = self.take_window(session, &window, flush_at) {
                 break step;
             }
         };
-        taking.server.buffers.give_args(window.args);
+        self.server.buffers.give_args(window.args);
         step
     }
 
@@ -94,17 +97,17 @@ impl Session {
     #[cold]
     fn take_escaped(
         &mut self,
+        session: &mut Session,
         input: &[u8],
         flush_at: usize,
-        taking: &mut Taking<'_>,
     ) -> Option<Step> {
         match resp::split_inline(input) {
             Ok((length, owned)) => {
                 let mut window = Window::new(owned.iter().map(Vec::as_slice).collect());
                 window.set_one(length);
-                self.take_window(&window, flush_at, taking)
+                self.take_window(session, &window, flush_at)
             }
-            Err(error) => Some(self.protocol_error(&error, taking)),
+            Err(error) => Some(self.protocol_error(session, &error)),
         }
     }
 
@@ -112,11 +115,11 @@ impl Session {
     #[inline(never)]
     fn take_window(
         &mut self,
+        session: &mut Session,
         window: &Window<'_>,
         flush_at: usize,
-        taking: &mut Taking<'_>,
     ) -> Option<Step> {
-        let was_authenticated = self.state.access.is_authenticated();
+        let was_authenticated = session.state.access.is_authenticated();
         let (mut located, mut may_prefetch) = (None, window.len > 1 && was_authenticated);
         for (at, (length, args)) in window.commands[..window.len].iter().enumerate() {
             let args = &window.args[args.clone()];
@@ -124,36 +127,38 @@ impl Session {
             // The shard prefetches the keys of writes.
             if may_prefetch
                 && command.is_some_and(|command| !command.handler.is_write())
-                && !self.in_transaction()
+                && !session.in_transaction()
             {
                 may_prefetch = false;
-                taking.round.peek(&self.state, |keyspace| {
+                self.round.peek(&session.state, |keyspace| {
                     let located = &mut located.insert([Located::NONE; COMMANDS])[at..window.len];
-                    keyspace.prefetch(located, |next| window.sought(at + next, self.state.db));
+                    keyspace.prefetch(located, |next| window.sought(at + next, session.state.db));
                 });
             }
             let _reuse = located.as_ref().map(|located| located[at].reuse());
-            let replied_bytes = taking.output.len();
-            let outcome = self.take_one(command, args, taking);
+            let replied_bytes = self.output.len();
+            let outcome = self.take_one(session, command, args);
             if outcome == Outcome::Later {
                 return Some(Step::Flush);
             }
-            taking.consumed += length;
-            taking.commands += 1;
-            if self.silent {
-                self.leave_out(outcome, replied_bytes, taking.output);
+            self.consumed += length;
+            self.commands += 1;
+            if session.replies.silent {
+                session.leave_out(outcome, replied_bytes, self.output);
             }
             if outcome == Outcome::Asked {
-                return Some(Step::Ask(self.asked.take().expect("the command has asked")));
+                return Some(Step::Ask(
+                    session.pending.asked.take().expect("the command has asked"),
+                ));
             }
-            if let Some(why) = self.closing {
+            if let Some(why) = session.replies.closing {
                 return Some(Step::Close(why));
             }
             // The rest of the window was parsed with the limits from before the authentication changed.
-            if was_authenticated != self.state.access.is_authenticated()
-                || taking.output.len() >= flush_at
-                || taking.round.is_full()
-                || outcome == Outcome::Published && self.publications.is_full()
+            if was_authenticated != session.state.access.is_authenticated()
+                || self.output.len() >= flush_at
+                || self.round.is_full()
+                || outcome == Outcome::Published && session.pending.publications.is_full()
             {
                 return Some(Step::Flush);
             }

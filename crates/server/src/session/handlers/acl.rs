@@ -230,8 +230,7 @@ fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     if let Err(refusal) = change.resolve(&session.shared.users) {
         return refusal;
     }
-    session.asked = Some(Asked::Configure(Configure::of_user(change)));
-    Reply::Ok
+    session.ask(Asked::Configure(Configure::of_user(change)))
 }
 
 fn delete(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
@@ -250,8 +249,7 @@ fn delete(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'stati
     }
     let changes = names.iter().map(|name| (setting_of(name), None));
     let change = Configure::of(changes.collect(), names.len().into());
-    session.asked = Some(Asked::Configure(change));
-    Reply::Ok
+    session.ask(Asked::Configure(change))
 }
 
 fn get(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {

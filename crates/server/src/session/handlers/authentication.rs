@@ -55,7 +55,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
 ];
 
 fn hello(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    let mut protocol = session.protocol;
+    let mut protocol = session.replies.protocol;
     let mut options = args.get(2..).unwrap_or_default();
     if let Some(version) = args.get(1) {
         protocol = match parse_integer(version) {
@@ -105,7 +105,7 @@ fn hello(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
     if let Some(name) = name {
         session.client().described().name = shown(name).into_owned();
     }
-    session.set_protocol(protocol);
+    session.replies.set_protocol(protocol);
     let version = match protocol {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,

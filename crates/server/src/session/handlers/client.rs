@@ -408,8 +408,7 @@ fn unblock(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'stat
             true => ClientAction::Unblock,
             false => ClientAction::EndWait,
         };
-        session.asked = Some(Asked::Client(what, id));
-        return Reply::Integer(0);
+        return session.ask(Asked::Client(what, id));
     }
     let client = clients.get(id);
     let was_blocked = client.is_some_and(|client| client.unblock(with_error));
@@ -447,9 +446,9 @@ fn change_pause(
 /// What this decides holds for its own reply as well.
 fn reply(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     match args[2] {
-        mode if is(mode, "on") => session.silence(Silence::None),
-        mode if is(mode, "off") => session.silence(Silence::All),
-        mode if is(mode, "skip") => session.silence(Silence::Next),
+        mode if is(mode, "on") => session.replies.set_silence(Silence::None),
+        mode if is(mode, "off") => session.replies.set_silence(Silence::All),
+        mode if is(mode, "skip") => session.replies.set_silence(Silence::Next),
         _ => return SYNTAX,
     }
     Reply::Ok

@@ -221,7 +221,7 @@ fn keys_in_slot(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     if topology.is_up() && !topology.answers_for(slot) {
         return limit.map_or(Reply::Integer(0), |_| Reply::Array(Vec::new()));
     }
-    session.asked = Some(Asked::FanOut(Box::new(FanOut::keys_in_slot(slot, limit))));
+    session.ask(Asked::FanOut(Box::new(FanOut::keys_in_slot(slot, limit))));
     // Only a transaction, which cannot wait, shows this reply.
     refusal("ERR Command not allowed inside a transaction")
 }

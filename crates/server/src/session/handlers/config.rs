@@ -286,8 +286,7 @@ fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     let names = pairs.iter().map(|[name, _]| shown(name));
     let names: Vec<_> = names.collect();
     tracing::info!(settings = names.join(" "), "a client is changing settings");
-    session.asked = Some(Asked::Configure(change));
-    Reply::Ok
+    session.ask(Asked::Configure(change))
 }
 
 impl Configure {

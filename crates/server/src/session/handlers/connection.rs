@@ -143,7 +143,7 @@ pub(crate) fn selected(arg: &[u8]) -> Result<Db, Reply<'static>> {
 }
 
 fn quit(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    session.closing = Some("the client quit");
+    session.replies.closing = Some("the client quit");
     Reply::Ok
 }
 

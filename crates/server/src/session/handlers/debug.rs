@@ -41,16 +41,16 @@ fn debug(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
             else {
                 return refusal("ERR the time to sleep must be between 0 and 3600 seconds");
             };
-            session.asked = Some(Asked::Sleep(Duration::from_secs_f64(seconds)));
-            Reply::Ok
+            session.ask(Asked::Sleep(Duration::from_secs_f64(seconds)))
         }
         [subcommand, kind] if is(subcommand, "protocol") => {
-            match (is(kind, "push"), session.protocol) {
+            match (is(kind, "push"), session.replies.protocol) {
                 (true, Protocol::Resp2) => refusal("ERR RESP2 is not supported by this command"),
                 (true, Protocol::Resp3) => {
                     let news = vec![word("server-cpu-usage"), Reply::Integer(42)];
                     // Despite its text, Redis 8.8 sends the reply first.
                     session
+                        .replies
                         .several
                         .push(word("Some real reply following the push reply"));
                     Reply::Push(news)

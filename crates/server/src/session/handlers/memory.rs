@@ -57,10 +57,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             ..SUBCOMMAND
         },
-        run: |session, _, _| {
-            session.asked = Some(Asked::Purge);
-            Reply::Ok
-        },
+        run: |session, _, _| session.ask(Asked::Purge),
     },
     SessionCommand {
         spec: Spec {

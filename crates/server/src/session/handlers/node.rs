@@ -70,7 +70,7 @@ fn monitor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static>
             session.client(),
         ));
     }
-    session.awaits_events = true;
+    session.pending.awaits_events = true;
     session.broadcast(&coordinator::message::Message::Monitor)
 }
 

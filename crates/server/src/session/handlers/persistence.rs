@@ -25,10 +25,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Takes a snapshot of every shard on all reachable nodes and syncs their logs. Blocks only the caller.",
             ..SAVING
         },
-        run: |session, _, _| {
-            session.asked = Some(Asked::Save);
-            Reply::Ok
-        },
+        run: |session, _, _| session.ask(Asked::Save),
     },
     SessionCommand {
         spec: Spec {
@@ -164,11 +161,10 @@ fn shutdown(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
         client = session.client().id(),
         "shutdown requested by a client"
     );
-    session.asked = Some(Asked::Shutdown(Shutdown {
+    session.ask(Asked::Shutdown(Shutdown {
         save: save > 0,
         force: force > 0,
-    }));
-    Reply::Ok
+    }))
 }
 
 impl Shutdown {

@@ -125,7 +125,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
-        run: |session, _, _| ask(session, AdminRequest::Status),
+        run: |session, _, _| session.ask(Asked::Admin(AdminRequest::Status)),
     },
     SessionCommand {
         spec: Spec {
@@ -140,12 +140,6 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     },
 ];
 
-/// The answer is that of the owner; this reply is not shown.
-fn ask(session: &mut Session, request: AdminRequest) -> Reply<'static> {
-    session.asked = Some(Asked::Admin(request));
-    Reply::Ok
-}
-
 fn node(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let request = match args[2] {
         word if is(word, "remove") => AdminRequest::NodeRemove,
@@ -154,7 +148,7 @@ fn node(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
         _ => return SYNTAX,
     };
     match name(args[3]) {
-        Ok(name) => ask(session, request(name)),
+        Ok(name) => session.ask(Asked::Admin(request(name))),
         Err(refusal) => refusal,
     }
 }
@@ -177,14 +171,14 @@ fn shard(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
         _ => Err(SYNTAX),
     };
     match request() {
-        Ok(request) => ask(session, request),
+        Ok(request) => session.ask(Asked::Admin(request)),
         Err(refusal) => refusal,
     }
 }
 
 fn replicas(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     match number(args[2]) {
-        Ok(count) => ask(session, AdminRequest::Replicas(count)),
+        Ok(count) => session.ask(Asked::Admin(AdminRequest::Replicas(count))),
         Err(_) => refusal("ERR invalid replication factor: expected an odd number from 1 to 7"),
     }
 }
@@ -201,7 +195,7 @@ fn resize(shards: &[u8], dry_run: bool) -> Result<AdminRequest, Reply<'static>> 
 fn verify(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let index = |arg: &&[u8]| std::str::from_utf8(arg).ok()?.parse().ok();
     match args[2..].iter().map(index).collect() {
-        Some(after) => ask(session, AdminRequest::Verify(after)),
+        Some(after) => session.ask(Asked::Admin(AdminRequest::Verify(after))),
         None => refusal("ERR a log index must be a non-negative integer"),
     }
 }

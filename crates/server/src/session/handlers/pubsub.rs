@@ -270,21 +270,21 @@ fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'stati
     }
     let [confirmation, _] = words(kind);
     // What comes from now on may be of the new ones, and then has to wait for their confirmation.
-    session.hear_before();
+    session.replies.take_pushes_first();
     for name in names {
         session.subscriptions.add(kind, name);
         let count = session.subscriptions.count(kind) as i64;
         let words = vec![confirmation.clone(), bulk(*name), Reply::Integer(count)];
-        session.several.push(Reply::Push(words));
+        session.replies.several.push(Reply::Push(words));
     }
     if names.iter().any(|name| may_get_events(kind, name)) && !session.is_on_sentinel_port() {
         session
             .shared
             .key_events
             .follow_subscribers(&session.shared.pubsub);
-        session.awaits_events = true;
+        session.pending.awaits_events = true;
     }
-    session.last_of_several()
+    session.replies.last_of_several()
 }
 
 fn unsubscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'static> {
@@ -296,7 +296,7 @@ fn unsubscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'sta
     let confirm = |session: &mut Session, name: Reply<'static>| {
         let count = session.subscriptions.count(kind) as i64;
         let words = vec![confirmation.clone(), name, Reply::Integer(count)];
-        session.several.push(Reply::Push(words));
+        session.replies.several.push(Reply::Push(words));
     };
     for name in &all {
         session.subscriptions.remove(kind, name);
@@ -306,8 +306,8 @@ fn unsubscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'sta
         confirm(session, Reply::Null);
     }
     // Messages of what ends here came before the word that it has ended.
-    session.hear_before();
-    session.last_of_several()
+    session.replies.take_pushes_first();
+    session.replies.last_of_several()
 }
 
 fn ask(session: &mut Session, query: Query) -> Reply<'static> {
@@ -315,8 +315,7 @@ fn ask(session: &mut Session, query: Query) -> Reply<'static> {
     if session.is_on_cluster_port() {
         return session.shared.pubsub.find_out_here(query);
     }
-    session.asked = Some(Asked::PubSub(query));
-    Reply::Null
+    session.ask(Asked::PubSub(query))
 }
 
 fn names(session: &mut Session, kind: Kind, args: &[&[u8]]) -> Reply<'static> {

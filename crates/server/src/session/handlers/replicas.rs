@@ -144,7 +144,7 @@ fn begin(session: &mut Session, wanted: Copies, on_disk: bool, millis: &[u8]) ->
         leader: on_disk && store.fsync() == Fsync::Always && is_sole_voter(),
         followers: if on_disk { 0 } else { voters / 2 },
     };
-    session.asked = Some(Asked::Replicas(ReplicaWait {
+    session.ask(Asked::Replicas(ReplicaWait {
         goal: Replication {
             shards,
             wanted,

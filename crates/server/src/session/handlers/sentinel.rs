@@ -133,12 +133,11 @@ pub(crate) struct SentinelLookup {
 
 fn look_up(session: &mut Session, form: Form) -> Reply<'static> {
     let client = session.client();
-    session.asked = Some(Asked::Sentinel(SentinelLookup {
+    session.ask(Asked::Sentinel(SentinelLookup {
         form,
         host: client.address().ip(),
         transport: client.transport(),
-    }));
-    Reply::Null
+    }))
 }
 
 impl SentinelLookup {

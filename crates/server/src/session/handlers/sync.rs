@@ -117,6 +117,5 @@ fn sync(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
         users: may_run(&[b"acl", b"list"]),
         settings: may_run(&[b"config", b"get", b"*"]),
     };
-    session.asked = Some(Asked::Export(export));
-    Reply::Ok
+    session.ask(Asked::Export(export))
 }

@@ -54,13 +54,12 @@ pub(super) fn kill(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Rep
         .only_id()
         .filter(|id| shared.clients.is_elsewhere(*id))
     {
-        session.asked = Some(Asked::Client(ClientAction::Kill, id));
-        return Reply::Integer(0);
+        return session.ask(Asked::Client(ClientAction::Kill, id));
     }
     let kills_caller = !filters.skips_caller && filters.pass(&caller, shared);
     let killed = kill_here(&filters, Some(caller.id()), shared) + u64::from(kills_caller);
     if kills_caller {
-        session.closing = Some("it was killed by its own command");
+        session.replies.closing = Some("it was killed by its own command");
     }
     let result = match args.len() {
         3 => Outcome::KilledByAddress(killed),
@@ -86,12 +85,11 @@ fn go_on(
     args: &[&[u8]],
     result: Outcome,
 ) -> Reply<'static> {
-    if !session.has_peers() || !filters.reaches_others(&session.shared) {
+    if !session.shared.store().has_peers() || !filters.reaches_others(&session.shared) {
         return result.into_reply();
     }
     let message = Message::Clients(args[1..].to_vec()).encode();
-    session.asked = Some(Asked::Clients(ClientsQuery { message, result }));
-    Reply::Null
+    session.ask(Asked::Clients(ClientsQuery { message, result }))
 }
 
 /// Answers [`Message::Clients`].

@@ -49,7 +49,7 @@ pub(super) fn tracking(
         new.dedup();
     }
     session.track(Some(wanted), redirect);
-    session.awaits_events = true;
+    session.pending.awaits_events = true;
     Reply::Ok
 }
 

@@ -1,17 +1,17 @@
-//! Sessions on the Sentinel port, and those of clients that found this node by Sentinel discovery.
+//! How a client came to this node, and what follows from that for its session.
 
 use base::Clock;
 use commands::{Reply, Role, Spec, Traits};
 use runtime::SystemClock;
 
 use super::Session;
+use super::cluster::ClusterSession;
 use crate::messaging::pubsub::Kind;
 
 /// Per connection on the Sentinel port, which needs no password.
 const SUBSCRIPTIONS_MAX: usize = 32;
 
 /// How a client came to this node.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     /// Without a connection.
     InProcess,
@@ -22,7 +22,7 @@ pub(super) enum Origin {
     /// To `redis.sentinel_port`.
     SentinelPort,
     /// To `redis.cluster_port`.
-    ClusterPort,
+    ClusterPort(Box<ClusterSession>),
 }
 
 impl Session {
@@ -49,11 +49,17 @@ impl Session {
         } else {
             self.origin = Origin::Direct;
         }
+        // A Sentinel lookup from the same host was not this client's.
+        if let Some(cluster) = ClusterSession::on_port(&self.shared, port) {
+            self.client.note_cluster_port();
+            self.origin = Origin::ClusterPort(cluster);
+        }
+        self.replies.has_socket = true;
     }
 
     /// The client has sent `ROLE`.
     pub(crate) fn note_role_check(&mut self) {
-        if self.origin == Origin::Direct
+        if matches!(self.origin, Origin::Direct)
             && self
                 .shared
                 .sentinel
@@ -67,14 +73,14 @@ impl Session {
 
     #[inline]
     pub(crate) fn is_on_sentinel_port(&self) -> bool {
-        self.origin == Origin::SentinelPort
+        matches!(self.origin, Origin::SentinelPort)
     }
 
     /// Whether the connection is to be closed at the end of its pipeline. One that only monitors the node or accepts stale
     /// reads stays.
     #[inline]
     pub(crate) fn must_rediscover(&self) -> bool {
-        self.origin == Origin::Referred
+        matches!(self.origin, Origin::Referred)
             && self.shared.sentinel.is_cut_off()
             && !self.state.read_only
             && (self.uses_cluster || !self.subscriptions.is_empty())
