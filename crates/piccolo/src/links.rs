@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use peer::{PeerState, Peers};
 use runtime::{AdminCommand, ClusterState, Helm};
-use server::{AdminRequest, ClusterFacts, Links, PeerFacts};
+use server::{ClusterFacts, Links, PeerFacts};
 
 use crate::security::Warnings;
 use crate::signals::Stop;
@@ -64,9 +64,9 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, warnings: Warnings, stop
         cluster: Box::new(cluster),
         admin: Box::new(move |request| {
             let (_, helm) = for_admin.get().expect("PICCOLO is refused while loading");
-            let warnings = (request == AdminRequest::Status).then(|| warnings.clone());
+            let warnings = (request == AdminCommand::Status).then(|| warnings.clone());
             let voters = helm.view().borrow().voters;
-            let answer = helm.ask(admin_command(request));
+            let answer = helm.ask(request);
             Box::pin(async move {
                 match warnings {
                     Some(warnings) => Ok(warnings.add_to(&answer.await?, voters)),
@@ -74,34 +74,5 @@ pub(crate) fn to(linked: &Arc<OnceLock<(Peers, Helm)>>, warnings: Warnings, stop
                 }
             })
         }),
-    }
-}
-
-fn admin_command(request: AdminRequest) -> AdminCommand {
-    match request {
-        AdminRequest::Verify(after) => AdminCommand::Verify(after),
-        AdminRequest::Status => AdminCommand::Status,
-        AdminRequest::NodeRemove(node) => AdminCommand::NodeRemove(node),
-        AdminRequest::NodeDrain(node) => AdminCommand::NodeDrain(node),
-        AdminRequest::NodeUndrain(node) => AdminCommand::NodeUndrain(node),
-        AdminRequest::Replicas(count) => AdminCommand::Replicas(count),
-        AdminRequest::ShardResize {
-            shards,
-            dry_run,
-            slot_bytes,
-        } => AdminCommand::Resize {
-            shards,
-            dry_run,
-            slot_bytes,
-        },
-        AdminRequest::ShardMove { shard, from, to } => AdminCommand::ShardMove {
-            shard: base::ShardId(shard),
-            from,
-            to,
-        },
-        AdminRequest::ShardLead { shard, node } => AdminCommand::ShardLead {
-            shard: base::ShardId(shard),
-            node,
-        },
     }
 }

@@ -1,15 +1,14 @@
 //! The node that this front end runs on, as its owner describes it.
 
-pub(crate) mod admin;
 pub(crate) mod loading;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::Pin;
 
 use base::{ClusterId, NodeId, Timestamp};
 use coordinator::sentinel::Endpoints;
-
-use admin::Admin;
+use runtime::AdminCommand;
 
 /// What `INFO` reports about the node and its peers.
 #[derive(Clone, Debug)]
@@ -72,6 +71,9 @@ pub struct ClusterFacts {
     pub readiness: Result<(), &'static str>,
 }
 
+/// The result of an admin request: JSON, or a refusal that starts with a word in capitals, such as `ERR`.
+pub type AdminAnswer = Pin<Box<dyn Future<Output = Result<String, String>> + Send>>;
+
 /// The ways from sessions to what the node's owner knows and does.
 pub struct Links {
     /// Returns the current peers.
@@ -79,7 +81,7 @@ pub struct Links {
     /// Returns the state of the cluster.
     pub cluster: Box<dyn Fn() -> ClusterFacts + Send + Sync>,
     /// Does what `PICCOLO` asks for.
-    pub admin: Admin,
+    pub admin: Box<dyn Fn(AdminCommand) -> AdminAnswer + Send + Sync>,
 }
 
 /// How a node presents itself to Sentinel clients.

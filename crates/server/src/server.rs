@@ -7,9 +7,8 @@ pub(crate) mod statistics;
 
 use std::sync::Arc;
 
-use runtime::Store;
+use runtime::{AdminCommand, Store};
 
-use crate::node::admin::AdminRequest;
 use crate::node::{Links, NodeFacts};
 use crate::session::handlers::CATALOG;
 use crate::shared::{Config, Shared};
@@ -67,7 +66,7 @@ impl Server {
         if self.shared.loading.is_on() {
             return None;
         }
-        (self.shared.links.admin)(AdminRequest::Status).await.ok()
+        (self.shared.links.admin)(AdminCommand::Status).await.ok()
     }
 
     /// Waits until the initial settings are stored, or the first attempt has failed, and the node knows whether it inherits a password.

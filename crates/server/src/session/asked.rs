@@ -7,18 +7,18 @@ use commands::Reply;
 use coordinator::LocalCall;
 use coordinator::cluster::FanOut;
 use coordinator::message::{self, ClientAction, Message};
+use runtime::AdminCommand;
 
 use super::export::Export;
 use super::handlers::{self, ClientsQuery, Configure, ReplicaWait, SentinelLookup, Shutdown};
 use super::transaction::PendingExec;
 use crate::messaging::pubsub::{Publications, Query};
-use crate::node::admin::AdminRequest;
 use crate::shared::CoreServer;
 
 /// What a command asks others for.
 pub(crate) enum Asked {
     /// The owner of the node.
-    Admin(AdminRequest),
+    Admin(AdminCommand),
     /// The other nodes.
     PubSub(Query),
     /// The node that has the client.
@@ -111,10 +111,10 @@ impl Asked {
     }
 }
 
-async fn administer(server: &CoreServer, mut request: AdminRequest) -> Result<String, String> {
+async fn administer(server: &CoreServer, mut request: AdminCommand) -> Result<String, String> {
     let store = server.core.store();
     // Otherwise the request is refused.
-    if let AdminRequest::ShardResize { slot_bytes, .. } = &mut request
+    if let AdminCommand::Resize { slot_bytes, .. } = &mut request
         && store.shards() > 0
         && store.format().has(Feature::Resize)
     {

@@ -1,10 +1,11 @@
 //! PICCOLO: what an administrator asks of the cluster. It is carried out by the owner of the node.
 
+use base::ShardId;
 use commands::{Categories, Flags, Reply, Spec, Traits};
+use runtime::AdminCommand;
 
 use super::argument::{SYNTAX, is, refusal};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
-use crate::node::admin::AdminRequest;
 use crate::session::{Asked, Session};
 use crate::shared::CoreServer;
 
@@ -125,7 +126,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
-        run: |session, _, _| session.ask(Asked::Admin(AdminRequest::Status)),
+        run: |session, _, _| session.ask(Asked::Admin(AdminCommand::Status)),
     },
     SessionCommand {
         spec: Spec {
@@ -142,9 +143,9 @@ const SUBCOMMANDS: &[SessionCommand] = &[
 
 fn node(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let request = match args[2] {
-        word if is(word, "remove") => AdminRequest::NodeRemove,
-        word if is(word, "drain") => AdminRequest::NodeDrain,
-        word if is(word, "undrain") => AdminRequest::NodeUndrain,
+        word if is(word, "remove") => AdminCommand::NodeRemove,
+        word if is(word, "drain") => AdminCommand::NodeDrain,
+        word if is(word, "undrain") => AdminCommand::NodeUndrain,
         _ => return SYNTAX,
     };
     match name(args[3]) {
@@ -155,13 +156,13 @@ fn node(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
 
 fn shard(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let request = || match args[2..] {
-        [word, shard, from, to] if is(word, "move") => Ok(AdminRequest::ShardMove {
-            shard: number(shard)?,
+        [word, shard, from, to] if is(word, "move") => Ok(AdminCommand::ShardMove {
+            shard: ShardId(number(shard)?),
             from: name(from)?,
             to: name(to)?,
         }),
-        [word, shard, node] if is(word, "lead") => Ok(AdminRequest::ShardLead {
-            shard: number(shard)?,
+        [word, shard, node] if is(word, "lead") => Ok(AdminCommand::ShardLead {
+            shard: ShardId(number(shard)?),
             node: name(node)?,
         }),
         [word, shards] if is(word, "resize") => resize(shards, false),
@@ -178,14 +179,14 @@ fn shard(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
 
 fn replicas(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     match number(args[2]) {
-        Ok(count) => session.ask(Asked::Admin(AdminRequest::Replicas(count))),
+        Ok(count) => session.ask(Asked::Admin(AdminCommand::Replicas(count))),
         Err(_) => refusal("ERR invalid replication factor: expected an odd number from 1 to 7"),
     }
 }
 
-fn resize(shards: &[u8], dry_run: bool) -> Result<AdminRequest, Reply<'static>> {
+fn resize(shards: &[u8], dry_run: bool) -> Result<AdminCommand, Reply<'static>> {
     let invalid = refusal("ERR invalid number of shards: expected a positive integer");
-    Ok(AdminRequest::ShardResize {
+    Ok(AdminCommand::Resize {
         shards: number(shards).map_err(|_| invalid)?,
         dry_run,
         slot_bytes: Vec::new(),
@@ -195,7 +196,7 @@ fn resize(shards: &[u8], dry_run: bool) -> Result<AdminRequest, Reply<'static>> 
 fn verify(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let index = |arg: &&[u8]| std::str::from_utf8(arg).ok()?.parse().ok();
     match args[2..].iter().map(index).collect() {
-        Some(after) => session.ask(Asked::Admin(AdminRequest::Verify(after))),
+        Some(after) => session.ask(Asked::Admin(AdminCommand::Verify(after))),
         None => refusal("ERR a log index must be a non-negative integer"),
     }
 }

@@ -42,11 +42,11 @@ fn wishes_reach_the_owner_in_their_place() {
         ("PICCOLO NODE UNDRAIN a", "NodeUndrain(\"a\")"),
         (
             "PICCOLO SHARD MOVE 7 a b",
-            "ShardMove { shard: 7, from: \"a\", to: \"b\" }",
+            "ShardMove { shard: ShardId(7), from: \"a\", to: \"b\" }",
         ),
         (
             "PICCOLO SHARD LEAD 7 a",
-            "ShardLead { shard: 7, node: \"a\" }",
+            "ShardLead { shard: ShardId(7), node: \"a\" }",
         ),
     ] {
         let replies = node.say(&mut talk, &format!("INCR a\n{line}\nINCR a"));
