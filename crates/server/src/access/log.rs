@@ -11,29 +11,14 @@ const LOOKED_AT: usize = 10;
 /// An object is kept up to this length: whoever is denied chooses it.
 const OBJECT_BYTES: usize = 1024;
 
-/// Where a call came from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Context {
-    TopLevel,
-    Multi,
-}
-
-impl Context {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Context::TopLevel => "toplevel",
-            Context::Multi => "multi",
-        }
-    }
-}
-
 /// One denial, or several that are alike.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) count: u64,
     /// `command`, `key`, `channel` or `auth`.
     pub(crate) reason: &'static str,
-    pub(crate) context: Context,
+    /// `toplevel` or `multi`.
+    pub(crate) context: &'static str,
     /// What was denied.
     pub(crate) object: Vec<u8>,
     pub(crate) user: String,
@@ -106,7 +91,7 @@ mod tests {
         Entry {
             count: 1,
             reason: "key",
-            context: Context::TopLevel,
+            context: "toplevel",
             object: object.into(),
             user: "bob".into(),
             id: 0,

@@ -35,7 +35,7 @@ use commands::{Flags, Reply, Role, Spec, Traits};
 use coordinator::acl::Catalog;
 
 use crate::session::Session;
-use crate::shared::{CoreServer, Shared};
+use crate::shared::Shared;
 
 pub(crate) use authentication::authenticate;
 pub(crate) use client::{ClientsQuery, answer_clients, line as client_line};
@@ -53,7 +53,7 @@ fn redis_version(shared: &Shared) -> &'static str {
 }
 
 /// What runs a command: a call that [`Spec::check`] has accepted.
-type Run = fn(&mut Session, &[&[u8]], &CoreServer) -> Reply<'static>;
+type Run = fn(&mut Session, &[&[u8]]) -> Reply<'static>;
 
 /// A command, or a subcommand, that the session answers itself. Adding one touches the file of its
 /// subject alone.
@@ -167,7 +167,6 @@ fn run_subcommand(
     subcommands: &[SessionCommand],
     session: &mut Session,
     args: &[&[u8]],
-    server: &CoreServer,
 ) -> Reply<'static> {
     let named = |command: &&SessionCommand| {
         let (_, name) = command.spec.name.split_once('|').unwrap_or_default();
@@ -177,8 +176,20 @@ fn run_subcommand(
         .iter()
         .find(named)
         .expect("`Spec::check` lets no other subcommand pass");
-    (command.run)(session, args, server)
+    (command.run)(session, args)
 }
+
+/// What most commands for administrators have in common.
+const ADMINISTRATION: Spec = Spec {
+    flags: Flags::ADMIN
+        .with(Flags::NOSCRIPT)
+        .with(Flags::LOADING)
+        .with(Flags::STALE),
+    group: "server",
+    since: "1.0.0",
+    complexity: "O(1)",
+    ..Spec::EMPTY
+};
 
 /// What most containers have in common.
 const CONTAINER: Spec = Spec {
@@ -208,7 +219,7 @@ const fn help_of(name: &'static str, group: &'static str) -> SessionCommand {
 }
 
 /// `HELP` of any container: its subcommands with their arguments and what they do.
-fn help(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn help(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     static LINES: LazyLock<BTreeMap<&str, Vec<String>>> = LazyLock::new(|| {
         let containers = all().filter(|command| !command.spec.subcommands.is_empty());
         containers

@@ -8,7 +8,7 @@ use resp::Protocol;
 
 use super::Session;
 use super::handlers::{self, called};
-use crate::access::log::{Context, Entry};
+use crate::access::log::Entry;
 use crate::clients::Client;
 use crate::clients::pause::Paused;
 use crate::lock::lock;
@@ -61,11 +61,7 @@ impl Session {
         let entry = Entry {
             count: 1,
             reason,
-            context: if in_multi {
-                Context::Multi
-            } else {
-                Context::TopLevel
-            },
+            context: if in_multi { "multi" } else { "toplevel" },
             object: object.to_vec(),
             user: user.to_owned(),
             id: 0,

@@ -294,7 +294,7 @@ impl Taking<'_> {
             Role::Multi => self.round.multi(&mut session.state),
             Role::Watch => self.round.watch(&mut session.state, args),
             _ if self.round.has_batch() && spec.has(Traits::INDEPENDENT) => {
-                self.round.reply((command.run)(session, args, self.server))
+                self.round.reply((command.run)(session, args))
             }
             _ if self.round.settle() => return self.run(session, command, spec, args),
             _ => Taken::Later,
@@ -316,7 +316,7 @@ impl Taking<'_> {
         // At once, as it may be about to list clients.
         session.calls.note_command(spec.name, session.state.db);
         session.note_state();
-        let reply = (command.run)(session, args, self.server);
+        let reply = (command.run)(session, args);
         session.client.note_input(0);
         if session.pending.must_await_events(self.server) {
             let then = session.pending.asked.take().map_or(Ok(reply), Err);

@@ -91,8 +91,7 @@ impl Session {
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             let since = Instant::now();
             let command = handlers::by_name(args[0]);
-            let mut reply =
-                command.map_or(Reply::Null, |command| (command.run)(self, &args, server));
+            let mut reply = command.map_or(Reply::Null, |command| (command.run)(self, &args));
             match self.pending.asked.take() {
                 Some(Asked::Configure(change)) => changes.push(change),
                 Some(Asked::Purge) => server.core.store().begin_memory_purge(),

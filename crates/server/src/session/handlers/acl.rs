@@ -9,25 +9,19 @@ use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 use coordinator::acl::{DEFAULT, Selector, User, setting_of};
 use coordinator::settings::UserChange;
 
-use super::argument::{NOT_AN_INTEGER, bulk, is, parse_integer, refusal, shown, word};
+use super::argument::{NOT_AN_INTEGER, bulk, is, map, number, parse_integer, refusal, shown, word};
 use super::config::Configure;
-use super::{CATALOG, CONTAINER, SessionCommand, help_of, run_subcommand, specs};
+use super::{ADMINISTRATION, CATALOG, CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::access::log::Entry;
 use crate::format1;
 use crate::lock::lock;
 use crate::session::{Asked, Session};
-use crate::shared::CoreServer;
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
-    flags: Flags::ADMIN
-        .with(Flags::NOSCRIPT)
-        .with(Flags::LOADING)
-        .with(Flags::STALE),
-    group: "server",
     since: "6.0.0",
     complexity: "O(N), N being the number of users",
-    ..Spec::EMPTY
+    ..ADMINISTRATION
 };
 
 /// Subcommands that are for everybody.
@@ -46,7 +40,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         traits: Traits::AWAITS_LOAD,
         ..CONTAINER
     },
-    run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+    run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
 }];
 
 const SUBCOMMANDS: &[SessionCommand] = &[
@@ -112,7 +106,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
-        run: |session, _, _| {
+        run: |session, _| {
             let users = session.shared.users.all();
             let line = |user: &User| {
                 let name = user.name().as_bytes();
@@ -127,7 +121,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Not supported: users are stored in the cluster, not in a file.",
             ..SUBCOMMAND
         },
-        run: |_, _, _| NO_FILE,
+        run: |_, _| NO_FILE,
     },
     SessionCommand {
         spec: Spec {
@@ -146,7 +140,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Not supported: users are stored in the cluster, not in a file.",
             ..SUBCOMMAND
         },
-        run: |_, _, _| NO_FILE,
+        run: |_, _| NO_FILE,
     },
     SessionCommand {
         spec: Spec {
@@ -166,7 +160,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
-        run: |session, _, _| {
+        run: |session, _| {
             let users = session.shared.users.all();
             Reply::Array(users.iter().map(|user| bulk(user.name())).collect())
         },
@@ -177,7 +171,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Returns the user of this connection.",
             ..OPEN
         },
-        run: |session, _, _| bulk(session.state.access.user().name()),
+        run: |session, _| bulk(session.state.access.user().name()),
     },
 ];
 
@@ -185,7 +179,7 @@ const NO_FILE: Reply<'static> = refusal(
     "ERR there is no ACL file: users are stored in the cluster, and ACL SETUSER changes them on all nodes",
 );
 
-fn categories(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn categories(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match args[2..] {
         [] => Reply::Array(Categories::ALL.names().map(word).collect()),
         [name] => match Categories::by_name(name) {
@@ -212,7 +206,7 @@ fn user_name(name: &[u8]) -> Result<&str, Reply<'static>> {
     }
 }
 
-fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn set(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let name = match user_name(args[2]) {
         Ok(name) => name,
         Err(refusal) => return refusal,
@@ -233,7 +227,7 @@ fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     session.ask(Asked::Configure(Configure::of_user(change)))
 }
 
-fn delete(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn delete(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     if args[2..].contains(&DEFAULT.as_bytes()) {
         return refusal("ERR The 'default' user cannot be removed");
     }
@@ -252,37 +246,37 @@ fn delete(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'stati
     session.ask(Asked::Configure(change))
 }
 
-fn get(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn get(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let name = std::str::from_utf8(args[2]).unwrap_or_default();
     let Some(user) = session.shared.users.get(name) else {
         return Reply::Null;
     };
     let mut fields = vec![
         (
-            word("flags"),
+            "flags",
             Reply::Set(user.flags().into_iter().map(word).collect()),
         ),
         (
-            word("passwords"),
+            "passwords",
             Reply::Array(user.passwords().map(bulk).collect()),
         ),
     ];
     fields.extend(selector(user.root()));
     let others = user.others().iter();
-    let others = others.map(|other| Reply::Map(selector(other).into()));
-    fields.push((word("selectors"), Reply::Array(others.collect())));
-    Reply::Map(fields)
+    let others = others.map(|other| map(selector(other).into()));
+    fields.push(("selectors", Reply::Array(others.collect())));
+    map(fields)
 }
 
-fn selector(selector: &Selector) -> [(Reply<'static>, Reply<'static>); 3] {
+fn selector(selector: &Selector) -> [(&'static str, Reply<'static>); 3] {
     [
-        (word("commands"), bulk(selector.describe_commands())),
-        (word("keys"), bulk(selector.describe_keys())),
-        (word("channels"), bulk(selector.describe_channels())),
+        ("commands", bulk(selector.describe_commands())),
+        ("keys", bulk(selector.describe_keys())),
+        ("channels", bulk(selector.describe_channels())),
     ]
 }
 
-fn dry_run(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn dry_run(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let name = std::str::from_utf8(args[2]).unwrap_or_default();
     let Some(user) = session.shared.users.get(name) else {
         return Reply::error(format_args!("ERR User '{}' not found", shown(args[2])));
@@ -312,7 +306,7 @@ fn dry_run(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'stat
 const MOST_BITS: i64 = 4096;
 const BITS: i64 = 256;
 
-fn generate_password(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn generate_password(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let bits = match args[2..] {
         [] => BITS,
         [bits] => match parse_integer(bits) {
@@ -339,7 +333,7 @@ fn generate_password(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'
     bulk(digits.collect::<Vec<u8>>())
 }
 
-fn log(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn log(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let count = match args[2..] {
         [] => 10,
         [word] if is(word, "reset") => {
@@ -356,23 +350,17 @@ fn log(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     let entries = lock(&session.shared.acl_log).newest(count).into_iter();
     let told = |entry: Entry| {
         let age = now.since(entry.at).as_secs_f64();
-        Reply::Map(vec![
-            (word("count"), Reply::Integer(entry.count as i64)),
-            (word("reason"), word(entry.reason)),
-            (word("context"), word(entry.context.name())),
-            (word("object"), bulk(entry.object)),
-            (word("username"), bulk(entry.user)),
-            (word("age-seconds"), Reply::Double(age)),
-            (word("client-info"), bulk(entry.client)),
-            (word("entry-id"), Reply::Integer(entry.id as i64)),
-            (
-                word("timestamp-created"),
-                Reply::Integer(entry.created_at.millis() as i64),
-            ),
-            (
-                word("timestamp-last-updated"),
-                Reply::Integer(entry.at.millis() as i64),
-            ),
+        map(vec![
+            ("count", number(entry.count)),
+            ("reason", word(entry.reason)),
+            ("context", word(entry.context)),
+            ("object", bulk(entry.object)),
+            ("username", bulk(entry.user)),
+            ("age-seconds", Reply::Double(age)),
+            ("client-info", bulk(entry.client)),
+            ("entry-id", number(entry.id)),
+            ("timestamp-created", number(entry.created_at.millis())),
+            ("timestamp-last-updated", number(entry.at.millis())),
         ])
     };
     Reply::Array(entries.map(told).collect())

@@ -52,6 +52,23 @@ pub(super) fn statuses(names: impl Iterator<Item = &'static str>) -> Reply<'stat
     Reply::Set(names.map(Reply::Simple).collect())
 }
 
+/// A verbatim string of plain text.
+pub(super) fn verbatim(text: String) -> Reply<'static> {
+    let format = *b"txt";
+    Reply::Verbatim { format, text }
+}
+
+/// An integer reply, at most `i64::MAX`.
+pub(super) fn number(number: u64) -> Reply<'static> {
+    Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
+}
+
+/// A map whose keys are constant words.
+pub(super) fn map(fields: Vec<(&'static str, Reply<'static>)>) -> Reply<'static> {
+    let pairs = fields.into_iter().map(|(name, value)| (word(name), value));
+    Reply::Map(pairs.collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,28 +1,22 @@
 //! HELLO and AUTH.
 
-use commands::{Categories, Flags, Reply, Spec, Traits};
+use commands::{Reply, Spec, Traits};
 use coordinator::acl::DEFAULT;
 use resp::Protocol;
 
-use super::argument::{SYNTAX, is, parse_integer, refusal, shown, word};
+use super::argument::{SYNTAX, is, map, parse_integer, refusal, shown, word};
 use super::client::name_refusal;
+use super::connection::{CONNECTION, UNGUARDED};
 use super::{SessionCommand, redis_version};
 use crate::session::Session;
-use crate::shared::CoreServer;
 
 const WRONG_PASSWORD: Reply<'static> =
     refusal("WRONGPASS invalid username-password pair or user is disabled.");
 
 const HANDSHAKE: Spec = Spec {
-    flags: Flags::NOSCRIPT
-        .with(Flags::LOADING)
-        .with(Flags::STALE)
-        .with(Flags::FAST)
-        .with(Flags::NO_AUTH)
-        .with(Flags::ALLOW_BUSY),
-    categories: Categories::CONNECTION,
-    group: "connection",
-    ..Spec::EMPTY
+    flags: UNGUARDED,
+    traits: Traits::RUNS_WHILE_LOADING.with(Traits::ON_SENTINEL_PORT),
+    ..CONNECTION
 };
 
 pub(super) const COMMANDS: &[SessionCommand] = &[
@@ -32,9 +26,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             arity: -1,
             since: "6.0.0",
             summary: "Selects the protocol version, and optionally authenticates and names the connection.",
-            complexity: "O(1)",
             syntax: "[protover [AUTH username password] [SETNAME clientname]]",
-            traits: Traits::RUNS_WHILE_LOADING.with(Traits::ON_SENTINEL_PORT),
             ..HANDSHAKE
         },
         run: hello,
@@ -43,18 +35,16 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "auth",
             arity: -2,
-            since: "1.0.0",
             summary: "Authenticates the connection.",
             complexity: "O(N), N being the length of the password",
             syntax: "[username] password",
-            traits: Traits::RUNS_WHILE_LOADING.with(Traits::ON_SENTINEL_PORT),
             ..HANDSHAKE
         },
         run: auth,
     },
 ];
 
-fn hello(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn hello(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let mut protocol = session.replies.protocol;
     let mut options = args.get(2..).unwrap_or_default();
     if let Some(version) = args.get(1) {
@@ -117,18 +107,18 @@ fn hello(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
         None if session.is_on_sentinel_port() => ("sentinel", "sentinel"),
         None => ("standalone", "master"),
     };
-    Reply::Map(vec![
-        (word("server"), word("redis")),
-        (word("version"), word(redis_version(&session.shared))),
-        (word("proto"), Reply::Integer(version)),
-        (word("id"), Reply::Integer(id)),
-        (word("mode"), word(mode)),
-        (word("role"), word(role)),
-        (word("modules"), Reply::Array(Vec::new())),
+    map(vec![
+        ("server", word("redis")),
+        ("version", word(redis_version(&session.shared))),
+        ("proto", Reply::Integer(version)),
+        ("id", Reply::Integer(id)),
+        ("mode", word(mode)),
+        ("role", word(role)),
+        ("modules", Reply::Array(Vec::new())),
     ])
 }
 
-fn auth(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn auth(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let (user, password) = match args {
         [_, _] if session.shared.users.default_user().needs_no_password() => {
             return refusal(

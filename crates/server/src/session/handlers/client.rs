@@ -16,7 +16,6 @@ use coordinator::pause::{Mode, Pauses};
 use super::argument::{SYNTAX, bulk, is, on_off, parse_integer, refusal, shown};
 use super::{CONTAINER, HELP, SessionCommand, help, run_subcommand, specs_with};
 use crate::session::{Asked, Session, Silence};
-use crate::shared::CoreServer;
 
 const NAME_REFUSED: Reply<'static> =
     refusal("ERR Client names cannot contain spaces, newlines or special characters.");
@@ -57,7 +56,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         ),
         ..CONTAINER
     },
-    run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+    run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
 }];
 
 const SUBCOMMANDS: &[SessionCommand] = &[
@@ -82,7 +81,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             syntax: "capability [capability ...]",
             ..SUBCOMMAND
         },
-        run: |session, args, _| {
+        run: |session, args| {
             session.client().described().follows_redirects |=
                 args[2..].iter().any(|word| is(word, "redirect"));
             Reply::Ok
@@ -135,7 +134,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             syntax: "ON | OFF",
             ..SUBCOMMAND
         },
-        run: |_, args, _| match on_off(args[2]) {
+        run: |_, args| match on_off(args[2]) {
             Ok(false) => Reply::Ok,
             Ok(true) => refusal(
                 "ERR CLIENT IMPORT-SOURCE is not supported: there is no import mode that suspends expiry; \
@@ -298,7 +297,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             complexity: "O(N), N being the number of paused clients",
             ..SUBCOMMAND
         },
-        run: |session, _, _| change_pause(session, Pauses::end),
+        run: |session, _| change_pause(session, Pauses::end),
     },
 ];
 
@@ -318,11 +317,11 @@ fn is_plain(word: &[u8]) -> bool {
     word.iter().all(u8::is_ascii_graphic)
 }
 
-fn id(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn id(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     Reply::Integer(i64::try_from(session.client().id()).expect("no node sees 2^63 clients"))
 }
 
-fn get_name(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn get_name(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let client = session.client();
     let described = client.described();
     if described.name.is_empty() {
@@ -332,7 +331,7 @@ fn get_name(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static
     }
 }
 
-fn set_name(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn set_name(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     if let Some(refusal) = name_refusal(args[2]) {
         return refusal;
     }
@@ -340,7 +339,7 @@ fn set_name(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
     Reply::Ok
 }
 
-fn set_info(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn set_info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let (attribute, value) = (args[2], args[3]);
     let client = session.client();
     let mut described = client.described();
@@ -370,7 +369,7 @@ fn set_info(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
     Reply::Ok
 }
 
-fn no_evict(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn no_evict(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match on_off(args[2]) {
         Ok(on) => session.client().described().no_evict = on,
         Err(refusal) => return refusal,
@@ -378,7 +377,7 @@ fn no_evict(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
     Reply::Ok
 }
 
-fn no_touch(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn no_touch(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match on_off(args[2]) {
         Ok(on) => {
             session.state.no_touch = on;
@@ -389,7 +388,7 @@ fn no_touch(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
     Reply::Ok
 }
 
-fn unblock(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn unblock(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let with_error = match args[3..] {
         [] => false,
         [reason] if is(reason, "timeout") => false,
@@ -415,7 +414,7 @@ fn unblock(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'stat
     Reply::Integer(i64::from(was_blocked))
 }
 
-fn pause(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn pause(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let what = match args[3..] {
         [] => Mode::All,
         [mode] if is(mode, "all") => Mode::All,
@@ -444,7 +443,7 @@ fn change_pause(
 }
 
 /// What this decides holds for its own reply as well.
-fn reply(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn reply(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match args[2] {
         mode if is(mode, "on") => session.replies.set_silence(Silence::None),
         mode if is(mode, "off") => session.replies.set_silence(Silence::All),

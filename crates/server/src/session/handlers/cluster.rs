@@ -28,14 +28,14 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Has no effect on the cluster port: nodes never answer ASK.",
             ..SUBCOMMAND
         },
-        run: |session, _, _| answer(session, Reply::Ok),
+        run: |session, _| answer(session, Reply::Ok),
     },
     command(
         "clusterscan",
         -2,
         "cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]",
         "Not supported: use SCAN.",
-        |session, _, _| {
+        |session, _| {
             answer(
                 session,
                 refusal("ERR CLUSTERSCAN is not supported: send SCAN to each primary"),
@@ -47,7 +47,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         -5,
         "RANGES numranges startslot endslot [startslot endslot ...]",
         "Not supported: a shard drops the keys of the slots that it gives away.",
-        |session, _, _| {
+        |session, _| {
             answer(
                 session,
                 refusal("ERR TRIMSLOTS is not supported, and never needed"),
@@ -63,7 +63,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
             ..CONTAINER
         },
-        run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+        run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
     },
 ];
 
@@ -92,14 +92,14 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         3,
         "slot",
         "Counts the keys of a slot that this node answers for.",
-        |session, args, _| keys_in_slot(session, args),
+        keys_in_slot,
     ),
     command(
         "cluster|getkeysinslot",
         4,
         "slot count",
         "Lists keys of a slot that this node answers for.",
-        |session, args, _| keys_in_slot(session, args),
+        keys_in_slot,
     ),
     help_of("cluster|help", "cluster"),
     command(
@@ -107,35 +107,35 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         2,
         "",
         "Returns the state of the cluster.",
-        |session, _, _| describe(session, Topology::info),
+        |session, _| describe(session, Topology::info),
     ),
     command(
         "cluster|keyslot",
         3,
         "key",
         "Returns the slot of a key.",
-        |session, args, _| answer(session, Slot::of_key(args[2]).index().into()),
+        |session, args| answer(session, Slot::of_key(args[2]).index().into()),
     ),
     command(
         "cluster|links",
         2,
         "",
         "Returns an empty list: nodes do not use Redis's cluster bus.",
-        |session, _, _| answer(session, Reply::Array(Vec::new())),
+        |session, _| answer(session, Reply::Array(Vec::new())),
     ),
     command(
         "cluster|myid",
         2,
         "",
         "Returns this node's id, which is its run_id.",
-        |session, _, _| describe(session, |it| bulk(&*it.own().id)),
+        |session, _| describe(session, |it| bulk(&*it.own().id)),
     ),
     command(
         "cluster|myshardid",
         2,
         "",
         "Returns the id of this node's primary, or its own.",
-        |session, _, _| {
+        |session, _| {
             describe(session, |it| {
                 bulk(&*it.own_primary().unwrap_or(it.own()).id)
             })
@@ -146,7 +146,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         2,
         "",
         "Lists the nodes with their roles and slots.",
-        |session, _, _| {
+        |session, _| {
             let now = session.shared.now();
             describe(session, |it| it.nodes(now))
         },
@@ -156,28 +156,28 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         3,
         "node-id",
         "Lists the replicas of a primary.",
-        |session, args, _| replicas(session, args[2]),
+        |session, args| replicas(session, args[2]),
     ),
     command(
         "cluster|shards",
         2,
         "",
         "Lists each primary with its slots and replicas.",
-        |session, _, _| describe(session, Topology::shards),
+        |session, _| describe(session, Topology::shards),
     ),
     command(
         "cluster|slaves",
         3,
         "node-id",
         "The old name of CLUSTER REPLICAS.",
-        |session, args, _| replicas(session, args[2]),
+        |session, args| replicas(session, args[2]),
     ),
     command(
         "cluster|slots",
         2,
         "",
         "Lists each range of slots with its primary and replicas.",
-        |session, _, _| describe(session, Topology::slots),
+        |session, _| describe(session, Topology::slots),
     ),
 ];
 

@@ -5,9 +5,8 @@ mod describe;
 use commands::{Categories, Flags, Reply, Spec, Traits, getkeys, glob};
 
 use super::argument::{SYNTAX, bulk, is};
-use super::{HELP, SessionCommand, all, help, run_subcommand, specs_with};
+use super::{CATALOG, HELP, SessionCommand, all, help, run_subcommand, specs_with};
 use crate::session::Session;
-use crate::shared::CoreServer;
 
 const SUBCOMMAND: Spec = Spec {
     flags: Flags::LOADING.with(Flags::STALE),
@@ -31,9 +30,9 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         traits: Traits::RUNS_WHILE_LOADING,
         ..SUBCOMMAND
     },
-    run: |session, args, server| match args {
+    run: |session, args| match args {
         [_] => Reply::Array(top_level().map(describe::info).collect()),
-        _ => run_subcommand(SUBCOMMANDS, session, args, server),
+        _ => run_subcommand(SUBCOMMANDS, session, args),
     },
 }];
 
@@ -47,7 +46,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             complexity: "O(1)",
             ..SUBCOMMAND
         },
-        run: |_, _, _| top_level().count().into(),
+        run: |_, _| top_level().count().into(),
     },
     SessionCommand {
         spec: Spec {
@@ -70,7 +69,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             syntax: "command [arg [arg ...]]",
             ..SUBCOMMAND
         },
-        run: |_, args, _| keys(&args[2..], false),
+        run: |_, args| keys(&args[2..], false),
     },
     SessionCommand {
         spec: Spec {
@@ -81,7 +80,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             syntax: "command [arg [arg ...]]",
             ..SUBCOMMAND
         },
-        run: |_, args, _| keys(&args[2..], true),
+        run: |_, args| keys(&args[2..], true),
     },
     SessionCommand {
         spec: Spec {
@@ -129,37 +128,32 @@ fn every() -> impl Iterator<Item = &'static Spec> {
     top_level().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }
 
-/// The command of that name, or the subcommand: `object|encoding`.
-fn by_name(name: &[u8]) -> Option<&'static Spec> {
-    every().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
-}
-
 fn keys(call: &[&[u8]], with_flags: bool) -> Reply<'static> {
     let command = top_level().find(|spec| is(call[0], spec.name));
     getkeys::keys(command, call, with_flags)
 }
 
-fn info(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn info(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let names = &args[2..];
     Reply::Array(if names.is_empty() {
         top_level().map(describe::info).collect()
     } else {
-        let found = names.iter().map(|name| by_name(name));
+        let found = names.iter().map(|name| CATALOG.by_name(name));
         found
             .map(|spec| spec.map_or(Reply::Null, describe::info))
             .collect()
     })
 }
 
-fn docs(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn docs(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let names = &args[2..];
     if names.is_empty() {
         return describe::docs(top_level());
     }
-    describe::docs(names.iter().filter_map(|name| by_name(name)))
+    describe::docs(names.iter().filter_map(|name| CATALOG.by_name(name)))
 }
 
-fn list(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn list(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let name = |spec: &Spec| bulk(spec.name);
     let (kind, wanted) = match args[2..] {
         [] => return Reply::Array(every().map(name).collect()),

@@ -1,6 +1,6 @@
 //! COMMANDLOG, Valkey's name for the slow log. Its logs of large requests and replies do not exist here.
 
-use commands::{Reply, Spec};
+use commands::Spec;
 
 use super::argument::{is, parse_integer, refusal};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, slowlog, specs};
@@ -20,10 +20,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         ..CONTAINER
     },
-    run: |session, args, server| match args[args.len() - 1] {
-        kind if args.len() == 2 || is(kind, "slow") => {
-            run_subcommand(SUBCOMMANDS, session, args, server)
-        }
+    run: |session, args| match args[args.len() - 1] {
+        kind if args.len() == 2 || is(kind, "slow") => run_subcommand(SUBCOMMANDS, session, args),
         kind if is(kind, "large-request") || is(kind, "large-reply") => refusal(
             "ERR COMMANDLOG supports only the type slow: the sizes of requests and replies are not recorded",
         ),
@@ -41,7 +39,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             syntax: "count SLOW",
             ..SUBCOMMAND
         },
-        run: |session, args, _| slowlog::newest(session, parse_integer(args[2])),
+        run: |session, args| slowlog::newest(session, parse_integer(args[2])),
     },
     help_of("commandlog|help", "server"),
     SessionCommand {
@@ -50,7 +48,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Counts the slow log entries.",
             ..SUBCOMMAND
         },
-        run: |session, _, _| session.shared.slowlog.len().into(),
+        run: |session, _| session.shared.slowlog.len().into(),
     },
     SessionCommand {
         spec: Spec {
@@ -58,9 +56,6 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Clears the slow log.",
             ..SUBCOMMAND
         },
-        run: |session, _, _| {
-            session.shared.slowlog.clear();
-            Reply::Ok
-        },
+        run: slowlog::reset,
     },
 ];

@@ -5,13 +5,13 @@ pub(super) mod parameters;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use commands::{Flags, Reply, Role, Spec, Traits, glob};
+use commands::{Reply, Role, Spec, Traits, glob};
 use coordinator::settings::{Changes, UserChange, change};
 use coordinator::{Replicas, refusals};
 use runtime::Core;
 
 use super::argument::{SYNTAX, bulk, shown};
-use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
+use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::format1;
 use crate::session::{Asked, Session};
 use crate::settings::check_protection;
@@ -21,13 +21,8 @@ use crate::shared::{CoreServer, Shared};
 use parameters::{PARAMETERS, Parameter, Set};
 
 const SUBCOMMAND: Spec = Spec {
-    flags: Flags::ADMIN
-        .with(Flags::NOSCRIPT)
-        .with(Flags::LOADING)
-        .with(Flags::STALE),
-    group: "server",
     since: "2.0.0",
-    ..Spec::EMPTY
+    ..ADMINISTRATION
 };
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
@@ -39,7 +34,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         traits: Traits::AWAITS_LOAD,
         ..CONTAINER
     },
-    run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+    run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
 }];
 
 const SUBCOMMANDS: &[SessionCommand] = &[
@@ -144,7 +139,7 @@ fn names() -> impl Iterator<Item = &'static str> {
 /// Stands for a password. Who sets it changes nothing, so that a copy of all settings can be set again.
 const HIDDEN: &str = "(hidden)";
 
-fn get(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn get(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let mut found: Vec<Vec<u8>> = Vec::new();
     let mut add = |name: &[u8]| {
         if found.iter().all(|there| !there.eq_ignore_ascii_case(name)) {
@@ -175,11 +170,9 @@ pub(crate) struct Configure {
     reply: Reply<'static>,
     cluster: Changes,
     user: Option<UserChange>,
-    node: Vec<(Apply, Vec<u8>)>,
+    /// For this node.
+    max_clients: Option<usize>,
 }
-
-/// Puts a value in force on this node.
-type Apply = fn(&Shared, &[u8]);
 
 impl Configure {
     /// Changes for the whole cluster.
@@ -188,7 +181,7 @@ impl Configure {
             reply,
             cluster,
             user: None,
-            node: Vec::new(),
+            max_clients: None,
         }
     }
 
@@ -202,26 +195,20 @@ impl Configure {
 
     /// Changes all of it, or nothing.
     pub(crate) async fn carry_out(self, server: &CoreServer) -> Reply<'static> {
-        let Configure {
-            reply,
-            cluster,
-            user,
-            node,
-        } = self;
-        let changed = change_cluster(&server.core, server.shared(), cluster, user).await;
+        let changed = change_cluster(&server.core, server.shared(), self.cluster, self.user).await;
         if changed != Reply::Ok {
             return changed;
         }
-        for (apply, value) in node {
-            apply(server.shared(), &value);
+        if let Some(most) = self.max_clients {
+            server.shared().set_max_clients(most);
         }
-        reply
+        self.reply
     }
 
     /// Begins with all of them, one after another. In a transaction nobody waits for what becomes of them.
     pub(crate) fn begin_all(all: Vec<Configure>, shared: Arc<Shared>, core: &Rc<Core>) {
-        for (apply, value) in all.iter().flat_map(|change| &change.node) {
-            apply(&shared, value);
+        for most in all.iter().filter_map(|change| change.max_clients) {
+            shared.set_max_clients(most);
         }
         if all.is_empty() {
             return;
@@ -252,16 +239,11 @@ async fn change_cluster(
     }
 }
 
-fn set(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn set(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let (pairs, []) = args[2..].as_chunks::<2>() else {
         return SYNTAX;
     };
-    let mut change = Configure {
-        reply: Reply::Ok,
-        cluster: Vec::new(),
-        user: None,
-        node: Vec::new(),
-    };
+    let mut change = Configure::of(Vec::new(), Reply::Ok);
     for (index, &[name, value]) in pairs.iter().enumerate() {
         let Some(known) = Known::of(name) else {
             return Reply::error(format_args!(
@@ -323,9 +305,8 @@ impl Configure {
             Known::Node(parameter) => parameter,
         };
         match parameter.set {
-            Set::Now { check, apply } => {
-                check(shared, value)?;
-                self.node.push((apply, value.to_vec()));
+            Set::MaxClients => {
+                self.max_clients = Some(parameters::max_clients(shared, value)?);
                 Ok(())
             }
             _ if !parameter.differs(shared, value) => Ok(()),
@@ -338,7 +319,7 @@ impl Configure {
 }
 
 /// The settings of the cluster are durable already. `maxclients` is the only other one that can change.
-fn rewrite(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn rewrite(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     match session.shared.max_clients() {
         most if most == session.shared.config.max_clients => Reply::Ok,
         most => Reply::error(format_args!(
@@ -348,7 +329,7 @@ fn rewrite(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static>
     }
 }
 
-fn reset_stat(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn reset_stat(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     session.shared.metrics.reset();
     Reply::Ok
 }

@@ -6,9 +6,8 @@ use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, bulk, parse_integer, refusal};
 use crate::session::Session;
-use crate::shared::CoreServer;
 
-const CONNECTION: Spec = Spec {
+pub(super) const CONNECTION: Spec = Spec {
     categories: Categories::CONNECTION,
     group: "connection",
     since: "1.0.0",
@@ -17,7 +16,7 @@ const CONNECTION: Spec = Spec {
 };
 
 /// What may be said before the password.
-const UNGUARDED: Flags = Flags::NOSCRIPT
+pub(super) const UNGUARDED: Flags = Flags::NOSCRIPT
     .with(Flags::LOADING)
     .with(Flags::STALE)
     .with(Flags::FAST)
@@ -95,7 +94,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     },
 ];
 
-fn ping(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn ping(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match args {
         // What a subscriber gets in RESP2 looks like a message.
         [_, rest @ ..] if session.listens_only() && rest.len() < 2 => {
@@ -111,11 +110,11 @@ fn ping(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
     }
 }
 
-fn echo(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn echo(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     bulk(args[1])
 }
 
-fn select(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn select(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match selected(args[1]) {
         Ok(db) => {
             session.state.db = db;
@@ -142,12 +141,12 @@ pub(crate) fn selected(arg: &[u8]) -> Result<Db, Reply<'static>> {
     }
 }
 
-fn quit(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn quit(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     session.replies.closing = Some("the client quit");
     Reply::Ok
 }
 
-fn reset(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn reset(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     session.reset();
     Reply::Simple("RESET")
 }

@@ -2,28 +2,20 @@
 
 use std::time::Duration;
 
-use commands::{Flags, Reply, Spec};
+use commands::{Reply, Spec};
 use resp::Protocol;
 
-use super::SessionCommand;
-use super::argument::{is, refusal, shown, word};
+use super::argument::{is, refusal, shown, verbatim, word};
+use super::{ADMINISTRATION, SessionCommand};
 use crate::session::{Asked, Session};
-use crate::shared::CoreServer;
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
         name: "debug",
         arity: -2,
-        flags: Flags::ADMIN
-            .with(Flags::NOSCRIPT)
-            .with(Flags::LOADING)
-            .with(Flags::STALE),
-        group: "server",
-        since: "1.0.0",
         summary: "Makes this connection sleep, or returns a sample reply of a given type.",
-        complexity: "O(1)",
         syntax: "SLEEP seconds | PROTOCOL type",
-        ..Spec::EMPTY
+        ..ADMINISTRATION
     },
     run: debug,
 }];
@@ -31,7 +23,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
 /// Nobody waits longer.
 const SLEEP_SECONDS: f64 = 3600.0;
 
-fn debug(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn debug(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match args[1..] {
         [subcommand, seconds] if is(subcommand, "sleep") => {
             let seconds = std::str::from_utf8(seconds)
@@ -88,10 +80,7 @@ fn protocol(kind: &[u8]) -> Reply<'static> {
         _ if is(kind, "bignum") => Reply::BigNumber("1234567999999999999999999999999999999".into()),
         _ if is(kind, "true") => Reply::Boolean(true),
         _ if is(kind, "false") => Reply::Boolean(false),
-        _ if is(kind, "verbatim") => Reply::Verbatim {
-            format: *b"txt",
-            text: "This is a verbatim\nstring".into(),
-        },
+        _ if is(kind, "verbatim") => verbatim("This is a verbatim\nstring".into()),
         _ => refusal(
             "ERR Wrong protocol type name. Please use one of the following: \
              string|integer|double|null|array|set|map|push|verbatim|true|false|bignum",

@@ -3,8 +3,7 @@
 use commands::Spec;
 
 use super::argument::refusal;
-use super::operation::ADMINISTRATION;
-use super::{SessionCommand, help_of, run_subcommand, specs};
+use super::{ADMINISTRATION, SessionCommand, help_of, run_subcommand, specs};
 
 const SUMMARY: &str = "Not supported: use `redis-cli --hotkeys` with an LFU `maxmemory-policy`.";
 
@@ -19,7 +18,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
         ..Spec::EMPTY
     },
-    run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+    run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
 }];
 
 const fn refused(name: &'static str, arity: i16) -> SessionCommand {
@@ -31,7 +30,7 @@ const fn refused(name: &'static str, arity: i16) -> SessionCommand {
             summary: SUMMARY,
             ..ADMINISTRATION
         },
-        run: |_, _, _| {
+        run: |_, _| {
             refusal(
                 "ERR HOTKEYS is not supported: time and traffic are not measured per key; set an LFU \
                  maxmemory-policy and use redis-cli --hotkeys or OBJECT FREQ",

@@ -12,9 +12,9 @@ use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::cluster::Topology;
 
 use super::SessionCommand;
-use super::argument::is;
+use super::argument::{is, verbatim};
 use crate::session::Session;
-use crate::shared::{CoreServer, Shared};
+use crate::shared::Shared;
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
@@ -49,78 +49,38 @@ struct Section {
     write: fn(&Shared, &mut Fields),
 }
 
+const fn section(title: &'static str, write: fn(&Shared, &mut Fields)) -> Section {
+    let default = true;
+    Section {
+        title,
+        default,
+        write,
+    }
+}
+
+impl Section {
+    const fn on_request(mut self) -> Section {
+        self.default = false;
+        self
+    }
+}
+
 /// In the order of the answer. Each is part of `all` and `everything`.
 const SECTIONS: &[Section] = &[
-    Section {
-        title: "Server",
-        default: true,
-        write: sections::server,
-    },
-    Section {
-        title: "Clients",
-        default: true,
-        write: sections::clients,
-    },
-    Section {
-        title: "Memory",
-        default: true,
-        write: sections::memory,
-    },
-    Section {
-        title: "Persistence",
-        default: true,
-        write: sections::persistence,
-    },
-    Section {
-        title: "Stats",
-        default: true,
-        write: sections::stats,
-    },
-    Section {
-        title: "Replication",
-        default: true,
-        write: sections::replication,
-    },
-    Section {
-        title: "CPU",
-        default: true,
-        write: sections::cpu,
-    },
-    Section {
-        title: "Modules",
-        default: true,
-        write: |_, _| {},
-    },
-    Section {
-        title: "Commandstats",
-        default: false,
-        write: sections::command_stats,
-    },
-    Section {
-        title: "Errorstats",
-        default: true,
-        write: sections::error_stats,
-    },
-    Section {
-        title: "Latencystats",
-        default: false,
-        write: sections::latency_stats,
-    },
-    Section {
-        title: "Cluster",
-        default: true,
-        write: sections::cluster,
-    },
-    Section {
-        title: "Keyspace",
-        default: true,
-        write: sections::keyspace,
-    },
-    Section {
-        title: "Piccolo",
-        default: true,
-        write: sections::piccolo,
-    },
+    section("Server", sections::server),
+    section("Clients", sections::clients),
+    section("Memory", sections::memory),
+    section("Persistence", sections::persistence),
+    section("Stats", sections::stats),
+    section("Replication", sections::replication),
+    section("CPU", sections::cpu),
+    section("Modules", |_, _| {}),
+    section("Commandstats", sections::command_stats).on_request(),
+    section("Errorstats", sections::error_stats),
+    section("Latencystats", sections::latency_stats).on_request(),
+    section("Cluster", sections::cluster),
+    section("Keyspace", sections::keyspace),
+    section("Piccolo", sections::piccolo),
 ];
 
 /// The text of an answer, in lines of `name:value`.
@@ -140,7 +100,7 @@ impl Fields {
     }
 }
 
-fn info(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let wanted = |section: &&Section| {
         let names = |arg: &&[u8]| {
             is(arg, section.title)
@@ -156,14 +116,11 @@ fn info(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
         SECTIONS
     };
     let topology = session.topology();
-    Reply::Verbatim {
-        format: *b"txt",
-        text: text(
-            &session.shared,
-            topology.as_deref(),
-            sections.iter().filter(wanted),
-        ),
-    }
+    verbatim(text(
+        &session.shared,
+        topology.as_deref(),
+        sections.iter().filter(wanted),
+    ))
 }
 
 /// The text of all sections.

@@ -1,26 +1,19 @@
 //! LATENCY: when something took long, and how long commands take.
 
-use commands::{Flags, Reply, Spec, Traits};
+use commands::{Reply, Spec, Traits};
 
-use super::argument::{is, word};
-use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
+use super::argument::{is, map, number, verbatim, word};
+use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
 use crate::session::Session;
 use crate::settings::Number;
-use crate::shared::CoreServer;
 use crate::stats::CommandTotals;
 use crate::stats::latency::Event;
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
-    flags: Flags::ADMIN
-        .with(Flags::NOSCRIPT)
-        .with(Flags::LOADING)
-        .with(Flags::STALE),
-    group: "server",
     since: "2.8.13",
-    complexity: "O(1)",
     tips: &["nondeterministic_output", "request_policy:all_nodes"],
-    ..Spec::EMPTY
+    ..ADMINISTRATION
 };
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
@@ -34,7 +27,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         ),
         ..CONTAINER
     },
-    run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+    run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
 }];
 
 const SUBCOMMANDS: &[SessionCommand] = &[
@@ -77,7 +70,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             syntax: "event",
             ..SUBCOMMAND
         },
-        run: |session, args, _| {
+        run: |session, args| {
             let events = session.shared.latency.events();
             let event = events.iter().find(|(name, _)| name.as_bytes() == args[2]);
             let samples = event.into_iter().flat_map(|(_, event)| event.samples());
@@ -91,7 +84,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Returns the latest and the highest sample of each event.",
             ..SUBCOMMAND
         },
-        run: |session, _, _| {
+        run: |session, _| {
             let events = session.shared.latency.events().into_iter();
             let told = events.map(|(name, event)| {
                 let (second, millis) = event.last();
@@ -111,16 +104,12 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             is_audited: Some(|_| true),
             ..SUBCOMMAND
         },
-        run: |session, args, _| session.shared.latency.reset(&args[2..]).into(),
+        run: |session, args| session.shared.latency.reset(&args[2..]).into(),
     },
 ];
 
-fn number(number: u64) -> Reply<'static> {
-    Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
-}
-
 /// Of a container, all subcommands are told.
-fn histogram(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn histogram(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let calls = session.shared.metrics.totals().calls;
     let told = |name: &str| match args[2..] {
         [] => true,
@@ -142,9 +131,9 @@ fn histogram(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'st
 fn figures(command: &CommandTotals) -> Reply<'static> {
     let limits = command.latencies.by_doubling().into_iter();
     let limits = limits.map(|(micros, calls)| (number(micros), number(calls)));
-    Reply::Map(vec![
-        (word("calls"), number(command.calls)),
-        (word("histogram_usec"), Reply::Map(limits.collect())),
+    map(vec![
+        ("calls", number(command.calls)),
+        ("histogram_usec", Reply::Map(limits.collect())),
     ])
 }
 
@@ -152,7 +141,7 @@ fn figures(command: &CommandTotals) -> Reply<'static> {
 const WIDTH: usize = 80;
 const HEIGHT: u64 = 4;
 
-fn graph(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn graph(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let events = session.shared.latency.events();
     let found = events.iter().find(|(name, _)| is(args[2], name));
     let Some((name, event)) = found else {
@@ -161,10 +150,7 @@ fn graph(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
             super::argument::shown(args[2])
         ));
     };
-    Reply::Verbatim {
-        format: *b"txt",
-        text: drawn(name, event, session.shared.now().millis() / 1000),
-    }
+    verbatim(drawn(name, event, session.shared.now().millis() / 1000))
 }
 
 fn drawn(name: &str, event: &Event, now: u64) -> String {
@@ -193,7 +179,7 @@ fn drawn(name: &str, event: &Event, now: u64) -> String {
     text
 }
 
-fn doctor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn doctor(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let shared = &session.shared;
     let mut text = String::new();
     let threshold = shared.settings.number(Number::LatencyMonitorThreshold);
@@ -220,8 +206,5 @@ fn doctor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> 
             }
         ));
     }
-    Reply::Verbatim {
-        format: *b"txt",
-        text,
-    }
+    verbatim(text)
 }

@@ -2,10 +2,9 @@
 
 use commands::{Flags, KeyFlags, KeySpec, Reply, Spec};
 
-use super::argument::{is, word};
+use super::argument::{is, map, number, verbatim, word};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::session::{Asked, Session};
-use crate::shared::CoreServer;
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
@@ -24,7 +23,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         on_data: |args| is(args.get(1)?, "usage").then_some(&commands::memory::USAGE),
         ..CONTAINER
     },
-    run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+    run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
 }];
 
 const SUBCOMMANDS: &[SessionCommand] = &[
@@ -48,7 +47,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Reports that allocator statistics are not available in this build.",
             ..SUBCOMMAND
         },
-        run: |_, _, _| word("Stats not supported for the current allocator"),
+        run: |_, _| word("Stats not supported for the current allocator"),
     },
     SessionCommand {
         spec: Spec {
@@ -57,7 +56,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             ..SUBCOMMAND
         },
-        run: |session, _, _| session.ask(Asked::Purge),
+        run: |session, _| session.ask(Asked::Purge),
     },
     SessionCommand {
         spec: Spec {
@@ -83,11 +82,11 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             ..SUBCOMMAND
         },
         // The session sends it to the shard.
-        run: |_, _, _| Reply::Null,
+        run: |_, _| Reply::Null,
     },
 ];
 
-fn stats(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn stats(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let shared = &session.shared;
     let (used, peak) = shared.metrics.memory_used();
     let startup = shared.metrics.memory_at_start();
@@ -100,30 +99,26 @@ fn stats(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
     let resident = platform::Process::current()
         .resident_bytes()
         .unwrap_or(used);
-    let number = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let percent = |part: u64, whole: u64| Reply::Double(part as f64 / whole.max(1) as f64 * 100.0);
-    Reply::Map(vec![
-        (word("peak.allocated"), number(peak)),
-        (word("total.allocated"), number(used)),
-        (word("startup.allocated"), number(startup)),
-        (word("replication.backlog"), number(0)),
-        (word("clients.slaves"), number(0)),
-        (word("cluster.links"), number(0)),
-        (word("overhead.total"), number(startup)),
-        (word("keys.count"), keys.into()),
+    map(vec![
+        ("peak.allocated", number(peak)),
+        ("total.allocated", number(used)),
+        ("startup.allocated", number(startup)),
+        ("replication.backlog", number(0)),
+        ("clients.slaves", number(0)),
+        ("cluster.links", number(0)),
+        ("overhead.total", number(startup)),
+        ("keys.count", keys.into()),
+        ("keys.bytes-per-key", number(data / (keys as u64).max(1))),
+        ("dataset.bytes", number(data)),
+        ("dataset.percentage", percent(data, used)),
+        ("peak.percentage", percent(used, peak)),
         (
-            word("keys.bytes-per-key"),
-            number(data / (keys as u64).max(1)),
-        ),
-        (word("dataset.bytes"), number(data)),
-        (word("dataset.percentage"), percent(data, used)),
-        (word("peak.percentage"), percent(used, peak)),
-        (
-            word("fragmentation"),
+            "fragmentation",
             Reply::Double(resident as f64 / used.max(1) as f64),
         ),
         (
-            word("fragmentation.bytes"),
+            "fragmentation.bytes",
             Reply::Integer(resident as i64 - used as i64),
         ),
     ])
@@ -132,7 +127,7 @@ fn stats(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
 /// Memory beside that of the data is worth a word only once it is much.
 const MUCH_BYTES: u64 = 256 << 20;
 
-fn doctor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn doctor(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let (used, peak) = session.shared.metrics.memory_used();
     let resident = platform::Process::current()
         .resident_bytes()
@@ -152,8 +147,5 @@ fn doctor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> 
     if text.is_empty() {
         text.push_str("No memory problems detected on this node.\n");
     }
-    Reply::Verbatim {
-        format: *b"txt",
-        text,
-    }
+    verbatim(text)
 }

@@ -32,7 +32,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         role: Role::Migrate,
         ..Spec::EMPTY
     },
-    run: |_, _, _| {
+    run: |_, _| {
         refusal(
             "ERR MIGRATE is not supported: nodes do not connect to servers chosen by clients; nothing was moved; \
              use DUMP here and RESTORE on the target",

@@ -4,28 +4,21 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use commands::{Flags, Reply, Spec, Traits};
 
-use super::SessionCommand;
 use super::argument::bulk;
+use super::{ADMINISTRATION, SessionCommand};
 use crate::messaging::monitors::Monitoring;
 use crate::session::Session;
-use crate::shared::CoreServer;
 
 pub(super) const COMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "monitor",
             arity: 1,
-            flags: Flags::ADMIN
-                .with(Flags::NOSCRIPT)
-                .with(Flags::LOADING)
-                .with(Flags::STALE)
-                .with(Flags::NO_MULTI),
-            group: "server",
-            since: "1.0.0",
+            flags: ADMINISTRATION.flags.with(Flags::NO_MULTI),
             summary: "Streams every command that clients send to any node.",
             complexity: "O(1) for each call",
             traits: Traits::RUNS_WHILE_LOADING,
-            ..Spec::EMPTY
+            ..ADMINISTRATION
         },
         run: monitor,
     },
@@ -41,9 +34,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             syntax: "[VERSION version] [width]",
             ..Spec::EMPTY
         },
-        run: |session, args, _| {
-            super::operation::lolwut(args, super::redis_version(&session.shared))
-        },
+        run: |session, args| super::operation::lolwut(args, super::redis_version(&session.shared)),
     },
     SessionCommand {
         spec: Spec {
@@ -63,7 +54,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
 ];
 
 /// Its own call is not shown.
-fn monitor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn monitor(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     if session.monitoring.is_none() {
         session.monitoring = Some(Monitoring::begin(
             &session.shared.monitors,
@@ -74,7 +65,7 @@ fn monitor(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static>
     session.broadcast(&coordinator::message::Message::Monitor)
 }
 
-fn time(_: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn time(_: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or(Duration::ZERO);

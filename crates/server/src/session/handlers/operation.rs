@@ -2,21 +2,9 @@
 
 use commands::{Categories, Flags, Reply, Spec, Traits};
 
-use super::argument::{is, refusal};
-use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
+use super::argument::{is, refusal, verbatim};
+use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::session::Session;
-use crate::shared::CoreServer;
-
-pub(super) const ADMINISTRATION: Spec = Spec {
-    flags: Flags::ADMIN
-        .with(Flags::NOSCRIPT)
-        .with(Flags::LOADING)
-        .with(Flags::STALE),
-    group: "server",
-    since: "1.0.0",
-    complexity: "O(1)",
-    ..Spec::EMPTY
-};
 
 pub(super) const COMMANDS: &[SessionCommand] = &[
     SessionCommand {
@@ -68,7 +56,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             syntax: "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
             ..ADMINISTRATION
         },
-        run: |_, args, _| match args {
+        run: |_, args| match args {
             [_, option] if is(option, "abort") => refusal("ERR No failover in progress."),
             _ => refusal(
                 "ERR FAILOVER is not supported: failover is automatic. PICCOLO NODE DRAIN transfers all \
@@ -84,7 +72,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             subcommands: &specs::<{ MODULE.len() }>(MODULE),
             ..CONTAINER
         },
-        run: |session, args, server| run_subcommand(MODULE, session, args, server),
+        run: |session, args| run_subcommand(MODULE, session, args),
     },
 ];
 
@@ -101,7 +89,7 @@ const MODULE: &[SessionCommand] = &[
             traits: Traits::REPORTS,
             ..ADMINISTRATION
         },
-        run: |_, _, _| Reply::Array(Vec::new()),
+        run: |_, _| Reply::Array(Vec::new()),
     },
     SessionCommand {
         spec: Spec {
@@ -113,7 +101,7 @@ const MODULE: &[SessionCommand] = &[
             syntax: "path [arg [arg ...]]",
             ..ADMINISTRATION
         },
-        run: |_, _, _| NO_MODULES,
+        run: |_, _| NO_MODULES,
     },
     SessionCommand {
         spec: Spec {
@@ -125,7 +113,7 @@ const MODULE: &[SessionCommand] = &[
             syntax: "path [CONFIG name value [CONFIG name value ...]] [ARGS args [args ...]]",
             ..ADMINISTRATION
         },
-        run: |_, _, _| NO_MODULES,
+        run: |_, _| NO_MODULES,
     },
     SessionCommand {
         spec: Spec {
@@ -137,13 +125,13 @@ const MODULE: &[SessionCommand] = &[
             syntax: "name",
             ..ADMINISTRATION
         },
-        run: |_, _, _| NO_MODULES,
+        run: |_, _| NO_MODULES,
     },
 ];
 
 const NO_MODULES: Reply<'static> = refusal("ERR Piccolo does not support Redis modules");
 
-fn replica_of(_: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn replica_of(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     if is(args[1], "no") && is(args[2], "one") {
         return Reply::Ok;
     }
@@ -164,8 +152,5 @@ pub(super) fn lolwut(args: &[&[u8]], version: &str) -> Reply<'static> {
     let body = "=".repeat(width - 4);
     let text =
         format!("  .{body}.\n (  O   {holes}        )\n  '{body}'\n\nRedis ver. {version}\n");
-    Reply::Verbatim {
-        format: *b"txt",
-        text,
-    }
+    verbatim(text)
 }

@@ -6,15 +6,14 @@ use coordinator::save::{self, SaveScope};
 use runtime::{Core, Store};
 use rustix::process::{Signal, getpid, kill_process};
 
-use super::SessionCommand;
-use super::argument::{SYNTAX, is, refusal};
+use super::argument::{SYNTAX, is, number, refusal};
+use super::{ADMINISTRATION, SessionCommand};
 use crate::session::{Asked, Session};
-use crate::shared::CoreServer;
 
 const SAVING: Spec = Spec {
     arity: 1,
     complexity: "O(N), N being the size of the shards that have changed",
-    ..super::operation::ADMINISTRATION
+    ..ADMINISTRATION
 };
 
 pub(super) const COMMANDS: &[SessionCommand] = &[
@@ -25,7 +24,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Takes a snapshot of every shard on all reachable nodes and syncs their logs. Blocks only the caller.",
             ..SAVING
         },
-        run: |session, _, _| session.ask(Asked::Save),
+        run: |session, _| session.ask(Asked::Save),
     },
     SessionCommand {
         spec: Spec {
@@ -35,15 +34,15 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             syntax: "[SCHEDULE]",
             ..SAVING
         },
-        run: |_, args, server| {
+        run: |session, args| {
             match args[1..] {
                 [] => {}
                 [option] if is(option, "schedule") => {}
-                [option] if is(option, "cancel") => return cancel(server.core.store()),
+                [option] if is(option, "cancel") => return cancel(session.shared.store()),
                 _ => return SYNTAX,
             }
             in_background(
-                server,
+                session.shared.store(),
                 ["Background saving started", "Background saving scheduled"],
             )
         },
@@ -54,12 +53,12 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Does the same as BGSAVE: a snapshot lets the log be compacted.",
             ..SAVING
         },
-        run: |_, _, server| {
+        run: |session, _| {
             let replies = [
                 "Background append only file rewriting started",
                 "Background append only file rewriting scheduled",
             ];
-            in_background(server, replies)
+            in_background(session.shared.store(), replies)
         },
     },
     SessionCommand {
@@ -73,14 +72,10 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: Traits::RUNS_WHILE_LOADING.with(Traits::REPORTS),
             ..SAVING
         },
-        run: |session, _, _| {
+        run: |session, _| {
             let shared = &session.shared;
-            let at = shared
-                .store()
-                .save_status()
-                .last_save
-                .unwrap_or(shared.facts.started);
-            Reply::Integer(i64::try_from(at.seconds()).unwrap_or(i64::MAX))
+            let last = shared.store().save_status().last_save;
+            number(last.unwrap_or(shared.facts.started).seconds())
         },
     },
     SessionCommand {
@@ -118,8 +113,7 @@ fn cancel(store: &Store) -> Reply<'static> {
     })
 }
 
-fn in_background(server: &CoreServer, [started, scheduled]: [&'static str; 2]) -> Reply<'static> {
-    let store = server.core.store();
+fn in_background(store: &Store, [started, scheduled]: [&'static str; 2]) -> Reply<'static> {
     if store.shards() == 0 {
         return refusals::no_shards(&store.why_not());
     }
@@ -136,7 +130,7 @@ pub(crate) struct Shutdown {
     force: bool,
 }
 
-fn shutdown(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn shutdown(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let count = |word| args[1..].iter().filter(|option| is(option, word)).count();
     let counts @ [nosave, save, _, force, abort, _, safe] = [
         "nosave", "save", "now", "force", "abort", "failover", "safe",

@@ -5,21 +5,15 @@ use commands::{Categories, Flags, Reply, Spec, Traits};
 use runtime::AdminCommand;
 
 use super::argument::{SYNTAX, is, refusal};
-use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
+use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
 use crate::session::{Asked, Session};
-use crate::shared::CoreServer;
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
-    flags: Flags::ADMIN
-        .with(Flags::NOSCRIPT)
-        .with(Flags::LOADING)
-        .with(Flags::STALE),
     categories: Categories::DANGEROUS,
-    group: "server",
     since: "7.2.0",
     complexity: "O(N), N being the number of nodes and shards",
-    ..Spec::EMPTY
+    ..ADMINISTRATION
 };
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
@@ -31,7 +25,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         on_data,
         ..CONTAINER
     },
-    run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+    run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
 }];
 
 /// The subcommand, if it is one that the shards run.
@@ -57,7 +51,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
-        run: |session, _, _| match session.shared.readiness() {
+        run: |session, _| match session.shared.readiness() {
             Ok(()) => Reply::Ok,
             Err(reason) => Reply::error(format_args!("NOTREADY {reason}")),
         },
@@ -75,7 +69,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             is_audited: Some(|args| args.get(3).is_some_and(|arg| is(arg, "claim"))),
             ..SUBCOMMAND
         },
-        run: |_, _, _| unreachable!("the shards run it"),
+        run: |_, _| unreachable!("the shards run it"),
     },
     SessionCommand {
         spec: Spec {
@@ -87,7 +81,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
-        run: |_, _, _| unreachable!("the shards run it"),
+        run: |_, _| unreachable!("the shards run it"),
     },
     SessionCommand {
         spec: Spec {
@@ -126,7 +120,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             traits: Traits::REPORTS,
             ..SUBCOMMAND
         },
-        run: |session, _, _| session.ask(Asked::Admin(AdminCommand::Status)),
+        run: |session, _| session.ask(Asked::Admin(AdminCommand::Status)),
     },
     SessionCommand {
         spec: Spec {
@@ -141,7 +135,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     },
 ];
 
-fn node(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn node(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let request = match args[2] {
         word if is(word, "remove") => AdminCommand::NodeRemove,
         word if is(word, "drain") => AdminCommand::NodeDrain,
@@ -154,7 +148,7 @@ fn node(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
     }
 }
 
-fn shard(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn shard(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let request = || match args[2..] {
         [word, shard, from, to] if is(word, "move") => Ok(AdminCommand::ShardMove {
             shard: ShardId(number(shard)?),
@@ -177,7 +171,7 @@ fn shard(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static
     }
 }
 
-fn replicas(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn replicas(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match number(args[2]) {
         Ok(count) => session.ask(Asked::Admin(AdminCommand::Replicas(count))),
         Err(_) => refusal("ERR invalid replication factor: expected an odd number from 1 to 7"),
@@ -193,7 +187,7 @@ fn resize(shards: &[u8], dry_run: bool) -> Result<AdminCommand, Reply<'static>> 
     })
 }
 
-fn verify(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn verify(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let index = |arg: &&[u8]| std::str::from_utf8(arg).ok()?.parse().ok();
     match args[2..].iter().map(index).collect() {
         Some(after) => session.ask(Asked::Admin(AdminCommand::Verify(after))),

@@ -50,7 +50,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
             ..PUBSUB
         },
-        run: |session, args, _| subscribe(session, Kind::Channel, &args[1..]),
+        run: |session, args| subscribe(session, Kind::Channel, &args[1..]),
     },
     SessionCommand {
         spec: Spec {
@@ -63,7 +63,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
             ..PUBSUB
         },
-        run: |session, args, _| unsubscribe(session, Kind::Channel, &args[1..]),
+        run: |session, args| unsubscribe(session, Kind::Channel, &args[1..]),
     },
     SessionCommand {
         spec: Spec {
@@ -77,7 +77,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
             ..PUBSUB
         },
-        run: |session, args, _| subscribe(session, Kind::Pattern, &args[1..]),
+        run: |session, args| subscribe(session, Kind::Pattern, &args[1..]),
     },
     SessionCommand {
         spec: Spec {
@@ -90,7 +90,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: SUBSCRIBING.with(Traits::ON_SENTINEL_PORT),
             ..PUBSUB
         },
-        run: |session, args, _| unsubscribe(session, Kind::Pattern, &args[1..]),
+        run: |session, args| unsubscribe(session, Kind::Pattern, &args[1..]),
     },
     SessionCommand {
         spec: Spec {
@@ -106,7 +106,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: SUBSCRIBING,
             ..PUBSUB
         },
-        run: |session, args, _| subscribe(session, Kind::Shard, &args[1..]),
+        run: |session, args| subscribe(session, Kind::Shard, &args[1..]),
     },
     SessionCommand {
         spec: Spec {
@@ -121,7 +121,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: SUBSCRIBING,
             ..PUBSUB
         },
-        run: |session, args, _| unsubscribe(session, Kind::Shard, &args[1..]),
+        run: |session, args| unsubscribe(session, Kind::Shard, &args[1..]),
     },
     SessionCommand {
         spec: Spec {
@@ -135,7 +135,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             role: Role::Publish,
             ..PUBSUB
         },
-        run: |session, args, _| session.publish(false, args),
+        run: |session, args| session.publish(false, args),
     },
     SessionCommand {
         spec: Spec {
@@ -151,7 +151,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             role: Role::Publish,
             ..PUBSUB
         },
-        run: |session, args, _| session.publish(true, args),
+        run: |session, args| session.publish(true, args),
     },
     SessionCommand {
         spec: Spec {
@@ -165,7 +165,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: Traits::AWAITS_LOAD,
             ..PUBSUB
         },
-        run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+        run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
     },
 ];
 
@@ -179,7 +179,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             syntax: "[pattern]",
             ..SUBCOMMAND
         },
-        run: |session, args, _| names(session, Kind::Channel, args),
+        run: |session, args| names(session, Kind::Channel, args),
     },
     SessionCommand {
         spec: Spec {
@@ -198,7 +198,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             complexity: "O(N), N being the number of active patterns",
             ..SUBCOMMAND
         },
-        run: |session, _, _| ask(session, Query::CountPatterns),
+        run: |session, _| ask(session, Query::CountPatterns),
     },
     SessionCommand {
         spec: Spec {
@@ -209,7 +209,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             syntax: "[channel [channel ...]]",
             ..SUBCOMMAND
         },
-        run: |session, args, _| count(session, Kind::Channel, args),
+        run: |session, args| count(session, Kind::Channel, args),
     },
     SessionCommand {
         spec: Spec {
@@ -221,7 +221,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             syntax: "[pattern]",
             ..SUBCOMMAND
         },
-        run: |session, args, _| names(session, Kind::Shard, args),
+        run: |session, args| names(session, Kind::Shard, args),
     },
     SessionCommand {
         spec: Spec {
@@ -233,7 +233,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             syntax: "[shardchannel [shardchannel ...]]",
             ..SUBCOMMAND
         },
-        run: |session, args, _| count(session, Kind::Shard, args),
+        run: |session, args| count(session, Kind::Shard, args),
     },
 ];
 

@@ -14,7 +14,6 @@ use super::argument::{NOT_AN_INTEGER, parse_integer, refusal};
 use crate::clients::Client;
 
 use crate::session::{Asked, Session};
-use crate::shared::CoreServer;
 
 const MODE: Spec = Spec {
     arity: 1,
@@ -35,7 +34,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: Traits::RUNS_WHILE_LOADING,
             ..MODE
         },
-        run: |session, _, _| {
+        run: |session, _| {
             session.set_read_only(true);
             Reply::Ok
         },
@@ -47,7 +46,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: Traits::RUNS_WHILE_LOADING,
             ..MODE
         },
-        run: |session, _, _| {
+        run: |session, _| {
             session.set_read_only(false);
             Reply::Ok
         },
@@ -86,7 +85,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     },
 ];
 
-fn wait(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn wait(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let Some(followers) = parse_integer(args[1]) else {
         return NOT_AN_INTEGER;
     };
@@ -97,7 +96,7 @@ fn wait(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static>
     begin(session, wanted, false, args[2])
 }
 
-fn wait_aof(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn wait_aof(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let (Some(here), Some(others)) = (parse_integer(args[1]), parse_integer(args[2])) else {
         return NOT_AN_INTEGER;
     };

@@ -33,7 +33,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         ),
         ..CONTAINER
     },
-    run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+    run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
 }];
 
 const fn subcommand(
@@ -65,38 +65,32 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         "sentinel|get-master-addr-by-name",
         "master-name",
         "Returns the address of a node that can serve, preferably the leader.",
-        |session, args, _| match is_known(session, args) {
-            true => look_up(session, Form::Address),
-            false => Reply::NullArray,
-        },
+        |session, args| look_up(session, args, Form::Address),
     ),
     help_of("sentinel|help", "sentinel"),
     subcommand(
         "sentinel|master",
         "master-name",
         "Describes the node that is named as master.",
-        |session, args, _| match is_known(session, args) {
-            true => look_up(session, Form::State),
-            false => UNKNOWN_NAME,
-        },
+        |session, args| look_up(session, args, Form::State),
     ),
     subcommand(
         "sentinel|masters",
         "",
         "Returns a list with the one master.",
-        |session, _, _| look_up(session, Form::List),
+        |session, args| look_up(session, args, Form::List),
     ),
     subcommand(
         "sentinel|myid",
         "",
         "Returns this node's run id.",
-        |session, _, _| bulk(&*session.shared.facts.run_id),
+        |session, _| bulk(&*session.shared.facts.run_id),
     ),
     subcommand(
         "sentinel|replicas",
         "master-name",
         "Lists the reachable nodes other than the master.",
-        replicas,
+        |session, args| look_up(session, args, Form::Replicas),
     ),
     subcommand(
         "sentinel|sentinels",
@@ -108,7 +102,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         "sentinel|slaves",
         "master-name",
         "An alias of SENTINEL REPLICAS.",
-        replicas,
+        |session, args| look_up(session, args, Form::Replicas),
     ),
 ];
 
@@ -131,7 +125,13 @@ pub(crate) struct SentinelLookup {
     transport: Transport,
 }
 
-fn look_up(session: &mut Session, form: Form) -> Reply<'static> {
+fn look_up(session: &mut Session, args: &[&[u8]], form: Form) -> Reply<'static> {
+    match form {
+        Form::List => {}
+        _ if is_known(session, args) => {}
+        Form::Address => return Reply::NullArray,
+        _ => return UNKNOWN_NAME,
+    }
     let client = session.client();
     session.ask(Asked::Sentinel(SentinelLookup {
         form,
@@ -211,13 +211,6 @@ fn describe(
     )
 }
 
-fn replicas(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
-    if !is_known(session, args) {
-        return UNKNOWN_NAME;
-    }
-    look_up(session, Form::Replicas)
-}
-
 fn list_replicas(shared: &Shared, transport: Transport) -> Reply<'static> {
     let discovery = shared.sentinel.observe();
     let master = discovery.master(transport).unwrap_or(discovery.own());
@@ -246,7 +239,7 @@ fn list_replicas(shared: &Shared, transport: Transport) -> Reply<'static> {
 }
 
 /// Lists ports of the kind that the client is connected to, because it will use the same password and TLS settings there.
-fn sentinels(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn sentinels(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     if !is_known(session, args) {
         return UNKNOWN_NAME;
     }
@@ -274,7 +267,7 @@ fn sentinels(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'st
     Reply::Array(described.collect())
 }
 
-pub(super) fn role(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+pub(super) fn role(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     if session.is_on_sentinel_port() {
         return Reply::Array(vec![
             word("sentinel"),

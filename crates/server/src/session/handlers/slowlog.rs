@@ -5,7 +5,6 @@ use commands::{Flags, Reply, Spec, Traits};
 use super::argument::{bulk, parse_integer, refusal};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
 use crate::session::Session;
-use crate::shared::CoreServer;
 use crate::stats::slowlog::SlowCall;
 
 pub(super) const SUBCOMMAND: Spec = Spec {
@@ -28,7 +27,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         ),
         ..CONTAINER
     },
-    run: |session, args, server| run_subcommand(SUBCOMMANDS, session, args, server),
+    run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
 }];
 
 const SUBCOMMANDS: &[SessionCommand] = &[
@@ -56,7 +55,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             ],
             ..SUBCOMMAND
         },
-        run: |session, _, _| session.shared.slowlog.len().into(),
+        run: |session, _| session.shared.slowlog.len().into(),
     },
     SessionCommand {
         spec: Spec {
@@ -67,17 +66,14 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             is_audited: Some(|_| true),
             ..SUBCOMMAND
         },
-        run: |session, _, _| {
-            session.shared.slowlog.clear();
-            Reply::Ok
-        },
+        run: reset,
     },
 ];
 
 /// So many are told unless told otherwise.
 const TOLD: i64 = 10;
 
-fn get(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn get(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let count = match args[2..] {
         [] => Some(TOLD),
         [count] => parse_integer(count),
@@ -110,4 +106,9 @@ fn told(call: SlowCall) -> Reply<'static> {
         bulk(call.address.to_string()),
         bulk(call.client),
     ])
+}
+
+pub(super) fn reset(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
+    session.shared.slowlog.clear();
+    Reply::Ok
 }

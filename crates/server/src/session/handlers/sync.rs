@@ -2,34 +2,23 @@
 
 use commands::{Flags, Reply, Role, Spec, Traits};
 
-use super::SessionCommand;
 use super::argument::{SYNTAX, is, refusal, shown};
+use super::{ADMINISTRATION, SessionCommand};
 use crate::access::may_run;
 use crate::session::export::Export;
 use crate::session::{Asked, Session};
-use crate::shared::CoreServer;
-
-const REPLICATION: Spec = Spec {
-    flags: Flags::ADMIN
-        .with(Flags::NOSCRIPT)
-        .with(Flags::LOADING)
-        .with(Flags::STALE),
-    group: "server",
-    complexity: "O(1)",
-    ..Spec::EMPTY
-};
 
 pub(super) const COMMANDS: &[SessionCommand] = &[
     SessionCommand {
         spec: Spec {
             name: "sync",
             arity: 1,
-            flags: REPLICATION.flags.with(Flags::NO_MULTI),
+            flags: ADMINISTRATION.flags.with(Flags::NO_MULTI),
             since: "1.0.0",
             summary: "Sends a snapshot of the cluster as an RDB file, after `REPLCONF capa eof rdb-only 1`.",
             complexity: "O(N), N being the size of the data",
             role: Role::Export,
-            ..REPLICATION
+            ..ADMINISTRATION
         },
         run: sync,
     },
@@ -37,13 +26,13 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "psync",
             arity: -3,
-            flags: REPLICATION.flags.with(Flags::NO_MULTI),
+            flags: ADMINISTRATION.flags.with(Flags::NO_MULTI),
             since: "2.8.0",
             summary: "Not supported: Redis cannot replicate from a node.",
             syntax: "replicationid offset",
-            ..REPLICATION
+            ..ADMINISTRATION
         },
-        run: |_, _, _| NO_REPLICAS,
+        run: |_, _| NO_REPLICAS,
     },
     SessionCommand {
         spec: Spec {
@@ -52,7 +41,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             since: "3.0.0",
             summary: "Sets the options of SYNC: `capa`, `rdb-only` and `rdb-filter-only`.",
             traits: Traits::REPORTS,
-            ..REPLICATION
+            ..ADMINISTRATION
         },
         run: replconf,
     },
@@ -73,7 +62,7 @@ pub(crate) struct SyncOptions {
     functions_only: bool,
 }
 
-fn replconf(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn replconf(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let (pairs, []) = args[1..].as_chunks::<2>() else {
         return SYNTAX;
     };
@@ -105,7 +94,7 @@ fn replconf(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'sta
     Reply::Ok
 }
 
-fn sync(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn sync(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let options = session.sync_options;
     if !(options.eof && options.rdb_only) {
         return NO_REPLICAS;

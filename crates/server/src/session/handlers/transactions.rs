@@ -5,7 +5,6 @@ use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Role, Spec, Traits};
 use super::SessionCommand;
 use super::argument::refusal;
 use crate::session::Session;
-use crate::shared::CoreServer;
 
 const TRANSACTION: Spec = Spec {
     arity: 1,
@@ -61,7 +60,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: Traits::RUNS_WHILE_LOADING.with(Traits::NOT_QUEUED),
             ..TRANSACTION
         },
-        run: |session, _, _| {
+        run: |session, _| {
             if session.in_transaction() {
                 session.discard();
                 Reply::Ok
@@ -91,13 +90,13 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             traits: Traits::RUNS_WHILE_LOADING,
             ..TRANSACTION
         },
-        run: |session, _, _| {
+        run: |session, _| {
             session.state.unwatch();
             Reply::Ok
         },
     },
 ];
 
-fn coordinated(_: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+fn coordinated(_: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     unreachable!("the session passes it to the coordinator")
 }

@@ -6,23 +6,17 @@ use commands::Reply;
 
 use crate::clients::Client;
 use crate::session::Session;
-use crate::shared::{CoreServer, Shared};
+use crate::session::handlers::argument::verbatim;
+use crate::shared::Shared;
 
 /// Some client libraries reject unknown fields here, so `node` is only in CLIENT LIST.
-pub(super) fn info(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+pub(super) fn info(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let client = session.client();
     let mut text = line(&client, &session.shared);
     if !capabilities(&client).is_empty() {
         text = format!("{text} capa={}", capabilities(&client));
     }
     verbatim(text + "\n")
-}
-
-pub(super) fn verbatim(text: String) -> Reply<'static> {
-    Reply::Verbatim {
-        format: *b"txt",
-        text,
-    }
 }
 
 /// The name of this node as one word.

@@ -8,10 +8,10 @@ use coordinator::message::{ClientAction, ClientsAnswer, Message};
 use runtime::Store;
 
 use super::filters::{Action, Filters};
-use super::list::{append_line, node_name, verbatim};
-use crate::session::handlers::argument::{is, refusal};
+use super::list::{append_line, node_name};
+use crate::session::handlers::argument::{is, number, refusal, verbatim};
 use crate::session::{Asked, Session};
-use crate::shared::{CoreServer, Shared};
+use crate::shared::Shared;
 
 /// The limit of one node's lines.
 const LIST_BYTES: usize = 32 << 20;
@@ -30,7 +30,7 @@ enum Outcome {
     KilledByAddress(u64),
 }
 
-pub(super) fn list(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+pub(super) fn list(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let filters = match parse(Action::List, args, session) {
         Ok(filters) => filters,
         Err(refusal) => return refusal,
@@ -43,7 +43,7 @@ pub(super) fn list(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Rep
     }
 }
 
-pub(super) fn kill(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+pub(super) fn kill(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let filters = match parse(Action::Kill, args, session) {
         Ok(filters) => filters,
         Err(refusal) => return refusal,
@@ -173,7 +173,7 @@ impl Outcome {
                 nodes.sort_unstable();
                 verbatim(nodes.concat())
             }
-            Outcome::Killed(count) => Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)),
+            Outcome::Killed(count) => number(count),
             Outcome::KilledByAddress(0) => refusal("ERR No such client"),
             Outcome::KilledByAddress(_) => Reply::Ok,
         }

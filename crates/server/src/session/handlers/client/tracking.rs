@@ -6,15 +6,10 @@ use crate::format1;
 use crate::messaging::tracking::{Tracked, TrackingOptions};
 use crate::session::Session;
 use crate::session::handlers::argument::{
-    NOT_AN_INTEGER, SYNTAX, bulk, is, parse_integer, refusal, word,
+    NOT_AN_INTEGER, SYNTAX, bulk, is, map, parse_integer, refusal, word,
 };
-use crate::shared::CoreServer;
 
-pub(super) fn tracking(
-    session: &mut Session,
-    args: &[&[u8]],
-    server: &CoreServer,
-) -> Reply<'static> {
+pub(super) fn tracking(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let on = match args[2] {
         word if is(word, "on") => true,
         word if is(word, "off") => false,
@@ -26,7 +21,7 @@ pub(super) fn tracking(
     };
     let redirect = match wanted.redirect {
         0 => None,
-        id => match server.shared().clients.get(id) {
+        id => match session.shared.clients.get(id) {
             Some(client) => Some(client),
             None => return refusal("ERR The client ID you want redirect to does not exist"),
         },
@@ -38,7 +33,7 @@ pub(super) fn tracking(
     if let Some(refusal) = contradiction(&wanted, options(session)) {
         return refusal;
     }
-    if let Some(refusal) = format1::tracking_refusal(server.core.store()) {
+    if let Some(refusal) = format1::tracking_refusal(session.shared.store()) {
         return refusal;
     }
     if let (Some(new), Some(old)) = (
@@ -150,7 +145,7 @@ fn contradiction(new: &TrackingOptions, old: Option<&TrackingOptions>) -> Option
     None
 }
 
-pub(super) fn caching(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+pub(super) fn caching(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let Some(Tracked {
         options: tracked, ..
     }) = &mut session.tracked
@@ -179,11 +174,11 @@ pub(super) fn caching(session: &mut Session, args: &[&[u8]], _: &CoreServer) -> 
 }
 
 /// -1 without tracking, 0 where nobody else is told.
-pub(super) fn get_redirect(session: &mut Session, _: &[&[u8]], _: &CoreServer) -> Reply<'static> {
+pub(super) fn get_redirect(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     Reply::Integer(options(session).map_or(-1, |tracked| tracked.redirect as i64))
 }
 
-pub(super) fn info(session: &mut Session, args: &[&[u8]], server: &CoreServer) -> Reply<'static> {
+pub(super) fn info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let tracked = options(session).cloned();
     let mut flags = vec![if tracked.is_some() { "on" } else { "off" }];
     let tracked = tracked.unwrap_or_default();
@@ -195,18 +190,15 @@ pub(super) fn info(session: &mut Session, args: &[&[u8]], server: &CoreServer) -
         (tracked.opt_out && tracked.caching, "caching-no"),
         (tracked.no_loop, "noloop"),
         (
-            tracked.redirect != 0 && !server.shared().clients.has(tracked.redirect),
+            tracked.redirect != 0 && !session.shared.clients.has(tracked.redirect),
             "broken_redirect",
         ),
     ];
     flags.extend(set.iter().filter_map(|(set, flag)| set.then_some(*flag)));
     let prefixes = tracked.prefixes.unwrap_or_default().into_iter();
-    Reply::Map(vec![
-        (
-            word("flags"),
-            Reply::Set(flags.into_iter().map(word).collect()),
-        ),
-        (word("redirect"), get_redirect(session, args, server)),
-        (word("prefixes"), Reply::Array(prefixes.map(bulk).collect())),
+    map(vec![
+        ("flags", Reply::Set(flags.into_iter().map(word).collect())),
+        ("redirect", get_redirect(session, args)),
+        ("prefixes", Reply::Array(prefixes.map(bulk).collect())),
     ])
 }

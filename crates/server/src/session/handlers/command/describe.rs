@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use commands::{Argument, ArgumentKind, Begin, Find, KeySpec, Reply, Spec};
 
 use super::every;
-use crate::session::handlers::argument::{bulk, statuses, word};
+use crate::session::handlers::argument::{bulk, map, statuses, word};
 
 /// Name, arity, flags, first and last key and the step between them, ACL categories, tips, key
 /// specifications, subcommands.
@@ -142,10 +142,4 @@ fn argument(argument: Argument) -> Reply<'static> {
         fields.push(("arguments", all(parts)));
     }
     map(fields)
-}
-
-/// A map whose keys are constant words.
-fn map(fields: Vec<(&'static str, Reply<'static>)>) -> Reply<'static> {
-    let pairs = fields.into_iter().map(|(name, value)| (word(name), value));
-    Reply::Map(pairs.collect())
 }

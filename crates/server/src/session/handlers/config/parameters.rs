@@ -20,13 +20,8 @@ pub(crate) struct Parameter {
 
 /// What `CONFIG SET` does with a setting.
 pub(crate) enum Set {
-    /// It takes effect at once.
-    Now {
-        /// Says why a value is refused.
-        check: fn(&Shared, &[u8]) -> Result<(), String>,
-        /// Puts a value in force that `check` has let pass.
-        apply: fn(&Shared, &[u8]),
-    },
+    /// It is `maxclients`, the only one that takes effect at once.
+    MaxClients,
     /// That key of the configuration decides it, when the node starts.
     AtStart(&'static str),
     /// It cannot be changed, for that reason.
@@ -116,14 +111,7 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter {
         name: "maxclients",
         get: |shared| shared.max_clients().to_string(),
-        set: Set::Now {
-            check: |shared, value| max_clients(shared, value).map(|_| ()),
-            apply: |shared, value| {
-                if let Ok(most) = max_clients(shared, value) {
-                    shared.set_max_clients(most);
-                }
-            },
-        },
+        set: Set::MaxClients,
     },
     Parameter {
         name: "port",
@@ -194,7 +182,8 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
 
 const FOLLOWS: &str = "replication uses Raft; see the `cluster` section of the configuration";
 
-fn max_clients(shared: &Shared, value: &[u8]) -> Result<usize, String> {
+/// Reads a value of `maxclients`, and raises the open file limit for it.
+pub(super) fn max_clients(shared: &Shared, value: &[u8]) -> Result<usize, String> {
     let text = std::str::from_utf8(value).unwrap_or_default();
     let most = i128::from_str(text).map_err(|_| "argument couldn't be parsed into an integer")?;
     let most = u32::try_from(most)

@@ -87,8 +87,8 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     fields.put("used_memory_startup", startup);
     fields.put("used_memory_dataset", data);
     fields.put("used_memory_dataset_perc", percent(data, data));
-    let keyspaces = shared.store().keyspace_metrics();
-    let retained: usize = keyspaces.map(|keyspace| keyspace.retained_bytes).sum();
+    let keyspaces: Vec<_> = shared.store().keyspace_metrics().collect();
+    let retained: usize = keyspaces.iter().map(|it| it.retained_bytes).sum();
     fields.put("used_memory_retained", retained);
     if let Some(resident) = resident {
         let ratio = resident as f64 / (used + PROCESS_BYTES) as f64;
@@ -102,24 +102,13 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     }
     let limit = shared.settings.text_of("maxmemory").parse().unwrap_or(0);
     // What was loaded is in every shard, what was called in some.
-    let scripts = shared
-        .store()
-        .keyspace_metrics()
-        .map(|keyspace| keyspace.scripts);
-    fields.put("number_of_cached_scripts", scripts.max().unwrap_or(0));
-    let libraries = shared
-        .store()
-        .keyspace_metrics()
-        .map(|keyspace| keyspace.libraries);
-    fields.put("number_of_libraries", libraries.max().unwrap_or(0));
+    let most_scripts = keyspaces.iter().map(|it| it.scripts).max();
+    fields.put("number_of_cached_scripts", most_scripts.unwrap_or(0));
+    let most_libraries = keyspaces.iter().map(|it| it.libraries).max();
+    fields.put("number_of_libraries", most_libraries.unwrap_or(0));
     // The interpreter frees a script's values when it ends, so only the sources remain.
-    let sources = shared.store().keyspace_metrics();
-    let (scripts, libraries) = sources.fold((0, 0), |sum, keyspace| {
-        (
-            sum.0 + keyspace.script_bytes.0,
-            sum.1 + keyspace.script_bytes.1,
-        )
-    });
+    let scripts: usize = keyspaces.iter().map(|it| it.script_bytes.0).sum();
+    let libraries: usize = keyspaces.iter().map(|it| it.script_bytes.1).sum();
     fields.put("used_memory_lua", scripts);
     fields.put("used_memory_lua_human", human(scripts as u64));
     fields.put("used_memory_vm_eval", scripts);

@@ -3,22 +3,11 @@
 use coordinator::sentinel::Transport;
 
 use super::super::redis_version;
-use super::{Fields, Section};
+use super::{Fields, Section, section};
 
 use crate::shared::Shared;
 
-pub(super) const SECTIONS: &[Section] = &[
-    Section {
-        title: "Server",
-        default: true,
-        write: server,
-    },
-    Section {
-        title: "Sentinel",
-        default: true,
-        write: sentinel,
-    },
-];
+pub(super) const SECTIONS: &[Section] = &[section("Server", server), section("Sentinel", sentinel)];
 
 fn server(shared: &Shared, fields: &mut Fields) {
     fields.put("redis_version", redis_version(shared));
