@@ -8,9 +8,7 @@ pub(crate) mod pause;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{
-    AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering,
-};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -35,28 +33,20 @@ const UNBLOCKED: Reply<'static> = Reply::Error(std::borrow::Cow::Borrowed(
 /// What is known of one client. Its own core writes; any core reads.
 #[derive(Debug)]
 pub(crate) struct Client {
-    id: u64,
-    address: SocketAddr,
-    local_address: SocketAddr,
-    descriptor: i32,
-    is_encrypted: AtomicBool,
-    /// Whether it found this node by Sentinel discovery.
-    is_referred: AtomicBool,
-    is_on_cluster_port: AtomicBool,
-    since: Timestamp,
+    pub(crate) id: u64,
+    pub(crate) address: SocketAddr,
+    pub(crate) local_address: SocketAddr,
+    /// The number that the operating system knows its socket by.
+    pub(crate) descriptor: i32,
+    pub(crate) since: Timestamp,
     active: AtomicU64,
-    db: AtomicU8,
-    /// The bytes of input from the command at hand on, while that may tell them.
-    input_bytes: AtomicUsize,
+
     /// How many commands are queued since MULTI; -1 without one.
     queued: AtomicI64,
-    /// Whether it waits for what it reads, and is told when that changes.
-    reading: AtomicBool,
     /// The client that is told in its place, 0 for itself; -1 if it is told of nothing.
     redirect: AtomicI64,
-    /// Whether it sees all calls.
-    monitors: AtomicBool,
     described: Mutex<Described>,
+    pub(crate) flags: Flags,
     pub(crate) counters: Counters,
     pub(crate) account: Account,
     kill: Notify,
@@ -70,8 +60,35 @@ pub(crate) struct Client {
     unblocked: Notify,
     pub(crate) blocking_keys: BlockingKeys,
     pub(crate) blocked_call: BlockedCall,
+}
+
+/// The facts about a client that other threads read without a lock.
+#[derive(Debug, Default)]
+pub(crate) struct Flags {
+    pub(crate) encrypted: Flag,
+    /// It found this node by Sentinel discovery.
+    pub(crate) referred: Flag,
+    pub(crate) on_cluster_port: Flag,
     /// It has lost its access: the commands that it has already sent do not run.
-    is_revoked: AtomicBool,
+    pub(crate) revoked: Flag,
+    /// It waits for the reply to a read of keys that it tracks.
+    pub(crate) reading: Flag,
+    /// It sees all calls.
+    pub(crate) monitoring: Flag,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Flag(AtomicBool);
+
+impl Flag {
+    pub(crate) fn set(&self, is_set: bool) {
+        self.0.store(is_set, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn get(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
 }
 
 /// The numbers in a client's line of `CLIENT LIST`.
@@ -90,6 +107,9 @@ pub(crate) struct Counters {
     pub(crate) queued_bytes: Counter,
     /// The index of the core that serves it.
     pub(crate) thread: Counter,
+    pub(crate) db: Counter,
+    /// The bytes of input from the current command on, while that may report them.
+    pub(crate) query_bytes: Counter,
 }
 
 #[derive(Debug, Default)]
@@ -164,65 +184,15 @@ pub(crate) struct Described {
 }
 
 impl Client {
-    pub(crate) fn id(&self) -> u64 {
-        self.id
-    }
-
-    pub(crate) fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    pub(crate) fn local_address(&self) -> SocketAddr {
-        self.local_address
-    }
-
-    /// The number that the operating system knows its socket by.
-    pub(crate) fn descriptor(&self) -> i32 {
-        self.descriptor
-    }
-
-    pub(crate) fn note_encrypted(&self) {
-        self.is_encrypted.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn note_revoked(&self) {
-        self.is_revoked.store(true, Ordering::Relaxed);
-    }
-
-    #[inline]
-    pub(crate) fn is_revoked(&self) -> bool {
-        self.is_revoked.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn note_referred(&self) {
-        self.is_referred.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn note_cluster_port(&self) {
-        self.is_on_cluster_port.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_on_cluster_port(&self) -> bool {
-        self.is_on_cluster_port.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn transport(&self) -> Transport {
-        match self.is_encrypted.load(Ordering::Relaxed) {
+        match self.flags.encrypted.get() {
             true => Transport::Tls,
             false => Transport::Plain,
         }
     }
 
-    pub(crate) fn since(&self) -> Timestamp {
-        self.since
-    }
-
     pub(crate) fn active(&self) -> Timestamp {
         Timestamp::from_millis(self.active.load(Ordering::Relaxed))
-    }
-
-    pub(crate) fn db(&self) -> u8 {
-        self.db.load(Ordering::Relaxed)
     }
 
     pub(crate) fn described(&self) -> MutexGuard<'_, Described> {
@@ -234,7 +204,7 @@ impl Client {
     }
 
     pub(crate) fn note_command(&self, name: &'static str, db: Db) {
-        self.db.store(db.number(), Ordering::Relaxed);
+        self.counters.db.set(db.number().into());
         self.described().last_command = name;
     }
 
@@ -243,14 +213,6 @@ impl Client {
     pub(crate) fn note_read(&self, bytes: usize) {
         self.counters.input_bytes.add(bytes);
         self.counters.reads.add(1);
-    }
-
-    pub(crate) fn note_input(&self, bytes: usize) {
-        self.input_bytes.store(bytes, Ordering::Relaxed);
-    }
-
-    pub(crate) fn input_bytes(&self) -> usize {
-        self.input_bytes.load(Ordering::Relaxed)
     }
 
     /// The bytes of messages that it has not taken yet.
@@ -270,28 +232,12 @@ impl Client {
         self.queued.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn note_reading(&self, reading: bool) {
-        self.reading.store(reading, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_reading(&self) -> bool {
-        self.reading.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn note_redirect(&self, redirect: i64) {
         self.redirect.store(redirect, Ordering::Relaxed);
     }
 
     pub(crate) fn redirect(&self) -> i64 {
         self.redirect.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn note_monitoring(&self, monitors: bool) {
-        self.monitors.store(monitors, Ordering::Relaxed);
-    }
-
-    pub(crate) fn monitors(&self) -> bool {
-        self.monitors.load(Ordering::Relaxed)
     }
 
     /// `RESET`, which keeps what describes the client's library.
@@ -356,7 +302,7 @@ impl Client {
 
     /// Resolves [`Client::pushed`] without a message.
     pub(crate) fn wake_if_referred(&self) {
-        if self.is_referred.load(Ordering::Relaxed) {
+        if self.flags.referred.get() {
             self.pushed.notify_one();
         }
     }
@@ -511,17 +457,11 @@ impl Clients {
             address,
             local_address,
             descriptor,
-            is_encrypted: AtomicBool::new(false),
-            is_referred: AtomicBool::new(false),
-            is_on_cluster_port: AtomicBool::new(false),
             since: now,
             active: AtomicU64::new(now.millis()),
-            db: AtomicU8::new(0),
-            input_bytes: AtomicUsize::new(0),
+            flags: Flags::default(),
             queued: AtomicI64::new(-1),
-            reading: AtomicBool::new(false),
             redirect: AtomicI64::new(-1),
-            monitors: AtomicBool::new(false),
             described: Mutex::new(Described {
                 user: DEFAULT.to_owned(),
                 ..Described::default()
@@ -535,7 +475,6 @@ impl Clients {
             unblocked: Notify::new(),
             blocking_keys: BlockingKeys::default(),
             blocked_call: BlockedCall::default(),
-            is_revoked: AtomicBool::new(false),
         });
         connected.insert(client.id, Arc::clone(&client));
         self.memory.register(&client);

@@ -114,10 +114,10 @@ impl Connection {
                         input,
                     });
                 }
-                Err(error) => debug!(client = client.id(), %error, "connection lost"),
+                Err(error) => debug!(client = client.id, %error, "connection lost"),
             },
-            Ok((End::Closed(why), ..)) => debug!(client = client.id(), why, "the connection ended"),
-            Err(error) => debug!(client = client.id(), %error, "connection lost"),
+            Ok((End::Closed(why), ..)) => debug!(client = client.id, why, "the connection ended"),
+            Err(error) => debug!(client = client.id, %error, "connection lost"),
         }
         None
     }

@@ -17,44 +17,30 @@ use coordinator::acl::Password;
 
 use table::Setting;
 
-/// Settings that stand ready as numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Number {
-    /// `slowlog-log-slower-than`, in microseconds; none are kept if it is negative.
-    SlowlogLogSlowerThan,
-    /// `slowlog-max-len`.
-    SlowlogMaxLen,
-    /// `latency-monitor-threshold`, in milliseconds; 0 for none.
-    LatencyMonitorThreshold,
-    /// `latency-tracking`: 1 or 0.
-    LatencyTracking,
-    /// `acllog-max-len`.
-    AcllogMaxLen,
-    /// `timeout`, in seconds; 0 for none.
-    Timeout,
-    /// `tracking-table-max-keys`; 0 for no limit.
-    TrackingTableMaxKeys,
-    /// `maxmemory`, in bytes; 0 for none.
-    MaxMemory,
-    /// `tcp-keepalive`, in seconds; 0 for none.
-    TcpKeepalive,
-    /// `replica-serve-stale-data`: 1 or 0.
-    ServeStaleData,
+/// Defines [`Number`] and [`NUMBERS`] from one list.
+macro_rules! numbers {
+    ($($number:ident = $name:literal,)*) => {
+        /// Settings that stand ready as numbers, with 1 and 0 for `yes` and `no`. [`table`] describes them.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Number { $($number,)* }
+
+        /// Each with its name, in their order.
+        const NUMBERS: &[(Number, &str)] = &[$((Number::$number, $name),)*];
+    };
 }
 
-/// Each with its name, in their order.
-const NUMBERS: [(Number, &str); 10] = [
-    (Number::SlowlogLogSlowerThan, "slowlog-log-slower-than"),
-    (Number::SlowlogMaxLen, "slowlog-max-len"),
-    (Number::LatencyMonitorThreshold, "latency-monitor-threshold"),
-    (Number::LatencyTracking, "latency-tracking"),
-    (Number::AcllogMaxLen, "acllog-max-len"),
-    (Number::Timeout, "timeout"),
-    (Number::TrackingTableMaxKeys, "tracking-table-max-keys"),
-    (Number::MaxMemory, "maxmemory"),
-    (Number::TcpKeepalive, "tcp-keepalive"),
-    (Number::ServeStaleData, "replica-serve-stale-data"),
-];
+numbers! {
+    SlowlogLogSlowerThan = "slowlog-log-slower-than",
+    SlowlogMaxLen = "slowlog-max-len",
+    LatencyMonitorThreshold = "latency-monitor-threshold",
+    LatencyTracking = "latency-tracking",
+    AcllogMaxLen = "acllog-max-len",
+    Timeout = "timeout",
+    TrackingTableMaxKeys = "tracking-table-max-keys",
+    MaxMemory = "maxmemory",
+    TcpKeepalive = "tcp-keepalive",
+    ServeStaleData = "replica-serve-stale-data",
+}
 
 /// Refuses a value, in its stored form, that promises a protection which a cluster with so many voters per shard does not give.
 pub(crate) fn check_protection(name: &str, value: &str, voters: usize) -> Result<(), String> {
@@ -114,7 +100,7 @@ impl Settings {
     /// From now on these hold.
     pub(crate) fn follow(&self, newer: &Arc<keyspace::Settings>) {
         *self.known.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(newer);
-        for (number, name) in NUMBERS {
+        for &(number, name) in NUMBERS {
             let text = self.text_of(name);
             let value = match text.as_str() {
                 "yes" => 1,
@@ -201,7 +187,7 @@ mod tests {
     #[test]
     fn numbers_follow_and_go_back_to_their_defaults() {
         let settings = Settings::new(None);
-        for (index, (number, _)) in NUMBERS.into_iter().enumerate() {
+        for (index, &(number, _)) in NUMBERS.iter().enumerate() {
             assert_eq!(number as usize, index);
         }
         assert_eq!(settings.number(Number::SlowlogLogSlowerThan), 10_000);

@@ -298,8 +298,9 @@ impl Shared {
             return;
         };
         for client in self.clients.list() {
-            let waits =
-                client.is_blocked() || client.monitors() || client.subscriptions() != [0; 3];
+            let waits = client.is_blocked()
+                || client.flags.monitoring.get()
+                || client.subscriptions() != [0; 3];
             if now.since(client.active()).as_secs() > seconds && !waits {
                 client.kill();
             }

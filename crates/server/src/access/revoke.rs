@@ -12,7 +12,7 @@ use coordinator::acl::{Catalog, User, Users};
 use super::may_run;
 use crate::clients::blocked::Departures;
 use crate::clients::{Client, Clients};
-use crate::messaging::pubsub::PubSub;
+use crate::messaging::pubsub::{Kind, PubSub};
 
 /// Applies a change of users to their clients. `before` is what [`Users::follow`] has returned.
 pub(crate) fn revoke(
@@ -44,18 +44,20 @@ pub(crate) fn revoke(
             client.unblock(true);
         }
         if client.subscriptions() != [0; 3] {
-            restricted.insert(client.id(), user);
+            restricted.insert(client.id, user);
         }
     }
     if restricted.is_empty() {
         return;
     }
-    pubsub.for_each(|client, name, is_pattern| {
-        let user = restricted.get(&client.id());
-        if user.is_some_and(|user| !user.allows_listening(name, is_pattern)) {
-            departures.close(clients, client);
-        }
-    });
+    for kind in Kind::ALL {
+        pubsub.for_each_of(kind, |client, name| {
+            let user = restricted.get(&client.id);
+            if user.is_some_and(|user| !user.allows_listening(name, kind == Kind::Pattern)) {
+                departures.close(clients, client);
+            }
+        });
+    }
 }
 
 /// Whether the client receives calls, invalidations or an export that `user` may not. A tracking client is closed rather than
@@ -65,7 +67,7 @@ fn receives_too_much(client: &Client, old: &User, user: &User, catalog: &Catalog
     let is_tracking = client.redirect() >= 0;
     let last = catalog.by_name(client.described().last_command.as_bytes());
     let is_exporting = last.is_some_and(|spec| spec.role == Role::Export);
-    client.monitors() && !may_run(&[b"monitor"])
+    client.flags.monitoring.get() && !may_run(&[b"monitor"])
         || is_exporting && !may_run(&[b"sync"])
         || is_tracking && !(may_run(&[b"client", b"tracking", b"on"]) && user.reads_keys_of(old))
 }

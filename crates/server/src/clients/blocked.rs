@@ -94,7 +94,7 @@ impl Departures {
     /// Closes a connection that has lost its access.
     pub(crate) fn close(&self, clients: &Clients, client: &Client) {
         client.blocked_call.depart(self);
-        client.note_revoked();
+        client.flags.revoked.set(true);
         clients.kill(client);
     }
 }

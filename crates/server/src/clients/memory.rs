@@ -109,7 +109,7 @@ impl ClientMemory {
 
     /// Makes a client with an [`Account`] a candidate for eviction.
     pub(crate) fn register(&self, client: &Arc<Client>) {
-        self.clients().insert(client.id(), Arc::downgrade(client));
+        self.clients().insert(client.id, Arc::downgrade(client));
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<u64, Weak<Client>>> {
@@ -142,8 +142,8 @@ impl ClientMemory {
             && let Some((bytes, client)) = candidates.pop()
         {
             tracing::warn!(
-                client = client.id(),
-                address = %client.address(),
+                client = client.id,
+                address = %client.address,
                 bytes,
                 limit_bytes = limit,
                 "disconnecting a client: the buffers of all clients exceed maxmemory-clients, and it has the largest"
@@ -294,7 +294,7 @@ mod tests {
         clients.memory.enforce();
         assert_eq!(evicted(), [true, false, true]);
         for client in [writer, large] {
-            clients.remove(client.id());
+            clients.remove(client.id);
         }
         assert_eq!(clients.memory.used_bytes(), MIB);
     }

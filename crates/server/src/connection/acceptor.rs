@@ -79,7 +79,7 @@ impl Acceptor {
         session.detect_origin();
 
         if stream.is_encrypted() {
-            session.client().note_encrypted();
+            session.client().flags.encrypted.set(true);
             tokio::task::spawn_local(Rc::clone(self).serve_tls(stream, number, session));
         } else {
             self.serve(Connection::new(stream, number, session));
@@ -94,10 +94,10 @@ impl Acceptor {
             () = client.killed() => {}
             outcome = stream.handshake(&self.handshake_turn) => match outcome {
                 Ok(()) => return self.serve(Connection::new(stream, number, session)),
-                Err(error) => self.server.shared().audit.handshake_failed(client.address(), &error),
+                Err(error) => self.server.shared().audit.handshake_failed(client.address, &error),
             },
         }
-        self.server.shared().clients.remove(client.id());
+        self.server.shared().clients.remove(client.id);
     }
 
     /// `permit` accounts for the open file. A TLS client may stall, so it must not hold one of the listener's.
@@ -125,7 +125,7 @@ impl Acceptor {
 
     /// Serves a connection that another core served before.
     pub(crate) fn take_over(self: &Rc<Self>, moving: Moving) {
-        let id = moving.session.client().id();
+        let id = moving.session.client().id;
         match moving.arrive(Arc::clone(&self.server.stats)) {
             Ok(connection) => self.serve(connection),
             Err(error) => {
@@ -138,7 +138,7 @@ impl Acceptor {
     fn serve(self: &Rc<Self>, connection: Connection) {
         let acceptor = Rc::clone(self);
         tokio::task::spawn_local(async move {
-            let id = connection.session.client().id();
+            let id = connection.session.client().id;
             let moved = match connection.serve(&acceptor.server).await {
                 None => false,
                 Some(moving) => {

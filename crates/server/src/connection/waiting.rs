@@ -159,7 +159,7 @@ impl Serving<'_, '_, '_> {
             };
             match event {
                 Event::Answered => return Ok(outcome),
-                Event::Pushes if !client.is_revoked() => {
+                Event::Pushes if !client.flags.revoked.get() => {
                     if session.must_rediscover() {
                         client.unblock(false);
                     }

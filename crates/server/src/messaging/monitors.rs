@@ -147,7 +147,7 @@ impl Monitors {
 impl Monitoring {
     /// From now on the client sees all calls.
     pub(crate) fn begin(monitors: &Arc<Monitors>, client: Arc<Client>) -> Monitoring {
-        client.note_monitoring(true);
+        client.flags.monitoring.set(true);
         let seen_by = Arc::clone(&client);
         monitors.change(|all| all.push(seen_by));
         Monitoring {
@@ -159,10 +159,10 @@ impl Monitoring {
 
 impl Drop for Monitoring {
     fn drop(&mut self) {
-        self.client.note_monitoring(false);
-        let own = self.client.id();
+        self.client.flags.monitoring.set(false);
+        let own = self.client.id;
         self.monitors
-            .change(|all| all.retain(|client| client.id() != own));
+            .change(|all| all.retain(|client| client.id != own));
     }
 }
 

@@ -122,15 +122,6 @@ impl PubSub {
         matching.map(<[u8]>::to_vec).collect()
     }
 
-    /// Shows every client with each channel and pattern to which it listens, and whether that is a pattern.
-    pub(crate) fn for_each(&self, mut show: impl FnMut(&Arc<Client>, &[u8], bool)) {
-        for kind in Kind::ALL {
-            self.for_each_of(kind, |client, name| {
-                show(client, name, kind == Kind::Pattern);
-            });
-        }
-    }
-
     /// Shows every client with each name of that kind to which it listens.
     pub(crate) fn for_each_of(&self, kind: Kind, mut show: impl FnMut(&Arc<Client>, &[u8])) {
         let topics = self.delivery.topics();
@@ -175,66 +166,45 @@ impl PubSub {
         self.deliver_all(&messages).sum::<usize>() as i64
     }
 
-    /// Finds out on this node alone.
-    pub(crate) fn find_out_here(&self, query: Query) -> Reply<'static> {
-        let bulk = |name: Vec<u8>| Reply::Bulk(name.into());
-        match query {
-            Query::Names { kind, pattern } => {
-                let names = self.names(kind, pattern.as_deref());
-                Reply::Array(names.into_iter().map(bulk).collect())
-            }
-            Query::CountPatterns => self.len(Kind::Pattern).into(),
+    /// Answers a query for all nodes.
+    pub(crate) async fn find_out(&self, query: Query, store: &Store) -> Reply<'static> {
+        let question = match &query {
+            Query::Names { kind, pattern } => ToPeers::Names(*kind, pattern.as_deref()),
+            Query::CountPatterns => ToPeers::Names(Kind::Pattern, None),
             Query::CountListeners { kind, names } => {
-                let pairs = names.into_iter().flat_map(|name| {
-                    let count = self.count(kind, &name);
-                    [bulk(name), count.into()]
-                });
-                Reply::Array(pairs.collect())
+                ToPeers::Counts(*kind, names.iter().map(Vec::as_slice).collect())
             }
-        }
+        };
+        let answers = store.broadcast(&question.encode());
+        self.answer(query, &answers.await)
     }
 
-    /// Finds out on all nodes.
-    pub(crate) async fn find_out(&self, query: Query, store: &Store) -> Reply<'static> {
+    /// Answers a query for this node, and for those that have sent `answers`.
+    pub(crate) fn answer(&self, query: Query, answers: &[Vec<u8>]) -> Reply<'static> {
+        let bulk = |name: Vec<u8>| Reply::Bulk(name.into());
+        let all_names = |kind, pattern| {
+            let mut names = self.names(kind, pattern);
+            for answer in answers {
+                message::add_names(answer, &mut names);
+            }
+            names.into_iter()
+        };
         match query {
-            Query::Names { kind, pattern } => {
-                let names = self.names_everywhere(kind, pattern.as_deref(), store).await;
-                let names = names.into_iter().map(|name| Reply::Bulk(name.into()));
-                Reply::Array(names.collect())
+            Query::Names { kind, ref pattern } => {
+                Reply::Array(all_names(kind, pattern.as_deref()).map(bulk).collect())
             }
-            Query::CountPatterns => {
-                let patterns = self.names_everywhere(Kind::Pattern, None, store).await;
-                Reply::Integer(patterns.len() as i64)
-            }
+            Query::CountPatterns => all_names(Kind::Pattern, None).len().into(),
             Query::CountListeners { kind, names } => {
-                let question =
-                    ToPeers::Counts(kind, names.iter().map(Vec::as_slice).collect()).encode();
-                let answers = store.broadcast(&question);
                 let counts = names.iter().map(|name| self.count(kind, name) as i64);
                 let mut counts: Vec<i64> = counts.collect();
-                for answer in answers.await {
-                    message::add_counts(&answer, &mut counts);
+                for answer in answers {
+                    message::add_counts(answer, &mut counts);
                 }
                 let pairs = names.into_iter().zip(counts);
-                let flat = pairs
-                    .flat_map(|(name, count)| [Reply::Bulk(name.into()), Reply::Integer(count)]);
+                let flat = pairs.flat_map(|(name, count)| [bulk(name), Reply::Integer(count)]);
                 Reply::Array(flat.collect())
             }
         }
-    }
-
-    async fn names_everywhere(
-        &self,
-        kind: Kind,
-        pattern: Option<&[u8]>,
-        store: &Store,
-    ) -> BTreeSet<Vec<u8>> {
-        let answers = store.broadcast(&ToPeers::Names(kind, pattern).encode());
-        let mut names = self.names(kind, pattern);
-        for answer in answers.await {
-            message::add_names(&answer, &mut names);
-        }
-        names
     }
 }
 

@@ -178,13 +178,13 @@ impl Tracking {
 
     /// A client is about to read keys.
     pub(crate) fn note<'k>(&self, client: &Client, keys: impl Iterator<Item = &'k [u8]>) {
-        client.note_reading(true);
-        lock(&self.state).note(client.id(), keys);
+        client.flags.reading.set(true);
+        lock(&self.state).note(client.id, keys);
     }
 
     /// Begins or ends recording the changes that [`Tracking::note_late`] needs.
     pub(crate) fn record_changes(&self, client: &Client, is_on: bool) {
-        if let Some(tracker) = lock(&self.state).trackers.get_mut(&client.id()) {
+        if let Some(tracker) = lock(&self.state).trackers.get_mut(&client.id) {
             tracker.recent = is_on.then(|| tracker.recent.take().unwrap_or_default());
         }
     }
@@ -192,8 +192,8 @@ impl Tracking {
     /// A client's script has read these keys, or unknown ones, on another node.
     pub(crate) fn note_late(&self, client: &Client, keys: Option<&[&[u8]]>) {
         let mut state = lock(&self.state);
-        state.note(client.id(), keys.into_iter().flatten().copied());
-        let Some(tracker) = state.trackers.get(&client.id()) else {
+        state.note(client.id, keys.into_iter().flatten().copied());
+        let Some(tracker) = state.trackers.get(&client.id) else {
             return;
         };
         let (Some(keys), Some(recent)) = (keys, &tracker.recent) else {
@@ -241,7 +241,9 @@ impl Tracking {
     fn all_changed(&self, is_sharded: bool) {
         let State { keys, trackers, .. } = &mut *lock(&self.state);
         // A client that waits, or is in MULTI, may read its keys after the flush.
-        let waiting = trackers.iter().filter(|(_, one)| one.client.is_reading());
+        let waiting = trackers
+            .iter()
+            .filter(|(_, one)| one.client.flags.reading.get());
         let waiting: HashSet<u64> = waiting.map(|(id, _)| *id).collect();
         keys.retain(|_, readers| {
             readers.retain(|id| waiting.contains(id));
@@ -372,7 +374,7 @@ impl Tracked {
         options: TrackingOptions,
         redirect: Option<Arc<Client>>,
     ) -> Tracked {
-        client.note_redirect(redirect.as_ref().map_or(0, |to| to.id() as i64));
+        client.note_redirect(redirect.as_ref().map_or(0, |to| to.id as i64));
         client.described().broadcast = options.prefixes.is_some();
         let tracker = Tracker {
             client: Arc::clone(client),
@@ -384,7 +386,7 @@ impl Tracked {
             is_flushed: false,
             recent: None,
         };
-        tracking.change_trackers(|trackers| drop(trackers.insert(client.id(), tracker)));
+        tracking.change_trackers(|trackers| drop(trackers.insert(client.id, tracker)));
         match old {
             Some(mut old) => {
                 old.options = options;
@@ -403,7 +405,7 @@ impl Drop for Tracked {
     fn drop(&mut self) {
         self.client.note_redirect(-1);
         self.client.described().broadcast = false;
-        let id = self.client.id();
+        let id = self.client.id;
         self.tracking
             .change_trackers(|trackers| drop(trackers.remove(&id)));
     }
@@ -455,7 +457,7 @@ impl State {
     /// Whether the client waits for a reply.
     fn waits(&self, id: u64) -> bool {
         let tracker = self.trackers.get(&id);
-        tracker.is_some_and(|tracker| tracker.client.is_reading())
+        tracker.is_some_and(|tracker| tracker.client.flags.reading.get())
     }
 
     /// Those who have read the key. It is forgotten, but for those who wait for a reply: it may be of the value that the key
@@ -480,7 +482,7 @@ impl State {
 
 impl Tracker {
     fn ignores(&self, author: u64) -> bool {
-        self.no_loop && author == self.client.id()
+        self.no_loop && author == self.client.id
     }
 
     /// Invalidates these keys, or of all.
@@ -491,7 +493,7 @@ impl Tracker {
                 .push(|resp3| if resp3 { &frame } else { &[] }, self.limit_bytes);
             return;
         };
-        if self.clients.has(to.id()) {
+        if self.clients.has(to.id) {
             let frames = [false, true].map(|resp3| frame(resp3, keys));
             let listens = to.subscriptions() != [0; 3];
             let frame = |resp3: bool| match (resp3, listens) {
@@ -504,7 +506,7 @@ impl Tracker {
         let mut broken = Vec::new();
         encode::push_header(&mut broken, Protocol::Resp3, 2);
         encode::bulk(&mut broken, b"tracking-redir-broken");
-        encode::integer(&mut broken, to.id() as i64);
+        encode::integer(&mut broken, to.id as i64);
         self.client
             .push(|resp3| if resp3 { &broken } else { &[] }, self.limit_bytes);
     }

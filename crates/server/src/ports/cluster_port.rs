@@ -62,7 +62,9 @@ impl ClusterPort {
         *lock(&self.topology) = Arc::clone(&new);
         self.version.fetch_add(1, Ordering::Release);
         pubsub.for_each_of(Kind::Shard, |client, channel| {
-            if client.is_on_cluster_port() && new.ends_subscriptions(&old, Slot::of_key(channel)) {
+            if client.flags.on_cluster_port.get()
+                && new.ends_subscriptions(&old, Slot::of_key(channel))
+            {
                 client.kill();
             }
         });

@@ -170,7 +170,7 @@ pub(crate) async fn accept(core: Rc<CoreServer>, logins: Arc<Logins>) {
         let core = Rc::clone(&core);
         tokio::task::spawn_local(async move {
             serve(session, login, &core).await;
-            core.shared().clients.remove(client.id());
+            core.shared().clients.remove(client.id);
         });
     }
 }
@@ -196,7 +196,7 @@ async fn serve(mut session: Session, login: Login, core: &CoreServer) {
     };
     loop {
         // Anything sent to another client would pass for the reply to its next call.
-        let is_listening = client.monitors() || client.subscriptions() != [0; 3];
+        let is_listening = client.flags.monitoring.get() || client.subscriptions() != [0; 3];
         let output = tokio::select! {
             biased;
             () = link.closed() => return,

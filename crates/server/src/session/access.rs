@@ -32,7 +32,7 @@ impl Session {
         if !was_authenticated && self.state.access.is_authenticated() {
             self.note_login(None);
         }
-        exists && !self.client.is_revoked()
+        exists && !self.client.flags.revoked.get()
     }
 
     /// Whether the step must not reach the cluster before [`Session::await_login`].
@@ -60,7 +60,7 @@ impl Session {
         }
         let user = self.state.access.user();
         let is_same = (self.shared.users.get(user.name())).is_some_and(|it| *it == *user);
-        (!is_same || self.client.is_revoked()).then_some(Refusal::NotLeader { leader: None })
+        (!is_same || self.client.flags.revoked.get()).then_some(Refusal::NotLeader { leader: None })
     }
 
     /// Records the current user for `CLIENT LIST`, and the password that the client gave, if any.
@@ -94,7 +94,7 @@ impl Session {
         };
         let call = &self.client.blocked_call;
         let refusal = match self.shared.users.get(self.state.access.user().name()) {
-            Some(user) if !self.client.is_revoked() => {
+            Some(user) if !self.client.flags.revoked.get() => {
                 call.check(&user);
                 call.refusal()
             }

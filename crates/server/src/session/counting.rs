@@ -236,7 +236,7 @@ impl CallStats {
                 at: now,
                 took,
                 args: shortened(args),
-                address: self.client.address(),
+                address: self.client.address,
                 client: self.client.described().name.clone(),
             };
             shared.slowlog.add(call, most);

@@ -29,7 +29,7 @@ impl Session {
     /// To be called before a connection's first command.
     pub(crate) fn detect_origin(&mut self) {
         let sentinel = &self.shared.sentinel;
-        let port = self.client.local_address().port();
+        let port = self.client.local_address.port();
         if self
             .shared
             .facts
@@ -42,16 +42,16 @@ impl Session {
             self.subscriptions = sentinel.events.subscriptions(self.client());
         } else if sentinel
             .referrals()
-            .is_recent(self.client.address().ip(), SystemClock.monotonic())
+            .is_recent(self.client.address.ip(), SystemClock.monotonic())
         {
             self.origin = Origin::Referred;
-            self.client.note_referred();
+            self.client.flags.referred.set(true);
         } else {
             self.origin = Origin::Direct;
         }
         // A Sentinel lookup from the same host was not this client's.
         if let Some(cluster) = ClusterSession::on_port(&self.shared, port) {
-            self.client.note_cluster_port();
+            self.client.flags.on_cluster_port.set(true);
             self.origin = Origin::ClusterPort(cluster);
         }
         self.replies.has_socket = true;
@@ -64,10 +64,10 @@ impl Session {
                 .shared
                 .sentinel
                 .referrals()
-                .contains(self.client.address().ip())
+                .contains(self.client.address.ip())
         {
             self.origin = Origin::Referred;
-            self.client.note_referred();
+            self.client.flags.referred.set(true);
         }
     }
 

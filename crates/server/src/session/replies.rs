@@ -155,8 +155,8 @@ impl Replies {
     pub(super) fn close_over_limit(&mut self) {
         if self.closing.is_none() {
             tracing::warn!(
-                client = self.client.id(),
-                address = %self.client.address(),
+                client = self.client.id,
+                address = %self.client.address,
                 limit_bytes = self.limit_bytes,
                 "disconnecting a client: its replies exceed redis.output_buffer_limit"
             );

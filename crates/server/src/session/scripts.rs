@@ -42,7 +42,7 @@ impl Session {
                     _ => {}
                 }
                 let tracking = &shared.tracking;
-                if !client.is_reading() {
+                if !client.flags.reading.get() {
                     return;
                 }
                 match (event, &mut *lock(&tracked.0)) {

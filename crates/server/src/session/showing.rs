@@ -27,7 +27,7 @@ impl Session {
                 || spec.flags.contains(Flags::ADMIN)
         };
         if called(args).is_some_and(|spec| !is_hidden(spec)) {
-            let address = self.client.address();
+            let address = self.client.address;
 
             shared
                 .monitors
@@ -38,7 +38,7 @@ impl Session {
     /// Logs the call if it is an administrative action.
     #[cold]
     pub(super) fn audit(&self, spec: &Spec, args: &[&[u8]]) {
-        let (user, address) = (self.state.access.user().name(), self.client.address());
+        let (user, address) = (self.state.access.user().name(), self.client.address);
         self.shared.audit.command(
             spec,
             args,
@@ -88,23 +88,20 @@ impl Session {
         redirect: Option<Arc<Client>>,
     ) {
         let (caller, client) = (&mut self.state.caller, &self.client);
-        caller.marks_writes = options
-            .as_ref()
-            .filter(|it| it.no_loop)
-            .map(|_| client.id());
+        caller.marks_writes = options.as_ref().filter(|it| it.no_loop).map(|_| client.id);
         caller.tracks = options.as_ref().is_some_and(|it| it.prefixes.is_none());
         let (old, tracking) = (self.tracked.take(), &self.shared.tracking);
         self.tracked = options.map(|it| Tracked::begin(old, tracking, client, it, redirect));
         if self.tracked.is_none() {
-            client.note_reading(false);
+            client.flags.reading.set(false);
         }
     }
 
     /// Makes the shards' invalidations for a batch arrive as those of one server. The result must live while the batch runs.
     #[inline]
     pub(crate) fn batch_invalidations(&self, batch: &mut Batch) -> Option<InvalidationBatch> {
-        (self.shared.tracking.any() && batch.mark_transaction(self.client.id()))
-            .then(|| InvalidationBatch::begin(&self.shared.tracking, self.client.id()))
+        (self.shared.tracking.any() && batch.mark_transaction(self.client.id))
+            .then(|| InvalidationBatch::begin(&self.shared.tracking, self.client.id))
     }
 
     /// The client is told when what it is about to read changes.
@@ -128,7 +125,7 @@ impl Session {
         }
         let keys = || spec.keys_of(args).map(|(place, _)| args[place]);
         if notes && spec.categories.contains(Categories::SCRIPTING) {
-            self.client.note_reading(true);
+            self.client.flags.reading.set(true);
             self.observe_scripts().add(keys());
         } else if notes && spec.flags.contains(Flags::READONLY) {
             self.shared.tracking.note(&self.client, keys());
@@ -138,7 +135,7 @@ impl Session {
     /// All that was asked for is answered. What a transaction is to read is read when it runs.
     pub(crate) fn note_answered(&self) {
         if self.tracked.is_some() && !self.in_transaction() {
-            self.client.note_reading(false);
+            self.client.flags.reading.set(false);
             if self.scripts.as_ref().is_some_and(|scripts| scripts.clear()) {
                 self.shared.tracking.record_changes(&self.client, false);
             }

@@ -311,13 +311,17 @@ impl Taking<'_> {
         args: &[&[u8]],
     ) -> Outcome {
         let before = session.pending.publications.len();
-        session.client.note_input(self.input.len() - self.consumed);
+        session
+            .client
+            .counters
+            .query_bytes
+            .set(self.input.len() - self.consumed);
         let alone = (!spec.flags.contains(Flags::FAST)).then(|| session.calls.begin_alone(self));
         // At once, as it may be about to list clients.
         session.calls.note_command(spec.name, session.state.db);
         session.note_state();
         let reply = (command.run)(session, args);
-        session.client.note_input(0);
+        session.client.counters.query_bytes.set(0);
         if session.pending.must_await_events(self.server) {
             let then = session.pending.asked.take().map_or(Ok(reply), Err);
             return session.defer(Asked::Events(Box::new(then)));
@@ -344,7 +348,7 @@ impl Taking<'_> {
         if self.round.has_batch() {
             return Outcome::Later;
         }
-        session.shared.note_attack(session.client.address());
+        session.shared.note_attack(session.client.address);
         session.replies.closing = Some("it sent an HTTP request");
         Outcome::Replied
     }

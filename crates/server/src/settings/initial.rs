@@ -60,7 +60,7 @@ impl ClusterSetting {
     /// # Errors
     /// Why `CONFIG SET` would refuse it.
     pub fn parse(self, value: &str) -> Result<String, String> {
-        self.0.read(value.as_bytes())
+        self.0.form.read(value.as_bytes())
     }
 }
 

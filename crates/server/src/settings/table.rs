@@ -44,14 +44,6 @@ impl Setting {
         self.note = why;
         self
     }
-
-    /// The value as it is kept.
-    ///
-    /// # Errors
-    /// Why it is refused.
-    pub(crate) fn read(&self, value: &[u8]) -> Result<String, String> {
-        self.form.read(value)
-    }
 }
 
 const INT: i64 = i32::MAX as i64;
@@ -321,7 +313,7 @@ mod tests {
     fn defaults_are_values_as_they_are_kept() {
         assert!(SETTINGS.is_sorted_by(|one, next| one.name < next.name));
         for setting in SETTINGS {
-            let read = setting.read(setting.default.as_bytes());
+            let read = setting.form.read(setting.default.as_bytes());
             assert_eq!(read.as_deref(), Ok(setting.default), "{}", setting.name);
         }
     }

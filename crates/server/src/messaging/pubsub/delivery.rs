@@ -31,7 +31,7 @@ pub(crate) enum Audience {
 
 impl Audience {
     fn includes(self, client: &Client) -> bool {
-        self == Audience::All || !client.is_on_cluster_port()
+        self == Audience::All || !client.flags.on_cluster_port.get()
     }
 }
 
@@ -204,7 +204,7 @@ impl Delivery {
                     if owned.audience.includes(client) {
                         client.push(|resp3| frames.of(resp3), self.limit_bytes);
                     }
-                    last = Some(client.id());
+                    last = Some(client.id);
                 }
             }
         }

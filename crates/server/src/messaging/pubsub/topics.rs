@@ -43,16 +43,14 @@ impl Topics {
     /// A client listens to it from now on.
     pub(super) fn add(&mut self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         let listeners = self.of_kind[kind as usize].entry(name.to_vec());
-        listeners
-            .or_default()
-            .insert(client.id(), Arc::clone(client));
+        listeners.or_default().insert(client.id, Arc::clone(client));
     }
 
     /// A client no longer listens to it.
     pub(super) fn remove(&mut self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         let names = &mut self.of_kind[kind as usize];
         if let Some(listeners) = names.get_mut(name) {
-            listeners.remove(&client.id());
+            listeners.remove(&client.id);
             if listeners.is_empty() {
                 names.remove(name);
             }

@@ -100,7 +100,7 @@ fn hello(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
     };
-    let id = i64::try_from(session.client().id()).expect("no node sees 2^63 clients");
+    let id = i64::try_from(session.client().id).expect("no node sees 2^63 clients");
     let (mode, role) = match session.topology() {
         Some(topology) if topology.own_primary().is_some() => ("cluster", "replica"),
         Some(_) => ("cluster", "master"),
@@ -156,7 +156,7 @@ pub(crate) fn authenticate(
         session
             .shared
             .audit
-            .login_failed(&name, session.client().address());
+            .login_failed(&name, session.client().address);
         session.note_denied("auth", args[0], &name, session.in_transaction());
     }
     is_right

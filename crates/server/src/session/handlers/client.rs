@@ -318,7 +318,7 @@ fn is_plain(word: &[u8]) -> bool {
 }
 
 fn id(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
-    Reply::Integer(i64::try_from(session.client().id()).expect("no node sees 2^63 clients"))
+    Reply::Integer(i64::try_from(session.client().id).expect("no node sees 2^63 clients"))
 }
 
 fn get_name(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {

@@ -278,7 +278,7 @@ impl Configure {
         let parameter = match known {
             Known::Cluster(setting) if format1::fixed_setting(setting.name, format).is_some() => {
                 // A copy of all settings can be set again.
-                if setting.read(value)? == known.value(shared) {
+                if setting.form.read(value)? == known.value(shared) {
                     return Ok(());
                 }
                 return Err(
@@ -287,7 +287,7 @@ impl Configure {
             }
             Known::Cluster(setting) => {
                 if value != HIDDEN.as_bytes() || known.value(shared) != HIDDEN {
-                    let text = setting.read(value)?;
+                    let text = setting.form.read(value)?;
                     format1::check_policy(setting.name, text.as_bytes(), format)?;
                     // A copy of all settings can be set again.
                     if text != known.value(shared) {

@@ -152,7 +152,7 @@ fn shutdown(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         );
     }
     tracing::info!(
-        client = session.client().id(),
+        client = session.client().id,
         "shutdown requested by a client"
     );
     session.ask(Asked::Shutdown(Shutdown {

@@ -313,7 +313,7 @@ fn unsubscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'sta
 fn ask(session: &mut Session, query: Query) -> Reply<'static> {
     // Cluster clients add up the replies of all nodes.
     if session.is_on_cluster_port() {
-        return session.shared.pubsub.find_out_here(query);
+        return session.shared.pubsub.answer(query, &[]);
     }
     session.ask(Asked::PubSub(query))
 }

@@ -135,7 +135,7 @@ fn look_up(session: &mut Session, args: &[&[u8]], form: Form) -> Reply<'static> 
     let client = session.client();
     session.ask(Asked::Sentinel(SentinelLookup {
         form,
-        host: client.address().ip(),
+        host: client.address.ip(),
         transport: client.transport(),
     }))
 }

@@ -181,18 +181,16 @@ impl Filter<'_> {
         let has_all =
             |own: &str, wanted: &[u8]| wanted.iter().all(|letter| own.as_bytes().contains(letter));
         match *self {
-            Filter::Ids(ref ids) => ids.contains(&(client.id() as i64)),
+            Filter::Ids(ref ids) => ids.contains(&(client.id as i64)),
             Filter::Type(wanted) => match client.subscriptions() {
                 [0, 0, 0] => wanted == ClientType::Normal,
                 _ => wanted == ClientType::PubSub,
             },
             Filter::User(name) => client.described().user.as_bytes() == name,
-            Filter::Address(address) => client.address().to_string().as_bytes() == address,
-            Filter::LocalAddress(address) => {
-                client.local_address().to_string().as_bytes() == address
-            }
+            Filter::Address(address) => client.address.to_string().as_bytes() == address,
+            Filter::LocalAddress(address) => client.local_address.to_string().as_bytes() == address,
             Filter::Ip(ip) => {
-                let address = client.address();
+                let address = client.address;
                 address.port() != 0 && address.ip().to_string().as_bytes() == ip
             }
             Filter::Name(name) => client.described().name.as_bytes() == name,
@@ -200,11 +198,11 @@ impl Filter<'_> {
             Filter::LibraryVersion(version) => {
                 client.described().library_version.as_bytes() == version
             }
-            Filter::Db(db) => i64::from(client.db()) == db,
+            Filter::Db(db) => client.counters.db.get() as i64 == db,
             Filter::Flags(wanted) => has_all(&flags(client, shared), wanted),
             Filter::Capabilities(wanted) => has_all(capabilities(client), wanted),
             Filter::Node(name) => node_name(shared).as_bytes() == name,
-            Filter::Age(least) => shared.now().since(client.since()).as_secs() >= least,
+            Filter::Age(least) => shared.now().since(client.since).as_secs() >= least,
             Filter::Idle(least) => shared.now().since(client.active()).as_secs() >= least,
         }
     }

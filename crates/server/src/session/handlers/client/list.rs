@@ -49,7 +49,7 @@ pub(super) fn flags(client: &Client, shared: &Shared) -> String {
     let is_broken = redirect > 0 && !shared.clients.has(redirect as u64);
     let described = client.described();
     let flags = [
-        (client.monitors(), 'O'),
+        (client.flags.monitoring.get(), 'O'),
         (client.subscriptions() != [0; 3], 'P'),
         (client.queued() >= 0, 'x'),
         (client.is_blocked(), 'b'),
@@ -57,7 +57,7 @@ pub(super) fn flags(client: &Client, shared: &Shared) -> String {
         (is_broken, 'R'),
         (described.broadcast, 'B'),
         // Only the clients of the Unix socket have no port.
-        (client.local_address().port() == 0, 'U'),
+        (client.local_address.port() == 0, 'U'),
         (described.read_only, 'r'),
         (described.no_evict, 'e'),
         (described.no_touch, 'T'),
@@ -76,7 +76,7 @@ pub(crate) fn line(client: &Client, shared: &Shared) -> String {
         name => name,
     };
     let (counters, waiting) = (&client.counters, client.waiting_bytes());
-    let queued_bytes = counters.queued_bytes.get();
+    let (input, queued_bytes) = (counters.query_bytes.get(), counters.queued_bytes.get());
     format!(
         "id={id} addr={address} laddr={local_address} fd={fd} name={name} age={age} idle={idle} \
          flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} watch={watch} qbuf={input} qbuf-free=0 \
@@ -84,21 +84,20 @@ pub(crate) fn line(client: &Client, shared: &Shared) -> String {
          cmd={command} user={user} redir={redirect} resp={resp} lib-name={library} lib-ver={library_version} \
          io-thread={thread} tot-net-in={net_in} tot-net-out={net_out} tot-cmds={commands} read-events={reads} \
          avg-pipeline-len-sum={pipelined} avg-pipeline-len-cnt={pipelines} omem-shared=0 omem-unshared={waiting}",
-        id = client.id(),
-        address = client.address(),
-        local_address = client.local_address(),
-        fd = client.descriptor(),
+        id = client.id,
+        address = client.address,
+        local_address = client.local_address,
+        fd = client.descriptor,
         name = described.name,
-        age = now.since(client.since()).as_secs(),
+        age = now.since(client.since).as_secs(),
         idle = now.since(client.active()).as_secs(),
         flags = flags(client, shared),
-        db = client.db(),
+        db = counters.db.get(),
         multi = client.queued(),
         watch = counters.watched_keys.get(),
         redirect = client.redirect(),
-        input = client.input_bytes(),
         lists = u8::from(waiting > 0),
-        memory = (waiting + client.input_bytes()) as u64 + queued_bytes,
+        memory = waiting as u64 + input + queued_bytes,
         user = described.user,
         resp = if described.resp3 { 3 } else { 2 },
         library = described.library_name,

@@ -35,7 +35,7 @@ pub(super) fn list(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         Ok(filters) => filters,
         Err(refusal) => return refusal,
     };
-    match list_here(&filters, Some(session.client().id()), &session.shared) {
+    match list_here(&filters, Some(session.client().id), &session.shared) {
         // Cluster clients ask each node.
         Ok(lines) if session.is_on_cluster_port() => Outcome::Listed(vec![lines]).into_reply(),
         Ok(lines) => go_on(session, &filters, args, Outcome::Listed(vec![lines])),
@@ -57,7 +57,7 @@ pub(super) fn kill(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         return session.ask(Asked::Client(ClientAction::Kill, id));
     }
     let kills_caller = !filters.skips_caller && filters.pass(&caller, shared);
-    let killed = kill_here(&filters, Some(caller.id()), shared) + u64::from(kills_caller);
+    let killed = kill_here(&filters, Some(caller.id), shared) + u64::from(kills_caller);
     if kills_caller {
         session.replies.closing = Some("it was killed by its own command");
     }
@@ -124,7 +124,7 @@ fn list_here(
     let (node, mut lines) = (node_name(shared), String::new());
     let skipped = caller.filter(|_| filters.skips_caller);
     for client in shared.clients.list() {
-        if Some(client.id()) != skipped && filters.pass(&client, shared) {
+        if Some(client.id) != skipped && filters.pass(&client, shared) {
             append_line(&client, &node, shared, &mut lines);
         }
         if lines.len() > LIST_BYTES {
@@ -139,7 +139,7 @@ fn list_here(
 /// Kills this node's clients, except the caller, who is to get a reply first.
 fn kill_here(filters: &Filters<'_>, caller: Option<u64>, shared: &Shared) -> u64 {
     let mut clients = shared.clients.list();
-    clients.retain(|client| Some(client.id()) != caller && filters.pass(client, shared));
+    clients.retain(|client| Some(client.id) != caller && filters.pass(client, shared));
     clients
         .iter()
         .for_each(|client| shared.clients.kill(client));

@@ -136,8 +136,8 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     fields.put("mem_total_replication_buffers", 0);
     fields.put("mem_clients_slaves", 0);
     let clients = shared.clients.list().into_iter();
-    let bytes = clients.map(|client| client.waiting_bytes() + client.input_bytes());
-    fields.put("mem_clients_normal", bytes.sum::<usize>());
+    let bytes = clients.map(|it| it.waiting_bytes() as u64 + it.counters.query_bytes.get());
+    fields.put("mem_clients_normal", bytes.sum::<u64>());
     fields.put("client_memory_used", shared.clients.memory.used_bytes());
     fields.put("client_memory_limit", shared.clients.memory.limit_bytes());
     fields.put("mem_cluster_links", 0);

@@ -166,7 +166,7 @@ fn clients_are_killed() {
         assert_eq!(talk.say(line), reply, "{line}");
     }
     assert_eq!(node.server.connected(), 2, "at once");
-    assert_eq!(others[0].client.id(), 2);
+    assert_eq!(others[0].client.id, 2);
     assert_eq!(talk.say("CLIENT KILL LADDR 127.0.0.1:6379"), ":1\r\n");
     assert_eq!(talk.closed, None);
     assert_eq!(

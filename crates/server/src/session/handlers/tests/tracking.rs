@@ -123,7 +123,7 @@ fn another_client_may_be_told_instead() {
     let node = DataNode::of_shards(1);
     let (mut reader, mut listener) = (node.node.connect(), node.node.connect());
     node.say(&mut listener, "SUBSCRIBE __redis__:invalidate");
-    let id = listener.client.id();
+    let id = listener.client.id;
     node.say(
         &mut reader,
         &format!("CLIENT TRACKING ON REDIRECT {id}\nGET a"),
