@@ -30,13 +30,7 @@ pub(crate) enum Listener {
 
 impl Listener {
     fn table(self) -> &'static str {
-        match self {
-            Listener::Peer => "discovery",
-            Listener::Redis | Listener::RedisTls | Listener::Sentinel | Listener::Cluster => {
-                "redis"
-            }
-            Listener::Http => "http",
-        }
+        self.port_key().split_once('.').unwrap_or_default().0
     }
 
     fn port_key(self) -> &'static str {

@@ -39,41 +39,24 @@ impl ClientPorts {
         certificates: Option<&Certificates>,
     ) -> anyhow::Result<(ClientPorts, Vec<Port>)> {
         let (redis, strict) = (&mut config.redis, config.node.strict_ports);
-        let (mut ports, mut plain_address, mut tls_address) = (Vec::new(), None, None);
-        if redis.plaintext {
-            let (listener, address) = bind(
-                Listener::Redis,
-                &redis.bind_host,
-                &mut redis.bind_port,
-                strict,
-            )?;
-            ports.push(Port::tcp(listener, None));
-            plain_address = Some(address);
-        }
-        if let Some(port) = &mut redis.tls_port {
-            let (listener, address) = bind(Listener::RedisTls, &redis.bind_host, port, strict)?;
-            ports.push(Port::tcp(listener, Some(security::needed(certificates))));
-            tls_address = Some(address);
-        }
-        let mut sentinel_port = None;
-        if let Some(port) = &mut redis.sentinel_port {
-            let (listener, address) = bind(Listener::Sentinel, &redis.bind_host, port, strict)?;
-            ports.push(Port::tcp(
-                listener,
-                (!redis.plaintext).then(|| security::needed(certificates)),
-            ));
-            sentinel_port = Some(address.port());
-        }
+        let mut ports = Vec::new();
+        let mut listen = |kind, port: Option<&mut u16>, is_tls: bool| {
+            let Some(port) = port else {
+                return anyhow::Ok(None);
+            };
+            let (listener, address) = bind(kind, &redis.bind_host, port, strict)?;
+            let certificates = is_tls.then(|| security::needed(certificates));
+            ports.push(Port::tcp(listener, certificates));
+            Ok(Some(address))
+        };
+        let (only_tls, cluster_tls) = (!redis.plaintext, redis.cluster_tls || !redis.plaintext);
+        let plain_port = redis.plaintext.then_some(&mut redis.bind_port);
+        let plain_address = listen(Listener::Redis, plain_port, false)?;
+        let tls_address = listen(Listener::RedisTls, redis.tls_port.as_mut(), true)?;
+        let sentinel = listen(Listener::Sentinel, redis.sentinel_port.as_mut(), only_tls)?;
+        let cluster = listen(Listener::Cluster, redis.cluster_port.as_mut(), cluster_tls)?;
         let mut cluster_port = [None; 2];
-        if let Some(port) = &mut redis.cluster_port {
-            let (listener, address) = bind(Listener::Cluster, &redis.bind_host, port, strict)?;
-            let is_tls = redis.cluster_tls || !redis.plaintext;
-            ports.push(Port::tcp(
-                listener,
-                is_tls.then(|| security::needed(certificates)),
-            ));
-            cluster_port[usize::from(is_tls)] = Some(address.port());
-        }
+        cluster_port[usize::from(cluster_tls)] = cluster.map(|address| address.port());
         if let Some(path) = &redis.unix_socket {
             let listener = bind_unix(path)
                 .with_context(|| format!("cannot bind redis.unix_socket {}", path.display()))?;
@@ -85,7 +68,7 @@ impl ClientPorts {
                 .or(tls_address)
                 .context("redis.plaintext = false needs redis.tls_port")?,
             tls_address,
-            sentinel_port,
+            sentinel_port: sentinel.map(|address| address.port()),
             cluster_port,
             unix_socket: redis.unix_socket.clone(),
         };

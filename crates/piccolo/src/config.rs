@@ -30,6 +30,7 @@ use serde::Deserialize;
 
 pub(crate) use source::load;
 pub(crate) use values::{ByteSize, Endpoint, Host, Secret};
+use values::{GIB, KIB, MIB};
 
 /// The settings of a node.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -311,9 +312,9 @@ impl Default for Redis {
             max_clients: 10_000,
             password: None,
             password_file: None,
-            query_buffer_limit: ByteSize::from_bytes(ByteSize::GIB),
-            output_buffer_limit: ByteSize::from_bytes(ByteSize::GIB),
-            pubsub_buffer_limit: ByteSize::from_bytes(32 * ByteSize::MIB),
+            query_buffer_limit: ByteSize::from_bytes(GIB),
+            output_buffer_limit: ByteSize::from_bytes(GIB),
+            pubsub_buffer_limit: ByteSize::from_bytes(32 * MIB),
         }
     }
 }
@@ -336,7 +337,7 @@ impl Default for Storage {
     fn default() -> Storage {
         Storage {
             fsync: Fsync::default(),
-            segment_size: ByteSize::from_bytes(64 * ByteSize::MIB),
+            segment_size: ByteSize::from_bytes(64 * MIB),
             snapshot_every: None,
         }
     }
@@ -353,7 +354,7 @@ impl Default for Cluster {
             down_after: Duration::from_secs(300),
             verify_interval: Duration::from_secs(3600),
             reads: Reads::default(),
-            request_limit: ByteSize::from_bytes(256 * ByteSize::MIB),
+            request_limit: ByteSize::from_bytes(256 * MIB),
         }
     }
 }
@@ -361,9 +362,9 @@ impl Default for Cluster {
 impl Default for Transfer {
     fn default() -> Transfer {
         Transfer {
-            window: ByteSize::from_bytes(256 * ByteSize::KIB),
+            window: ByteSize::from_bytes(256 * KIB),
             rate_limit: None,
-            catch_up_log: ByteSize::from_bytes(1024 * ByteSize::MIB),
+            catch_up_log: ByteSize::from_bytes(1024 * MIB),
         }
     }
 }

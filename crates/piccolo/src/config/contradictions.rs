@@ -2,10 +2,12 @@
 //! and values that do not go together.
 
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use peer::HostAddr;
 
+use super::values::{GIB, KIB, MIB, TIB};
 use super::{ByteSize, Config, Host, TlsMode};
 
 /// One thing that is wrong.
@@ -23,11 +25,7 @@ const LEAST_SECRET: usize = 16;
 const LEAST_HEARTBEAT: Duration = Duration::from_millis(10);
 /// A cluster that takes longer than this to notice a dead leader is taken for a slip of the pen.
 /// Clients give up before.
-const GREATEST_PATIENCE: Duration = Duration::from_secs(60);
-/// A batch of commands fits.
-const LEAST_REQUEST_LIMIT: u64 = 1 << 20;
-const GREATEST_REQUEST_LIMIT: u64 = 64 << 30;
-const GREATEST_ELECTION: Duration = Duration::from_secs(60);
+const GREATEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Everything that is wrong, in the order of the reference.
 pub(super) fn find(config: &Config) -> Vec<Contradiction> {
@@ -225,67 +223,28 @@ fn tls(config: &Config, found: &mut Found) {
 fn redis(config: &Config, found: &mut Found) {
     let redis = &config.redis;
     name(found, "redis.sentinel_name", &redis.sentinel_name);
-    within(
-        found,
-        &["redis.max_clients"],
-        u64::from(redis.max_clients),
-        1,
-        1_000_000,
-    );
-    let (least, greatest) = (ByteSize::MIB, 1024 * ByteSize::GIB);
-    size_within(
-        found,
-        &["redis.query_buffer_limit"],
-        redis.query_buffer_limit,
-        least,
-        greatest,
-    );
-    size_within(
-        found,
-        &["redis.output_buffer_limit"],
-        redis.output_buffer_limit,
-        least,
-        greatest,
-    );
-    size_within(
-        found,
-        &["redis.pubsub_buffer_limit"],
-        redis.pubsub_buffer_limit,
-        least,
-        greatest,
-    );
+    let clients = redis.max_clients.into();
+    within(found, "redis.max_clients", clients, 1..=1_000_000);
+    for (key, size) in [
+        ("redis.query_buffer_limit", redis.query_buffer_limit),
+        ("redis.output_buffer_limit", redis.output_buffer_limit),
+        ("redis.pubsub_buffer_limit", redis.pubsub_buffer_limit),
+    ] {
+        size_within(found, key, size, MIB..=TIB);
+    }
 }
 
 fn storage(config: &Config, found: &mut Found) {
-    let storage = &config.storage;
-    let (least, greatest) = (ByteSize::MIB, ByteSize::GIB);
-    size_within(
-        found,
-        &["storage.segment_size"],
-        storage.segment_size,
-        least,
-        greatest,
-    );
-    if let Some(every) = storage.snapshot_every {
-        size_within(
-            found,
-            &["storage.snapshot_every"],
-            every,
-            least,
-            1024 * ByteSize::GIB,
-        );
+    let segment = config.storage.segment_size;
+    size_within(found, "storage.segment_size", segment, MIB..=GIB);
+    if let Some(every) = config.storage.snapshot_every {
+        size_within(found, "storage.snapshot_every", every, MIB..=TIB);
     }
 }
 
 fn cluster(config: &Config, found: &mut Found) {
     let cluster = &config.cluster;
-    within(
-        found,
-        &["cluster.shards"],
-        u64::from(cluster.shards),
-        1,
-        1024,
-    );
+    within(found, "cluster.shards", cluster.shards.into(), 1..=1024);
     if cluster.replicas.is_multiple_of(2) || cluster.replicas > 7 {
         found.add(
             &["cluster.replicas"],
@@ -306,16 +265,7 @@ fn cluster(config: &Config, found: &mut Found) {
             ),
         );
     }
-    if cluster.election > GREATEST_ELECTION {
-        found.add(
-            &["cluster.election_ms"],
-            format!(
-                "{}, expected at most {}",
-                cluster.election.as_millis(),
-                GREATEST_ELECTION.as_millis()
-            ),
-        );
-    }
+    at_most(found, "cluster.election_ms", cluster.election);
     if cluster.heartbeat.saturating_mul(3) > cluster.election {
         found.add(
             &["cluster.election_ms", "cluster.heartbeat_ms"],
@@ -328,16 +278,7 @@ fn cluster(config: &Config, found: &mut Found) {
             ),
         );
     }
-    if cluster.patience > GREATEST_PATIENCE {
-        found.add(
-            &["cluster.patience_ms"],
-            format!(
-                "{}, expected at most {}",
-                cluster.patience.as_millis(),
-                GREATEST_PATIENCE.as_millis()
-            ),
-        );
-    }
+    at_most(found, "cluster.patience_ms", cluster.patience);
     if cluster.down_after < cluster.election.saturating_mul(2) {
         found.add(
             &["cluster.down_after_ms", "cluster.election_ms"],
@@ -349,41 +290,19 @@ fn cluster(config: &Config, found: &mut Found) {
             ),
         );
     }
-    within(
-        found,
-        &["cluster.request_limit"],
-        cluster.request_limit.bytes(),
-        LEAST_REQUEST_LIMIT,
-        GREATEST_REQUEST_LIMIT,
-    );
+    // A batch of commands fits.
+    let limit = cluster.request_limit.bytes();
+    within(found, "cluster.request_limit", limit, MIB..=64 * GIB);
 }
 
 fn transfer(config: &Config, found: &mut Found) {
-    let transfer = &config.transfer;
+    let (window, log) = (config.transfer.window, config.transfer.catch_up_log);
     // Snapshots travel in pieces of 64 KiB.
-    size_within(
-        found,
-        &["transfer.window"],
-        transfer.window,
-        64 * ByteSize::KIB,
-        64 * ByteSize::MIB,
-    );
-    if let Some(rate) = transfer.rate_limit {
-        size_within(
-            found,
-            &["transfer.rate_limit"],
-            rate,
-            64 * ByteSize::KIB,
-            1024 * ByteSize::GIB,
-        );
+    size_within(found, "transfer.window", window, 64 * KIB..=64 * MIB);
+    if let Some(rate) = config.transfer.rate_limit {
+        size_within(found, "transfer.rate_limit", rate, 64 * KIB..=TIB);
     }
-    size_within(
-        found,
-        &["transfer.catch_up_log"],
-        transfer.catch_up_log,
-        ByteSize::MIB,
-        64 * ByteSize::GIB,
-    );
+    size_within(found, "transfer.catch_up_log", log, MIB..=64 * GIB);
 }
 
 /// Names appear in the comma-separated fields of `INFO`.
@@ -397,28 +316,26 @@ fn name(found: &mut Found, key: &'static str, name: &str) {
     }
 }
 
-fn within(found: &mut Found, keys: &[&'static str], value: u64, least: u64, greatest: u64) {
-    if !(least..=greatest).contains(&value) {
-        found.add(
-            keys,
-            format!("{value}, expected a number from {least} to {greatest}"),
-        );
+fn within(found: &mut Found, key: &'static str, value: u64, range: RangeInclusive<u64>) {
+    if !range.contains(&value) {
+        let (least, greatest) = range.into_inner();
+        let message = format!("{value}, expected a number from {least} to {greatest}");
+        found.add(&[key], message);
     }
 }
 
-fn size_within(
-    found: &mut Found,
-    keys: &[&'static str],
-    value: ByteSize,
-    least: u64,
-    greatest: u64,
-) {
-    if !(least..=greatest).contains(&value.bytes()) {
-        let (least, greatest) = (ByteSize::from_bytes(least), ByteSize::from_bytes(greatest));
-        found.add(
-            keys,
-            format!("{value}, expected a size from {least} to {greatest}"),
-        );
+fn size_within(found: &mut Found, key: &'static str, value: ByteSize, range: RangeInclusive<u64>) {
+    if !range.contains(&value.bytes()) {
+        let [least, greatest] = [*range.start(), *range.end()].map(ByteSize::from_bytes);
+        let message = format!("{value}, expected a size from {least} to {greatest}");
+        found.add(&[key], message);
+    }
+}
+
+fn at_most(found: &mut Found, key: &'static str, timeout: Duration) {
+    if timeout > GREATEST_TIMEOUT {
+        let (millis, greatest) = (timeout.as_millis(), GREATEST_TIMEOUT.as_millis());
+        found.add(&[key], format!("{millis}, expected at most {greatest}"));
     }
 }
 

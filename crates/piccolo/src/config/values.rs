@@ -4,28 +4,30 @@
 //! wrong value needs nothing added but the place.
 
 use std::fmt;
+use std::marker::PhantomData;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
 use peer::{HostAddr, HostAddrError};
 use serde::Deserialize;
-use serde::de::{Deserializer, Error, Expected, Unexpected, Visitor};
+use serde::de::{Deserializer, Error, Unexpected, Visitor};
+
+pub(super) const KIB: u64 = 1 << 10;
+pub(super) const MIB: u64 = 1 << 20;
+pub(super) const GIB: u64 = 1 << 30;
+pub(super) const TIB: u64 = 1 << 40;
 
 /// A number of bytes, written `"64MiB"` or as a plain number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ByteSize(u64);
 
 impl ByteSize {
-    pub(crate) const KIB: u64 = 1 << 10;
-    pub(crate) const MIB: u64 = 1 << 20;
-    pub(crate) const GIB: u64 = 1 << 30;
-
     const UNITS: [(&'static str, u64); 5] = [
-        ("TiB", 1 << 40),
-        ("GiB", ByteSize::GIB),
-        ("MiB", ByteSize::MIB),
-        ("KiB", ByteSize::KIB),
+        ("TiB", TIB),
+        ("GiB", GIB),
+        ("MiB", MIB),
+        ("KiB", KIB),
         ("B", 1),
     ];
 
@@ -84,17 +86,19 @@ impl FromStr for ByteSize {
 
 impl<'de> Deserialize<'de> for ByteSize {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ByteSize, D::Error> {
+        const SIZE: &str = "a size such as \"64MiB\" (B, KiB, MiB, GiB, TiB) or a number of bytes";
         struct SizeVisitor;
 
         impl Visitor<'_> for SizeVisitor {
             type Value = ByteSize;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a size such as \"64MiB\" (B, KiB, MiB, GiB, TiB) or a number of bytes")
+                f.write_str(SIZE)
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<ByteSize, E> {
-                text.parse().map_err(|reason| refused(text, reason, &self))
+                text.parse()
+                    .map_err(|reason| E::custom(refusal(text, reason, SIZE)))
             }
 
             fn visit_i64<E: Error>(self, number: i64) -> Result<ByteSize, E> {
@@ -108,23 +112,40 @@ impl<'de> Deserialize<'de> for ByteSize {
     }
 }
 
-/// Reads a port; for `#[serde(deserialize_with)]`.
-pub(crate) fn port<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u16, D::Error> {
-    struct PortVisitor;
+/// Reads an integer that fits a `T`. It holds what an error says was expected.
+struct Integer<T>(&'static str, PhantomData<T>);
 
-    impl Visitor<'_> for PortVisitor {
-        type Value = u16;
+impl<T: TryFrom<i64>> Visitor<'_> for Integer<T> {
+    type Value = T;
 
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a port: a number from 1 to 65535, or 0 for any free one")
-        }
-
-        fn visit_i64<E: Error>(self, number: i64) -> Result<u16, E> {
-            u16::try_from(number).map_err(|_| E::invalid_value(Unexpected::Signed(number), &self))
-        }
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0)
     }
 
-    deserializer.deserialize_any(PortVisitor)
+    fn visit_i64<E: Error>(self, number: i64) -> Result<T, E> {
+        T::try_from(number).map_err(|_| E::invalid_value(Unexpected::Signed(number), &self))
+    }
+}
+
+/// The same for a string, which the function parses.
+struct Text<T>(&'static str, fn(&str) -> Result<T, String>);
+
+impl<T> Visitor<'_> for Text<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
+        (self.1)(text).map_err(E::custom)
+    }
+}
+
+/// Reads a port; for `#[serde(deserialize_with)]`.
+pub(crate) fn port<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u16, D::Error> {
+    let expected = "a port: a number from 1 to 65535, or 0 for any free one";
+    deserializer.deserialize_any(Integer(expected, PhantomData))
 }
 
 /// Reads the port of a listener that is off by default; for `#[serde(deserialize_with)]`.
@@ -136,42 +157,15 @@ pub(crate) fn optional_port<'de, D: Deserializer<'de>>(
 
 /// Reads a count of things; for `#[serde(deserialize_with)]`.
 pub(crate) fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
-    struct CountVisitor;
-
-    impl Visitor<'_> for CountVisitor {
-        type Value = u32;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a non-negative integer")
-        }
-
-        fn visit_i64<E: Error>(self, number: i64) -> Result<u32, E> {
-            u32::try_from(number).map_err(|_| E::invalid_value(Unexpected::Signed(number), &self))
-        }
-    }
-
-    deserializer.deserialize_any(CountVisitor)
+    deserializer.deserialize_any(Integer("a non-negative integer", PhantomData))
 }
 
 /// Reads a duration that stands as whole milliseconds; for `#[serde(deserialize_with)]`.
 pub(crate) fn millis<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    struct MillisVisitor;
-
-    impl Visitor<'_> for MillisVisitor {
-        type Value = Duration;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an integer number of milliseconds")
-        }
-
-        fn visit_i64<E: Error>(self, number: i64) -> Result<Duration, E> {
-            u64::try_from(number)
-                .map(Duration::from_millis)
-                .map_err(|_| E::invalid_value(Unexpected::Signed(number), &self))
-        }
-    }
-
-    deserializer.deserialize_any(MillisVisitor)
+    let millis = Integer("an integer number of milliseconds", PhantomData);
+    deserializer
+        .deserialize_any(millis)
+        .map(Duration::from_millis)
 }
 
 /// Where a machine is found: an address, or a name that is resolved anew each time.
@@ -222,21 +216,9 @@ impl FromStr for Host {
 
 impl<'de> Deserialize<'de> for Host {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Host, D::Error> {
-        struct HostVisitor;
-
-        impl Visitor<'_> for HostVisitor {
-            type Value = Host;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an IPv4 address, an IPv6 address or a host name")
-            }
-
-            fn visit_str<E: Error>(self, text: &str) -> Result<Host, E> {
-                text.parse().map_err(|reason| refused(text, reason, &self))
-            }
-        }
-
-        deserializer.deserialize_str(HostVisitor)
+        const EXPECTED: &str = "an IPv4 address, an IPv6 address or a host name";
+        let parse = |text: &str| text.parse().map_err(|why| refusal(text, why, EXPECTED));
+        deserializer.deserialize_str(Text(EXPECTED, parse))
     }
 }
 
@@ -276,23 +258,11 @@ struct Dialled(HostAddr);
 
 impl<'de> Deserialize<'de> for Dialled {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Dialled, D::Error> {
-        struct DialledVisitor;
-
-        impl Visitor<'_> for DialledVisitor {
-            type Value = Dialled;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("\"host:port\", such as \"127.0.0.1:19919\"")
-            }
-
-            fn visit_str<E: Error>(self, text: &str) -> Result<Dialled, E> {
-                text.parse()
-                    .map(Dialled)
-                    .map_err(|error: HostAddrError| E::custom(error))
-            }
-        }
-
-        deserializer.deserialize_str(DialledVisitor)
+        let expected = "\"host:port\", such as \"127.0.0.1:19919\"";
+        let parse = |text: &str| text.parse().map_err(|why: HostAddrError| why.to_string());
+        deserializer
+            .deserialize_str(Text(expected, parse))
+            .map(Dialled)
     }
 }
 
@@ -367,10 +337,8 @@ impl<'de> Deserialize<'de> for Secret {
     }
 }
 
-fn refused<E: Error>(text: &str, reason: &str, expected: &dyn Expected) -> E {
-    E::custom(format_args!(
-        "invalid value: {text:?} ({reason}), expected {expected}"
-    ))
+fn refusal(text: &str, reason: &str, expected: &str) -> String {
+    format!("invalid value: {text:?} ({reason}), expected {expected}")
 }
 
 #[cfg(test)]
