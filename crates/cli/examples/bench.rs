@@ -11,7 +11,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    match cli::bench::run(&Arguments::parse().bench) {
+    match cli::bench::run(&Arguments::parse().bench, &mut std::io::stdout()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");

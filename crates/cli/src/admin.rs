@@ -14,7 +14,7 @@ mod table;
 mod verify;
 mod wish;
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
@@ -136,19 +136,11 @@ enum ShardWish {
     },
 }
 
-/// Asks for the status and prints it.
+/// Asks for the status and prints it to `out`.
 ///
 /// # Errors
 /// The node cannot be reached, is no Piccolo, or refuses; the message says what to do.
-pub fn status(args: &StatusArgs) -> Result<Ended> {
-    status_to(args, &mut io::stdout().lock())
-}
-
-/// As [`status()`], but prints to `out`.
-///
-/// # Errors
-/// Those of [`status()`], and those of `out`.
-pub fn status_to(args: &StatusArgs, out: &mut dyn Write) -> Result<Ended> {
+pub fn status(args: &StatusArgs, out: &mut dyn Write) -> Result<Ended> {
     let text = Asker::new(&args.node)?.ask(&["STATUS"])?;
     let status = read_status(&text)?;
     if args.node.json {
@@ -175,15 +167,7 @@ fn read_status(json: &str) -> Result<status::Status> {
 ///
 /// # Errors
 /// As of [`status()`]; or the wish is refused.
-pub fn node(args: &NodeArgs) -> Result<Ended> {
-    node_to(args, &mut io::stdout().lock())
-}
-
-/// As [`node`], but prints to `out`.
-///
-/// # Errors
-/// Those of [`node`], and those of `out`.
-pub fn node_to(args: &NodeArgs, out: &mut dyn Write) -> Result<Ended> {
+pub fn node(args: &NodeArgs, out: &mut dyn Write) -> Result<Ended> {
     let (verb, of) = match &args.wish {
         NodeWish::Remove { of, single_copy } => {
             if !single_copy {
@@ -224,15 +208,7 @@ fn check_copies(leaving: &OfNode) -> Result<()> {
 ///
 /// # Errors
 /// As of [`node`].
-pub fn shard(args: &ShardArgs) -> Result<Ended> {
-    shard_to(args, &mut io::stdout().lock())
-}
-
-/// As [`shard`], but prints to `out`.
-///
-/// # Errors
-/// Those of [`shard`], and those of `out`.
-pub fn shard_to(args: &ShardArgs, out: &mut dyn Write) -> Result<Ended> {
+pub fn shard(args: &ShardArgs, out: &mut dyn Write) -> Result<Ended> {
     match &args.wish {
         ShardWish::Move {
             shard,

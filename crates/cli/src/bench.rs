@@ -24,7 +24,7 @@ mod report;
 mod server;
 mod summary;
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -44,20 +44,12 @@ const WARM_UP: Duration = Duration::from_millis(500);
 /// How long replies may take that are due when a round ends; they do not count.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// Runs the load generator and prints its figures to the standard output.
+/// Runs the load generator and prints its metrics to `out`.
 ///
 /// # Errors
 /// A server cannot be reached, refuses the commands, or goes away; the message says which and what to do. Nothing
 /// about a server being slow is an error.
-pub fn run(args: &BenchArgs) -> Result<()> {
-    run_to(args, &mut io::stdout().lock())
-}
-
-/// As [`run`], but prints to `out`.
-///
-/// # Errors
-/// Those of [`run`], and those of `out`.
-pub fn run_to(args: &BenchArgs, out: &mut dyn Write) -> Result<()> {
+pub fn run(args: &BenchArgs, out: &mut dyn Write) -> Result<()> {
     args.check()?;
     let mut servers = vec![Server::reach(args.connection.target(None)?)?];
     if let Some(address) = &args.vs {

@@ -24,9 +24,9 @@ fn run(line: &str) -> Result<(Ended, String), String> {
         .expect("a valid command line");
     let mut out = Vec::new();
     let ended = match command {
-        Command::Status(args) => admin::status_to(&args, &mut out),
-        Command::Node(args) => admin::node_to(&args, &mut out),
-        Command::Shard(args) => admin::shard_to(&args, &mut out),
+        Command::Status(args) => admin::status(&args, &mut out),
+        Command::Node(args) => admin::node(&args, &mut out),
+        Command::Shard(args) => admin::shard(&args, &mut out),
     };
     match ended {
         Ok(ended) => Ok((ended, String::from_utf8(out).expect("text"))),

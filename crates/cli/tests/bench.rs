@@ -31,7 +31,7 @@ fn bench(line: &str) -> Result<String, String> {
         .expect("a valid command line")
         .bench;
     let mut out = Vec::new();
-    match cli::bench::run_to(&args, &mut out) {
+    match cli::bench::run(&args, &mut out) {
         Ok(()) => Ok(String::from_utf8(out).expect("text")),
         Err(error) => Err(format!("{error:#}")),
     }

@@ -35,15 +35,16 @@ fn main() -> ExitCode {
     allocator::configure();
     abort_on_panic();
     let arguments = Arguments::parse();
+    let out = &mut io::stdout();
     match arguments.command {
         None => start(&arguments.start),
         Some(Command::Start(start_arguments)) => start(&start_arguments),
-        Some(Command::Status(arguments)) => ask(admin::status(&arguments)),
+        Some(Command::Status(arguments)) => ask(admin::status(&arguments, out)),
         Some(Command::Health(node)) => ask(admin::health(&node)),
         Some(Command::Verify(node)) => ask(admin::verify(&node)),
-        Some(Command::Node(arguments)) => ask(admin::node(&arguments)),
+        Some(Command::Node(arguments)) => ask(admin::node(&arguments, out)),
         Some(Command::Replicas(arguments)) => ask(admin::replicas(&arguments)),
-        Some(Command::Shard(arguments)) => ask(admin::shard(&arguments)),
+        Some(Command::Shard(arguments)) => ask(admin::shard(&arguments, out)),
         Some(Command::Export(arguments)) => transfer(cli::export::export(&arguments)),
         Some(Command::Import(arguments)) => transfer(cli::import::import(&arguments)),
         Some(Command::Completions { shell }) => {
@@ -52,7 +53,9 @@ fn main() -> ExitCode {
         Some(Command::Man { directory }) => {
             ask(manual::write_man_pages(&directory).map(|()| Ended::Well))
         }
-        Some(Command::Bench(arguments)) => ask(cli::bench::run(&arguments).map(|()| Ended::Well)),
+        Some(Command::Bench(arguments)) => {
+            ask(cli::bench::run(&arguments, out).map(|()| Ended::Well))
+        }
     }
 }
 

@@ -505,31 +505,22 @@ struct ServingCore {
 }
 
 impl ServingCore {
-    async fn serve(self) {
-        let ServingCore {
-            index,
-            store,
-            server,
-            listener,
-            mut opened,
-            arrivals,
-            mut end,
-        } = self;
-        let core = Core::new(index, store);
+    async fn serve(mut self) {
+        let (core, server) = (Core::new(self.index, self.store), self.server);
         tokio::task::spawn_local(std::rc::Rc::clone(&core).run());
-        let listening = listener.map(|listener| {
+        let listening = self.listener.map(|listener| {
             let server = server.clone();
             tokio::task::spawn_local(async move {
                 // An error means that the node is gone, and the end comes anyway.
-                drop(opened.wait_for(|opened| *opened).await);
+                drop(self.opened.wait_for(|opened| *opened).await);
                 if let Err(error) = listener.run(&server).await {
                     error!(%error, "the client listener has stopped");
                 }
             })
         });
-        let serving = tokio::task::spawn_local(server::serve(arrivals, core, server.clone()));
+        let serving = tokio::task::spawn_local(server::serve(self.arrivals, core, server.clone()));
         // An error means that the node is gone, which is an end as well.
-        drop(end.wait_for(|end| *end).await);
+        drop(self.end.wait_for(|end| *end).await);
         if let Some(listening) = listening {
             listening.abort();
         }

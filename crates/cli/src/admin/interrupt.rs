@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use anyhow::{Context, Result};
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// As a shell has it: 128 and the number of SIGINT.
@@ -26,10 +26,7 @@ pub(crate) fn say(text: String) -> Result<()> {
 /// # Errors
 /// Those of [`say`].
 pub(crate) fn then(act: impl FnOnce() -> String + Send + 'static) -> Result<()> {
-    let runtime = Builder::new_current_thread()
-        .enable_io()
-        .build()
-        .context("cannot start the runtime")?;
+    let runtime = runtime()?;
     let mut interrupts = {
         let _entered = runtime.enter();
         signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?
@@ -48,10 +45,7 @@ pub(crate) fn then(act: impl FnOnce() -> String + Send + 'static) -> Result<()> 
 /// # Errors
 /// The signals cannot be listened to.
 pub(crate) fn on_first_signal(text: &'static str) -> Result<Arc<AtomicBool>> {
-    let runtime = Builder::new_current_thread()
-        .enable_io()
-        .build()
-        .context("cannot start the runtime")?;
+    let runtime = runtime()?;
     let (mut interrupts, mut terminations) = {
         let _entered = runtime.enter();
         let install = |kind| signal(kind).context("cannot install the signal handlers");
@@ -77,4 +71,9 @@ pub(crate) fn on_first_signal(text: &'static str) -> Result<Arc<AtomicBool>> {
         process::exit(next());
     });
     Ok(flag)
+}
+
+fn runtime() -> Result<Runtime> {
+    let runtime = Builder::new_current_thread().enable_io().build();
+    runtime.context("cannot start the runtime")
 }
