@@ -231,7 +231,7 @@ impl Serving<'_, '_, '_> {
                     while let Some(mut rest) =
                         session.answer(batch, &taken[from..], &mut output, server)
                     {
-                        let read_ahead = server.shared().config.query_limit_bytes;
+                        let read_ahead = server.shared.config.query_limit_bytes;
                         if !output.is_empty() && !self.send_reading(&output, read_ahead).await? {
                             return Ok(End::Closed("closed by the server"));
                         }
@@ -341,7 +341,7 @@ impl Serving<'_, '_, '_> {
             if !more || output.len() >= session.flush_at() {
                 let unread = self.input.len() - self.taken;
                 let read_ahead = match session.state.access.is_authenticated() {
-                    true => server.shared().config.query_limit_bytes,
+                    true => server.shared.config.query_limit_bytes,
                     false => 0,
                 };
                 if !output.is_empty() && !self.send_reading(&output, read_ahead).await? {
@@ -396,7 +396,7 @@ impl Serving<'_, '_, '_> {
         output: &mut Vec<u8>,
     ) -> io::Result<Option<Reply<'static>>> {
         if let Asked::FanOut(call) = asked {
-            let scans = (&self.server.shared().scans, SystemClock.monotonic());
+            let scans = (&self.server.shared.scans, SystemClock.monotonic());
             let reply = call.run(
                 &*self.server.core,
                 &self.server.pool,
@@ -551,7 +551,7 @@ impl Serving<'_, '_, '_> {
                 Ok(written) => bytes = &bytes[written..],
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     // A client that is slow to read is not idle.
-                    self.client.note_activity(self.server.shared().now());
+                    self.client.note_activity(self.server.shared.now());
                     self.client.account.hold(Buffer::Output, size);
                     if self.taken > self.input.len() / 2 {
                         self.compact();
@@ -588,7 +588,7 @@ impl Serving<'_, '_, '_> {
                         return Ok(false);
                     }
                     // Who takes long to read is not idle.
-                    self.client.note_activity(self.server.shared().now());
+                    self.client.note_activity(self.server.shared.now());
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),

@@ -103,7 +103,7 @@ pub(crate) struct CoreServer {
     pub(crate) core: Rc<Core>,
     pub(crate) buffers: Buffers,
     pub(crate) stats: Arc<Stats>,
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     pub(crate) pool: Pool,
     publisher: Publisher,
 }
@@ -353,11 +353,6 @@ impl CoreServer {
             pool: Pool::default(),
             publisher: Publisher::default(),
         })
-    }
-
-    /// What all sessions of the node share.
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
-        &self.shared
     }
 
     /// Hands messages to all who listen, on all nodes; how many each has reached.

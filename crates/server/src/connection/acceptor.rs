@@ -51,7 +51,7 @@ impl Acceptor {
         permit: OwnedSemaphorePermit,
     ) {
         self.server.stats.note_connection();
-        let shared = self.server.shared();
+        let shared = &self.server.shared;
         let Accepted {
             stream,
             address,
@@ -94,10 +94,10 @@ impl Acceptor {
             () = client.killed() => {}
             outcome = stream.handshake(&self.handshake_turn) => match outcome {
                 Ok(()) => return self.serve(Connection::new(stream, number, session)),
-                Err(error) => self.server.shared().audit.handshake_failed(client.address, &error),
+                Err(error) => self.server.shared.audit.handshake_failed(client.address, &error),
             },
         }
-        self.server.shared().clients.remove(client.id);
+        self.server.shared.clients.remove(client.id);
     }
 
     /// `permit` accounts for the open file. A TLS client may stall, so it must not hold one of the listener's.
@@ -109,7 +109,7 @@ impl Acceptor {
     ) {
         self.server.stats.note_rejected();
         if stream.is_encrypted() {
-            let Ok(own) = Arc::clone(&self.server.shared().tls_refusals).try_acquire_owned() else {
+            let Ok(own) = Arc::clone(&self.server.shared.tls_refusals).try_acquire_owned() else {
                 return;
             };
             permit = own;
@@ -130,7 +130,7 @@ impl Acceptor {
             Ok(connection) => self.serve(connection),
             Err(error) => {
                 tracing::warn!(client = id, %error, "lost a client while moving it to another thread");
-                self.server.shared().clients.remove(id);
+                self.server.shared.clients.remove(id);
             }
         }
     }
@@ -143,13 +143,13 @@ impl Acceptor {
                 None => false,
                 Some(moving) => {
                     let target =
-                        &acceptor.cores[acceptor.server.shared().placement.core_of(moving.number)];
+                        &acceptor.cores[acceptor.server.shared.placement.core_of(moving.number)];
                     // The other end goes only when the node stops.
                     target.send(Arrival::Moved(Box::new(moving))).is_ok()
                 }
             };
             if !moved {
-                acceptor.server.shared().clients.remove(id);
+                acceptor.server.shared.clients.remove(id);
             }
         });
     }

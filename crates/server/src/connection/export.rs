@@ -22,7 +22,7 @@ impl Serving<'_, '_, '_> {
         export: Export,
         output: Vec<u8>,
     ) -> io::Result<Option<Reply<'static>>> {
-        let (client, shared) = (self.client, self.server.shared());
+        let (client, shared) = (self.client, &self.server.shared);
         let stay_active = async {
             loop {
                 tokio::time::sleep(ACTIVE_EVERY).await;

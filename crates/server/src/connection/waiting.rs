@@ -188,7 +188,7 @@ impl Serving<'_, '_, '_> {
 
     /// Waits until the load and a pause may be over; false if the connection ended before, and what the client has sent is not to run.
     pub(super) async fn pause(&mut self) -> io::Result<bool> {
-        let shared = self.server.shared();
+        let shared = &self.server.shared;
         let client = self.client;
         let mut over = pin!(async {
             shared.loading.over().await;
@@ -253,7 +253,7 @@ impl Serving<'_, '_, '_> {
         server.stats.note_input(read.unwrap_or(0));
         self.client.note_read(read.unwrap_or(0));
         self.client.account.hold(Buffer::Input, input.len());
-        self.client.note_activity(server.shared().about_now());
+        self.client.note_activity(server.shared.about_now());
         Ok(read != Some(0))
     }
 }

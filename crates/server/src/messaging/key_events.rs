@@ -138,7 +138,7 @@ impl KeyEvents {
                 channel: &channel,
                 text,
             };
-            pubsub.deliver_to(message, audience);
+            pubsub.delivery.deliver(&[message], audience);
         };
         for heard in heard {
             if heard.class.contains(Class::Published) {

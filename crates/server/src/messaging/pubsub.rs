@@ -44,7 +44,7 @@ pub(crate) enum Query {
 
 /// Everybody who listens on this node.
 pub(crate) struct PubSub {
-    delivery: Arc<Delivery>,
+    pub(crate) delivery: Arc<Delivery>,
     /// The sum of [`subscription_bytes`].
     memory_bytes: AtomicUsize,
     /// The number of subscriptions that can receive keyspace events.
@@ -97,20 +97,6 @@ impl PubSub {
         runs.flat_map(|run| {
             std::iter::repeat_n(self.delivery.deliver(run, Audience::All), run.len())
         })
-    }
-
-    /// Hands a keyspace event to that audience on this node.
-    pub(crate) fn deliver_to(&self, message: Message<'_>, audience: Audience) {
-        self.delivery.deliver(&[message], audience);
-    }
-
-    /// Delivers a rare event to some of its subscribers on this node, ahead of any backlog.
-    pub(crate) fn deliver_if(
-        &self,
-        message: Message<'_>,
-        is_wanted: impl Fn(Kind, &Client) -> bool,
-    ) {
-        self.delivery.deliver_if(message, is_wanted);
     }
 
     /// The channels of that kind to which somebody listens on this node, those that match if there is a pattern.

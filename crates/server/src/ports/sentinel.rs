@@ -187,9 +187,10 @@ impl Sentinel {
             text: text.as_bytes(),
         };
         self.events
+            .delivery
             .deliver_if(event, |_, client| client.transport() == transport);
         // An application's `PSUBSCRIBE *` does not expect it.
-        self.pubsub.deliver_if(event, |kind, client| {
+        self.pubsub.delivery.deliver_if(event, |kind, client| {
             kind == Kind::Channel && client.transport() == transport
         });
     }

@@ -80,7 +80,7 @@ impl Listener {
             ports.rotate_left(1);
             let accepted = poll_fn(|context| {
                 let keepalive = server
-                    .shared()
+                    .shared
                     .settings
                     .number(Number::TcpKeepalive)
                     .unsigned_abs();
@@ -146,7 +146,7 @@ pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
 fn start_tasks(server: &Rc<CoreServer>) {
     fn spawn(server: &Rc<CoreServer>, task: impl AsyncFnOnce(&Shared, &Core) + 'static) {
         let server = Rc::clone(server);
-        tokio::task::spawn_local(async move { task(server.shared(), &server.core).await });
+        tokio::task::spawn_local(async move { task(&server.shared, &server.core).await });
     }
     spawn(server, async |shared, _| {
         let changed = |active| shared.store().set_active_cores(active);

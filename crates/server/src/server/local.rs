@@ -150,7 +150,7 @@ impl Server {
 
 /// Admits local clients on this core. Once the future is dropped, they are refused.
 pub(crate) async fn accept(core: Rc<CoreServer>, logins: Arc<Logins>) {
-    let shared = core.shared();
+    let shared = &core.shared;
     let mut logins = logins.1.lock().await.take().expect("only one core accepts");
     while let Some(login) = logins.recv().await {
         let client = shared.clients.add(
@@ -170,7 +170,7 @@ pub(crate) async fn accept(core: Rc<CoreServer>, logins: Arc<Logins>) {
         let core = Rc::clone(&core);
         tokio::task::spawn_local(async move {
             serve(session, login, &core).await;
-            core.shared().clients.remove(client.id);
+            core.shared.clients.remove(client.id);
         });
     }
 }
@@ -362,7 +362,7 @@ async fn run(
             }
             Step::Flush => {}
             Step::Pause => {
-                let shared = core.shared();
+                let shared = &core.shared;
                 link.unless_closed(shared.loading.over()).await?;
                 let _paused = link.client.pause();
                 link.unless_closed(shared.pause.over(shared.now())).await?;

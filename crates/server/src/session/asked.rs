@@ -54,7 +54,7 @@ pub(crate) enum Asked {
 impl Asked {
     /// Has others find out, or do, what a command asks for.
     pub(crate) async fn carry_out(self, server: &CoreServer) -> Reply<'static> {
-        let (core, shared) = (&server.core, server.shared());
+        let (core, shared) = (&server.core, &server.shared);
         match self {
             Asked::Admin(request) => match administer(server, request).await {
                 Ok(text) => Reply::Bulk(text.into_bytes().into()),
@@ -120,7 +120,7 @@ async fn administer(server: &CoreServer, mut request: AdminCommand) -> Result<St
     {
         *slot_bytes = Box::pin(server.core.slot_sizes()).await?;
     }
-    (server.shared().links.admin)(request).await
+    (server.shared.links.admin)(request).await
 }
 
 /// What the commands that were taken have left to be done.
@@ -152,7 +152,7 @@ impl Pending {
         if publications.is_empty() {
             return None;
         }
-        let pubsub = &server.shared().pubsub;
+        let pubsub = &server.shared.pubsub;
         Some(Reply::Integer(
             pubsub.publish_unasked(&publications, server.core.store()),
         ))

@@ -302,7 +302,7 @@ impl CommandTotals {
         self.nanos -= earlier.nanos;
         self.rejected = self.rejected.saturating_sub(earlier.rejected);
         self.failed = self.failed.saturating_sub(earlier.failed);
-        self.latencies.subtract(&earlier.latencies);
+        self.latencies = self.latencies.since(&earlier.latencies);
     }
 }
 

@@ -62,12 +62,6 @@ impl Latencies {
         }
     }
 
-    pub(super) fn subtract(&mut self, earlier: &Latencies) {
-        for (count, earlier) in self.0.iter_mut().zip(&earlier.0) {
-            *count -= earlier;
-        }
-    }
-
     pub(crate) fn merge(&mut self, other: &Latencies) {
         for (count, other) in self.0.iter_mut().zip(&other.0) {
             *count += other;

@@ -20,6 +20,8 @@ use crate::lock::lock;
 const AT_ONCE: usize = 256;
 /// With more bytes waiting, those who bring messages wait too.
 const WAITING_BYTES: usize = 64 << 20;
+/// The most bytes of a frame beside its name, channel and payload.
+const FRAMING_BYTES: usize = 64;
 
 /// The subscribers that a message is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,7 +39,7 @@ impl Audience {
 
 /// Everybody who listens on this node, and what is on its way to them.
 #[derive(Default)]
-pub(super) struct Delivery {
+pub(crate) struct Delivery {
     pub(super) topics: RwLock<Topics>,
     /// The bytes of messages that may wait for one subscriber.
     limit_bytes: usize,
@@ -88,7 +90,7 @@ impl Delivery {
     }
 
     /// Hands one or more messages for the same channel to all who listen, now or soon; how many that are.
-    pub(super) fn deliver(self: &Arc<Self>, messages: &[Message<'_>], audience: Audience) -> usize {
+    pub(crate) fn deliver(self: &Arc<Self>, messages: &[Message<'_>], audience: Audience) -> usize {
         let topics = self.topics();
         let mut reached = 0;
         let has_listeners = |(kind, name): &(Kind, &[u8])| {
@@ -128,7 +130,8 @@ impl Delivery {
         reached
     }
 
-    pub(super) fn deliver_if(
+    /// Delivers a rare event to some of its subscribers on this node, ahead of any backlog.
+    pub(crate) fn deliver_if(
         &self,
         message: Message<'_>,
         is_wanted: impl Fn(Kind, &Client) -> bool,
@@ -230,7 +233,6 @@ impl Delivery {
 /// How many of the messages are encoded and queued together. Each frame repeats the subscription's name.
 fn run_length(name: &[u8], messages: &[Message<'_>]) -> usize {
     const RUN_BYTES: usize = 64 << 10;
-    const FRAMING_BYTES: usize = 64;
     let sizes = messages.iter().map(|it| it.channel.len() + it.text.len());
     (RUN_BYTES / (FRAMING_BYTES + name.len() + sizes.max().unwrap_or(0))).max(1)
 }
@@ -257,8 +259,8 @@ struct Frames<'m> {
     /// The channel, or the pattern that it matches.
     name: &'m [u8],
     messages: &'m [Message<'m>],
-    resp2: std::cell::OnceCell<Vec<u8>>,
-    resp3: std::cell::OnceCell<Vec<u8>>,
+    /// In RESP2 and RESP3.
+    encoded: [std::cell::OnceCell<Vec<u8>>; 2],
 }
 
 impl<'m> Frames<'m> {
@@ -267,19 +269,13 @@ impl<'m> Frames<'m> {
             kind,
             name,
             messages,
-            resp2: std::cell::OnceCell::new(),
-            resp3: std::cell::OnceCell::new(),
+            encoded: Default::default(),
         }
     }
 
     fn of(&self, resp3: bool) -> &[u8] {
-        let (frame, protocol) = match resp3 {
-            true => (&self.resp3, Protocol::Resp3),
-            false => (&self.resp2, Protocol::Resp2),
-        };
-        frame.get_or_init(|| {
-            // The most bytes of a frame beside its name, channel and payload.
-            const FRAMING_BYTES: usize = 64;
+        self.encoded[usize::from(resp3)].get_or_init(|| {
+            let protocol = [Protocol::Resp2, Protocol::Resp3][usize::from(resp3)];
             let size = |one: &Message<'_>| {
                 FRAMING_BYTES + self.name.len() + one.channel.len() + one.text.len()
             };

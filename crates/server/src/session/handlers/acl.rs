@@ -9,7 +9,9 @@ use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 use coordinator::acl::{DEFAULT, Selector, User, setting_of};
 use coordinator::settings::UserChange;
 
-use super::argument::{NOT_AN_INTEGER, bulk, is, map, number, parse_integer, refusal, shown, word};
+use super::argument::{
+    NOT_AN_INTEGER, bulk, is, map, number, parse_integer, refusal, shown, too_many, word,
+};
 use super::config::Configure;
 use super::{ADMINISTRATION, CATALOG, CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::access::log::Entry;
@@ -186,10 +188,7 @@ fn categories(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
             Some(category) => Reply::Array(CATALOG.in_category(category).map(word).collect()),
             None => Reply::error(format_args!("ERR Unknown category '{}'", shown(name))),
         },
-        _ => Reply::error(format_args!(
-            "ERR unknown subcommand or wrong number of arguments for '{}'. Try ACL HELP.",
-            shown(args[1])
-        )),
+        _ => too_many("ACL", args[1]),
     }
 }
 

@@ -69,6 +69,14 @@ pub(super) fn map(fields: Vec<(&'static str, Reply<'static>)>) -> Reply<'static>
     Reply::Map(pairs.collect())
 }
 
+/// The refusal of a subcommand that has the right name and too many arguments.
+pub(super) fn too_many(container: &str, subcommand: &[u8]) -> Reply<'static> {
+    Reply::error(format_args!(
+        "ERR unknown subcommand or wrong number of arguments for '{}'. Try {container} HELP.",
+        shown(subcommand)
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -195,12 +195,12 @@ impl Configure {
 
     /// Changes all of it, or nothing.
     pub(crate) async fn carry_out(self, server: &CoreServer) -> Reply<'static> {
-        let changed = change_cluster(&server.core, server.shared(), self.cluster, self.user).await;
+        let changed = change_cluster(&server.core, &server.shared, self.cluster, self.user).await;
         if changed != Reply::Ok {
             return changed;
         }
         if let Some(most) = self.max_clients {
-            server.shared().set_max_clients(most);
+            server.shared.set_max_clients(most);
         }
         self.reply
     }

@@ -2,7 +2,7 @@
 
 use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Role, Spec, Traits};
 
-use super::argument::{bulk, word};
+use super::argument::{bulk, too_many, word};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
 use crate::messaging::key_events::may_get_events;
 use crate::messaging::pubsub::{Kind, Query, subscription_bytes};
@@ -320,7 +320,7 @@ fn ask(session: &mut Session, query: Query) -> Reply<'static> {
 
 fn names(session: &mut Session, kind: Kind, args: &[&[u8]]) -> Reply<'static> {
     if args.len() > 3 {
-        return wrong_arguments(args);
+        return too_many("PUBSUB", args[1]);
     }
     let pattern = args.get(2).map(|pattern| pattern.to_vec());
     ask(session, Query::Names { kind, pattern })
@@ -329,12 +329,4 @@ fn names(session: &mut Session, kind: Kind, args: &[&[u8]]) -> Reply<'static> {
 fn count(session: &mut Session, kind: Kind, args: &[&[u8]]) -> Reply<'static> {
     let names = args[2..].iter().map(|name| name.to_vec()).collect();
     ask(session, Query::CountListeners { kind, names })
-}
-
-/// What Redis says of a subcommand that has the right name and too many arguments.
-fn wrong_arguments(args: &[&[u8]]) -> Reply<'static> {
-    Reply::error(format_args!(
-        "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
-        String::from_utf8_lossy(args[1])
-    ))
 }

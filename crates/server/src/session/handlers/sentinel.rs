@@ -143,7 +143,7 @@ fn look_up(session: &mut Session, args: &[&[u8]], form: Form) -> Reply<'static> 
 impl SentinelLookup {
     /// Never an error: redis-py and redis-rb would raise it instead of asking the next node.
     pub(crate) async fn carry_out(self, server: &CoreServer) -> Reply<'static> {
-        let shared = server.shared();
+        let shared = &server.shared;
         let master = shared.sentinel.refer(self.host, self.transport);
         match self.form {
             Form::Replicas => {

@@ -2,7 +2,7 @@
 
 use commands::{Flags, Reply, Spec, Traits};
 
-use super::argument::{bulk, parse_integer, refusal};
+use super::argument::{bulk, parse_integer, refusal, too_many};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
 use crate::session::Session;
 use crate::stats::slowlog::SlowCall;
@@ -77,11 +77,7 @@ fn get(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let count = match args[2..] {
         [] => Some(TOLD),
         [count] => parse_integer(count),
-        _ => {
-            return refusal(
-                "ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG HELP.",
-            );
-        }
+        _ => return too_many("SLOWLOG", b"GET"),
     };
     newest(session, count)
 }

@@ -6,14 +6,12 @@ use crate::format1;
 use crate::messaging::tracking::{Tracked, TrackingOptions};
 use crate::session::Session;
 use crate::session::handlers::argument::{
-    NOT_AN_INTEGER, SYNTAX, bulk, is, map, parse_integer, refusal, word,
+    NOT_AN_INTEGER, SYNTAX, bulk, is, map, on_off, parse_integer, refusal, word,
 };
 
 pub(super) fn tracking(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
-    let on = match args[2] {
-        word if is(word, "on") => true,
-        word if is(word, "off") => false,
-        _ => return SYNTAX,
+    let Ok(on) = on_off(args[2]) else {
+        return SYNTAX;
     };
     let mut wanted = match parse(&args[3..]) {
         Ok(wanted) => wanted,

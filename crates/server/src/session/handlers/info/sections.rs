@@ -306,23 +306,14 @@ pub(super) fn cpu(_: &Shared, fields: &mut Fields) {
     let Some(time) = Process::current().cpu_time() else {
         return;
     };
-    for (name, seconds) in [
-        ("used_cpu_sys", time.system),
-        ("used_cpu_user", time.user),
-        ("used_cpu_sys_children", time.children_system),
-        ("used_cpu_user_children", time.children_user),
-    ] {
-        fields.put(name, format_args!("{seconds:.6}"));
-    }
+    let mut put = |name, seconds: f64| fields.put(name, format_args!("{seconds:.6}"));
+    put("used_cpu_sys", time.system);
+    put("used_cpu_user", time.user);
+    put("used_cpu_sys_children", time.children_system);
+    put("used_cpu_user_children", time.children_user);
     if let Some(time) = Process::current().main_thread_time() {
-        fields.put(
-            "used_cpu_sys_main_thread",
-            format_args!("{:.6}", time.system),
-        );
-        fields.put(
-            "used_cpu_user_main_thread",
-            format_args!("{:.6}", time.user),
-        );
+        put("used_cpu_sys_main_thread", time.system);
+        put("used_cpu_user_main_thread", time.user);
     }
 }
 

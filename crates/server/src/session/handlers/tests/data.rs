@@ -116,7 +116,7 @@ impl DataNode {
                     Step::NeedsInput => break,
                     Step::Flush => {}
                     Step::Pause => {
-                        let shared = talk.core.shared();
+                        let shared = &talk.core.shared;
                         shared.pause.over(shared.now()).await;
                     }
                     Step::Close(why) => talk.closed = Some(why),
