@@ -1,6 +1,7 @@
 //! `cargo xtask tidy`: the house rules that no compiler checks, each with its reason.
 //!
 //! - [`arrows`]: the table of `ARCHITECTURE.md` is what cargo builds.
+//! - [`layers`]: the imports between the modules of `server` run one way.
 //! - [`lengths`]: a file holds one subject; those that grew too long may only shrink.
 //! - [`words`]: what must not be left in the sources.
 //! - [`vocabulary`]: messages and documents use standard terms.
@@ -12,6 +13,7 @@
 
 mod arrows;
 mod files;
+mod layers;
 mod lengths;
 mod links;
 mod state_methods;
@@ -54,6 +56,12 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report) {
             &read(workspace, arrows::MAP)?,
             &workspace.members,
         )))
+    });
+    report.check("tidy: layers", || {
+        Ok(told(&layers::check(&files::texts(
+            &workspace.root,
+            &["rs"],
+        )?)))
     });
     report.check("tidy: lengths", || {
         let sources = files::texts(&workspace.root, &["rs"])?;

@@ -7,6 +7,24 @@
 //! 4. All replies go out in one write.
 //!
 //! It reaches the store through `coordinator` and `runtime` alone: no log, no Raft, no peer messages.
+//!
+//! The modules are layers, from the top down. Each may import only those below it; `cargo xtask tidy` reads this table.
+//!
+//! | module | subject |
+//! | --- | --- |
+//! | `server` | the public handle, the listener, background tasks, clients without a socket, calls from other nodes |
+//! | `connection` | one socket: admission, reading, writing, waiting |
+//! | `session` | one client's commands and replies, and the handlers of the connection's commands |
+//! | `shared` | the state of a node and of a core, made of the parts below |
+//! | `ports` | sockets, buffers, placement on cores, and what the Sentinel and cluster ports announce |
+//! | `access` | `ACL LOG`, the audit log, revocation |
+//! | `messaging` | Pub/Sub, keyspace events, tracking, `MONITOR` |
+//! | `stats` | counters, latencies, the slow log |
+//! | `clients` | what any thread may know of a client, and do to it |
+//! | `settings` | the cluster's settings |
+//! | `format1` | refusals while the cluster uses an old format |
+//! | `node` | the facts that the node's owner supplies |
+//! | `lock` | locking a mutex |
 
 mod access;
 mod clients;
