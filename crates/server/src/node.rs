@@ -91,6 +91,6 @@ pub struct SentinelFacts {
     pub name: String,
     /// The advertised addresses.
     pub endpoints: Endpoints,
-    /// See [`Referrals::new`].
+    /// See [`coordinator::sentinel::Referrals::new`].
     pub is_behind_nat: bool,
 }

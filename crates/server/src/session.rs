@@ -132,7 +132,7 @@ impl Session {
         Arc::clone(&self.client)
     }
 
-    /// A hint how many more bytes the command at hand needs.
+    /// A hint how many more bytes the current command needs.
     pub(crate) fn needed(&self) -> usize {
         self.parser.needed()
     }
@@ -223,7 +223,7 @@ impl Session {
     }
 
     /// Takes the commands at the front of `input` and appends their replies to `output`. `consumed`
-    /// tells how many bytes of `input` are done with.
+    /// returns how many bytes of `input` are done with.
     pub(crate) fn take_commands(
         &mut self,
         input: &[u8],

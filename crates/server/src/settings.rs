@@ -11,7 +11,7 @@ pub(crate) mod node_passwords;
 pub(crate) mod table;
 
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use coordinator::acl::Password;
 
@@ -80,7 +80,6 @@ pub(crate) struct Settings {
     numbers: [AtomicI64; NUMBERS.len()],
     /// What the configuration file says, where the cluster says nothing.
     file_password: Option<Password>,
-    password: RwLock<Option<Password>>,
 }
 
 impl Settings {
@@ -90,7 +89,7 @@ impl Settings {
         let settings = Settings {
             known: RwLock::default(),
             numbers: Default::default(),
-            password: RwLock::new(file_password.clone()),
+
             file_password,
         };
         settings.follow(&Arc::default());
@@ -108,17 +107,10 @@ impl Settings {
             };
             self.numbers[number as usize].store(value, Ordering::Relaxed);
         }
-        let password = match newer.get("requirepass") {
-            Some(text) => Password::of_text(text),
-            None => self
-                .file_password
-                .clone()
-                .or_else(|| node_passwords::inherited(newer)),
-        };
-        *self
-            .password
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = password;
+    }
+
+    fn known(&self) -> RwLockReadGuard<'_, Arc<keyspace::Settings>> {
+        self.known.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A setting that is looked at often.
@@ -134,8 +126,7 @@ impl Settings {
 
     /// What holds, in the form in which it is kept.
     pub(crate) fn text(&self, setting: &Setting) -> String {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        match known.get(setting.name) {
+        match self.known().get(setting.name) {
             Some(text) => String::from_utf8_lossy(text).into_owned(),
             None => setting.default.to_owned(),
         }
@@ -152,13 +143,16 @@ impl Settings {
 
     /// What clients must show, if anything.
     pub(crate) fn password(&self) -> Option<Password> {
-        let password = self.password.read();
-        password.unwrap_or_else(PoisonError::into_inner).clone()
+        let known = self.known();
+        match known.get("requirepass") {
+            Some(text) => Password::of_text(text),
+            None => (self.file_password.clone()).or_else(|| node_passwords::inherited(&known)),
+        }
     }
 
     /// Whether the password that holds is the `redis.password` of other nodes.
     pub(crate) fn inherits_password(&self) -> bool {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known();
         self.file_password.is_none()
             && known.get("requirepass").is_none()
             && node_passwords::inherited(&known).is_some()

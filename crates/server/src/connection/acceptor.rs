@@ -77,7 +77,6 @@ impl Acceptor {
         };
         let mut session = Session::new(Arc::clone(shared), client, Arc::clone(&self.server.stats));
         session.detect_origin();
-
         if stream.is_encrypted() {
             session.client().flags.encrypted.set(true);
             tokio::task::spawn_local(Rc::clone(self).serve_tls(stream, number, session));

@@ -2,7 +2,7 @@
 //!
 //! What changes is received from every shard, as keyspace events are. A key is noted before it is read, and for as
 //! long as the client that reads it waits for the reply it stays noted whatever is received: so no change after the read is missed,
-//! while one that came before it may be notified needlessly.
+//! while one that came before it may cause a needless invalidation.
 //!
 //! The keys that a script reads are noted as it calls the commands. If it is forwarded, they come with its reply, and
 //! those that have changed meanwhile are invalidated at once. In format 1, its declared keys stand in for them.
@@ -48,7 +48,7 @@ struct State {
     batched: BTreeMap<u64, Batched>,
 }
 
-/// The flushes and broadcasts that a [`InvalidationBatch`] holds back.
+/// The flushes and broadcasts that an [`InvalidationBatch`] holds back.
 #[derive(Debug, Default)]
 struct Batched {
     has_flushed: bool,
@@ -204,7 +204,7 @@ impl Tracking {
         }
     }
 
-    /// Keys have changed. Who has read some is notified of each; who is notified by prefix, of all with that at once.
+    /// Keys have changed. A client gets a message for each that it has read, or one for each prefix that it tracks.
     fn changed(&self, changes: &Changes<'_>) {
         let mut state = lock(&self.state);
         for (key, author) in changes {
@@ -262,14 +262,14 @@ impl Tracking {
 
     /// In format 1, this node will not receive all changes any more. Clients notice that a connection ends, and forget what they keep.
     fn hang_up(&self) {
-        let trackers: Vec<Arc<Client>> = {
-            let state = lock(&self.state);
-            let trackers = state.trackers.values();
-            trackers
-                .map(|tracker| Arc::clone(&tracker.client))
-                .collect()
-        };
-        trackers.iter().for_each(|client| self.clients.kill(client));
+        let state = lock(&self.state);
+        let clients: Vec<_> = state
+            .trackers
+            .values()
+            .map(|it| it.client.clone())
+            .collect();
+        drop(state);
+        clients.iter().for_each(|client| self.clients.kill(client));
     }
 
     /// Lets go of keys beyond that number, but of none that somebody is waiting for. To be called whenever a client has all that it
@@ -352,7 +352,7 @@ impl TrackingOptions {
             || self.opt_out && word.eq_ignore_ascii_case(b"no")
     }
 
-    /// Whether the keys of the command at hand are to be noted.
+    /// Whether the keys of the current command are to be noted.
     pub(crate) fn notes(&self) -> bool {
         self.prefixes.is_none() && (!self.opt_in || self.caching) && !(self.opt_out && self.caching)
     }
@@ -485,7 +485,7 @@ impl Tracker {
         self.no_loop && author == self.client.id
     }
 
-    /// Invalidates these keys, or of all.
+    /// Invalidates these keys, or all.
     fn notify(&self, keys: Option<&[&[u8]]>) {
         let Some(to) = &self.redirect else {
             let frame = frame(true, keys);

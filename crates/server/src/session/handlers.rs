@@ -31,7 +31,7 @@ mod transactions;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use commands::{Flags, Reply, Role, Spec, Traits};
+use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 use coordinator::acl::Catalog;
 
 use crate::session::Session;
@@ -216,6 +216,13 @@ const fn help_of(name: &'static str, group: &'static str) -> SessionCommand {
         ..HELP
     };
     SessionCommand { spec, run: help }
+}
+
+/// The same in the ACL category `connection`.
+const fn connection_help(name: &'static str, group: &'static str) -> SessionCommand {
+    let mut help = help_of(name, group);
+    help.spec.categories = Categories::CONNECTION;
+    help
 }
 
 /// `HELP` of any container: its subcommands with their arguments and what they do.

@@ -14,7 +14,7 @@ use coordinator::message::{ClientAction, Message};
 use coordinator::pause::{Mode, Pauses};
 
 use super::argument::{SYNTAX, bulk, is, on_off, parse_integer, refusal, shown};
-use super::{CONTAINER, HELP, SessionCommand, help, run_subcommand, specs_with};
+use super::{CONTAINER, SessionCommand, connection_help, run_subcommand, specs_with};
 use crate::session::{Asked, Session, Silence};
 
 const NAME_REFUSED: Reply<'static> =
@@ -106,15 +106,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         },
         run: tracking::get_redirect,
     },
-    SessionCommand {
-        spec: Spec {
-            name: "client|help",
-            categories: Categories::CONNECTION,
-            group: "connection",
-            ..HELP
-        },
-        run: help,
-    },
+    connection_help("client|help", "connection"),
     SessionCommand {
         spec: Spec {
             name: "client|id",

@@ -5,7 +5,7 @@ mod describe;
 use commands::{Categories, Flags, Reply, Spec, Traits, getkeys, glob};
 
 use super::argument::{SYNTAX, bulk, is};
-use super::{CATALOG, HELP, SessionCommand, all, help, run_subcommand, specs_with};
+use super::{CATALOG, SessionCommand, all, connection_help, run_subcommand, specs_with};
 use crate::session::Session;
 
 const SUBCOMMAND: Spec = Spec {
@@ -82,15 +82,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         },
         run: |_, args| keys(&args[2..], true),
     },
-    SessionCommand {
-        spec: Spec {
-            name: "command|help",
-            categories: Categories::CONNECTION,
-            group: "server",
-            ..HELP
-        },
-        run: help,
-    },
+    connection_help("command|help", "server"),
     SessionCommand {
         spec: Spec {
             name: "command|info",
