@@ -146,18 +146,14 @@ fn measure(args: &BenchArgs, server: &Server, number: u32) -> Result<Round> {
     let warm_up = WARM_UP.min(seconds / 5);
     load.run(start + warm_up, &mut progress)?;
     load.take_tally();
-    let server_cpu = server.process.as_ref().and_then(process::Process::cpu);
+    let server_cpu = server.cpu();
     let own_cpu = process::own_cpu();
 
     let start = Instant::now();
     load.run(start + seconds, &mut progress)?;
     let elapsed = start.elapsed();
-    let server_cpu = server
-        .process
-        .as_ref()
-        .and_then(process::Process::cpu)
-        .zip(server_cpu)
-        .map(|(after, before)| after.saturating_sub(before));
+    let server_cpu = server.cpu().zip(server_cpu);
+    let server_cpu = server_cpu.map(|(after, before)| after.saturating_sub(before));
     let own_cpu = process::own_cpu().saturating_sub(own_cpu);
     let tally = load.take_tally();
 

@@ -104,16 +104,10 @@ pub(crate) struct Filled {
 
 impl Filled {
     fn measure(args: &BenchArgs, server: &Server) -> Result<Filled> {
-        let cpu = || {
-            server
-                .process
-                .as_ref()
-                .and_then(super::process::Process::cpu)
-        };
-        let (before, cpu_before, start) = (Memory::of(server)?, cpu(), Instant::now());
+        let (before, cpu_before, start) = (Memory::of(server)?, server.cpu(), Instant::now());
         fill(args, server)?;
         let seconds = start.elapsed().as_secs_f64();
-        let (after, cpu_after) = (Memory::of(server)?, cpu());
+        let (after, cpu_after) = (Memory::of(server)?, server.cpu());
         let added = match (before.keys, after.keys) {
             (Some(before), Some(after)) => after.saturating_sub(before),
             _ => args.keys,

@@ -1,6 +1,7 @@
 //! A server that is measured, and what it says of itself.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use anyhow::Result;
 
@@ -18,6 +19,11 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    /// The CPU time of its process so far, if that is known.
+    pub(crate) fn cpu(&self) -> Option<Duration> {
+        self.process.as_ref()?.cpu()
+    }
+
     /// Connects for the first time.
     pub(crate) fn reach(target: Target) -> Result<Server> {
         let mut control = Control::connect(&target)?;
