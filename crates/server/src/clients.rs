@@ -40,7 +40,6 @@ pub(crate) struct Client {
     pub(crate) descriptor: i32,
     pub(crate) since: Timestamp,
     active: AtomicU64,
-
     /// How many commands are queued since MULTI; -1 without one.
     queued: AtomicI64,
     /// The client that is told in its place, 0 for itself; -1 if it is told of nothing.

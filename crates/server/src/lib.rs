@@ -41,11 +41,9 @@ mod shared;
 mod stats;
 
 pub use coordinator::sentinel::Endpoints;
-
+pub use node::{AdminAnswer, ClusterFacts, Links, NodeFacts, PeerFacts, SentinelFacts};
 pub use ports::open_files::allow_clients;
 pub use ports::port::Port;
-
-pub use node::{AdminAnswer, ClusterFacts, Links, NodeFacts, PeerFacts, SentinelFacts};
 pub use server::Server;
 pub use server::listener::{Arrivals, Listener, serve};
 pub use server::local::{CallError, CallLimits, Credentials, LocalClient};

@@ -89,7 +89,6 @@ impl Settings {
         let settings = Settings {
             known: RwLock::default(),
             numbers: Default::default(),
-
             file_password,
         };
         settings.follow(&Arc::default());

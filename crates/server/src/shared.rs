@@ -349,7 +349,6 @@ impl CoreServer {
             buffers: Buffers::default(),
             stats,
             shared: Arc::clone(shared),
-
             pool: Pool::default(),
             publisher: Publisher::default(),
         })

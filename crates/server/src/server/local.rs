@@ -15,9 +15,8 @@ use resp::{Limits, Parser};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::Instant;
 
-use crate::clients::Client;
-
 use super::Server;
+use crate::clients::Client;
 use crate::session::handlers::authenticate;
 use crate::session::{Asked, Session, Step};
 use crate::shared::CoreServer;

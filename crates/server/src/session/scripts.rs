@@ -8,7 +8,6 @@ use super::Session;
 use super::handlers::{CATALOG, called};
 use crate::clients::Client;
 use crate::lock::lock;
-
 use crate::shared::Shared;
 
 /// The declared keys of the scripts that a tracking client waits for; `None` if their reads are not to be tracked.
@@ -52,9 +51,7 @@ impl Session {
                         declared.clear();
                     }
                     (ScriptEvent::Delegated, Some(_)) => tracking.record_changes(&client, true),
-                    (ScriptEvent::Read(keys), Some(_)) => {
-                        tracking.note_late(&client, keys);
-                    }
+                    (ScriptEvent::Read(keys), Some(_)) => tracking.note_late(&client, keys),
                     (ScriptEvent::Called(args), Some(_)) => {
                         if let Some(spec) = called(args)
                             && spec.flags.contains(Flags::READONLY)

@@ -28,7 +28,6 @@ impl Session {
         };
         if called(args).is_some_and(|spec| !is_hidden(spec)) {
             let address = self.client.address;
-
             shared
                 .monitors
                 .show(args, &address, self.state.db, Some(shared.store()));

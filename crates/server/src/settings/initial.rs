@@ -4,7 +4,6 @@
 //! the version of the settings, so a node with stale settings never undoes a `CONFIG SET`.
 
 use std::collections::BTreeMap;
-
 use std::time::Duration;
 
 use commands::Reply;

@@ -12,7 +12,6 @@ use runtime::{Copies, Core, Fsync};
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, parse_integer, refusal};
 use crate::clients::Client;
-
 use crate::session::{Asked, Session};
 
 const MODE: Spec = Spec {

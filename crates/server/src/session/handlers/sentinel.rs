@@ -7,7 +7,6 @@ use coordinator::sentinel::{Announcement, Health, Transport};
 
 use super::argument::{bulk, refusal, word};
 use super::{Run, SessionCommand, help_of, run_subcommand, specs_with};
-
 use crate::session::{Asked, Session};
 use crate::shared::{CoreServer, Shared};
 

@@ -4,7 +4,6 @@ use coordinator::sentinel::Transport;
 
 use super::super::redis_version;
 use super::{Fields, Section, section};
-
 use crate::shared::Shared;
 
 pub(super) const SECTIONS: &[Section] = &[section("Server", server), section("Sentinel", sentinel)];
