@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use base::{NodeId, Timestamp};
+use base::{NodeId, Timestamp, lock};
 use node::Calls;
 use node::wire::{Item, Kind};
 
@@ -259,10 +259,6 @@ impl Request {
             calls.link.sleep(RESEND_AFTER).await;
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

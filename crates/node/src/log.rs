@@ -12,11 +12,11 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use base::{ReplicaId, ShardId};
+use base::{ReplicaId, ShardId, lock};
 use shard::Priority;
 use wal::{Disk, Records, RoomOnDisk, SyncJob, Wal, WalError};
 
@@ -468,11 +468,6 @@ impl<D: Disk> NodeLog<D> {
         lock(&self.wal).carry_over(carry)?;
         self.sync()
     }
-}
-
-/// The locks here guard plain data that is consistent between any two statements.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -6,9 +6,9 @@ pub(crate) mod shares;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
-use base::NodeId;
+use base::{NodeId, lock};
 use meta::NodeStatus;
 
 use shares::Shares;
@@ -74,7 +74,7 @@ impl NodeMemory {
 
     /// Takes the process limit of a node ahead of its first status.
     pub fn note_limit(&self, node: NodeId, limit_bytes: usize) {
-        self.processes().insert(
+        lock(&self.processes).insert(
             node,
             Process {
                 limit_bytes,
@@ -88,7 +88,7 @@ impl NodeMemory {
         let statuses: Vec<_> = statuses.collect();
         self.shares().set_statuses(&statuses);
         let statuses = statuses.into_iter();
-        let mut processes = self.processes();
+        let mut processes = lock(&self.processes);
         for process in processes.values_mut() {
             process.resident_bytes = 0;
         }
@@ -111,14 +111,8 @@ impl NodeMemory {
         self.retained_bytes.load(Ordering::Relaxed)
     }
 
-    fn processes(&self) -> MutexGuard<'_, BTreeMap<NodeId, Process>> {
-        self.processes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn shares(&self) -> MutexGuard<'_, Shares> {
-        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shares)
     }
 
     pub(crate) fn shards(&self) -> usize {
@@ -149,7 +143,7 @@ impl NodeMemory {
 
     /// `None` while none of the nodes has reported a limit.
     pub(crate) fn capacity(&self, nodes: impl Iterator<Item = NodeId> + Clone) -> Option<Capacity> {
-        let processes = self.processes();
+        let processes = lock(&self.processes);
         let known = nodes.clone().filter_map(|node| processes.get(&node));
         let spare = |process: &Process| {
             (process.limit_bytes / 20 * 19).saturating_sub(process.resident_bytes)

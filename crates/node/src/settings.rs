@@ -4,10 +4,10 @@
 //! once. However they arrive, older ones never replace newer ones.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use base::Format;
+use base::{Format, lock};
 use keyspace::Settings;
 use meta::ClusterMap;
 use tracing::{debug, warn};
@@ -62,12 +62,12 @@ impl KnownSettings {
 
     /// The newest settings.
     pub fn get(&self) -> Arc<Settings> {
-        Arc::clone(&self.lock())
+        Arc::clone(&lock(&self.settings))
     }
 
     /// `listen` is called now and with all newer settings, on any thread. It must be short and must not call back.
     pub fn set_listener(&self, listen: impl Fn(&Arc<Settings>) + Send + Sync + 'static) {
-        let known = self.lock();
+        let known = lock(&self.settings);
         listen(&known);
         if self.listener.set(Box::new(listen)).is_err() {
             debug!("a settings listener is already registered");
@@ -76,7 +76,7 @@ impl KnownSettings {
 
     /// Takes settings that shard 0 has decided. If they are newer it returns true, and [`Self::order_shards`] is due.
     pub fn adopt(&self, settings: Settings) -> bool {
-        let mut known = self.lock();
+        let mut known = lock(&self.settings);
         if settings.version() <= known.version() {
             return false;
         }
@@ -133,15 +133,11 @@ impl KnownSettings {
         for shard in driver.shards() {
             driver.order(shard, Order::BusyThreshold(threshold));
         }
-        let of_data = Arc::new(self.lock().of_data());
+        let of_data = Arc::new(lock(&self.settings).of_data());
         if of_data.version() > 0 {
             for shard in driver.shards() {
                 driver.order(shard, Order::Settings(Arc::clone(&of_data)));
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Arc<Settings>> {
-        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

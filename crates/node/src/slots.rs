@@ -3,10 +3,10 @@
 //! It is a cache for routing. Each shard's own state says which slots it owns, and a shard that gets a request for another
 //! slot answers with what it knows.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use base::SlotMap;
+use base::{SlotMap, lock};
 
 /// Shared by all threads of a node.
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub struct KnownSlots {
 impl KnownSlots {
     /// The newest map; that of one shard until the node knows its cluster.
     pub fn get(&self) -> SlotMap {
-        self.lock().clone().unwrap_or_default()
+        lock(&self.map).clone().unwrap_or_default()
     }
 
     /// Rises whenever the map changes, so that a thread can keep a copy without taking a lock.
@@ -29,7 +29,7 @@ impl KnownSlots {
 
     /// Merges a map into the known one, and returns whether that has changed. The first one must be the cluster map's.
     pub fn adopt(&self, map: &SlotMap) -> bool {
-        let mut known = self.lock();
+        let mut known = lock(&self.map);
         let merged = Some(
             known
                 .as_ref()
@@ -41,9 +41,5 @@ impl KnownSlots {
             self.version.fetch_add(1, Ordering::Release);
         }
         has_changed
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<SlotMap>> {
-        self.map.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

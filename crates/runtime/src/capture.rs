@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use base::{Feature, NodeId, ShardId};
+use base::{Feature, NodeId, ShardId, lock};
 use coordinator::Replicas;
 use coordinator::capture::{CaptureError, FileId, Files, Snapshot, capture};
 use coordinator::message::Capture;
@@ -14,7 +14,7 @@ use shard::{SnapshotMeta, SnapshotMetaError};
 use tokio::runtime::{Builder, Runtime};
 use wal::{RealDisk, SnapshotReader};
 
-use crate::snapshots::{Pin, lock};
+use crate::snapshots::Pin;
 use crate::{Core, SnapshotFailure, Store};
 
 /// The most captures that callers may hold on one node at a time. Each keeps a snapshot file of every shard open.

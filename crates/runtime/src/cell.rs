@@ -1,10 +1,10 @@
 //! One shard as the threads of a node share it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
-use base::{Clock, Db, Moment, NodeId, Rng, ShardId};
+use base::{Clock, Db, Moment, NodeId, Rng, ShardId, lock};
 use keyspace::ShardState;
 use meta::ReplicaStatus;
 use node::dispatch::Dispatched;
@@ -589,10 +589,6 @@ fn take<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
     } else {
         to.append(from);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 const NO_JOB: &str = "a turn leaves the keyspace to its job";

@@ -6,9 +6,9 @@
 
 use std::ops::Index;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
-use base::{Rng, ShardId};
+use base::{Rng, ShardId, lock};
 use keyspace::ShardState;
 use meta::SHARDS_MAX;
 use node::{NodeMemory, Turn, TurnConfig};
@@ -58,7 +58,7 @@ impl Cells {
         memory: &Arc<NodeMemory>,
         config: impl Fn(ShardId) -> TurnConfig,
     ) {
-        let mut random = self.random.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut random = lock(&self.random);
         for (shard, place) in (0..count).map(ShardId).zip(&self.all) {
             place.get_or_init(|| {
                 let mut turn = Turn::new(config(shard));

@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use base::lock;
+
 /// What a job may take even on a full node: a script's heap, the reply to a call, its own reply, and their copies.
 const JOB_BYTES: u64 = 256 << 20;
 /// With less free memory than this, memory is short.
@@ -136,7 +138,7 @@ impl JobGate {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 
-use base::{Feature, NodeId, ShardId};
+use base::{Feature, NodeId, ShardId, lock};
 use coordinator::message::{decode_events, encode_events};
 use keyspace::{Class, Classes, Notice};
 use node::wire::{Heard, Kind, Outbox, Topics};
@@ -152,7 +152,7 @@ impl Notices {
 
     /// Whether that entry was not told yet; it is from now on.
     fn is_news(&self, shard: ShardId, index: u64) -> bool {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = lock(&self.told);
         let last = told.entry(shard).or_default();
         let is_news = index > *last;
         *last = index.max(*last);

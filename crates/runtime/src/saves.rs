@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use base::{Clock, ShardId, Timestamp};
+use base::{Clock, ShardId, Timestamp, lock};
 use coordinator::save::{SaveScope, save};
 use node::SnapshotFailure;
 use wal::SnapshotId;
 
 use crate::cell::Cell;
 use crate::clock::SystemClock;
-use crate::snapshots::lock;
 use crate::store::{Running, Store};
 
 /// The saves and snapshots of this node since its start.

@@ -3,11 +3,11 @@
 //! One drives the [`Snapshotter`], the other [`Transfers`]. So neither waits for the other, and no core for either.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use base::{Clock, ShardId};
+use base::{Clock, ShardId, lock};
 use node::transfer::Transfers;
 use node::{SnapshotFailure, SnapshotPolicy, SnapshotStep, Snapshotter};
 use tokio::sync::oneshot;
@@ -289,9 +289,4 @@ fn run(
         }
     }
     snapshotter.stop(driver);
-}
-
-/// The lock guards plain data that is whole between any two statements.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,9 +3,10 @@
 //! A shard has at most one job at a time. Its thread starts with the first job and ends when it has been idle for a while.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use base::lock;
 use keyspace::ShardState;
 use shard::Job;
 use tracing::warn;
@@ -25,13 +26,13 @@ pub(crate) struct Worker(Arc<Mutex<Option<Sender<Task>>>>);
 impl Worker {
     /// Has the thread, if there is one, return its free memory.
     pub(crate) fn purge(&self, purge: Purge) {
-        if let Some(queue) = &*self.queue() {
+        if let Some(queue) = &*lock(&self.0) {
             send(queue, Box::new(|| purge.run()));
         }
     }
 
     fn run(&self, task: Task) {
-        let mut queue = self.queue();
+        let mut queue = lock(&self.0);
         if let Some(queue) = &*queue {
             return send(queue, task);
         }
@@ -50,13 +51,9 @@ impl Worker {
         while let Ok(task) = tasks.recv_timeout(LINGER) {
             task();
         }
-        *self.queue() = None;
+        *lock(&self.0) = None;
         // These arrived between the timeout and the closing of the queue.
         tasks.try_iter().for_each(|task| task());
-    }
-
-    fn queue(&self) -> MutexGuard<'_, Option<Sender<Task>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, O
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use base::{Db, NodeId, Timestamp};
+use base::{Db, NodeId, Timestamp, lock};
 use commands::Reply;
 use coordinator::acl::DEFAULT;
 use coordinator::message::ClientAction;
@@ -24,7 +24,6 @@ use crate::clients::blocked::BlockedCall;
 use crate::clients::blocking_keys::BlockingKeys;
 use crate::clients::logins::Login;
 use crate::clients::memory::{Account, Buffer, ClientMemory};
-use crate::lock::lock;
 
 const UNBLOCKED: Reply<'static> = Reply::Error(std::borrow::Cow::Borrowed(
     "UNBLOCKED client unblocked via CLIENT UNBLOCK",

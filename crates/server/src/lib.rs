@@ -24,13 +24,11 @@
 //! | `settings` | the cluster's settings |
 //! | `format1` | refusals while the cluster uses an old format |
 //! | `node` | the facts that the node's owner supplies |
-//! | `lock` | locking a mutex |
 
 mod access;
 mod clients;
 mod connection;
 mod format1;
-mod lock;
 mod messaging;
 mod node;
 mod ports;

@@ -14,11 +14,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use base::lock;
 use keyspace::{Lookups, ScriptCalls};
 
 use calls::Counters;
 
-use crate::lock::lock;
 pub(crate) use calls::{Calls, CommandTotals, Counted, End, Seen};
 pub(crate) use errors::ErrorCounts;
 pub use histogram::Latencies;

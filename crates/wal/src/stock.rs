@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use base::lock;
+
 use crate::segment::{HEADER_BYTES, Segment, SegmentHeader, file_name, parked_name, refused};
 use crate::wal::LogPosition;
 use crate::{Disk, WalError};
@@ -328,10 +330,6 @@ impl<D: Disk> Stock<D> {
         let removed = self.disk.remove(path);
         removed.map_err(|error| refused("remove", path, segment.capacity, error))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nobody panics while holding it")
 }
 
 /// Work on segments that needs no hold of the [`crate::Wal`]; see [`crate::Wal::upkeep`].

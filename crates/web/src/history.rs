@@ -1,12 +1,13 @@
 //! This node's recent load, kept in memory so that the dashboard's charts are filled when it opens.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
+use base::lock;
 use runtime::CrossShardStats;
 use serde::Serialize;
 use server::{Load, Server};
@@ -124,7 +125,7 @@ pub(crate) async fn record(app: Arc<App>) {
         let started = Instant::now();
         tokio::time::sleep(INTERVAL).await;
         let now = app.inspect(Server::load).await;
-        let mut samples = app.history.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = lock(&app.history.0);
         if samples.len() == SAMPLES_MAX {
             samples.pop_front();
         }
@@ -143,7 +144,7 @@ pub(crate) async fn serve(
         .uri
         .query()
         .and_then(|query| query.strip_prefix("after=")?.parse().ok());
-    let mut samples = app.history.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut samples = lock(&app.history.0);
     let newer = samples
         .make_contiguous()
         .rsplit(|sample| Some(sample.time) == after)

@@ -5,12 +5,13 @@ mod exposition;
 mod redis;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
+use base::lock;
 
 use self::exposition::Exposition;
 use crate::failure::Failure;
@@ -22,12 +23,7 @@ pub(crate) struct Responses(Mutex<BTreeMap<StatusCode, u64>>);
 
 impl Responses {
     pub(crate) fn count(&self, status: StatusCode) {
-        *self
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(status)
-            .or_default() += 1;
+        *lock(&self.0).entry(status).or_default() += 1;
     }
 
     fn write(&self, out: &mut Exposition) {
@@ -35,7 +31,7 @@ impl Responses {
             "piccolo_http_responses_total",
             "HTTP responses by status code.",
         );
-        for (status, count) in &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        for (status, count) in &*lock(&self.0) {
             out.sample(&[("code", status.as_str())], count);
         }
     }

@@ -1,7 +1,8 @@
 //! Counts the calls of one script, for `INFO commandstats` and `errorstats`. Nothing here affects a result.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use base::lock;
 use keyspace::{CallCounts, ScriptCalls};
 
 use crate::Reply;
@@ -65,7 +66,7 @@ impl Counts {
         {
             self.errors[at].1 -= 1;
         }
-        let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(all);
         for (name, counts) in self.commands {
             let total = all.commands.entry(name).or_default();
             total.calls += counts.calls;

@@ -4,9 +4,9 @@
 //! counts once, however often the script was repeated.
 
 use std::cell::RefCell;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
-use base::{Db, varint};
+use base::{Db, lock, varint};
 use keyspace::{CallCounts, ScriptCalls};
 
 const CALL: u8 = 0;
@@ -42,7 +42,7 @@ impl Trace {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = self.calls.as_ref().map_or(Vec::new(), RefCell::take);
-        let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = lock(&self.counts);
         for (name, counts) in &counts.commands {
             out.push(COMMAND);
             varint::put_bytes(&mut out, name.as_bytes());

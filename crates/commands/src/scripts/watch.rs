@@ -1,10 +1,10 @@
 //! Long scripts: the slice that bounds one in the log, and the watch through which a shard sees and ends one outside it. See ADR 38.
 
 use std::cell::{Cell, RefCell};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use base::{Feature, Format};
+use base::{Feature, Format, lock};
 use script::Interrupt;
 
 use super::functions::RunningFunction;
@@ -223,7 +223,7 @@ impl Watch {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.state)
     }
 }
 

@@ -3,10 +3,10 @@
 //! Reads cover only the slots that this node answers for. They consist of ordinary commands, so they work in every format and
 //! wherever the shards are led.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use base::{Feature, ShardId, Slot};
+use base::{Feature, ShardId, Slot, lock};
 use commands::split::Split;
 use commands::{Command, Flags, Reply, Role, by_name, libraries};
 use keyspace::Keyspace;
@@ -93,7 +93,7 @@ impl FanOut {
         let outcome = match self.kind {
             Kind::Shards(command, shards) => client.on_shards(command, &args, shards).await,
             Kind::Scan(cursor, share) => {
-                let scans = || scans.lock().unwrap_or_else(PoisonError::into_inner);
+                let scans = || lock(scans);
                 let mut scan = scans().scan(cursor, share, now);
                 if cursor == 0 && client.announce(&scan).await {
                     scan = Scan::of_all(0);

@@ -9,10 +9,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use base::lock;
 use commands::{Categories, Flags, Role, Spec, Traits};
 use tracing::{debug, info, warn};
 
-use crate::lock::lock;
 use crate::stats::redacted::{REDACTED, redacted};
 
 /// Operators filter the log by it (`docs/security.md`).

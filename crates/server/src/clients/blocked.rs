@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use base::lock;
 use commands::{Reply, Spec};
 use coordinator::acl::{Denial, Refused, User};
 
 use super::{Client, Clients};
-use crate::lock::lock;
 
 /// Empty while the client is not blocked.
 #[derive(Debug, Default)]

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Mutex;
 
+use base::lock;
 use commands::blocking::Wait;
 use coordinator::Batch;
 
 use crate::clients::Clients;
-use crate::lock::lock;
 
 /// One client's keys: a hash of each with its database, and whether deleting it unblocks the client.
 #[derive(Debug, Default)]

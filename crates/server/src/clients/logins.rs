@@ -14,13 +14,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use base::lock;
 use coordinator::acl::{Password, Users};
 use coordinator::message::{self, Message};
 use runtime::Store;
 use tokio::sync::Notify;
 
 use crate::clients::Client;
-use crate::lock::lock;
 use crate::node::Links;
 
 const ASK_EVERY: Duration = Duration::from_millis(250);

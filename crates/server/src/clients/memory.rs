@@ -10,11 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use base::Clock;
+use base::{Clock, lock};
 use runtime::SystemClock;
 
 use crate::clients::Client;
-use crate::lock::lock;
 
 /// Buffers count in multiples of this, rounded down, so that ordinary requests never touch the shared sum.
 const UNIT_BYTES: usize = 16 << 10;

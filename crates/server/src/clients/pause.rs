@@ -4,11 +4,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use base::Timestamp;
+use base::{Timestamp, lock};
 use coordinator::pause::{Mode, Pauses};
 use tokio::sync::Notify;
-
-use crate::lock::lock;
 
 /// See the module.
 #[derive(Debug, Default)]

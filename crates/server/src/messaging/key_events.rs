@@ -7,12 +7,11 @@ use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use base::Slot;
+use base::{Slot, lock};
 use coordinator::cluster::Topology;
 use keyspace::{CLIENT_EVENT, Class, Classes, called_args};
 use runtime::{Heard, Store, Topics};
 
-use crate::lock::lock;
 use crate::messaging::pubsub::{Audience, Kind, Message, PubSub};
 use crate::settings::events::{
     BY_EVENT, BY_FIELD, BY_KEY, FIELDS_BY_BOTH, FIELDS_BY_EVENT, FIELDS_BY_KEY, Wanted,

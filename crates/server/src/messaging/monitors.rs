@@ -6,14 +6,13 @@ use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 
-use base::{Clock, Db};
+use base::{Clock, Db, lock};
 use coordinator::message::Message;
 use keyspace::called_args;
 use runtime::{Heard, Store, SystemClock};
 
 use super::key_events::KeyEvents;
 use crate::clients::Client;
-use crate::lock::lock;
 use crate::stats::redacted::redacted;
 
 /// Calls are broadcast for so many seconds after the last request.

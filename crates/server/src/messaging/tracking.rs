@@ -12,13 +12,13 @@ use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use base::lock;
 use keyspace::{CLIENT_EVENT, Class, REPLICA_GONE, noticed_client};
 use resp::{Protocol, encode};
 use runtime::Heard;
 
 use super::key_events::KeyEvents;
 use crate::clients::{Client, Clients};
-use crate::lock::lock;
 
 /// Of so many keys at least it is looked which can go.
 const LOOKED_AT: usize = 1000;

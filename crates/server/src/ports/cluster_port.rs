@@ -3,12 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use base::{ShardId, Slot};
+use base::{ShardId, Slot, lock};
 use coordinator::cluster::{Role, Roles, Topology};
 use coordinator::sentinel::{Discovery, Observation};
 use runtime::Store;
 
-use crate::lock::lock;
 use crate::messaging::pubsub::{Kind, PubSub};
 
 /// See the module.

@@ -7,14 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use base::Clock;
+use base::{Clock, lock};
 use coordinator::message::{self, Message, Published};
 use coordinator::sentinel::{Announcement, Discovery, Observation, Referrals, Transport};
 use runtime::{Store, SystemClock};
 
 use super::cluster_port::ClusterPort;
 use crate::clients::Clients;
-use crate::lock::lock;
 use crate::messaging::pubsub::{Kind, PubSub};
 use crate::node::loading::Loading;
 use crate::node::{Links, NodeFacts};

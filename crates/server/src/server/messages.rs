@@ -1,10 +1,9 @@
 //! Answers the [messages](coordinator::message) of other nodes.
 
-use base::Clock;
+use base::{Clock, lock};
 use coordinator::message::{self, Message};
 use runtime::SystemClock;
 
-use crate::lock::lock;
 use crate::session::handlers::answer_clients;
 use crate::shared::Shared;
 

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, Mutex};
 
+use base::lock;
 use commands::{Flags, ScriptEvent, ScriptObserver, Traced};
 
 use super::Session;
 use super::handlers::{CATALOG, called};
 use crate::clients::Client;
-use crate::lock::lock;
 use crate::shared::Shared;
 
 /// The declared keys of the scripts that a tracking client waits for; `None` if their reads are not to be tracked.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::lock;
 use commands::{Categories, Flags, Role, Spec, Traits};
 use coordinator::Batch;
 use resp::Protocol;
@@ -11,7 +12,6 @@ use super::handlers::{self, called};
 use crate::access::log::Entry;
 use crate::clients::Client;
 use crate::clients::pause::Paused;
-use crate::lock::lock;
 use crate::messaging::tracking::{InvalidationBatch, Tracked, TrackingOptions};
 use crate::settings::Number;
 

@@ -8,11 +8,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
+use base::lock;
 use commands::{Command, Reply, Spec};
 
 use super::histogram::{Histogram, Latencies};
 use super::{Stats, add, read};
-use crate::lock::lock;
 
 /// A command, or a subcommand, as one that calls are counted of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

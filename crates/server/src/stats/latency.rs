@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use base::Timestamp;
-
-use crate::lock::lock;
+use base::{Timestamp, lock};
 
 /// So many samples are kept of each event.
 const SAMPLES: usize = 160;

@@ -3,14 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use base::{Clock, Timestamp};
+use base::{Clock, Timestamp, lock};
 use keyspace::{ScriptCalls, ShardState};
 use runtime::{Store, SystemClock};
 
 use super::rate::Rate;
 use super::{Stats, Totals};
 use crate::clients::memory::ClientMemory;
-use crate::lock::lock;
 
 /// See the module.
 pub(crate) struct Metrics {

@@ -8,9 +8,8 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use base::Timestamp;
+use base::{Timestamp, lock};
 
-use crate::lock::lock;
 use crate::stats::redacted::redacted;
 
 /// So many arguments are kept of a call, and so many bytes of each.

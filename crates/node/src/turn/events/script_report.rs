@@ -1,8 +1,8 @@
 //! Tells the client's node what a forwarded script has done: the keys that it read, for tracking, and the counts of its calls.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use base::varint;
+use base::{lock, varint};
 use commands::{Flags, ScriptEvent, ScriptObserver};
 
 use crate::wire::Feed;
@@ -66,7 +66,7 @@ impl ScriptReport {
     }
 
     fn lock(&self) -> MutexGuard<'_, Collected> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

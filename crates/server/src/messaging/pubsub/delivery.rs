@@ -5,15 +5,15 @@
 //! anything waits there, so does all that comes later: messages keep their order.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
+use base::lock;
 use commands::glob;
 use resp::{Protocol, encode};
 use tracing::warn;
 
 use super::{Kind, Message, Topics};
 use crate::clients::Client;
-use crate::lock::lock;
 
 /// To more than this a message is handed out elsewhere, so many at a time: who begins or ceases to listen waits for
 /// no more.
@@ -104,7 +104,7 @@ impl Delivery {
         if reached == 0 {
             return 0;
         }
-        if reached <= AT_ONCE && self.backlog().messages.is_empty() {
+        if reached <= AT_ONCE && lock(&self.backlog).messages.is_empty() {
             // A client with several matching subscriptions gets all copies of one message before the next.
             let together = match names[..] {
                 [(_, name)] => run_length(name, messages),
@@ -156,7 +156,7 @@ impl Delivery {
             text: message.text.to_vec(),
         };
         let is_full = |backlog: &mut Backlog| backlog.bytes > WAITING_BYTES;
-        let waited = self.changed.wait_while(self.backlog(), is_full);
+        let waited = self.changed.wait_while(lock(&self.backlog), is_full);
         let mut backlog = waited.unwrap_or_else(PoisonError::into_inner);
         backlog.bytes += owned.bytes();
         backlog.messages.push_back(Arc::new(owned));
@@ -186,7 +186,7 @@ impl Delivery {
     fn next(&self, waits: bool) -> Option<Arc<Owned>> {
         let is_idle =
             |backlog: &mut Backlog| waits && backlog.messages.is_empty() && !backlog.stopping;
-        let waited = self.changed.wait_while(self.backlog(), is_idle);
+        let waited = self.changed.wait_while(lock(&self.backlog), is_idle);
         let backlog = waited.unwrap_or_else(PoisonError::into_inner);
         let first = backlog.messages.front().cloned();
         first.filter(|_| !backlog.stopping)
@@ -211,7 +211,7 @@ impl Delivery {
                 }
             }
         }
-        let mut backlog = self.backlog();
+        let mut backlog = lock(&self.backlog);
         backlog.messages.pop_front();
         backlog.bytes -= owned.bytes();
         drop(backlog);
@@ -221,12 +221,8 @@ impl Delivery {
 
     /// Ends the thread.
     pub(super) fn stop(&self) {
-        self.backlog().stopping = true;
+        lock(&self.backlog).stopping = true;
         self.changed.notify_all();
-    }
-
-    fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        lock(&self.backlog)
     }
 }
 

@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use base::lock;
 use commands::permission::Denied;
 use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 use coordinator::acl::{DEFAULT, Selector, User, setting_of};
@@ -16,7 +17,6 @@ use super::config::Configure;
 use super::{ADMINISTRATION, CATALOG, CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::access::log::Entry;
 use crate::format1;
-use crate::lock::lock;
 use crate::session::{Asked, Session};
 
 const SUBCOMMAND: Spec = Spec {

@@ -1,11 +1,10 @@
 //! What each section of INFO tells.
 
-use base::{Db, ShardId};
+use base::{Db, ShardId, lock};
 use platform::Process;
 
 use super::super::redis_version;
 use super::Fields;
-use crate::lock::lock;
 use crate::messaging::pubsub::Kind;
 use crate::ports::placement::LOOK_EVERY;
 use crate::settings::Number;
