@@ -66,24 +66,21 @@ impl<'b> Value<'b> {
         if is_strict && form > Form::Stream3 {
             return Err(Corrupt("unknown value type"));
         }
+        let mut body = Body {
+            form,
+            rest,
+            is_strict,
+        };
         Ok(match form {
             Form::String => {
-                let string = rest.string()?;
-                rest.finish()?;
+                let string = body.rest.string()?;
+                body.rest.finish()?;
                 Value::String(string)
             }
             Form::List | Form::ListZiplist | Form::ListQuicklist | Form::ListQuicklist2 => {
-                Value::List(List {
-                    form,
-                    rest,
-                    is_strict,
-                })
+                Value::List(List(body))
             }
-            Form::Set | Form::SetIntset | Form::SetListpack => Value::Set(Set {
-                form,
-                rest,
-                is_strict,
-            }),
+            Form::Set | Form::SetIntset | Form::SetListpack => Value::Set(Set(body)),
             Form::Hash
             | Form::HashZipmap
             | Form::HashZiplist
@@ -91,19 +88,11 @@ impl<'b> Value<'b> {
             | Form::HashValkey
             | Form::HashListpackCandidate
             | Form::HashExpiring
-            | Form::HashListpackExpiring => Value::Hash(Hash {
-                form,
-                rest,
-                is_strict,
-            }),
+            | Form::HashListpackExpiring => Value::Hash(Hash(body)),
             Form::SortedSet
             | Form::SortedSet2
             | Form::SortedSetZiplist
-            | Form::SortedSetListpack => Value::SortedSet(SortedSet {
-                form,
-                rest,
-                is_strict,
-            }),
+            | Form::SortedSetListpack => Value::SortedSet(SortedSet(body)),
             Form::Stream | Form::Stream2 | Form::Stream3 | Form::Stream4 | Form::Stream5 => {
                 Value::Stream(Stream {
                     form,
@@ -112,6 +101,24 @@ impl<'b> Value<'b> {
                 })
             }
         })
+    }
+}
+
+/// A collection after its type byte.
+struct Body<'b> {
+    form: Form,
+    rest: Reader<'b>,
+    is_strict: bool,
+}
+
+impl Body<'_> {
+    fn pack<'p>(&self, run: &'p [u8]) -> Result<Pack<'p>, Corrupt> {
+        Pack::open(self.form, run, self.is_strict)
+    }
+
+    fn finish(self, has_elements: bool) -> Visited {
+        self.rest.finish()?;
+        if has_elements { Ok(()) } else { Err(EMPTY) }
     }
 }
 
@@ -127,11 +134,7 @@ fn visit_run(run: Pack<'_>, visit: &mut dyn FnMut(&[u8]) -> Visited) -> Result<b
 }
 
 /// The elements of a list.
-pub struct List<'b> {
-    form: Form,
-    rest: Reader<'b>,
-    is_strict: bool,
-}
+pub struct List<'b>(Body<'b>);
 
 impl List<'_> {
     /// Visits all elements in order.
@@ -139,41 +142,36 @@ impl List<'_> {
     /// # Errors
     /// They are malformed, there is none, or `visit` refuses one.
     pub fn for_each(mut self, visit: &mut dyn FnMut(&[u8]) -> Visited) -> Result<(), Corrupt> {
-        let parts = match self.form {
+        let parts = match self.0.form {
             Form::ListZiplist => 1,
-            _ => self.rest.length()?,
+            _ => self.0.rest.length()?,
         };
         let mut found = false;
         for _ in 0..parts {
-            let kind = match self.form {
+            let kind = match self.0.form {
                 Form::List => PLAIN,
-                Form::ListQuicklist2 => self.rest.length()?,
+                Form::ListQuicklist2 => self.0.rest.length()?,
                 _ => PACKED,
             };
-            let part = self.rest.string()?;
+            let part = self.0.rest.string()?;
             found |= match kind {
-                PLAIN if self.form == Form::ListQuicklist2 && part.is_empty() => {
+                PLAIN if self.0.form == Form::ListQuicklist2 && part.is_empty() => {
                     return Err(NO_LIST);
                 }
                 PLAIN => {
                     visit(&part)?;
                     true
                 }
-                PACKED => visit_run(Pack::open(self.form, &part, self.is_strict)?, visit)?,
+                PACKED => visit_run(self.0.pack(&part)?, visit)?,
                 _ => return Err(NO_LIST),
             };
         }
-        self.rest.finish()?;
-        if found { Ok(()) } else { Err(EMPTY) }
+        self.0.finish(found)
     }
 }
 
 /// The members of a set.
-pub struct Set<'b> {
-    form: Form,
-    rest: Reader<'b>,
-    is_strict: bool,
-}
+pub struct Set<'b>(Body<'b>);
 
 impl Set<'_> {
     /// Visits all members.
@@ -181,27 +179,22 @@ impl Set<'_> {
     /// # Errors
     /// They are malformed, there is none, or `visit` refuses one.
     pub fn for_each(mut self, visit: &mut dyn FnMut(&[u8]) -> Visited) -> Result<(), Corrupt> {
-        let found = if self.form == Form::Set {
-            let count = self.rest.length()?;
+        let found = if self.0.form == Form::Set {
+            let count = self.0.rest.length()?;
             for _ in 0..count {
-                visit(&self.rest.string()?)?;
+                visit(&self.0.rest.string()?)?;
             }
             count > 0
         } else {
-            let run = self.rest.string()?;
-            visit_run(Pack::open(self.form, &run, self.is_strict)?, visit)?
+            let run = self.0.rest.string()?;
+            visit_run(self.0.pack(&run)?, visit)?
         };
-        self.rest.finish()?;
-        if found { Ok(()) } else { Err(EMPTY) }
+        self.0.finish(found)
     }
 }
 
 /// The fields of a hash.
-pub struct Hash<'b> {
-    form: Form,
-    rest: Reader<'b>,
-    is_strict: bool,
-}
+pub struct Hash<'b>(Body<'b>);
 
 /// The latest expiry time of a hash field in Redis. Later ones, which Valkey allows, are read as this one.
 const FIELD_EXPIRES_AT_MAX: u64 = (1 << 48) - 1;
@@ -217,9 +210,9 @@ impl Hash<'_> {
     /// # Errors
     /// They are malformed, there is none, or `visit` refuses one.
     pub fn for_each(mut self, visit: &mut VisitField<'_>) -> Result<(), Corrupt> {
-        let earliest = match self.form {
+        let earliest = match self.0.form {
             Form::HashExpiring | Form::HashListpackExpiring => {
-                u64::from_le_bytes(self.rest.array()?)
+                u64::from_le_bytes(self.0.rest.array()?)
             }
             _ => 0,
         };
@@ -231,26 +224,25 @@ impl Hash<'_> {
             }
             visit(field, value, expires_at.map(|at| at.max(1)))
         };
-        match self.form {
+        match self.0.form {
             Form::Hash | Form::HashExpiring | Form::HashValkey => {
                 self.table(earliest, &mut visit)?;
             }
             _ => self.packed(&mut visit)?,
         }
-        self.rest.finish()?;
-        if found { Ok(()) } else { Err(EMPTY) }
+        self.0.finish(found)
     }
 
     fn table(&mut self, earliest: u64, visit: &mut VisitField<'_>) -> Visited {
-        for _ in 0..self.rest.length()? {
+        for _ in 0..self.0.rest.length()? {
             let mut expires_at = None;
-            if self.form == Form::HashExpiring {
-                let distance = self.rest.length()?.checked_sub(1);
+            if self.0.form == Form::HashExpiring {
+                let distance = self.0.rest.length()?.checked_sub(1);
                 expires_at = distance.map(|distance| earliest.saturating_add(distance));
             }
-            let (field, value) = (self.rest.string()?, self.rest.string()?);
-            if self.form == Form::HashValkey {
-                expires_at = match self.rest.number::<8>()? {
+            let (field, value) = (self.0.rest.string()?, self.0.rest.string()?);
+            if self.0.form == Form::HashValkey {
+                expires_at = match self.0.rest.number::<8>()? {
                     ..-1 => return Err(BAD_EXPIRY),
                     -1 => None,
                     at => Some(at.cast_unsigned().min(FIELD_EXPIRES_AT_MAX)),
@@ -262,13 +254,13 @@ impl Hash<'_> {
     }
 
     fn packed(&mut self, visit: &mut VisitField<'_>) -> Visited {
-        let run = self.rest.string()?;
-        let mut elements = Pack::open(self.form, &run, self.is_strict)?;
+        let run = self.0.rest.string()?;
+        let mut elements = self.0.pack(&run)?;
         let mut digits = (itoa::Buffer::new(), itoa::Buffer::new());
         while let Some((field, value)) = elements.next_pair()? {
             let mut expires_at = None;
             if matches!(
-                self.form,
+                self.0.form,
                 Form::HashListpackCandidate | Form::HashListpackExpiring
             ) {
                 let at = elements.next().ok_or(BAD_EXPIRY)??.number()?;
@@ -285,11 +277,7 @@ impl Hash<'_> {
 }
 
 /// The members of a sorted set.
-pub struct SortedSet<'b> {
-    form: Form,
-    rest: Reader<'b>,
-    is_strict: bool,
-}
+pub struct SortedSet<'b>(Body<'b>);
 
 impl SortedSet<'_> {
     /// Visits all members, each with its score, which is not NaN.
@@ -305,18 +293,18 @@ impl SortedSet<'_> {
             }
             visit(member, score)
         };
-        if matches!(self.form, Form::SortedSet | Form::SortedSet2) {
-            for _ in 0..self.rest.length()? {
-                let member = self.rest.string()?;
-                let score = match self.form {
-                    Form::SortedSet => self.rest.digits()?,
-                    _ => self.rest.double()?,
+        if matches!(self.0.form, Form::SortedSet | Form::SortedSet2) {
+            for _ in 0..self.0.rest.length()? {
+                let member = self.0.rest.string()?;
+                let score = match self.0.form {
+                    Form::SortedSet => self.0.rest.digits()?,
+                    _ => self.0.rest.double()?,
                 };
                 visit(&member, score)?;
             }
         } else {
-            let run = self.rest.string()?;
-            let mut pairs = Pack::open(self.form, &run, self.is_strict)?;
+            let run = self.0.rest.string()?;
+            let mut pairs = self.0.pack(&run)?;
             let mut digits = itoa::Buffer::new();
             while let Some((member, score)) = pairs.next_pair()? {
                 let score = match score {
@@ -326,7 +314,6 @@ impl SortedSet<'_> {
                 visit(member.bytes(&mut digits), score)?;
             }
         }
-        self.rest.finish()?;
-        if found { Ok(()) } else { Err(EMPTY) }
+        self.0.finish(found)
     }
 }

@@ -51,8 +51,7 @@ impl Drop for StoreDriver<'_> {
 
 impl Driver for StoreDriver<'_> {
     fn shards(&self) -> Vec<ShardId> {
-        let cells = self.store.running().map(|running| running.cells.iter());
-        cells.into_iter().flatten().map(Cell::shard).collect()
+        self.store.all_cells().map(Cell::shard).collect()
     }
 
     fn deliver(&mut self, shard: ShardId, message: FromPeer) {

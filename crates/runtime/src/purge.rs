@@ -176,11 +176,7 @@ impl Store {
         for core in 0..self.cores() {
             self.mailbox(core).post(Message::Purge(purge.clone()));
         }
-        for cell in self
-            .running()
-            .iter()
-            .flat_map(|running| running.cells.iter())
-        {
+        for cell in self.all_cells() {
             cell.worker.purge(purge.clone());
         }
         if let Some(threads) = self.traffic.snapshots() {

@@ -266,28 +266,24 @@ impl Store {
 
     /// How the replicas here stood at the last tick.
     pub fn replica_statuses(&self) -> Vec<ReplicaStatus> {
-        let cells = self.running().map(|running| running.cells.iter());
-        let cells = cells.into_iter().flatten();
-        cells.filter_map(Cell::replica_status).collect()
+        self.all_cells().filter_map(Cell::replica_status).collect()
     }
 
     /// Has others take over what this node leads, and waits until they have. Where nobody can, that is for
     /// ever.
     pub async fn hand_over(&self) {
         self.for_each_cell(|cell| cell.order(Order::HandOver));
-        let cells = self.running().map(|running| running.cells.iter());
-        for cell in cells.into_iter().flatten() {
+        for cell in self.all_cells() {
             cell.handed_over().await;
         }
     }
 
     /// Ends the log's threads, after all that was acknowledged, and what is pending, is synced.
     pub fn stop(&self) {
-        let cells = || self.running().into_iter().flat_map(|it| it.cells.iter());
-        if cells().any(|cell| cell.keyspace.is_lent()) {
+        if self.all_cells().any(|cell| cell.keyspace.is_lent()) {
             // No turn will end that job, so the snapshot thread may wait for ever and cannot be joined. Without
             // keyspaces it appends nothing more to the log.
-            cells().for_each(|cell| cell.keyspace.close());
+            self.all_cells().for_each(|cell| cell.keyspace.close());
         } else if let Some(threads) = self.traffic.snapshots() {
             threads.stop();
         }
@@ -310,6 +306,11 @@ impl Store {
     /// The shards of the cluster.
     pub(crate) fn cells(&self) -> impl Iterator<Item = &Cell> {
         (0..self.shards()).map(|shard| self.cell(shard))
+    }
+
+    /// The same, with those that a resize has removed or is about to add.
+    pub(crate) fn all_cells(&self) -> impl Iterator<Item = &Cell> {
+        self.running().into_iter().flat_map(|it| it.cells.iter())
     }
 
     pub(crate) fn running(&self) -> Option<&Running> {
@@ -359,8 +360,7 @@ impl Store {
 
     /// Does something to each shard, and has it take a turn.
     pub(crate) fn for_each_cell(&self, work: impl Fn(&Cell)) {
-        let cells = self.running().map(|running| running.cells.iter());
-        for (index, cell) in cells.into_iter().flatten().enumerate() {
+        for (index, cell) in self.all_cells().enumerate() {
             work(cell);
             self.post_turn(index);
         }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::sync::{Arc, Mutex};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use anyhow::{Result, anyhow, bail};
 use resp::Value;
@@ -342,8 +342,7 @@ impl<'s> Worker<'s> {
 impl Item {
     /// Appends the request that restores the key; false if it has expired.
     fn request(&self, replace: bool, out: &mut Vec<u8>) -> bool {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now = since.map_or(0, |since| since.as_millis() as u64);
+        let now = super::verify::now_millis();
         let (ttl, is_absolute) = match self.expiry {
             Expiry::Never => (0, false),
             Expiry::At(at) => (at, true),
