@@ -59,10 +59,13 @@ impl NodeCalls {
         raise(&mut self.snapshots, shard, index);
     }
 
-    /// An export that began at `before` has these snapshots.
-    pub fn exported(&mut self, before: &Indexes, snapshots: Indexes) {
+    /// An export that began at `before` has these snapshots. The first so many `shards` existed all the while.
+    pub fn exported(&mut self, before: &Indexes, snapshots: Indexes, shards: u32) {
         self.completed.exports += 1;
-        self.require("an export", before, |shard| snapshots.get(&shard).copied());
+        self.require("an export", before, |shard| {
+            let omitted = (shard.0 < shards).then_some(0);
+            snapshots.get(&shard).copied().or(omitted)
+        });
         self.exports.push(snapshots);
     }
 
@@ -133,4 +136,19 @@ impl NodeCalls {
 fn raise<K: Ord>(indexes: &mut BTreeMap<K, u64>, key: K, index: u64) {
     let known = indexes.entry(key).or_default();
     *known = index.max(*known);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_export_may_omit_only_a_shard_that_was_removed() {
+        let before = Indexes::from([(ShardId(0), 5), (ShardId(1), 7)]);
+        for (shards, is_valid) in [(1, true), (2, false)] {
+            let mut calls = NodeCalls::default();
+            calls.exported(&before, Indexes::from([(ShardId(0), 5)]), shards);
+            assert_eq!(calls.check(&[]).is_ok(), is_valid);
+        }
+    }
 }

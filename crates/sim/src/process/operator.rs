@@ -5,12 +5,12 @@ use std::future::pending;
 use std::time::Duration;
 
 use base::ShardId;
-use coordinator::NodeHost;
 use coordinator::calls::Link;
 use coordinator::capture::{CaptureError, capture};
 use coordinator::message::Message;
 use coordinator::replication::Replication;
 use coordinator::save::{SaveScope, save};
+use coordinator::{Host, NodeHost};
 use node::Copies;
 use shard::SnapshotMeta;
 
@@ -79,11 +79,14 @@ impl Port {
             }
             Ok::<_, CaptureError>(indexes)
         };
+        let slots = self.routing();
         let outcome = read.await;
+        let has_resized = slots.epoch() != self.routing().epoch();
+        let shards = if has_resized { 1 } else { slots.shards() };
         self.report(move |scene| {
             scene.note(|| format!("an export ends with {outcome:?}"));
             if let Ok(indexes) = outcome {
-                scene.witness.calls.exported(&before, indexes);
+                scene.witness.calls.exported(&before, indexes, shards);
             }
         })
         .await;
