@@ -223,7 +223,7 @@ impl Session {
     }
 
     /// Takes the commands at the front of `input` and appends their replies to `output`. `consumed`
-    /// returns how many bytes of `input` are done with.
+    /// is set to how many bytes of `input` are done with.
     pub(crate) fn take_commands(
         &mut self,
         input: &[u8],

@@ -179,6 +179,7 @@ impl PubSub {
             Query::Names { kind, ref pattern } => {
                 Reply::Array(all_names(kind, pattern.as_deref()).map(bulk).collect())
             }
+            Query::CountPatterns if answers.is_empty() => self.len(Kind::Pattern).into(),
             Query::CountPatterns => all_names(Kind::Pattern, None).len().into(),
             Query::CountListeners { kind, names } => {
                 let counts = names.iter().map(|name| self.count(kind, name) as i64);
