@@ -280,6 +280,24 @@ def test_lrm_eviction_waits_for_format_3(make_cluster, released):
     assert client.config_set("maxmemory-policy", "allkeys-lrm")
 
 
+def test_an_initial_value_with_newer_event_classes_waits_for_format_2(make_cluster, released):
+    cluster = start(make_cluster, released(1))
+    first, *others = cluster.nodes
+    cluster.stop(first)
+    first.program = NEW
+    client = first.start(PICCOLO_SETTINGS_NOTIFY_KEYSPACE_EVENTS="KEAo").client()
+    cluster.wait_until_ok().wait_until_caught_up()
+    first.wait_for_text("cannot store all of [settings] yet")
+
+    def classes():
+        return client.config_get("notify-keyspace-events")["notify-keyspace-events"]
+
+    assert classes() == ""
+    for node in others:
+        switch(cluster, node, NEW)
+    wait_until(lambda: "o" in classes(), "the initial value is stored")
+
+
 def test_users_and_libraries_change_through_old_and_new_nodes(make_cluster, released):
     cluster = start(make_cluster, released(2), cluster__shards=3)
     switch(cluster, cluster.nodes[0], NEW)

@@ -51,23 +51,21 @@ pub(crate) fn fixed_setting(name: &str, format: Format) -> Option<u64> {
     commands::format1::fixed_setting(name).filter(|_| format.lacks(Feature::ScriptLimits))
 }
 
-/// Refuses an eviction policy that nodes of the format in use would ignore.
-pub(crate) fn check_policy(name: &str, value: &[u8], format: Format) -> Result<(), String> {
-    let is_lrm =
-        name == "maxmemory-policy" && matches!(Policy::of_name(value), Some(Policy::Lrm(_)));
-    match is_lrm && format.lacks(Feature::LrmEviction) {
-        true => Err("the LRM policies are not available until the cluster uses format 3; upgrade all nodes first".into()),
-        false => Ok(()),
-    }
-}
-
-/// Refuses classes of keyspace events for which a format 1 node would take the whole value for invalid, and publish nothing.
-pub(crate) fn check_events(name: &str, value: &str, format: Format) -> Result<(), String> {
-    let is_new = name == "notify-keyspace-events" && value.contains(['o', 'c', 'S', 'T', 'I', 'V']);
-    match is_new && format.lacks(Feature::EventClasses) {
-        true => Err("the classes 'o' and 'c' and subkey channels are not available while the cluster uses format 1; upgrade all nodes first".into()),
-        false => Ok(()),
-    }
+/// Refuses an eviction policy that nodes of the format in use would ignore, and classes of keyspace events for which they would
+/// take the whole value for invalid and publish nothing.
+pub(crate) fn check_setting(name: &str, value: &str, format: Format) -> Result<(), String> {
+    let is_lrm = matches!(Policy::of_name(value.as_bytes()), Some(Policy::Lrm(_)));
+    let has_new_class = value.contains(['o', 'c', 'S', 'T', 'I', 'V']);
+    let refusal = match name {
+        "maxmemory-policy" if is_lrm && format.lacks(Feature::LrmEviction) => {
+            "the LRM policies are not available until the cluster uses format 3"
+        }
+        "notify-keyspace-events" if has_new_class && format.lacks(Feature::EventClasses) => {
+            "the classes 'o' and 'c' and subkey channels are not available while the cluster uses format 1"
+        }
+        _ => return Ok(()),
+    };
+    Err(format!("{refusal}; upgrade all nodes first"))
 }
 
 /// The refusal of `CLIENT TRACKING` on a node that cannot receive the changes of all shards.

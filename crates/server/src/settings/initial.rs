@@ -109,9 +109,7 @@ impl InitialSettings {
             for (&name, value) in missing {
                 if format1::fixed_setting(name, store.format()).is_some() {
                     deferred = Some(format!("{name} is fixed while the cluster uses format 1"));
-                } else if let Err(why) =
-                    format1::check_policy(name, value.as_bytes(), store.format())
-                {
+                } else if let Err(why) = format1::check_setting(name, value, store.format()) {
                     deferred = Some(why);
                 } else {
                     changes.push((name.to_owned(), Some(value.clone().into_bytes())));

@@ -288,12 +288,11 @@ impl Configure {
             Known::Cluster(setting) => {
                 if value != HIDDEN.as_bytes() || known.value(shared) != HIDDEN {
                     let text = setting.form.read(value)?;
-                    format1::check_policy(setting.name, text.as_bytes(), format)?;
+                    format1::check_setting(setting.name, &text, format)?;
                     // A copy of all settings can be set again.
                     if text != known.value(shared) {
                         check_protection(setting.name, &text, shared.cluster().voters)?;
                     }
-                    format1::check_events(setting.name, &text, format)?;
                     if setting.name == "requirepass" {
                         self.cluster.push(shared.users.with_password(&text));
                     }
