@@ -1,4 +1,7 @@
 //! The methods of a shard's state and of its keyspace stay in a few files. Anything else is a type that owns its data.
+//!
+//! Only handlers take a `&mut Keyspace`. The state dereferences to it, so a swap or an assignment elsewhere would compile, and leave
+//! the other parts behind.
 
 use super::Violation;
 use super::files::Text;
@@ -36,10 +39,22 @@ const FILES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The inherent `impl` blocks of these types in other files.
+/// The crates that may change a keyspace apart from its state.
+const MAY_CHANGE: [&str; 2] = ["crates/keyspace/", "crates/commands/"];
+
+/// The inherent `impl` blocks of these types in other files, and the uses of `&mut Keyspace` in other crates.
 pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for Text { path, text } in sources {
+        if path.starts_with("crates/") && !MAY_CHANGE.iter().any(|it| path.starts_with(it)) {
+            let uses = (1..).zip(text.lines());
+            let uses = uses.filter(|(_, text)| text.contains("mut Keyspace"));
+            violations.extend(uses.map(|(line, _)| Violation {
+                path: path.clone(),
+                line,
+                message: "takes a `&mut Keyspace`: take the `ShardState`".into(),
+            }));
+        }
         let Some(file) = path.strip_prefix(DIRECTORY) else {
             continue;
         };
@@ -68,6 +83,19 @@ fn implemented(line: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_handlers_change_a_keyspace_apart_from_its_state() {
+        let sources = ["commands", "shard"].map(|name| Text {
+            path: format!("crates/{name}/src/lib.rs"),
+            text: "fn read(_: &Keyspace) {}\nfn install(_: &mut Keyspace) {}\n".into(),
+        });
+        let found: Vec<_> = check(&sources)
+            .into_iter()
+            .map(|it| (it.path, it.line))
+            .collect();
+        assert_eq!(found, [("crates/shard/src/lib.rs".to_owned(), 2)]);
+    }
 
     #[test]
     fn only_inherent_blocks_outside_the_listed_files_are_reported() {

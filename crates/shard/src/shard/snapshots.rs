@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId};
-use keyspace::{Keyspace, ShardState};
+use keyspace::ShardState;
 use meta::ClusterMap;
 use raft::eraftpb::{Message, MessageType};
 use raft::{SnapshotStatus, StateRole, Storage};
@@ -204,8 +204,8 @@ impl Shard {
         !waits && !self.is_quarantined && first.is_ok_and(|first| first <= next)
     }
 
-    /// The keyspace follows.
-    pub(super) fn finish_install(&mut self, keyspace: &mut Keyspace, effects: &mut Effects) {
+    /// The whole state follows.
+    pub(super) fn finish_install(&mut self, keyspace: &mut ShardState, effects: &mut Effects) {
         if !self.snapshots.is_durable(self.persisted) {
             return;
         }
