@@ -311,17 +311,19 @@ fn asked_for(name: &str, args: &[&[u8]]) -> u64 {
         let (first, last) = (number(2).unwrap_or(0), number(3).unwrap_or(0));
         first.abs_diff(last).min(SHORT_COUNT) + 1
     };
+    // The release wrapped around.
+    let steps = |count: u64| count.wrapping_mul(ELEMENT_STEPS);
     match name {
         "lindex" => ELEMENT_STEPS + number(2).unwrap_or(0) / PASSED_OVER,
         "lrange" => span() * ELEMENT_STEPS + number(2).unwrap_or(0) / PASSED_OVER,
         "getrange" | "substr" | "bitcount" => span() / 16,
         "zrange" | "zrevrange" if after("limit").is_none() => span() * ELEMENT_STEPS,
-        "hrandfield" | "srandmember" | "zrandmember" => number(2).unwrap_or(1) * ELEMENT_STEPS,
+        "hrandfield" | "srandmember" | "zrandmember" => steps(number(2).unwrap_or(1)),
         _ => {
             let limit = args.iter().rposition(|arg| is(arg, "limit"));
-            let limit = limit.and_then(|at| Some(number(at + 1)? + number(at + 2)?));
+            let limit = limit.and_then(|at| Some(number(at + 1)?.wrapping_add(number(at + 2)?)));
             let asked = limit.or_else(|| after("count")).or_else(|| after("maxlen"));
-            asked.unwrap_or(USUAL) * ELEMENT_STEPS
+            steps(asked.unwrap_or(USUAL))
         }
     }
 }
