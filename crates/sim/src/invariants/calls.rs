@@ -59,11 +59,11 @@ impl NodeCalls {
         raise(&mut self.snapshots, shard, index);
     }
 
-    /// An export that began at `before` has these snapshots. The first so many `shards` existed all the while.
-    pub fn exported(&mut self, before: &Indexes, snapshots: Indexes, shards: u32) {
+    /// An export that began at `before` has these snapshots. The `owners` had slots all the while.
+    pub fn exported(&mut self, before: &Indexes, snapshots: Indexes, owners: &[ShardId]) {
         self.completed.exports += 1;
         self.require("an export", before, |shard| {
-            let omitted = (shard.0 < shards).then_some(0);
+            let omitted = owners.contains(&shard).then_some(0);
             snapshots.get(&shard).copied().or(omitted)
         });
         self.exports.push(snapshots);
@@ -143,11 +143,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_export_may_omit_only_a_shard_that_was_removed() {
+    fn an_export_may_omit_only_a_shard_without_slots() {
         let before = Indexes::from([(ShardId(0), 5), (ShardId(1), 7)]);
-        for (shards, is_valid) in [(1, true), (2, false)] {
+        for (owner, is_valid) in [(0, true), (1, false)] {
             let mut calls = NodeCalls::default();
-            calls.exported(&before, Indexes::from([(ShardId(0), 5)]), shards);
+            calls.exported(&before, Indexes::from([(ShardId(0), 5)]), &[ShardId(owner)]);
             assert_eq!(calls.check(&[]).is_ok(), is_valid);
         }
     }

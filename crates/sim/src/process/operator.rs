@@ -82,11 +82,14 @@ impl Port {
         let slots = self.routing();
         let outcome = read.await;
         let has_resized = slots.epoch() != self.routing().epoch();
-        let shards = if has_resized { 1 } else { slots.shards() };
+        let owners: Vec<_> = (0..slots.shards())
+            .map(ShardId)
+            .filter(|shard| !has_resized && slots.ranges_of(*shard).next().is_some())
+            .collect();
         self.report(move |scene| {
             scene.note(|| format!("an export ends with {outcome:?}"));
             if let Ok(indexes) = outcome {
-                scene.witness.calls.exported(&before, indexes, shards);
+                scene.witness.calls.exported(&before, indexes, &owners);
             }
         })
         .await;
