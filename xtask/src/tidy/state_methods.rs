@@ -48,7 +48,8 @@ pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
     for Text { path, text } in sources {
         if path.starts_with("crates/") && !MAY_CHANGE.iter().any(|it| path.starts_with(it)) {
             let uses = (1..).zip(text.lines());
-            let uses = uses.filter(|(_, text)| text.contains("mut Keyspace"));
+            let uses =
+                uses.filter(|(_, text)| text.replace("keyspace::", "").contains("mut Keyspace"));
             violations.extend(uses.map(|(line, _)| Violation {
                 path: path.clone(),
                 line,
