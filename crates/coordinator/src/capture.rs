@@ -21,9 +21,9 @@ use thiserror::Error;
 
 use crate::Cut;
 use crate::calls::{CallError, Endpoint};
+use crate::host::within;
 use crate::host::{NodeHost, until};
 use crate::message::Capture;
-use crate::read_index::within;
 use crate::replication::read_barrier;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);

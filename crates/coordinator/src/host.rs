@@ -2,10 +2,10 @@
 
 use std::future::poll_fn;
 use std::ops::Deref;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use base::{Clock, Db, Format, NodeId, ShardId, SlotMap};
@@ -88,8 +88,16 @@ pub enum Event {
     WritesPaused,
 }
 
+/// The time of the node.
+pub trait Timers {
+    /// The time since some fixed moment. It never goes back.
+    fn monotonic(&self) -> Duration;
+    /// Resolves after that time.
+    fn sleep(&self, time: Duration) -> impl Future<Output = ()>;
+}
+
 /// Carries requests to shards and messages to other nodes.
-pub trait Host {
+pub trait Host: Timers {
     /// Runs the commands at the shard's leader.
     fn submit(&self, shard: ShardId, commands: Commands) -> impl Future<Output = Response>;
 
@@ -168,6 +176,15 @@ pub(crate) async fn until<F: Future>(
     .await
 }
 
+/// The output of `future`, unless `time` passes first.
+pub(crate) async fn within<T>(
+    host: &impl Timers,
+    time: Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    until(host.sleep(time), future).await
+}
+
 /// Runs one internal command. `args` lacks its name. A refusal becomes an error reply.
 pub(crate) async fn call(
     host: &impl Host,
@@ -183,21 +200,47 @@ pub(crate) async fn call(
     }
 }
 
-/// Runs futures concurrently; the outputs are in the order of completion.
-pub(crate) async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
-    let mut pending: Vec<_> = futures.map(Box::pin).collect();
-    let mut outputs = Vec::new();
-    poll_fn(|context| {
-        pending.retain_mut(|future| {
+/// Futures that run concurrently while [`InFlight::next`] is awaited.
+pub(crate) struct InFlight<F>(Vec<Pin<Box<F>>>);
+
+impl<F: Future> FromIterator<F> for InFlight<F> {
+    fn from_iter<I: IntoIterator<Item = F>>(futures: I) -> InFlight<F> {
+        InFlight(futures.into_iter().map(Box::pin).collect())
+    }
+}
+
+impl<F: Future> InFlight<F> {
+    pub(crate) fn push(&mut self, future: F) {
+        self.0.push(Box::pin(future));
+    }
+
+    /// The outputs of all that have ended, once one has; none if there are no futures.
+    pub(crate) async fn next(&mut self) -> Vec<F::Output> {
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Vec<F::Output>> {
+        let mut outputs = Vec::new();
+        self.0.retain_mut(|future| {
             let polled = future.as_mut().poll(context);
             polled.map(|output| outputs.push(output)).is_pending()
         });
-        if pending.is_empty() {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
+        match outputs.is_empty() && !self.0.is_empty() {
+            true => Poll::Pending,
+            false => Poll::Ready(outputs),
         }
-    })
-    .await;
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// Runs futures concurrently; the outputs are in the order of completion.
+pub(crate) async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
+    let (mut pending, mut outputs) = (InFlight::from_iter(futures), Vec::new());
+    while !pending.is_empty() {
+        outputs.extend(pending.next().await);
+    }
     outputs
 }

@@ -45,7 +45,7 @@ mod transaction;
 pub use batch::{Batch, Pool};
 pub use cross::{Cut, Recovery};
 pub use fence::{Fence, Hold};
-pub use host::{Event, Freshness, Host, NodeHost, Replicas, View};
+pub use host::{Event, Freshness, Host, NodeHost, Replicas, Timers, View};
 pub use round::{Round, Taken};
 pub use session::{Replies, Session};
 pub use shard::Refusal;

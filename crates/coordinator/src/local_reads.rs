@@ -19,8 +19,8 @@ use commands::split::{self, Gather, Part, Route, Split};
 use commands::{Command, Handler, ReadContext, Reply, SHORT_BYTES, effort, hangs_on_clock};
 use keyspace::{Keyspace, Located, LogPosition, Lookups, Policy, ShardState, Sought, Version};
 
-use crate::host::join_all;
-use crate::read_index::{ReadHost, ReadIndex, ReadIndexes, within};
+use crate::host::{join_all, within};
+use crate::read_index::{ReadHost, ReadIndex, ReadIndexes};
 use crate::round::no_touch;
 use crate::{Freshness, Replicas, View};
 

@@ -17,15 +17,13 @@ use base::{Clock, NodeId, ShardId, Timestamp, varint};
 use keyspace::{LogPosition, ShardState};
 use node::ReadView;
 
-use crate::host::until;
+use crate::host::{Timers, within};
 use crate::message::Message;
 
 /// What a follower read needs of its node.
-pub trait ReadHost {
+pub trait ReadHost: Timers {
     /// Lets the other connections of this thread run.
     fn yield_now(&self) -> impl Future<Output = ()>;
-    /// Resolves after that time.
-    fn sleep(&self, time: Duration) -> impl Future<Output = ()>;
     /// The interval between a leader's heartbeats.
     fn heartbeat(&self) -> Duration;
     /// Has a node [`answer`] a question. `None` if it certainly will not.
@@ -207,13 +205,4 @@ impl Drop for Unsent<'_> {
         self.question.answer.get_or_init(Vec::new);
         (self.question.waiting.take().into_iter()).for_each(Waker::wake);
     }
-}
-
-/// The output of `future`, unless `time` passes first.
-pub(crate) async fn within<T>(
-    host: &impl ReadHost,
-    time: Duration,
-    future: impl Future<Output = T>,
-) -> Option<T> {
-    until(host.sleep(time), future).await
 }

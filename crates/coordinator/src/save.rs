@@ -14,8 +14,8 @@ use node::SnapshotFailure;
 use thiserror::Error;
 
 use crate::host::NodeHost;
+use crate::host::within;
 use crate::message::{Message, decode_saved, encode_saved};
-use crate::read_index::within;
 use crate::replication::read_barrier;
 
 /// Which nodes save.

@@ -16,7 +16,7 @@ use coordinator::acl::{Catalog, Users};
 use coordinator::idle_time;
 use coordinator::message::Message;
 use coordinator::read_index::{self, ReadHost, ReadIndexes};
-use coordinator::{Batch, Freshness, Host, Pool, Replicas, Round, Session, Taken, View};
+use coordinator::{Batch, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View};
 use keyspace::{LogPosition, Settings, ShardState};
 use node::Lease;
 use shard::{Commands, Refusal, Response, Ticket};
@@ -208,6 +208,16 @@ impl Replicas for Cluster {
     }
 }
 
+impl Timers for Cluster {
+    fn monotonic(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn sleep(&self, _: Duration) -> impl Future<Output = ()> {
+        polls(10)
+    }
+}
+
 impl Host for Cluster {
     async fn submit(&self, _: ShardId, commands: Commands) -> Response {
         Response {
@@ -243,10 +253,6 @@ impl Host for Cluster {
 impl ReadHost for Cluster {
     fn yield_now(&self) -> impl Future<Output = ()> {
         polls(1)
-    }
-
-    fn sleep(&self, _: Duration) -> impl Future<Output = ()> {
-        polls(10)
     }
 
     fn heartbeat(&self) -> Duration {

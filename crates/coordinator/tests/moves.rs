@@ -17,7 +17,7 @@ use commands::cross::{self, Guard};
 use commands::{Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
 use coordinator::moves::{BATCH_BYTES, Move, move_slots};
-use coordinator::{Freshness, Host, Pool, Replicas, Round, Session, Taken, View};
+use coordinator::{Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View};
 use keyspace::{Budget, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
 
@@ -102,6 +102,16 @@ impl Cluster {
         for keyspace in &*shards {
             mover.adopt_slots(keyspace.slots.map());
         }
+    }
+}
+
+impl Timers for Node<'_> {
+    fn monotonic(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn sleep(&self, _: Duration) -> impl Future<Output = ()> {
+        std::future::pending()
     }
 }
 

@@ -16,7 +16,7 @@ use base::{Clock, Format, NodeId, Rng, ShardId, SlotMap, SlotRange, Timestamp};
 use commands::cross::{self, Guard};
 use commands::{Reply, WriteContext, apply, eviction};
 use coordinator::acl::{Catalog, Users};
-use coordinator::{Event, Freshness, Host, Pool, Replicas, Round, Session, Taken, View};
+use coordinator::{Event, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View};
 use keyspace::{Budget, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
 
@@ -143,6 +143,16 @@ fn brief(reply: &Reply<'_>) -> String {
         Reply::Simple(text) => (*text).to_owned(),
         Reply::Array(replies) => replies.iter().map(brief).collect::<Vec<_>>().join(" "),
         other => format!("{other:?}"),
+    }
+}
+
+impl Timers for Cluster {
+    fn monotonic(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn sleep(&self, _: Duration) -> impl Future<Output = ()> {
+        std::future::pending()
     }
 }
 

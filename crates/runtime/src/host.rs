@@ -4,11 +4,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{Format, NodeId, ShardId, SlotMap};
+use base::{Clock, Format, NodeId, ShardId, SlotMap};
 use coordinator::calls::Endpoint;
 use coordinator::libraries::Repair;
 use coordinator::read_index::ReadHost;
-use coordinator::{Batch, Event, Freshness, Host, NodeHost, Recovery, Replicas};
+use coordinator::{Batch, Event, Freshness, Host, NodeHost, Recovery, Replicas, Timers};
 use keyspace::Settings;
 use node::{Fsync, Order, Position, SnapshotFailure};
 use shard::{Commands, Response};
@@ -72,6 +72,16 @@ impl Replicas for Core {
     }
 }
 
+impl Timers for Core {
+    fn monotonic(&self) -> Duration {
+        SystemClock.monotonic()
+    }
+
+    async fn sleep(&self, time: Duration) {
+        tokio::time::sleep(time).await;
+    }
+}
+
 impl Host for Core {
     fn submit(&self, shard: ShardId, commands: Commands) -> impl Future<Output = Response> {
         Core::submit(self, shard.0 as usize, commands)
@@ -125,10 +135,6 @@ impl Core {
 impl ReadHost for Core {
     fn yield_now(&self) -> impl Future<Output = ()> {
         tokio::task::yield_now()
-    }
-
-    async fn sleep(&self, time: Duration) {
-        tokio::time::sleep(time).await;
     }
 
     fn heartbeat(&self) -> Duration {

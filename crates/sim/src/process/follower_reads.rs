@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use base::{NodeId, ShardId};
-use coordinator::calls::Link;
+use coordinator::Timers;
 use coordinator::read_index::ReadHost;
 use keyspace::LogPosition;
 use node::Order;
@@ -37,10 +37,6 @@ pub(super) struct ReadQueues {
 impl ReadHost for Port {
     fn yield_now(&self) -> impl Future<Output = ()> {
         self.sleep(YIELD)
-    }
-
-    async fn sleep(&self, time: Duration) {
-        self.wire.sleep(time).await;
     }
 
     fn heartbeat(&self) -> Duration {

@@ -7,12 +7,13 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use base::{NodeId, ShardId, SlotMap, Timestamp};
 use commands::cross::{self, Halt};
-use coordinator::Host;
-use coordinator::calls::Endpoint;
+use coordinator::calls::{Endpoint, Link};
 use coordinator::read_index::ReadIndexes;
+use coordinator::{Host, Timers};
 use keyspace::{Settings, TransactionId};
 use node::{KnownSettings, Leave};
 use shard::{Commands, Request, Response, Ticket};
@@ -131,6 +132,16 @@ impl Port {
                 .remove(&ticket)
                 .map_or(Poll::Pending, Poll::Ready)
         })
+    }
+}
+
+impl Timers for Port {
+    fn monotonic(&self) -> Duration {
+        self.wire.monotonic()
+    }
+
+    async fn sleep(&self, time: Duration) {
+        self.wire.sleep(time).await;
     }
 }
 

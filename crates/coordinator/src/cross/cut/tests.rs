@@ -10,6 +10,7 @@ use keyspace::{Expiry, Holder, Settings, ShardState};
 use shard::{Commands, Response, Ticket};
 
 use super::*;
+use crate::Timers;
 
 const SHARDS: u32 = 40;
 const OTHER: TransactionId = TransactionId {
@@ -111,6 +112,16 @@ impl Cluster {
         let mut cut = self.cut();
         assert_eq!(self.attempt(&mut cut, || self.set(0)), Ok(false));
         cut
+    }
+}
+
+impl Timers for Cluster {
+    fn monotonic(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn sleep(&self, _: Duration) -> impl Future<Output = ()> {
+        std::future::pending()
     }
 }
 
