@@ -137,6 +137,8 @@ features! {
         InheritedPassword,
         /// Followers keep log space for new leaders and for releasing locks.
         LogReserve,
+        /// All participants of a transaction vote, any of them can decide it, and the requests of many clients share one.
+        BatchCommit,
         /// The cluster map holds the format that the cluster began with.
         FirstFormat,
     }

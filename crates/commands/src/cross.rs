@@ -4,12 +4,16 @@
 //! 1. Commands without data flow between shards are split by key ([`route`]).
 //! 2. Others, and scripts, run speculatively: [`step`] executes them on one shard after another, without changing any, and
 //!    records the version of each key that they saw. `flows` has the multi-key commands.
-//! 3. [`protocol`] validates these versions, takes the locks and commits in two phases.
+//! 3. [`protocol`] validates these versions, and takes the locks. [`commit`] decides; in format 2, one participant does.
+//!
+//! Requests without data flow share a transaction: see [`batch`].
 //!
 //! Ordinary commands never wait inside a shard. One that meets a lock has no effect and returns a [`Halt`]. So does one
 //! for a slot that has moved (`owner`); [`handover`] moves slots.
 
+pub mod batch;
 mod claim_order;
+pub mod commit;
 mod deferred;
 mod flows;
 mod halt;
@@ -22,6 +26,7 @@ mod owner;
 pub mod protocol;
 mod replies;
 mod scan;
+mod staged;
 pub mod step;
 mod work;
 
@@ -30,7 +35,7 @@ use base::{ShardId, SlotMap};
 pub use halt::{GUARD, Guard, blocked, halts_local_read, needs_all_slots, spans_keyspace};
 pub(crate) use halt::{blocker, keys_of};
 pub(crate) use ops::{CACHE, PUBLISH};
-pub use ops::{SOURCE, decode};
+pub use ops::{SOURCE, decode, decode_appending};
 pub use outcome::{Halt, Outcome};
 pub use owner::{EXPECT, belief, is_batched};
 pub use replies::STRETCH;
@@ -54,6 +59,8 @@ pub(crate) fn by_id(id: CommandId) -> Option<&'static Command> {
 fn internal() -> impl Iterator<Item = &'static Command> {
     [&GUARD, &step::STEP, &SOURCE, &mark::MARK, &EXPECT]
         .into_iter()
+        .chain(batch::COMMANDS)
+        .chain(commit::COMMANDS)
         .chain(handover::COMMANDS)
         .chain(protocol::COMMANDS)
 }

@@ -51,7 +51,8 @@ pub(crate) fn number(arg: &[u8]) -> Option<usize> {
 }
 
 /// What a command may add by storing its arguments.
-fn of_arguments(command: &Command, args: &[&[u8]]) -> usize {
+#[inline]
+pub(crate) fn of_arguments(command: &Command, args: &[&[u8]]) -> usize {
     /// The allowance for storing an argument, beside its bytes.
     const ARGUMENT_BYTES: usize = 24;
     match command.spec.flags.contains(Flags::DENYOOM) {

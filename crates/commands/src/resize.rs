@@ -1,7 +1,7 @@
 //! Internal commands of a resize (format 2). Each has one argument, whose numbers are varints.
 
 use base::{Feature, SlotRange, varint};
-use keyspace::{ShardLimit, ShardState};
+use keyspace::{Holder, ShardLimit, ShardState};
 
 use crate::argument::{Outcome, SYNTAX, owned};
 use crate::table::{internal, writes};
@@ -39,7 +39,7 @@ fn limit(state: &mut ShardState, args: &[&[u8]], _: WriteContext) -> Outcome<'st
     let (own, locks) = (state.slots.shard(), &state.locks);
     let mut involved = locks
         .holders()
-        .map(|holder| holder.id.home)
+        .map(Holder::last_shard)
         .chain((locks.decisions.values()).flat_map(|decision| decision.shards.iter().copied()));
     let is_clear = match own.0 < limit.shards {
         true => involved.all(|shard| shard.0 < limit.shards),

@@ -81,7 +81,7 @@ fn returns_string(command: &Command, args: &[&[u8]]) -> bool {
 }
 
 #[inline]
-fn pop_count(command: &Command, args: &[&[u8]]) -> usize {
+pub(crate) fn pop_count(command: &Command, args: &[&[u8]]) -> usize {
     let count = match (command.spec.returns, args) {
         (Returns::Popped, [_, _, count]) => count,
         (Returns::Counted, [.., option, count]) if is(option, "count") => count,

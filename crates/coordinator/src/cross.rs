@@ -2,18 +2,23 @@
 //!
 //! - `pipeline` runs a connection's commands in their order, and waits when one meets a lock.
 //! - `transaction` runs commands that span shards atomically, through a `plan`.
+//! - `batcher` runs those of many connections as one transaction, if no data flows between them.
+//! - `commit` decides a transaction of either kind, and `silence` keeps it away from shards that do not answer.
 //! - `each` runs commands on several shards without a transaction.
 //! - `unlocked` runs the reads that ignore locks.
 //! - `blocking` waits for keys of several shards.
 //! - `cut` reads all shards at one moment.
 //! - `recovery` finishes the transactions of coordinators that have died.
 
+mod batcher;
 pub(crate) mod blocking;
+mod commit;
 mod cut;
 mod each;
 mod pipeline;
 mod plan;
 mod recovery;
+mod silence;
 mod transaction;
 pub(crate) mod unlocked;
 
@@ -26,6 +31,7 @@ use commands::{Command, Reply};
 use keyspace::TransactionId;
 use shard::{Caller, Commands, HangUp, Refusal};
 
+pub use batcher::Batcher;
 pub use cut::Cut;
 pub(crate) use pipeline::Pipeline;
 pub use recovery::Recovery;

@@ -16,7 +16,7 @@ use shard::{Commands, Response};
 
 use crate::calls::Endpoint;
 use crate::read_index::ReadHost;
-use crate::refusals;
+use crate::{Batcher, refusals};
 
 /// The shard whose log orders cluster-wide state.
 pub(crate) const META: ShardId = ShardId(0);
@@ -122,11 +122,24 @@ pub trait Host: Timers {
     /// Merges what a shard has reported into this node's slot map.
     fn adopt_slots(&self, slots: &SlotMap);
 
+    /// That of this thread.
+    fn batcher(&self) -> &Batcher;
+
     /// Counts the event, if this host keeps metrics.
     fn note(&self, _event: Event) {}
 
-    /// Shows the client's commands, in their log encoding, before their transaction with writes is proposed.
-    fn trace_transaction<'c>(&self, _id: TransactionId, _commands: impl Iterator<Item = &'c [u8]>) {
+    /// The number of the client, if this host wants to [see](Host::trace_transaction) its transactions.
+    fn traced_client(&self) -> Option<usize> {
+        None
+    }
+
+    /// Shows the commands of such a client, in their log encoding, before their transaction with writes can be decided.
+    fn trace_transaction<'c>(
+        &self,
+        _id: TransactionId,
+        _client: usize,
+        _commands: impl Iterator<Item = &'c [u8]>,
+    ) {
     }
 
     /// Measures a wait for locks until the result is dropped, if this host keeps metrics.
@@ -234,6 +247,31 @@ impl<F: Future> InFlight<F> {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
+}
+
+/// Runs two futures concurrently.
+pub(crate) async fn join<A: Future, B: Future>(one: A, other: B) -> (A::Output, B::Output) {
+    let (mut one, mut other, mut outputs) = (pin!(one), pin!(other), (None, None));
+    poll_fn(|context| {
+        if outputs.0.is_none()
+            && let Poll::Ready(output) = one.as_mut().poll(context)
+        {
+            outputs.0 = Some(output);
+        }
+        if outputs.1.is_none()
+            && let Poll::Ready(output) = other.as_mut().poll(context)
+        {
+            outputs.1 = Some(output);
+        }
+        match std::mem::take(&mut outputs) {
+            (Some(one), Some(other)) => Poll::Ready((one, other)),
+            partial => {
+                outputs = partial;
+                Poll::Pending
+            }
+        }
+    })
+    .await
 }
 
 /// Runs futures concurrently; the outputs are in the order of completion.

@@ -16,7 +16,9 @@ use coordinator::acl::{Catalog, Users};
 use coordinator::idle_time;
 use coordinator::message::Message;
 use coordinator::read_index::{self, ReadHost, ReadIndexes};
-use coordinator::{Batch, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View};
+use coordinator::{
+    Batch, Batcher, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View,
+};
 use keyspace::{LogPosition, Settings, ShardState};
 use node::Lease;
 use shard::{Commands, Refusal, Response, Ticket};
@@ -44,6 +46,7 @@ struct Cluster {
     followers: [RefCell<ShardState>; 2],
     logs: [RefCell<Vec<&'static str>>; 2],
     shards: u32,
+    batcher: Batcher,
     /// The outcome of each request to a leader.
     outcome: RefCell<Result<Vec<Reply<'static>>, Refusal>>,
     lease: Lease,
@@ -98,6 +101,7 @@ impl Cluster {
             leaders: [0, 1].map(|seed| ShardState::new(seed).into()),
             followers: [0, 1].map(|seed| ShardState::new(seed).into()),
             logs: Default::default(),
+            batcher: Batcher::default(),
             shards: 2,
             outcome: Err(Refusal::Unreachable).into(),
             lease: Lease::default(),
@@ -239,6 +243,10 @@ impl Host for Cluster {
             b"b",
             At(START + 60_000).now(),
         )]
+    }
+
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
     }
 
     fn adopt_settings(&self, _: Settings) {}

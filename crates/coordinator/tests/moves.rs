@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
 
+mod support;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -17,7 +19,7 @@ use commands::cross::{self, Guard};
 use commands::{Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
 use coordinator::moves::{BATCH_BYTES, Move, move_slots};
-use coordinator::{Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View};
+use coordinator::{Batcher, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View};
 use keyspace::{Budget, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
 
@@ -41,6 +43,7 @@ struct Node<'c> {
     slots: &'c RefCell<SlotMap>,
     /// So many of a thousand requests follow a move.
     moves_per_mille: u64,
+    batcher: Batcher,
 }
 
 fn finish<T>(future: impl Future<Output = T>) -> T {
@@ -87,6 +90,7 @@ impl Cluster {
             cluster: self,
             slots: &self.truth,
             moves_per_mille: 0,
+            batcher: Batcher::default(),
         };
         let order = Move {
             number,
@@ -153,6 +157,10 @@ impl Host for Node<'_> {
 
     fn broadcast(&self, _: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
         ready(Vec::new())
+    }
+
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
     }
 
     fn adopt_settings(&self, _: Settings) {}
@@ -244,7 +252,7 @@ impl Node<'_> {
                 calls.next();
             }
             if let Some(mut batch) = round.finish(&mut session) {
-                finish(batch.submit(self));
+                support::finish(self, batch.submit(self));
                 let done = session.complete(batch);
                 done.for_each(&pool, |reply| {
                     replies.push(reply.unwrap().clone().into_owned());
@@ -301,12 +309,14 @@ fn pipelines_get_the_replies_of_one_keyspace() {
             cluster: &single,
             slots: &single.truth,
             moves_per_mille: 0,
+            batcher: Batcher::default(),
         };
         let known = RefCell::default();
         let node = Node {
             cluster: &cluster,
             slots: &known,
             moves_per_mille: *rng.pick(&[30, 100, 300]),
+            batcher: Batcher::default(),
         };
         for _ in 0..40 {
             let calls: Vec<String> = (0..=rng.below(6))
@@ -353,6 +363,7 @@ fn a_scan_returns_each_key_once() {
             cluster: &cluster,
             slots: &known,
             moves_per_mille: 200,
+            batcher: Batcher::default(),
         };
         node.pipeline(
             &(0..60)
@@ -385,6 +396,7 @@ fn an_emptied_shard_leaves_its_scripts_to_the_target() {
         cluster: &cluster,
         slots: &cluster.truth,
         moves_per_mille: 0,
+        batcher: Batcher::default(),
     };
     let move_all = |number, from, to| {
         let (from, to, range) = (ShardId(from), ShardId(to), base::SlotRange::ALL);
@@ -417,6 +429,7 @@ fn a_move_waits_for_memory_and_leaves_its_slots_in_use() {
         cluster: &cluster,
         slots: &cluster.truth,
         moves_per_mille: 0,
+        batcher: Batcher::default(),
     };
     let move_with = |hard_bytes| {
         cluster.shards.borrow_mut()[1].set_budget(Budget {

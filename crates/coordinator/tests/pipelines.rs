@@ -4,19 +4,21 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
 
+mod support;
+
 use std::cell::{Cell, RefCell};
 use std::future::ready;
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::LazyLock;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use base::{Clock, Format, NodeId, Rng, ShardId, SlotMap, SlotRange, Timestamp};
 use commands::cross::{self, Guard};
 use commands::{Reply, WriteContext, apply, eviction};
 use coordinator::acl::{Catalog, Users};
-use coordinator::{Event, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View};
+use coordinator::{
+    Batcher, Event, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View,
+};
 use keyspace::{Budget, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
 
@@ -35,6 +37,7 @@ struct Cluster {
     rng: RefCell<Rng>,
     fault: Fault,
     format: Format,
+    batcher: Batcher,
     routing: RefCell<Rc<SlotMap>>,
     transactions: Cell<usize>,
     /// The size of the most replies that a batch has held at once.
@@ -54,6 +57,7 @@ impl Cluster {
             rng: RefCell::new(Rng::new(1)),
             fault: Box::new(|_, _, _, _| None),
             format: Format::V3,
+            batcher: Batcher::default(),
             routing: RefCell::new(Rc::new(SlotMap::even(2))),
             transactions: Cell::new(0),
             held_bytes: Cell::new(0),
@@ -118,8 +122,7 @@ impl Cluster {
             }
             let mut rest = round.finish(session);
             while let Some(mut batch) = rest {
-                let polled = pin!(batch.submit(self)).poll(&mut Context::from_waker(Waker::noop()));
-                assert_eq!(polled, Poll::Ready(()), "shards answer at once");
+                support::finish(self, batch.submit(self));
                 let mut bytes = 0;
                 rest = session.complete(batch).for_each(&pool, |reply| {
                     let reply = reply.unwrap();
@@ -177,6 +180,10 @@ impl Host for Cluster {
 
     fn broadcast(&self, _: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
         ready(Vec::new())
+    }
+
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
     }
 
     fn adopt_settings(&self, _: Settings) {}

@@ -51,7 +51,8 @@ pub use events::{
 pub use imports::{Import, Imports};
 pub use keyspace::{Discarded, Keyspace};
 pub use locks::{
-    Claim, Decision, Holder, Locks, Mode, RESERVED_BYTES_MAX, ShardLimit, TransactionId,
+    Claim, Decision, Holder, KeyMark, Locks, Mode, RESERVED_BYTES_MAX, ShardLimit, TransactionId,
+    Vote,
 };
 pub use memory::access::NoTouch;
 pub use memory::budget::Budget;

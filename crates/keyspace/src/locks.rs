@@ -1,12 +1,19 @@
-//! The locks and staged commands of transactions that span shards, and the decisions of those whose home is this shard.
+//! The locks and staged commands of transactions that span shards, and their decisions.
 //!
 //! All of it is replicated state. Transactions stand in the order of their arrival, and one is *granted* when no earlier one
-//! conflicts with it. A lock covers a key's name in all databases; that of a move covers a range of slots. See ADR 31.
+//! conflicts with it. A lock covers a key's name in all databases; that of a move covers a range of slots. See ADR 31 and ADR 39.
+
+mod marks;
+mod records;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use base::{ShardId, Slot, SlotRange, Timestamp, varint};
+
+pub use marks::KeyMark;
+use marks::Marks;
 
 /// The most that a transaction reserves, so that no sum overflows.
 pub const RESERVED_BYTES_MAX: u64 = 1 << 40;
@@ -16,9 +23,9 @@ pub const RESERVED_BYTES_MAX: u64 = 1 << 40;
 pub struct TransactionId {
     /// Random; also the seed of the transaction's commands.
     pub nonce: u64,
-    /// The shard whose log decides it.
+    /// The shard whose log decides it, unless all participants [vote](Vote).
     pub home: ShardId,
-    /// The home shard accepts it only if this is at least its [`Locks::epoch`].
+    /// A shard that can decide it accepts it only if this is at least its [`Locks::epoch`].
     pub epoch: u64,
 }
 
@@ -162,27 +169,58 @@ pub struct Holder {
     pub staged: Arc<[u8]>,
     /// The data that they are expected to add. Memory limits count it as used.
     pub reserved_bytes: usize,
+    /// Present if any participant can decide the transaction, and not only its home.
+    pub vote: Option<Vote>,
 }
 
-impl Holder {
-    /// Whether it is prepared and may write that key, or with `None` any key. It may have committed at its home already.
-    pub fn is_writing(&self, key: Option<&[u8]>) -> bool {
-        let is_exclusive = |(_, mode)| mode == Mode::Exclusive;
-        !self.staged.is_empty()
-            && match key {
-                Some(_) => self.claim.covers(key, Mode::Exclusive),
-                None => self.claim.locks().any(is_exclusive),
-            }
+/// This shard's vote for a transaction. The default is that of one that has only queued for locks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Vote {
+    /// All participants.
+    pub shards: Vec<ShardId>,
+    /// Recovery has begun, so the coordinator can no longer decide here.
+    pub is_sealed: bool,
+    /// For a batch: which of its units each staged command belongs to.
+    pub units: Vec<u8>,
+    /// For a batch: its locks.
+    pub marks: Vec<KeyMark>,
+}
+
+impl Vote {
+    /// Whether the shard has voted to commit.
+    pub fn is_cast(&self) -> bool {
+        !self.shards.is_empty()
     }
 }
 
-/// The record of a commit, kept at the home shard until all other participants have committed too.
+impl Holder {
+    /// Whether it is prepared and may write a key. It may have committed on another shard already.
+    pub fn is_writing(&self) -> bool {
+        let marks = self.marks().iter().map(|mark| mark.mode());
+        let mut modes = self.claim.locks().map(|(_, mode)| mode).chain(marks);
+        !self.staged.is_empty() && modes.any(|mode| mode == Mode::Exclusive)
+    }
+
+    /// The highest shard that may decide it.
+    pub fn last_shard(&self) -> ShardId {
+        let voters = self.vote.iter().flat_map(|vote| &vote.shards);
+        voters.copied().fold(self.id.home, ShardId::max)
+    }
+
+    fn marks(&self) -> &[KeyMark] {
+        self.vote.as_ref().map_or(&[], |vote| &vote.marks)
+    }
+}
+
+/// The record of a commit, kept until all other participants have committed too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     /// The time at which the transaction's commands run.
     pub time: Timestamp,
-    /// The other participants.
+    /// The other participants, and after a [`Vote`] this one too.
     pub shards: Vec<ShardId>,
+    /// After a vote: the units of a batch that do not run.
+    pub skipped: Option<Vec<Range<u32>>>,
 }
 
 /// Keeps transactions away from the shards that a resize removes.
@@ -203,6 +241,9 @@ pub struct Locks {
     by_key: BTreeMap<Vec<u8>, BTreeMap<u64, Mode>>,
     of_all: BTreeMap<u64, Mode>,
     of_slots: BTreeMap<u64, SlotRange>,
+    marks: Marks,
+    /// How many decisions with votes were forgotten without their coordinator.
+    pub(crate) swept: u64,
     /// The decisions that are not forgotten yet.
     pub decisions: BTreeMap<TransactionId, Decision>,
     /// Raised when a transaction is aborted for its coordinator, so that a late request cannot commit it.
@@ -212,6 +253,46 @@ pub struct Locks {
 }
 
 impl Locks {
+    pub(crate) fn new(hash_seed: u64) -> Locks {
+        let mut locks = Locks::default();
+        locks.marks.seed = hash_seed;
+        locks
+    }
+
+    /// Changes whenever the shard may have lost a decision that its coordinator still asks for.
+    pub fn generation(&self) -> u64 {
+        let resizes = self.limit.map_or(0, |limit| limit.number);
+        self.swept.wrapping_add(resizes << 32)
+    }
+
+    /// The lock of a key, for a batch.
+    #[inline]
+    pub fn mark(&self, key: &[u8], mode: Mode) -> KeyMark {
+        self.marks.of(key, mode)
+    }
+
+    /// Whether no transaction conflicts with the mark of that key.
+    #[inline]
+    pub fn may_mark(&self, key: &[u8], mark: KeyMark) -> bool {
+        let is_unclaimed =
+            self.by_key.is_empty() && self.of_all.is_empty() && self.of_slots.is_empty();
+        match is_unclaimed {
+            true => self.marks.against(mark).next().is_none(),
+            false => self.blocker(Some(key), mark.mode()).is_none(),
+        }
+    }
+
+    /// Sets [`Vote::is_sealed`]. False unless the shard has voted for the transaction.
+    pub fn seal(&mut self, id: TransactionId) -> bool {
+        let holder = self
+            .positions
+            .get(&id)
+            .and_then(|at| self.holders.get_mut(at));
+        let vote = holder.and_then(|holder| holder.vote.as_mut());
+        let vote = vote.filter(|vote| vote.is_cast());
+        vote.map(|vote| vote.is_sealed = true).is_some()
+    }
+
     /// Whether new transactions may involve that shard.
     pub fn admits(&self, shard: ShardId) -> bool {
         self.limit.is_none_or(|limit| shard.0 < limit.shards)
@@ -243,7 +324,11 @@ impl Locks {
     pub fn writer(&self, key: &[u8]) -> Option<TransactionId> {
         let positions = self.conflicting(Some(key), Mode::Shared);
         let mut holders = positions.map(|position| &self.holders[&position]);
-        Some(holders.find(|holder| holder.is_writing(Some(key)))?.id)
+        let writes = |holder: &&Holder| {
+            !holder.staged.is_empty()
+                && (!holder.marks().is_empty() || holder.claim.covers(Some(key), Mode::Exclusive))
+        };
+        Some(holders.find(writes)?.id)
     }
 
     /// The last transaction that has any lock on these slots or their keys.
@@ -304,6 +389,23 @@ impl Locks {
             .filter(move |(_, held)| mode.conflicts(**held))
             .map(|(position, _)| *position)
             .chain(moves.map(|(position, _)| *position))
+            .chain(
+                key.into_iter()
+                    .flat_map(move |key| self.marks.conflicting(key, mode)),
+            )
+            .chain(
+                (key.is_none()
+                    .then(|| self.marking(move |it| mode.conflicts(it.mode()))))
+                .into_iter()
+                .flatten(),
+            )
+    }
+
+    /// The positions of the batches that have such a mark.
+    fn marking(&self, test: impl Fn(KeyMark) -> bool) -> impl Iterator<Item = u64> {
+        self.holders.iter().filter_map(move |(position, holder)| {
+            (holder.marks().iter().copied().any(&test)).then_some(*position)
+        })
     }
 
     /// The same for the lock of a range of slots.
@@ -317,6 +419,7 @@ impl Locks {
             .chain(self.of_all.keys())
             .chain(moves.map(|(position, _)| position))
             .copied()
+            .chain(self.marking(move |mark| range.contains(mark.slot())))
     }
 
     /// See [`ShardState::lock`](crate::ShardState::lock). Returns what the transaction had reserved before.
@@ -337,6 +440,7 @@ impl Locks {
         if let Some(range) = holder.claim.slots {
             self.of_slots.insert(position, range);
         }
+        self.marks.insert(holder.marks(), position);
         match self.holders.get_mut(&position) {
             Some(earlier) => {
                 // Not `Claim::extend`, which leaves out keys that the index has.
@@ -345,7 +449,7 @@ impl Locks {
                     *held = mode.max(*held);
                 }
                 earlier.claim.all = earlier.claim.all.max(holder.claim.all);
-                earlier.staged = holder.staged;
+                (earlier.staged, earlier.vote) = (holder.staged, holder.vote);
                 std::mem::replace(&mut earlier.reserved_bytes, holder.reserved_bytes)
             }
             None => {
@@ -369,6 +473,7 @@ impl Locks {
         let holder = self.holders.remove(&position)?;
         self.of_all.remove(&position);
         self.of_slots.remove(&position);
+        self.marks.remove(holder.marks(), position);
         for key in holder.claim.keys.keys() {
             let locks = self
                 .by_key
@@ -385,93 +490,6 @@ impl Locks {
     /// Keys that expire after this time must stay: a transaction may still run at a time before their expiry.
     pub(crate) fn sweep_horizon(&self) -> Option<Timestamp> {
         self.holders.values().next().map(|holder| holder.since)
-    }
-
-    /// The state in records for a snapshot or digest; none if it was never used. All numbers are varints.
-    ///
-    /// | first byte | then |
-    /// | --- | --- |
-    /// | 0 | the epoch |
-    /// | 1 | a holder: id, `since`, timeout, renewals, reserved bytes, claim, staged commands |
-    /// | 2 | decisions to the end: id, time, the number of shards, the shards |
-    /// | 8 | the limit: number, shards |
-    pub(crate) fn records(&self) -> Vec<Vec<u8>> {
-        let mut records = Vec::new();
-        if self.epoch > 0 {
-            let mut out = vec![0];
-            varint::put(&mut out, self.epoch);
-            records.push(out);
-        }
-        if let Some(limit) = self.limit {
-            let mut out = vec![8];
-            varint::put(&mut out, limit.number);
-            varint::put(&mut out, limit.shards.into());
-            records.push(out);
-        }
-        for holder in self.holders.values() {
-            let mut out = vec![1];
-            holder.id.encode(&mut out);
-            varint::put(&mut out, holder.since.millis());
-            varint::put(&mut out, holder.timeout_ms);
-            varint::put(&mut out, holder.renewals);
-            varint::put(&mut out, holder.reserved_bytes as u64);
-            holder.claim.encode(&mut out);
-            out.extend_from_slice(&holder.staged);
-            records.push(out);
-        }
-        if !self.decisions.is_empty() {
-            let mut out = vec![2];
-            for (id, decision) in &self.decisions {
-                id.encode(&mut out);
-                varint::put(&mut out, decision.time.millis());
-                varint::put(&mut out, decision.shards.len() as u64);
-                for shard in &decision.shards {
-                    varint::put(&mut out, shard.0.into());
-                }
-            }
-            records.push(out);
-        }
-        records
-    }
-
-    /// Adds one of the [`Locks::records`]; `None` if it is malformed.
-    pub(crate) fn load(&mut self, mut record: &[u8]) -> Option<()> {
-        let bytes = &mut record;
-        match bytes.split_off_first()? {
-            0 => self.epoch = number(bytes)?,
-            1 => {
-                _ = self.insert(Holder {
-                    id: TransactionId::decode(bytes)?,
-                    since: Timestamp::from_millis(number(bytes)?),
-                    timeout_ms: number(bytes)?,
-                    renewals: number(bytes)?,
-                    reserved_bytes: number(bytes)
-                        .filter(|bytes| *bytes <= RESERVED_BYTES_MAX)?
-                        .try_into()
-                        .ok()?,
-                    claim: Claim::decode(bytes)?,
-                    staged: std::mem::take(bytes).into(),
-                });
-            }
-            2 => {
-                while !bytes.is_empty() {
-                    let id = TransactionId::decode(bytes)?;
-                    let time = Timestamp::from_millis(number(bytes)?);
-                    let shards = (0..number(bytes)?)
-                        .map(|_| shard(bytes))
-                        .collect::<Option<_>>()?;
-                    self.decisions.insert(id, Decision { time, shards });
-                }
-            }
-            8 => {
-                self.limit = Some(ShardLimit {
-                    number: number(bytes)?,
-                    shards: shard(bytes)?.0,
-                });
-            }
-            _ => return None,
-        }
-        bytes.is_empty().then_some(())
     }
 }
 
@@ -516,7 +534,59 @@ mod tests {
             claim: claim(locks),
             staged: b"staged"[..].into(),
             reserved_bytes: 9,
+            vote: None,
         }
+    }
+
+    fn batch(locks: &Locks, nonce: u64, keys: &[(&str, Mode)]) -> Holder {
+        let marks = keys
+            .iter()
+            .map(|(key, mode)| locks.mark(key.as_bytes(), *mode));
+        let vote = Vote {
+            shards: vec![ShardId(0), ShardId(1)],
+            is_sealed: false,
+            units: vec![0, 6],
+            marks: marks.collect(),
+        };
+        Holder {
+            vote: Some(vote),
+            ..holder(nonce, &[])
+        }
+    }
+
+    #[test]
+    fn marks_conflict_like_other_locks() {
+        use Mode::{Exclusive, Shared};
+        let mut locks = Locks::new(7);
+        let may_mark = |locks: &Locks, key: &[u8], mode| locks.may_mark(key, locks.mark(key, mode));
+        locks.insert(batch(
+            &locks,
+            1,
+            &[("a", Shared), ("b", Shared), ("b", Exclusive)],
+        ));
+        locks.insert(batch(&locks, 2, &[("a", Shared)]));
+        assert!(may_mark(&locks, b"a", Shared) && may_mark(&locks, b"c", Exclusive));
+        assert!(!may_mark(&locks, b"a", Exclusive) && !may_mark(&locks, b"b", Shared));
+        assert_eq!(
+            (locks.writer(b"a"), locks.writer(b"b")),
+            (None, Some(id(1)))
+        );
+        assert_eq!(locks.blocker(None, Shared), Some(id(1)));
+        assert_eq!(locks.blocker(None, Exclusive), Some(id(2)));
+        let of_slot = |key| SlotRange {
+            first: Slot::of_key(key),
+            last: Slot::of_key(key),
+        };
+        assert_eq!(locks.blocker_of_slots(of_slot(b"b")), Some(id(1)));
+        assert_eq!(locks.blocker_of_slots(of_slot(b"c")), None);
+
+        // No batch overtakes a transaction that waits.
+        locks.insert(holder(3, &[(Some("a"), Exclusive)]));
+        assert!(!may_mark(&locks, b"a", Shared));
+        locks.remove(id(1));
+        assert!(!locks.is_granted(id(3)) && may_mark(&locks, b"b", Exclusive));
+        locks.remove(id(2));
+        assert!(locks.is_granted(id(3)));
     }
 
     #[test]
@@ -565,8 +635,24 @@ mod tests {
             Decision {
                 time: Timestamp::from_millis(5),
                 shards: vec![ShardId(0), ShardId(300)],
+                skipped: None,
             },
         );
+        for (nonce, skipped) in [(4, vec![]), (5, vec![1..2, 7..300])] {
+            let (time, shards) = (Timestamp::from_millis(6), vec![ShardId(1), ShardId(2)]);
+            let skipped = Some(skipped);
+            locks.decisions.insert(
+                id(nonce),
+                Decision {
+                    time,
+                    shards,
+                    skipped,
+                },
+            );
+        }
+        locks.insert(batch(locks, 6, &[("c", Mode::Exclusive)]));
+        assert!(locks.seal(id(6)));
+        locks.swept = 3;
         locks.epoch = 9;
         locks.limit = Some(ShardLimit {
             number: 4,
@@ -577,7 +663,9 @@ mod tests {
         while !keyspace.snapshot_step(1, &mut bytes) {}
         let mut loader = SnapshotLoader::new();
         loader.feed(&bytes).unwrap();
-        assert_eq!(loader.finish().unwrap().locks, keyspace.locks);
+        let loaded = loader.finish().unwrap().locks;
+        assert_eq!(loaded, keyspace.locks);
+        assert_eq!(loaded.blocker(Some(b"c"), Mode::Shared), Some(id(6)));
     }
 
     #[test]

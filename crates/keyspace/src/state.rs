@@ -3,6 +3,7 @@
 //! What needs several parts is a method of [`ShardState`]: here, or with its subject in `snapshot`, `moves`, `trial`, `scripts` and
 //! `memory::budget`.
 
+use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
 use base::{Db, Format, Timestamp};
@@ -10,8 +11,8 @@ use base::{Db, Format, Timestamp};
 use crate::keyspace::CURSOR_HASH_BITS;
 use crate::tables::database::Database;
 use crate::{
-    Entry, Eviction, Holder, Import, Imports, Keyspace, Limits, Locks, Metrics, Scripts, Settings,
-    SettingsFull, SlotOwnership, Staging, TransactionId,
+    Decision, Entry, Eviction, Holder, Import, Imports, Keyspace, Limits, Locks, Metrics, Scripts,
+    Settings, SettingsFull, SlotOwnership, Staging, TransactionId,
 };
 
 /// All that the entries of a shard's log are applied to.
@@ -31,6 +32,8 @@ pub struct ShardState {
     pub slots: SlotOwnership,
     /// The keys of slots that are moving here.
     pub staging: Staging,
+    /// The encoded replies to transactions whose decisions are kept, for a coordinator that has lost them. Not replicated.
+    pub kept_replies: BTreeMap<TransactionId, Vec<u8>>,
     /// Not replicated.
     pub metrics: Metrics,
     /// The last applied entry; `None` unless the replica is a voter and has applied one since it started. It is not replicated,
@@ -69,7 +72,8 @@ impl ShardState {
     pub fn new(hash_seed: u64) -> ShardState {
         ShardState {
             keyspace: Keyspace::new(hash_seed),
-            locks: Locks::default(),
+            locks: Locks::new(hash_seed),
+            kept_replies: BTreeMap::new(),
             scripts: Scripts::default(),
             settings: Settings::default(),
             imports: Imports::default(),
@@ -157,6 +161,18 @@ impl ShardState {
         let holder = self.locks.remove(id)?;
         self.keyspace.reserved_bytes -= holder.reserved_bytes;
         Some(holder)
+    }
+
+    /// Drops the decision of a transaction, and its replies.
+    pub fn forget(&mut self, id: TransactionId) -> Option<Decision> {
+        self.kept_replies.remove(&id);
+        self.locks.decisions.remove(&id)
+    }
+
+    /// The same without the consent of its coordinator.
+    pub fn sweep_decision(&mut self, id: TransactionId) {
+        let had_votes = self.forget(id).is_some_and(|it| it.skipped.is_some());
+        self.locks.swept = self.locks.swept.wrapping_add(had_votes.into());
     }
 
     /// Runs `act` on the import of that name and stores it; the writes in between count as the import's own.

@@ -36,6 +36,7 @@ impl ShardState {
             slots: _,
             staging: _,
             // These are not part of the state.
+            kept_replies: _,
             metrics: _,
             position: _,
         } = self;

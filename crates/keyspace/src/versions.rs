@@ -436,6 +436,29 @@ impl Keyspace {
         }
     }
 
+    /// Whether a key may have changed, gone or expired since the shard had that many changes, at that stamp.
+    pub fn may_have_changed_since(
+        &self,
+        db: Db,
+        key: &[u8],
+        changes: u64,
+        stamp: Timestamp,
+    ) -> bool {
+        let (times, place) = (&self.versions.times, self.hasher.locate(key));
+        let before = Timestamp::from_millis(stamp.millis().saturating_sub(1));
+        stamp <= self.loaded_at.max(times.all_changed_at)
+            || match self.database(db).get(self.hasher, place, key) {
+                Some(entry) => {
+                    let expiries = [entry.expires_at(), entry.first_field_expiry()];
+                    self.versions.whole(entry.version()) > changes
+                        || expiries.into_iter().flatten().any(|at| at <= self.stamp)
+                        // Without a field that expires, it may have got this encoding and no new version.
+                        || entry.may_have_field_expiry() && expiries[1].is_none()
+                }
+                None => times.has_removed_after(bucket(db, place.hash), before),
+            }
+    }
+
     fn may_have_changed_after(&self, db: Db, key: &[u8], time: Timestamp) -> bool {
         let (times, place) = (&self.versions.times, self.hasher.locate(key));
         if time >= self.stamp {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use base::{Rng, SlotMap};
+use coordinator::Batcher;
 use coordinator::read_index::ReadIndexes;
 use node::{Leave, Outputs};
 use shard::{Commands, Request, Response, Ticket};
@@ -36,6 +37,7 @@ pub struct Core {
     /// A copy of the node's slot map, with its version.
     pub(crate) slots: RefCell<(u64, Rc<SlotMap>)>,
     pub(crate) read_indexes: ReadIndexes,
+    pub(crate) batcher: Batcher,
 }
 
 /// The ticket of a request tells its core and its slot there. That of a command that waits for a key also has a
@@ -62,6 +64,7 @@ impl Core {
             waits: Cell::new(0),
             slots: RefCell::default(),
             read_indexes: ReadIndexes::default(),
+            batcher: Batcher::default(),
         })
     }
 
@@ -143,6 +146,8 @@ impl Core {
 
     /// Runs turns and hands out responses, for ever.
     pub async fn run(self: Rc<Self>) {
+        let core = Rc::clone(&self);
+        tokio::task::spawn_local(async move { Batcher::run(&*core).await });
         let mut messages = Vec::new();
         let mut due = Vec::new();
         let mut out = Outputs::default();

@@ -8,7 +8,7 @@ use base::{Clock, Format, NodeId, ShardId, SlotMap};
 use coordinator::calls::Endpoint;
 use coordinator::libraries::Repair;
 use coordinator::read_index::ReadHost;
-use coordinator::{Batch, Event, Freshness, Host, NodeHost, Recovery, Replicas, Timers};
+use coordinator::{Batch, Batcher, Event, Freshness, Host, NodeHost, Recovery, Replicas, Timers};
 use keyspace::Settings;
 use node::{Fsync, Order, Position, SnapshotFailure};
 use shard::{Commands, Response};
@@ -110,6 +110,11 @@ impl Host for Core {
 
     fn adopt_slots(&self, slots: &SlotMap) {
         self.store().known.slots.adopt(slots);
+    }
+
+    #[inline]
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
     }
 
     fn note(&self, event: Event) {

@@ -8,6 +8,7 @@ use base::layout::OrZero;
 use base::{Db, NodeId};
 use bytes::Bytes;
 use commands::blocking::{Wait, may_serve};
+use commands::cross::commit::{RUN, SEAL};
 use commands::cross::{EXPECT, GUARD, protocol};
 use commands::log::{LogError, decode};
 use commands::watch::{ASK, Question};
@@ -312,9 +313,12 @@ impl Commands {
         (command.id == ASK.id).then(|| Question::decode(args[1]))?
     }
 
-    /// Whether they commit a transaction that is decided.
+    /// Whether they commit a transaction that is or may be decided.
     pub fn commits(&self) -> bool {
-        base::varint::take(&mut &self.writes[..]) == Ok(protocol::COMMIT.id.0.into())
+        let first = base::varint::take(&mut &self.writes[..]);
+        [&protocol::COMMIT, &RUN]
+            .iter()
+            .any(|it| first == Ok(it.id.0.into()))
     }
 
     /// Whether this is one call that waits until a key has something for it.
@@ -380,8 +384,8 @@ impl Commands {
         self.for_each_write(|command, _, args| {
             // Coordinators also release what a full disk has refused to lock, as often as their clients retry.
             let is_held = |id| keyspace.locks.holder(id).is_some();
-            releases_locks &= command.id == protocol::RESOLVE.id
-                || [protocol::COMMIT.id, protocol::RELEASE.id].contains(&command.id)
+            releases_locks &= [protocol::RESOLVE.id, SEAL.id].contains(&command.id)
+                || [protocol::COMMIT.id, protocol::RELEASE.id, RUN.id].contains(&command.id)
                     && protocol::ids(args[1]).next().is_some_and(is_held);
         });
         match releases_locks {

@@ -74,11 +74,16 @@ pub enum ProtocolStep {
     Page,
     Stage,
     Accept,
+    BatchStage,
+    BatchRead,
+    Run,
+    Seal,
+    Done,
 }
 
 impl ProtocolStep {
     /// Those of all transactions, with the names of their commands.
-    pub const ALL: [(ProtocolStep, &str); 11] = [
+    pub const ALL: [(ProtocolStep, &str); 16] = [
         (ProtocolStep::Step, "step"),
         (ProtocolStep::Validate, "validate"),
         (ProtocolStep::Lock, "lock"),
@@ -90,6 +95,11 @@ impl ProtocolStep {
         (ProtocolStep::Resolve, "resolve"),
         (ProtocolStep::Holding, "holding"),
         (ProtocolStep::Forget, "forget"),
+        (ProtocolStep::BatchStage, "batch-stage"),
+        (ProtocolStep::BatchRead, "batch-read"),
+        (ProtocolStep::Run, "run"),
+        (ProtocolStep::Seal, "seal"),
+        (ProtocolStep::Done, "done"),
     ];
 
     /// The further ones of a move of slots.
@@ -131,6 +141,21 @@ pub struct StepCrash {
     pub death: Death,
     /// For how long nothing runs there.
     pub down: Duration,
+}
+
+/// For a while, the requests of one step take long, whichever node sends them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlowStep {
+    /// The requests.
+    pub step: ProtocolStep,
+    /// Only those for this shard.
+    pub shard: Option<u32>,
+    /// They go out at once, and then their outcome is reported as unknown after the delay.
+    pub is_answer_lost: bool,
+    /// How long each of them takes.
+    pub delay: Duration,
+    /// For how long new ones are affected.
+    pub lasts: Duration,
 }
 
 /// A command that makes its node call others.
@@ -181,6 +206,8 @@ pub enum Fault {
     },
     /// A crash in the middle of a transaction across shards.
     CrashAtStep(StepCrash),
+    /// Recovery may overtake a coordinator that is alive.
+    SlowStep(SlowStep),
     /// A process is stopped as by SIGSTOP and goes on later.
     Pause {
         /// Where.
@@ -344,6 +371,7 @@ impl Fault {
             | Fault::CrashAt { down, .. }
             | Fault::CrashAtStep(StepCrash { down, .. })
             | Fault::SyncFails { down, .. } => down,
+            Fault::SlowStep(slow) => slow.lasts + slow.delay,
             Fault::Pause { lasts, .. }
             | Fault::Partition { lasts, .. }
             | Fault::SlowLink { lasts, .. }

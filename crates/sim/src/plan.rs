@@ -240,6 +240,7 @@ impl Plan {
         plan.pipelines = pipeline::generate(&plan);
         if has_transactions {
             plan.faults.extend(faults::at_steps(&plan));
+            plan.faults.extend(faults::slow_steps(&plan));
             if has_resizes {
                 plan.faults.extend(resizes::of(&plan));
             }

@@ -7,7 +7,7 @@
 
 use base::Format;
 
-use crate::fault::{Death, Fault};
+use crate::fault::{Death, Fault, ProtocolStep};
 use crate::plan::{Plan, SyncMode};
 
 /// A bug.
@@ -103,11 +103,19 @@ pub enum Planted {
     StaleReadIndex,
     /// Every process numbers its calls from 1, so it takes answers to its predecessor for its own.
     AnswerToPreviousProcess,
+    /// A coordinator can decide at a participant that recovery has sealed.
+    SealIgnored,
+    /// A shard votes for a transaction although it has told recovery that it knows nothing of it.
+    LateVoteAccepted,
+    /// A participant drops its decision as soon as it has run the transaction itself.
+    DoneBeforeAllRan,
+    /// A coordinator takes a decision that was forgotten for one that was never made, and runs its commands again.
+    RetriedAfterForgotten,
 }
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 44] = [
+    pub const ALL: [Planted; 48] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -152,13 +160,17 @@ impl Planted {
         Planted::SkippedCutValidation,
         Planted::StaleReadIndex,
         Planted::AnswerToPreviousProcess,
+        Planted::SealIgnored,
+        Planted::LateVoteAccepted,
+        Planted::DoneBeforeAllRan,
+        Planted::RetriedAfterForgotten,
     ];
 
-    /// The format that has this bug, if it is one of a release.
+    /// The format that has this bug, if it is one of a release or of its protocol.
     pub fn format(self) -> Option<Format> {
         matches!(
             self,
-            Planted::GroupChangesUnseen | Planted::TimeNotTakenOver
+            Planted::GroupChangesUnseen | Planted::TimeNotTakenOver | Planted::DecisionDroppedEarly
         )
         .then_some(Format::V2)
     }
@@ -226,6 +238,15 @@ impl Planted {
             Planted::SkippedCutValidation => plan.has_calls(),
             Planted::StaleReadIndex | Planted::AnswerToPreviousProcess => {
                 several && plan.has_calls()
+            }
+            Planted::SealIgnored | Planted::DoneBeforeAllRan => {
+                has(|it| matches!(it, Fault::SlowStep(slow) if slow.step == ProtocolStep::Run))
+            }
+            Planted::LateVoteAccepted => {
+                has(|it| matches!(it, Fault::SlowStep(slow) if slow.step == ProtocolStep::Prepare))
+            }
+            Planted::RetriedAfterForgotten => {
+                has(|it| matches!(it, Fault::SlowStep(slow) if slow.is_answer_lost))
             }
             Planted::FoundsAlone => plan.founders > 1,
             Planted::LostCall | Planted::RetriedTake => several && plan.has_queues(),

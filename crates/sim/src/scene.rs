@@ -6,7 +6,7 @@ use std::time::Duration;
 use base::{NodeId, Rng, ShardId};
 use commands::Reply;
 
-use crate::fault::{Death, Effect, Machines, ProtocolStep, StepCrash, Victim};
+use crate::fault::{Death, Effect, Machines, ProtocolStep, SlowStep, StepCrash, Victim};
 use crate::history::Outcome;
 use crate::invariants::oracle::Proposals;
 use crate::invariants::{Violation, Witness};
@@ -182,6 +182,8 @@ pub struct Scene {
     pub crashes: BTreeMap<Machine, CrashAt>,
     /// Crashes that wait for their step of the commit protocol.
     pub step_crashes: Vec<StepCrash>,
+    /// The slow step, and until when.
+    pub slow_step: Option<(SlowStep, Duration)>,
     /// Those that have struck.
     pub crashed_at: BTreeSet<(ProtocolStep, Victim)>,
     /// How Raft messages fare.

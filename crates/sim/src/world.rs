@@ -159,6 +159,7 @@ impl World {
             patient: plan.patient,
             crashes: BTreeMap::new(),
             step_crashes: Vec::new(),
+            slow_step: None,
             crashed_at: BTreeSet::new(),
             noise: NoiseLevel::default(),
             slow_disks: BTreeMap::new(),

@@ -61,6 +61,10 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::StaleReadIndex => &[39, 119, 139],
         Planted::AnswerToPreviousProcess => &[49, 119, 379],
         Planted::FollowerReadsTorn => &[4, 93, 213],
+        Planted::SealIgnored => &[],
+        Planted::LateVoteAccepted => &[],
+        Planted::DoneBeforeAllRan => &[],
+        Planted::RetriedAfterForgotten => &[],
     }
 }
 

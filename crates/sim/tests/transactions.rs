@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::Format;
 use sim::fault::{Death, Fault, Machines, ProtocolStep, StepCrash, Victim};
 use sim::plan::{Plan, Storage};
 use sim::run::run;
@@ -13,7 +14,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const BEGIN: Duration = Duration::from_secs(3);
 
 /// Three nodes with three shards run only the multi-key workload.
-fn holds(seed: u64, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
+fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
     let mut plan = Plan {
         seed,
         founders: 3,
@@ -26,8 +27,8 @@ fn holds(seed: u64, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
         long_reads: faults.is_empty() && seed.is_multiple_of(2),
         apply_allowance: None,
         slice_steps: None,
-        newer: Machines(0),
-        older_format: 1,
+        newer: Machines(if format == Format::LATEST { 0 } else { 2 }),
+        older_format: format.number().into(),
         patient: Machines(0),
         disk_bytes: None,
         storage: Storage::default(),
@@ -50,7 +51,7 @@ fn holds(seed: u64, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
 fn without_faults_no_transaction_is_refused() {
     for seed in 1..=4 {
         // The run itself fails for a refusal after the faults' end.
-        let report = holds(seed, Vec::new(), BEGIN);
+        let report = holds(seed, Format::LATEST, Vec::new(), BEGIN);
         assert!(report.transactions.answered > 20, "{report:?}");
     }
 }
@@ -58,6 +59,11 @@ fn without_faults_no_transaction_is_refused() {
 #[test]
 fn a_crash_at_each_step_is_survived() {
     for ((step, _), seed) in ProtocolStep::ALL.into_iter().zip(1..) {
+        use ProtocolStep::{Commit, Decide, Forget, Holding, Resolve, Run, Seal};
+        let format = match step {
+            Decide | Commit | Resolve | Holding | Forget => Format::V2,
+            _ => Format::LATEST,
+        };
         let mut faults = Vec::new();
         let mut at = BEGIN;
         for victim in [Victim::Coordinator, Victim::Leader] {
@@ -72,9 +78,9 @@ fn a_crash_at_each_step_is_survived() {
                 };
                 faults.push((at, Fault::CrashAtStep(crash)));
                 // Only a dead coordinator's transaction is resolved.
-                if step == ProtocolStep::Resolve {
+                if step == Resolve || step == Seal {
                     let orphan = StepCrash {
-                        step: ProtocolStep::Commit,
+                        step: if step == Seal { Run } else { Commit },
                         answered: false,
                         delay: Duration::ZERO,
                         victim: Victim::Coordinator,
@@ -85,7 +91,7 @@ fn a_crash_at_each_step_is_survived() {
                 at += 3 * SECOND;
             }
         }
-        let report = holds(seed, faults, at + 3 * SECOND);
+        let report = holds(seed, format, faults, at + 3 * SECOND);
         for victim in [Victim::Coordinator, Victim::Leader] {
             let has_crashed = report.crashed_at.contains(&(step, victim));
             assert!(has_crashed, "no {victim:?} crashed at {step:?}");

@@ -290,6 +290,7 @@ fn leave(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
         claim: Claim::of_slots(batch.range),
         staged: staged.into(),
         reserved_bytes: 0,
+        vote: None,
     });
     let vote = match state.locks.is_granted(id) {
         true => Outcome::Yes(since, Vec::new()),
@@ -381,7 +382,14 @@ fn accept(state: &mut ShardState, args: &[&[u8]]) -> Option<Reply<'static>> {
     };
     let (time, shards) = (departure.time, vec![batch.from]);
     let decisions = &mut state.locks.decisions;
-    decisions.insert(batch.id, Decision { time, shards });
+    decisions.insert(
+        batch.id,
+        Decision {
+            time,
+            shards,
+            skipped: None,
+        },
+    );
     Some(Outcome::Yes(time, vec![Reply::Integer(keys.try_into().ok()?)]).reply())
 }
 

@@ -73,7 +73,16 @@ pub fn decode<'a>(
     args: &mut Vec<&'a [u8]>,
 ) -> Option<(&'static Command, Db)> {
     args.clear();
-    let own = [
+    decode_appending(bytes, args)
+}
+
+/// The same, but the name and the arguments are added to what `args` holds.
+#[inline]
+pub fn decode_appending<'a>(
+    bytes: &mut &'a [u8],
+    args: &mut Vec<&'a [u8]>,
+) -> Option<(&'static Command, Db)> {
+    static OWN: [&Command; 10] = [
         &PUT,
         &CACHE,
         &PUBLISH,
@@ -86,7 +95,7 @@ pub fn decode<'a>(
         &crate::import::IMPORTED,
     ];
     let by_id =
-        |id| log::called_by_id(id).or_else(|| own.into_iter().find(|command| command.id == id));
+        |id| log::called_by_id(id).or_else(|| OWN.iter().copied().find(|command| command.id == id));
     log::decode_with(bytes, args, by_id).ok()
 }
 

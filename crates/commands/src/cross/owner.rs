@@ -54,9 +54,10 @@ pub(super) fn contradict(state: &ShardState, belief: &[u8]) -> Option<Reply<'sta
         // A transaction whose home has been emptied since may have committed there.
         true => {
             let waits = state.format().has(Feature::WaitForCommit);
-            let writers = (state.locks.holders()).filter(|it| waits && it.is_writing(None));
-            let mut ids = leaving.map(|(_, id)| id).chain(writers.map(|it| it.id));
-            ids.find(|id| u64::from(id.home.0) >= shards)?
+            let writers = (state.locks.holders()).filter(|it| waits && it.is_writing());
+            let writers = writers.map(|it| (it.id, it.last_shard()));
+            let mut all = leaving.map(|(_, id)| (id, id.home)).chain(writers);
+            all.find(|(_, last)| u64::from(last.0) >= shards)?.0
         }
         // The coordinator may have learnt of this very move from its target. Otherwise it is behind, and waiting would not
         // help: the next batch has its lock by the time that the request comes again.

@@ -11,18 +11,23 @@
 //! | [`FORGET`] | the home | drops decisions that no participant needs |
 //! | [`VALIDATE`] | participants | the read that ends a transaction without writes |
 //! | [`AWAIT`], [`HOLDING`] | a participant | reads the state of the locks |
+//!
+//! From format 3 on, only moves and transactions of one shard have a home that decides. Others prepare all their participants, and
+//! [`commit`](super::commit) has their further steps.
 
 use base::{Db, Feature, ShardId, Timestamp, varint};
 use keyspace::{
-    Budget, Claim, Decision, Holder, Locks, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId,
+    Claim, Decision, Holder, Locks, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Vote,
 };
 
+use super::commit::{self, Ballot, RUN};
 use super::handover::{ACCEPT, STAGE};
+use super::staged::{self, Reads};
 use super::work::{self, Work};
-use super::{Halt, Outcome, keys_of, owner};
+use super::{Halt, Outcome, batch, keys_of, owner};
 use crate::spec::{Flags, Growth};
-use crate::table::{internal, run_within};
-use crate::{Applied, Command, Handler, ReadContext, Reply, eviction, growth, transient};
+use crate::table::internal;
+use crate::{Applied, Command, Handler, ReadContext, Reply, eviction, growth};
 
 /// The most transactions that hold or await locks on one shard.
 const HOLDERS_MAX: usize = 1 << 16;
@@ -105,7 +110,7 @@ pub static FORGET: Command = internal(
     "forget",
     2,
     Handler::Write(|state, args, _| {
-        ids(args[1]).for_each(|id| drop(state.locks.decisions.remove(&id)));
+        ids(args[1]).for_each(|id| state.sweep_decision(id));
         Reply::Ok
     }),
 )
@@ -181,7 +186,7 @@ pub struct Terms {
 /// The argument of [`PREPARE`], [`DECIDE`] and [`VALIDATE`].
 pub struct Proposal {
     terms: Terms,
-    /// For [`DECIDE`], the other participants.
+    /// For [`DECIDE`], the other participants. For [`PREPARE`], all of them if all vote.
     others: Vec<ShardId>,
     work: Work,
     /// The coordinator's [`belief`](super::belief) about this shard; it follows what [`Proposal::encode`] wrote.
@@ -288,11 +293,14 @@ impl Proposal {
     }
 
     /// Whether the work can be promised: from then on, no limit may refuse it. Returns its locks and the memory to reserve.
-    fn admit(&self, state: &mut ShardState) -> Result<(Claim, usize), Outcome> {
+    fn admit(&self, state: &mut ShardState, votes: bool) -> Result<(Claim, usize), Outcome> {
         if self.terms.has_locks && state.locks.holder(self.terms.id).is_none() {
             return Err(Outcome::Expired);
         }
-        may_enter(state, self.terms.id)?;
+        match votes {
+            true => may_join(state, self.terms.id, &self.others)?,
+            false => may_enter(state, self.terms.id)?,
+        }
         let claim = self.work.claim();
         self.validate(state, &claim, state.stamp())?;
         match growth::of_staged(state, &self.work.ops) {
@@ -342,7 +350,27 @@ pub(super) fn may_enter(state: &ShardState, id: TransactionId) -> Result<(), Out
     }
 }
 
-/// The argument of [`LOCK`]: the id, the timeout and the claim.
+/// The same for one that any of these participants can decide.
+pub(super) fn may_join(
+    state: &ShardState,
+    id: TransactionId,
+    shards: &[ShardId],
+) -> Result<(), Outcome> {
+    let locks = &state.locks;
+    if state.format().lacks(Feature::BatchCommit) {
+        return Err(Outcome::Halted(Halt::Again));
+    }
+    if !locks.admits(commit::last_of(id, shards)) {
+        return Err(Outcome::Halted(Halt::Moved(state.slots.map().clone())));
+    }
+    may_enter(state, id)?;
+    match locks.holder(id).is_none() && id.epoch < locks.epoch {
+        true => Err(Outcome::Stale(locks.epoch)),
+        false => Ok(()),
+    }
+}
+
+/// The argument of [`LOCK`]: the id, the timeout and the claim. One more byte follows if all participants are going to vote.
 pub fn lock_argument(id: TransactionId, timeout_ms: u64, claim: &Claim) -> Vec<u8> {
     let mut out = ids_argument([id]);
     varint::put(&mut out, timeout_ms);
@@ -358,8 +386,12 @@ fn lock(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
         number(bytes)?,
         Claim::decode(bytes)?,
     );
-    if let Err(vote) = may_enter(state, id) {
-        return Some(vote);
+    let vote = (!bytes.is_empty()).then(Vote::default);
+    if let Err(refusal) = match vote {
+        Some(_) => may_join(state, id, &[]),
+        None => may_enter(state, id),
+    } {
+        return Some(refusal);
     }
     if state.locks.holder(id).is_none() {
         state.lock(Holder {
@@ -370,6 +402,7 @@ fn lock(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
             claim,
             staged: [].into(),
             reserved_bytes: 0,
+            vote,
         });
     }
     Some(match state.locks.is_granted(id) {
@@ -381,7 +414,8 @@ fn lock(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
 fn prepare(state: &mut ShardState, bytes: &[u8]) -> Option<Outcome> {
     let proposal = Proposal::decode(bytes)?;
     let (Terms { id, timeout_ms, .. }, since) = (proposal.terms, state.stamp());
-    let vote = proposal.admit(state).map(|(claim, reserved_bytes)| {
+    let votes = !proposal.others.is_empty();
+    let vote = proposal.admit(state, votes).map(|(claim, reserved_bytes)| {
         let expiry = proposal.first_expiry(state, &claim);
         let staged = proposal.work.ops.into();
         state.lock(Holder {
@@ -392,24 +426,38 @@ fn prepare(state: &mut ShardState, bytes: &[u8]) -> Option<Outcome> {
             claim,
             staged,
             reserved_bytes,
+            vote: votes.then(|| Vote {
+                shards: proposal.others,
+                ..Vote::default()
+            }),
         });
+        if votes {
+            let ballot = Ballot {
+                time: since,
+                expires_at: expiry,
+                generation: state.locks.generation(),
+                refused: Vec::new(),
+            };
+            return ballot.outcome();
+        }
         let expiry = expiry.map(|at| Reply::Integer(at.millis().cast_signed()));
         Outcome::Yes(since, expiry.into_iter().collect())
     });
     Some(vote.unwrap_or_else(|vote| vote))
 }
 
-/// Whether it is [`DECIDE`] or [`COMMIT`].
+/// Whether it is [`DECIDE`], [`COMMIT`] or [`RUN`].
 #[inline]
 pub fn runs_work(command: &Command) -> bool {
-    command.id == DECIDE.id || command.id == COMMIT.id
+    [DECIDE.id, COMMIT.id, RUN.id].contains(&command.id)
 }
 
 /// Applies such a command on a replica where nobody awaits its replies, without the reads of the transaction.
 pub fn run_unread(state: &mut ShardState, command: &Command, argument: &[u8]) -> Applied {
-    match command.id == DECIDE.id {
-        true => decide(state, argument, false),
-        false => commit(state, argument, false),
+    match command.id {
+        id if id == DECIDE.id => decide(state, argument, false),
+        id if id == COMMIT.id => commit(state, argument, false),
+        _ => commit::run(state, argument, false),
     }
 }
 
@@ -424,7 +472,7 @@ fn decide(state: &mut ShardState, bytes: &[u8], reads: bool) -> Applied {
         true => time.max(terms.until).max(state.stamp()),
         false => time,
     };
-    let admitted = proposal.admit(state).and_then(|(claim, _)| {
+    let admitted = proposal.admit(state, false).and_then(|(claim, _)| {
         let expiries = [terms.expires_at, proposal.first_expiry(state, &claim)];
         match expiries.into_iter().flatten().any(|at| at <= latest) {
             true => Err(Outcome::Expiring),
@@ -442,6 +490,7 @@ fn decide(state: &mut ShardState, bytes: &[u8], reads: bool) -> Applied {
         let decision = Decision {
             time,
             shards: proposal.others,
+            skipped: None,
         };
         state.locks.decisions.insert(terms.id, decision);
     }
@@ -507,38 +556,14 @@ fn run(
     reads: bool,
     outcome: impl FnOnce(Vec<Reply<'static>>) -> Outcome,
 ) -> Applied {
-    let mut all = crate::transaction::Collected::new(state.format());
-    let budget = *state.budget();
-    state.at_time(time, |state| {
-        work::for_each(ops, |command, db, args| {
-            if !reads && !command.handler.is_write() {
-                return all.push(Reply::Null.into());
-            }
-            if state.format().has(Feature::ResultBudgets) && command.handler.is_write() {
-                state
-                    .set_budget(transient::at_commit(command, budget).unwrap_or(Budget::UNLIMITED));
-            } else if state.format().has(Feature::ResultBudgets) {
-                state.set_budget(budget);
-            }
-            let context = work::context(db, time, id.nonce, all.len());
-            let run = |state: &mut ShardState| {
-                run_within(state, command, args, context, transient::limit)
-            };
-            let mut applied = run(state);
-            // The vote has admitted its reply, by an estimate or a rehearsal.
-            if !command.handler.is_write()
-                && transient::is_refusal(&applied.reply)
-                && work::writes_after(ops, all.len())
-            {
-                applied = transient::within(state, transient::admitted_limit(state), run);
-            }
-            all.push(applied);
-        });
-    });
-    if state.format().has(Feature::ResultBudgets) {
-        state.set_budget(budget);
-    }
-    all.finish(|replies| outcome(replies).reply())
+    let reads = if reads {
+        Reads::Admitted
+    } else {
+        Reads::Skipped(Reply::Null)
+    };
+    staged::run(state, ops, (id, time), &reads, |replies| {
+        outcome(replies).reply()
+    })
 }
 
 /// The argument of [`RELEASE`], [`RESOLVE`] and [`FORGET`].
@@ -577,7 +602,7 @@ fn holding(locks: &Locks, argument: &[u8]) -> Vec<TransactionId> {
     match argument {
         [] => locks.holders().map(|holder| holder.id).collect(),
         [_] => {
-            let writers = locks.holders().filter(|holder| holder.is_writing(None));
+            let writers = locks.holders().filter(|holder| holder.is_writing());
             writers.map(|holder| holder.id).collect()
         }
         [_, keys @ ..] => {
@@ -605,7 +630,7 @@ fn awaited(state: &ShardState, mut bytes: &[u8], context: ReadContext) -> Option
     )
 }
 
-fn decoding(args: &[&[u8]], _: &ShardState, _: Db) -> usize {
+pub(super) fn decoding(args: &[&[u8]], _: &ShardState, _: Db) -> usize {
     args[1].len() * 4
 }
 
@@ -613,14 +638,16 @@ fn proposal_cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
     proposed(args[1]).map_or(0, |commands| work::cost_of(commands, state))
 }
 
-fn commit_cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
+pub(super) fn commit_cost(args: &[&[u8]], state: &ShardState, _: Db) -> usize {
     let holder = ids(args[1]).next().and_then(|id| state.locks.holder(id));
     holder.map_or(0, |holder| work::cost_of(&holder.staged, state))
 }
 
 /// Whether the call proposes a command that may add data.
 pub fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
-    let mut grows = command.id == STAGE.id || command.id == ACCEPT.id;
+    let mut grows = command.id == STAGE.id
+        || command.id == ACCEPT.id
+        || command.id == batch::STAGE.id && batch::growth_of(args[1]) > 0;
     if (command.id == PREPARE.id || command.id == DECIDE.id)
         && let Some(proposal) = Proposal::decode(args[1])
     {

@@ -1,11 +1,13 @@
 //! Runs the commands of a batch on several shards, so that their effects appear in order.
 //!
-//! Consecutive commands of one shard form a request, and requests go one after another. A stretch that changes shards often is
-//! tried as one transaction first, which takes three rounds however long it is. No limit of that transaction shows in the replies:
-//! if it fails without an effect, the commands run one by one.
+//! Consecutive commands of one shard form a request, and requests go one after another. A stretch that changes shards often joins
+//! the next [batch](super::batcher), which takes two rounds however long it is. If it cannot, it is tried as a transaction of its own.
+//! No limit of these shows in the replies: a command that they refuse runs by itself.
 //!
 //! A pipeline pauses once its replies have grown large, or when those of other clients have halted its writes. It goes on when the front
 //! end has taken the replies and has the memory for more. After a read that got `OOM`, it does not go on.
+
+mod batched;
 
 use base::{Db, ShardId, SlotMap};
 use bytes::Bytes;
@@ -264,6 +266,7 @@ impl Pipeline {
             scopes: &mut self.scopes,
             replies: &mut self.replies,
             halts: 0,
+            batching: batched::Batching::default(),
             apart_until: &mut self.apart_until,
             is_disk_full: &mut self.is_disk_full,
             slow_at: &mut self.slow_at,
@@ -306,6 +309,7 @@ struct Run<'r> {
     replies: &'r mut Vec<Reply<'static>>,
     /// How often the next command has met a lock.
     halts: u32,
+    batching: batched::Batching,
     apart_until: &'r mut usize,
     is_disk_full: &'r mut bool,
     slow_at: &'r mut Option<ShardId>,
@@ -326,6 +330,13 @@ impl Run<'_> {
         if let Some(shard) = *self.slow_at {
             return self.request(context, shard, &calls[..1]).await;
         }
+        let limit = scopes.len();
+        if next >= *self.apart_until
+            && let Some((count, writes)) = self.batchable(context, limit)
+        {
+            return self.run_batched(context, count, writes).await;
+        }
+        let scopes = &self.scopes[next..][..limit];
         if next >= *self.apart_until {
             let joint = scopes
                 .iter()
@@ -383,27 +394,16 @@ impl Run<'_> {
         context.is_stretch = true;
         let outcome = super::transaction::run_together(context, calls).await;
         context.is_stretch = false;
-        // The reads after the last write can run again, whatever became of it.
-        let written = calls.iter().rposition(is_write).map_or(0, |last| last + 1);
         match outcome {
             Ok(replies) => self.replies.extend(replies),
-            Err(Failure::RepliesLost(mut replies)) => {
-                replies.truncate(written);
-                let is_lost = replies.iter().any(Option::is_none);
-                let lost = || refusals::reply(Refusal::Uncertain);
-                self.replies
-                    .extend(replies.into_iter().map(|it| it.unwrap_or_else(lost)));
-                if is_lost {
-                    return Err(End::Refused(Refusal::Uncertain, 0));
-                }
-            }
+            Err(Failure::RepliesLost(replies)) => return self.take_incomplete(replies),
             // Some of the commands may fit.
             Err(Failure::Refused(Refusal::DiskFull)) => {}
             // A client that has hung up may have sent its writes again by now.
             Err(Failure::Refused(refusal))
                 if refusal == Refusal::Uncertain || context.client().hang_up.is_set() =>
             {
-                return Err(End::Refused(refusal, written));
+                return Err(End::Refused(refusal, written(calls)));
             }
             Err(Failure::Refused(Refusal::Unreachable)) if !context.has_lost_shards() => {
                 context.timed_out.insert(HangUp::default()).set();
@@ -411,6 +411,19 @@ impl Run<'_> {
             Err(_) => {}
         }
         Ok(())
+    }
+
+    /// Takes the replies to the next commands, of which some are lost.
+    fn take_incomplete(&mut self, mut replies: Vec<Option<Reply<'static>>>) -> Result<(), End> {
+        replies.truncate(written(&self.calls[self.replies.len()..][..replies.len()]));
+        let is_lost = replies.iter().any(Option::is_none);
+        let lost = || refusals::reply(Refusal::Uncertain);
+        self.replies
+            .extend(replies.into_iter().map(|it| it.unwrap_or_else(lost)));
+        match is_lost {
+            true => Err(End::Refused(Refusal::Uncertain, 0)),
+            false => Ok(()),
+        }
     }
 
     /// Sends commands of one shard, and takes their replies up to the first one that halted.
@@ -449,6 +462,9 @@ impl Run<'_> {
         }
         let outcome = context.host.submit(shard, commands).await.outcome;
         let mut replies = outcome.map_err(|refusal| End::Refused(refusal, calls.len()))?;
+        if !context.client().stale {
+            (context.host.batcher()).note_answer(shard, calls.iter().any(is_write));
+        }
         let is_whole = replies.len() == guards + calls.len();
         let halt = Halt::split_off(&mut replies);
         if replies.len() > guards {
@@ -478,6 +494,11 @@ impl Run<'_> {
             None => Err(End::TooLarge),
         }
     }
+}
+
+/// The number of commands up to the last write. The reads after it can run again, whatever became of them.
+fn written(calls: &[Call<'_>]) -> usize {
+    calls.iter().rposition(is_write).map_or(0, |last| last + 1)
 }
 
 fn is_lost_read((reply, call): (&Reply<'_>, &Call<'_>)) -> bool {

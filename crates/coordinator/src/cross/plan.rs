@@ -39,6 +39,8 @@ const NOSCRIPT: Reply<'static> = text("NOSCRIPT No matching script. Please use E
 pub(super) enum Failure {
     /// Another attempt may succeed.
     Conflict,
+    /// The same, and no lock was in its way.
+    Again,
     /// A participant has halted the attempt, as a rule because its slots have moved.
     Halted(Halt),
     /// A watched key has changed.
@@ -119,6 +121,12 @@ impl Plan {
 
     pub(super) fn has_writes(&self) -> bool {
         self.work.values().any(Work::has_writes)
+    }
+
+    /// The shards that it writes to.
+    pub(super) fn written(&self) -> impl Iterator<Item = ShardId> {
+        let writing = self.work.iter().filter(|(_, work)| work.has_writes());
+        writing.map(|(shard, _)| *shard)
     }
 
     fn size_bytes(&self) -> usize {

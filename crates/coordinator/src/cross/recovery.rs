@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use base::{Feature, ShardId};
 use commands::cross::Outcome;
+use commands::cross::commit::{RUN, Standing};
 use commands::cross::protocol::{self, AWAIT, COMMIT, FORGET, HOLDING, RELEASE, RESOLVE};
 use keyspace::TransactionId;
 
-use super::{ask, ask_all, request, send_all};
-use crate::host::join_all;
+use super::commit::{seal, with_ids};
+use super::{ask, ask_all, request, send, send_all};
+use crate::host::{InFlight, join, join_all};
 use crate::{Event, Freshness, Host, Replicas};
 
 /// Watches the shards that this node leads.
@@ -17,6 +19,8 @@ use crate::{Event, Freshness, Host, Replicas};
 pub struct Recovery {
     /// When each transaction on a shard is to be resolved, unless it has been renewed more often than this.
     due: BTreeMap<(ShardId, TransactionId), (Duration, u64)>,
+    /// When each decision after a vote is due to be dropped, in case its coordinator does not do that.
+    decided: BTreeMap<(ShardId, TransactionId), Duration>,
     /// When decisions are looked at next even if a participant has no known leader. Only a request finds one.
     next_probe: Duration,
 }
@@ -24,7 +28,10 @@ pub struct Recovery {
 /// The work that one look at the shards has found.
 #[derive(Default)]
 pub struct Sweep {
+    /// The transactions that a home decides, with the shards that hold them.
     overdue: BTreeMap<TransactionId, Vec<ShardId>>,
+    /// The other ones, each with a shard that holds it and all its participants, as far as that shard knows them.
+    voted: Vec<(TransactionId, ShardId, Vec<ShardId>)>,
     /// The decisions of each home, with their other participants.
     decided: Vec<(ShardId, Vec<Decided>)>,
 }
@@ -41,6 +48,9 @@ impl Recovery {
     /// How long a former leader remembers an overdue transaction, in case it leads again.
     const KEPT: Duration = Duration::from_secs(5);
 
+    /// How long a coordinator can ask for the outcome and the replies of a transaction, for example after a pause.
+    const DECISION_KEPT: Duration = Duration::from_secs(10);
+
     /// Returns what is to be done, if anything. `now` is monotonic. Sweeps may overlap.
     pub fn look(&mut self, replicas: &impl Replicas, now: Duration) -> Option<Sweep> {
         // Even the only shard can get a lock, from a node that does not know yet that the others are gone.
@@ -48,19 +58,32 @@ impl Recovery {
             return None;
         }
         let (mut sweep, before) = (Sweep::default(), std::mem::take(&mut self.due));
+        // The time of a decision runs while this node follows too.
+        let decided_before = std::mem::take(&mut self.decided);
         let probes = now >= self.next_probe;
         if probes {
             self.next_probe = now + Recovery::RETRY;
         }
         for shard in (0..replicas.shards()).map(ShardId) {
             let own = before.iter().filter(|((of, _), _)| *of == shard);
+            let view = replicas.read(shard, Freshness::Estimate);
+            let of_votes = view.iter().flat_map(|view| &view.locks.decisions);
+            for (id, _) in of_votes.filter(|(_, decision)| decision.skipped.is_some()) {
+                let due = decided_before.get(&(shard, *id)).copied();
+                self.decided
+                    .insert((shard, *id), due.unwrap_or(now + Recovery::DECISION_KEPT));
+            }
+            if view.is_none() {
+                self.decided
+                    .extend(decided_before.iter().filter(|((of, _), _)| *of == shard));
+            }
             if !replicas.leads(shard) {
                 // Otherwise a leadership that keeps changing hands would restart the timeouts for ever.
                 self.due
                     .extend(own.filter(|(_, (due, _))| now < *due + Recovery::KEPT));
                 continue;
             }
-            let Some(view) = replicas.read(shard, Freshness::Estimate) else {
+            let Some(view) = view else {
                 // A worker has the keyspace, so no coordinator can proceed. That time does not count.
                 let later = own
                     .map(|(key, (due, renewals))| (*key, (*due + Recovery::INTERVAL, *renewals)));
@@ -74,17 +97,23 @@ impl Recovery {
                     _ => timeout,
                 };
                 if now >= due {
-                    sweep.overdue.entry(holder.id).or_default().push(shard);
+                    match &holder.vote {
+                        Some(vote) => sweep.voted.push((holder.id, shard, vote.shards.clone())),
+                        None => sweep.overdue.entry(holder.id).or_default().push(shard),
+                    }
                     due = now + Recovery::RETRY;
                 }
                 self.due.insert((shard, holder.id), (due, holder.renewals));
             }
             let decisions = view.locks.decisions.iter();
-            let decisions = decisions.filter(|(_, decision)| {
-                decision
-                    .shards
-                    .iter()
-                    .all(|shard| probes || replicas.has_leader(*shard))
+            let decisions = decisions.filter(|(id, decision)| {
+                self.decided
+                    .get(&(shard, **id))
+                    .is_none_or(|due| *due <= now)
+                    && decision
+                        .shards
+                        .iter()
+                        .all(|shard| probes || replicas.has_leader(*shard))
             });
             let decisions: Vec<_> = decisions
                 .map(|(id, decision)| (*id, decision.shards.clone()))
@@ -93,19 +122,17 @@ impl Recovery {
                 sweep.decided.push((shard, decisions));
             }
         }
-        (!sweep.overdue.is_empty() || !sweep.decided.is_empty()).then_some(sweep)
+        (!sweep.overdue.is_empty() || !sweep.voted.is_empty() || !sweep.decided.is_empty())
+            .then_some(sweep)
     }
 }
 
 impl Sweep {
     /// After a failure, a later sweep tries again.
     pub async fn run(self, host: &impl Host) {
-        join_all(
-            self.overdue
-                .iter()
-                .map(|(id, shards)| resolve(host, *id, shards)),
-        )
-        .await;
+        let of_homes = (self.overdue.iter()).map(|(id, shards)| resolve(host, *id, shards));
+        let of_votes = (self.voted.iter()).map(|(id, shard, all)| settle(host, *id, *shard, all));
+        join(join_all(of_homes), join_all(of_votes)).await;
         // A participant was prepared before the decision, so if it does not hold the transaction now, it has committed.
         let participants = self
             .decided
@@ -132,6 +159,38 @@ impl Sweep {
             (!ids.is_empty()).then(|| (*home, request(&FORGET, &ids)))
         });
         send_all(host, forgets.collect()).await;
+    }
+}
+
+/// Seals a transaction at all its `participants`. One decision makes `shard` run it, and none at all releases it there.
+async fn settle(host: &impl Host, id: TransactionId, shard: ShardId, participants: &[ShardId]) {
+    host.note(Event::Recovered);
+    // It is only queued for locks, unless it has just got a vote. A seal ends it, or else the next sweep does.
+    if participants.is_empty() {
+        seal(host, shard, id).await;
+        return;
+    }
+    let mut seals: InFlight<_> = participants.iter().map(|it| seal(host, *it, id)).collect();
+    let mut is_aborted = true;
+    while !seals.is_empty() {
+        for standing in seals.next().await {
+            match standing {
+                Some(Standing::Decided(run)) => {
+                    // The coordinator may only be slow, and large replies are not kept for it.
+                    let awaited = request(&AWAIT, &protocol::await_argument(id, false));
+                    send(host, shard, awaited).await.ok();
+                    send(host, shard, request(&RUN, &run.encode(true, &[])))
+                        .await
+                        .ok();
+                    return;
+                }
+                Some(Standing::Sealed | Standing::Absent(_)) => {}
+                Some(Standing::Applied(_)) | None => is_aborted = false,
+            }
+        }
+    }
+    if is_aborted {
+        send(host, shard, with_ids(&RELEASE, [id])).await.ok();
     }
 }
 
@@ -246,6 +305,7 @@ mod tests {
         let decision = Decision {
             time: Timestamp::ZERO,
             shards: vec![ShardId(1)],
+            skipped: None,
         };
         node.0.locks.decisions.insert(id(0), decision);
         let (mut resolved, mut checked) = (Vec::new(), Vec::new());

@@ -4,12 +4,14 @@
 //! attempts needed, and then runs again. It never waits at one shard while it is queued at a higher one, so there is no deadlock.
 
 mod home;
+mod votes;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use base::{ShardId, SlotMap, Timestamp};
+use base::{Feature, ShardId, SlotMap, Timestamp};
 use commands::cross::protocol::{self, LOCK, PREPARE, Proposal, RELEASE, RENEW, Terms, VALIDATE};
-use commands::cross::{self, Outcome, Work};
+use commands::cross::{self, Halt, Outcome, Work};
 use commands::transaction::EXEC;
 use commands::{Reply, ScriptEvent};
 use keyspace::{Claim, Mode, TransactionId};
@@ -23,7 +25,7 @@ use crate::{Event, Host, libraries, refusals};
 /// After this many attempts, the client gets `TRYAGAIN`.
 const ATTEMPTS_MAX: u32 = 32;
 /// How long locks outlive a dead coordinator. The time doubles when it has ended an attempt of a live one.
-const TIMEOUT_MS: u64 = 1500;
+pub(super) const TIMEOUT_MS: u64 = 1500;
 const TIMEOUT_MS_MAX: u64 = 48_000;
 /// So many shards are asked for their locks at once.
 const WINDOW: usize = 32;
@@ -47,7 +49,7 @@ pub(super) async fn run<H: Host>(
         return match transaction.attempt(context).await {
             Ok(replies) if is_exec => Ok(Reply::Array(replies)),
             Ok(mut replies) => Ok(replies.swap_remove(0)),
-            Err(Failure::Conflict | Failure::Halted(_)) => continue,
+            Err(Failure::Conflict | Failure::Again | Failure::Halted(_)) => continue,
             Err(Failure::Watched) => Ok(Reply::NullArray),
             Err(Failure::Error(error)) if is_exec => Ok(refusals::exec_aborted(&error)),
             Err(Failure::Error(error)) => Ok(error),
@@ -80,6 +82,10 @@ struct Transaction<'t> {
     read_mode: Mode,
     /// The shards on which the current attempt may hold locks.
     holding: Vec<ShardId>,
+    /// A shard still writes format 2, so a home decides.
+    has_older_shard: bool,
+    /// The least time to wait for votes; it grows when a shard has been slower.
+    vote_timeout: Duration,
 }
 
 impl<'t> Transaction<'t> {
@@ -93,7 +99,14 @@ impl<'t> Transaction<'t> {
             has_expired: false,
             read_mode: Mode::Shared,
             holding: Vec::new(),
+            has_older_shard: false,
+            vote_timeout: Duration::ZERO,
         }
+    }
+
+    fn all_vote<H>(&self, context: &Context<'_, H>) -> bool {
+        let format = context.client().format;
+        !self.has_older_shard && format.is_some_and(|it| it.has(Feature::BatchCommit))
     }
 
     async fn attempt<H: Host>(
@@ -123,6 +136,10 @@ impl<'t> Transaction<'t> {
         )
         .await;
         match outcome {
+            Err(Failure::Halted(Halt::Again)) if self.all_vote(context) => {
+                self.has_older_shard = true;
+                Err(Failure::Again)
+            }
             Err(Failure::Halted(halt)) => {
                 // A participant may only know that the home has been emptied.
                 if !context.learn(&halt) {
@@ -157,6 +174,7 @@ impl<'t> Transaction<'t> {
         context: &mut Context<'_, H>,
         id: &mut TransactionId,
     ) -> Result<Vec<Reply<'static>>, Failure> {
+        votes::await_silent(context, self.claims.keys().copied()).await?;
         let locked_at = self.lock(context, *id).await?;
         // Slots may have moved while it waited, and none can while it holds whole shards.
         let has_all = |claim: &Claim| claim.covers(None, Mode::Shared);
@@ -176,9 +194,16 @@ impl<'t> Transaction<'t> {
         if locked_at.is_none() {
             id.home = plan.work.keys().next_back().copied().unwrap_or(id.home);
         }
+        if let Some(client) = context.host.traced_client().filter(|_| plan.has_writes()) {
+            let commands = self.calls.iter().map(|call| call.bytes);
+            context.host.trace_transaction(*id, client, commands);
+        }
         let voted = match only_reads {
             true if plan.is_valid() && self.watched.is_empty() => Ok(()),
             true => self.vote(context, &VALIDATE, *id, &mut plan).await,
+            false if plan.work.len() > 1 && self.all_vote(context) => {
+                self.commit_by_votes(context, *id, &mut plan).await
+            }
             false => self.commit_at_home(context, *id, &mut plan).await,
         };
         if let Err(Failure::Conflict) = voted {
@@ -214,7 +239,9 @@ impl<'t> Transaction<'t> {
             let end = shards.len().min(if next == 0 { 1 } else { next + WINDOW });
             self.holding = shards[..end].to_vec();
             let requests = shards[next..end].iter().map(|shard| {
-                let argument = protocol::lock_argument(id, self.timeout_ms, &self.claims[shard]);
+                let mut argument =
+                    protocol::lock_argument(id, self.timeout_ms, &self.claims[shard]);
+                argument.extend(self.all_vote(context).then_some(1));
                 (*shard, context.request(&LOCK, &argument))
             });
             let mut queued = None;
@@ -269,23 +296,22 @@ impl<'t> Transaction<'t> {
     ) -> Result<(Timestamp, Vec<Reply<'static>>), Failure> {
         match vote {
             Outcome::Yes(time, replies) => Ok((time, replies)),
-            Outcome::Conflict => Err(Failure::Conflict),
-            Outcome::Stale(epoch) => {
-                *context.epoch = epoch.max(*context.epoch);
-                Err(Failure::Conflict)
-            }
-            Outcome::Expired => {
-                self.has_expired = true;
-                Err(Failure::Conflict)
-            }
-            Outcome::Expiring => {
-                self.read_mode = Mode::Exclusive;
-                Err(Failure::Conflict)
-            }
-            Outcome::Watched => Err(Failure::Watched),
-            Outcome::Halted(halt) => Err(Failure::Halted(halt)),
-            refusal => Err(Failure::Error(refusal.reply())),
+            other => Err(self.failure(context, other)),
         }
+    }
+
+    /// Takes note of a vote that is no yes.
+    fn failure<H>(&mut self, context: &mut Context<'_, H>, vote: Outcome) -> Failure {
+        match vote {
+            Outcome::Conflict => {}
+            Outcome::Stale(epoch) => *context.epoch = epoch.max(*context.epoch),
+            Outcome::Expired => self.has_expired = true,
+            Outcome::Expiring => self.read_mode = Mode::Exclusive,
+            Outcome::Watched => return Failure::Watched,
+            Outcome::Halted(halt) => return Failure::Halted(halt),
+            refusal => return Failure::Error(refusal.reply()),
+        }
+        Failure::Conflict
     }
 
     fn proposal(

@@ -3,9 +3,12 @@
 //! The log alone does not show that: a command that meets a lock has no effect and is sent again, and the commands of a
 //! transaction across shards run only when it commits.
 
+use std::collections::BTreeSet;
+
 use base::{Db, ShardId, Timestamp};
 use commands::blocking::READY_IN_GROUP;
-use commands::cross::protocol::{self, COMMIT, DECIDE};
+use commands::cross::commit::{self, RUN, Run};
+use commands::cross::protocol::{self, DECIDE};
 use commands::cross::{self, Guard, Halt, Outcome};
 use commands::log::{BatchHeader, decode};
 use commands::transaction::{EXEC, ReadBudget, run_sliced};
@@ -20,7 +23,10 @@ use super::{Invariant, Violation, violated};
 use crate::op::Words;
 
 /// The commands of the protocol that run no command of a client.
-const INTERNAL: [&str; 8] = [
+const INTERNAL: [&str; 11] = [
+    "batch-stage",
+    "seal",
+    "done",
     "shard-limit",
     "guard",
     "lock",
@@ -95,6 +101,10 @@ pub(super) fn replay(
         all.keyspaces.push(keyspace);
     }
     all.executed.sort_by_key(|write| write.progress);
+    // The first participant that runs a transaction decides it.
+    let mut decided = BTreeSet::new();
+    (all.executed)
+        .retain(|it| it.words[0] != DECISION.as_bytes() || decided.insert(it.transaction));
     Ok(all)
 }
 
@@ -136,9 +146,17 @@ fn apply_batch(
             guard.note(command, &args, &halt);
             continue;
         }
-        let is_step = command.id == DECIDE.id || command.id == COMMIT.id;
+        let is_step = protocol::runs_work(command);
         let id = is_step.then(|| protocol::ids(args[1]).next()).flatten();
-        let staged = id.and_then(|id| Some(keyspace.locks.holder(id)?.staged.clone()));
+        let run = (command.id == RUN.id)
+            .then(|| Run::decode(&mut { args[1] }))
+            .flatten();
+        let staged = id
+            .and_then(|id| keyspace.locks.holder(id))
+            .map(|holder| match &run {
+                Some((run, _)) => commit::ops_of(holder, run).into(),
+                None => holder.staged.clone(),
+            });
         let (stamp, seed) = (keyspace.stamp(), header.seed_at(position));
         let (context, slice) = (WriteContext { db, stamp, seed }, header.slice_steps);
         let reply = if command.id == EXEC.id {
@@ -157,7 +175,13 @@ fn apply_batch(
                 }
                 _ => continue,
             },
-            Reply::Array(replies) if is_step => (staged.as_deref()?, replies),
+            // Without staged commands, they are the replies that it has kept.
+            Reply::Array(replies) if is_step && staged.is_some() => {
+                if let Some((run, _)) = run {
+                    note(db, &[DECISION.as_bytes()], Reply::Ok, id, run.time);
+                }
+                (staged.as_deref()?, replies)
+            }
             reply => {
                 let is_internal =
                     INTERNAL.contains(&command.spec.name) || command.id == READY_IN_GROUP.id;

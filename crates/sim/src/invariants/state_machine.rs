@@ -200,7 +200,7 @@ pub fn digest(keyspace: &ShardState) -> u64 {
     mix(u64::from(keyspace.is_full()));
     mix(keyspace.slots.map().epoch() ^ (keyspace.staging.bytes() as u64) << 32);
     let locks = &keyspace.locks;
-    mix(locks.epoch);
+    mix(locks.epoch ^ locks.generation() << 16);
     if let Some(limit) = locks.limit {
         mix(limit.number << 16 | u64::from(limit.shards));
     }
@@ -210,6 +210,11 @@ pub fn digest(keyspace: &ShardState) -> u64 {
         mix(holder.id.nonce ^ holder.since.millis());
         mix(fingerprint(&claim));
         mix(fingerprint(&holder.staged));
+        if let Some(vote) = &holder.vote {
+            mix(fingerprint(&vote.units)
+                ^ (vote.marks.len() as u64) << 1
+                ^ u64::from(vote.is_sealed));
+        }
     }
     for (id, decision) in &locks.decisions {
         mix(id.nonce ^ decision.time.millis());

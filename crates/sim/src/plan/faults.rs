@@ -5,7 +5,9 @@ use std::time::Duration;
 use base::Rng;
 
 use super::Plan;
-use crate::fault::{Death, DiskFate, Effect, Fault, Machines, ProtocolStep, StepCrash, Victim};
+use crate::fault::{
+    Death, DiskFate, Effect, Fault, Machines, ProtocolStep, SlowStep, StepCrash, Victim,
+};
 use crate::network::Machine;
 
 /// The kinds of faults that a run may mix.
@@ -124,6 +126,36 @@ pub(super) fn at_steps(plan: &Plan) -> Vec<(Duration, Fault)> {
             break;
         }
         faults.push((at, Fault::CrashAtStep(crash)));
+    }
+    faults
+}
+
+/// Votes and decisions that outlast the timeout of their locks, or of their records, in one run of two.
+pub(super) fn slow_steps(plan: &Plan) -> Vec<(Duration, Fault)> {
+    use ProtocolStep::{BatchStage, Prepare, Run};
+    let mut rng = Rng::of(plan.seed, 64);
+    let ((mut at, end), mut faults) = (plan.turmoil, Vec::new());
+    let pause = *rng.pick(&[None, Some(6_000)]);
+    while let Some(pause) = pause.filter(|_| at < end) {
+        at += rng.millis(0, pause);
+        let step = *rng.pick(&[BatchStage, Prepare, Prepare, Run, Run, Run]);
+        let is_answer_lost = step == Run && rng.per_mille(300);
+        let slow = SlowStep {
+            step,
+            shard: rng
+                .per_mille(if step == Run { 300 } else { 900 })
+                .then(|| rng.below(plan.shards.into()) as u32),
+            is_answer_lost,
+            delay: match is_answer_lost {
+                true => rng.millis(8_000, 12_000),
+                false => rng.millis(1_400, 2_400),
+            },
+            lasts: rng.millis(500, 5_000),
+        };
+        if at + slow.lasts + slow.delay <= end {
+            faults.push((at, Fault::SlowStep(slow)));
+            at += slow.lasts;
+        }
     }
     faults
 }

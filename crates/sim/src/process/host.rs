@@ -13,7 +13,7 @@ use base::{NodeId, ShardId, SlotMap, Timestamp};
 use commands::cross::{self, Halt};
 use coordinator::calls::{Endpoint, Link};
 use coordinator::read_index::ReadIndexes;
-use coordinator::{Host, Timers};
+use coordinator::{Batcher, Host, Timers};
 use keyspace::{Settings, TransactionId};
 use node::{KnownSettings, Leave};
 use shard::{Commands, Request, Response, Ticket};
@@ -47,6 +47,7 @@ pub(super) struct Port {
     pub(super) queues: Rc<RefCell<Queues>>,
     pub(super) reads: Rc<RefCell<ReadQueues>>,
     pub(super) read_indexes: Rc<ReadIndexes>,
+    batcher: Rc<Batcher>,
     pub(super) known: Arc<KnownSettings>,
     /// The ticket of its blocking command, if the process ends that by an event.
     pub(super) blocking: Option<u64>,
@@ -95,6 +96,7 @@ impl Port {
             queues: Rc::default(),
             reads: Rc::default(),
             read_indexes: Rc::default(),
+            batcher: Rc::default(),
             known: Arc::clone(known),
             blocking: None,
             work: None,
@@ -192,16 +194,30 @@ impl Host for Port {
         self.calls.broadcast(message)
     }
 
-    fn trace_transaction<'c>(&self, id: TransactionId, commands: impl Iterator<Item = &'c [u8]>) {
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
+    }
+
+    fn traced_client(&self) -> Option<usize> {
+        self.work
+    }
+
+    fn trace_transaction<'c>(
+        &self,
+        id: TransactionId,
+        client: usize,
+        commands: impl Iterator<Item = &'c [u8]>,
+    ) {
         let words = |mut bytes| {
             let mut args = Vec::new();
             cross::decode(&mut bytes, &mut args).expect("the coordinator has encoded it");
             args.into_iter().map(Vec::from).collect()
         };
-        let proposal = self
-            .work
-            .map(|work| (id, (work, commands.map(words).collect())));
-        self.queues.borrow_mut().proposals.extend(proposal);
+        let proposals = &mut self.queues.borrow_mut().proposals;
+        proposals
+            .entry(id)
+            .or_default()
+            .push((client, commands.map(words).collect()));
     }
 
     fn adopt_settings(&self, settings: Settings) {

@@ -2,7 +2,9 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 use base::{Db, ShardId, Timestamp};
@@ -11,9 +13,10 @@ use commands::watch::{KILLED, KILLED_TRANSACTION, Question};
 use coordinator::Recovery;
 use coordinator::libraries::Repair;
 use coordinator::read_index::ReadIndexes;
-use coordinator::{Freshness, Hold, Pool, Replicas};
+use coordinator::{Batcher, Freshness, Hold, Host, Pool, Replicas};
+use keyspace::TransactionId;
 use node::Leave;
-use shard::{Refusal, Response, Ticket};
+use shard::{Commands, Refusal, Request, Response, Ticket};
 
 use super::Process;
 use super::connection::{Connection, Task, poll};
@@ -43,6 +46,7 @@ pub struct FrontEnd {
     connections: BTreeMap<Caller, Connection>,
     pub(super) port: Port,
     pool: Pool,
+    batcher: Task<Infallible>,
     changes: Vec<Task<Reply<'static>>>,
     repair: Option<Task<()>>,
     next_repair: Duration,
@@ -52,6 +56,13 @@ pub struct FrontEnd {
     next_recovery: Duration,
     /// The steps of the commit protocol that are in flight, by ticket.
     pub(super) steps: BTreeMap<u64, (ProtocolStep, ShardId)>,
+    /// The requests and lost answers of a slow step, each with the time at which it goes on.
+    pub(super) slow_requests: Vec<(Duration, ShardId, Request)>,
+    pub(super) lost_answers: Vec<(Duration, Ticket)>,
+    /// For a planted bug: what follows the answer to a request, by its ticket.
+    pub(super) after_answer: BTreeMap<u64, Commands>,
+    /// For a planted bug: the generation of each shard's last vote for a transaction.
+    pub(super) generations: BTreeMap<(ShardId, TransactionId), u64>,
     /// For a planted bug: the times of the steps of speculation among them.
     pub(super) step_times: BTreeMap<u64, u64>,
     /// For a planted bug: the first answer to each request for a mark, and the requests in flight by ticket.
@@ -68,7 +79,9 @@ impl FrontEnd {
         if lone_follower_reads {
             port.read_indexes = Rc::new(ReadIndexes::for_at_least(1));
         }
+        let host = port.clone();
         FrontEnd {
+            batcher: Box::pin(async move { Batcher::run(&host).await }),
             connections: BTreeMap::new(),
             port,
             pool: Pool::default(),
@@ -80,6 +93,10 @@ impl FrontEnd {
             next_recovery: Duration::ZERO,
             steps: BTreeMap::new(),
             step_times: BTreeMap::new(),
+            slow_requests: Vec::new(),
+            lost_answers: Vec::new(),
+            after_answer: BTreeMap::new(),
+            generations: BTreeMap::new(),
             marks: BTreeMap::new(),
             marking: BTreeMap::new(),
             draws: Cell::new(0),
@@ -129,6 +146,8 @@ impl FrontEnd {
             .flat_map(|connection| [connection.held_until, connection.blocked_until])
             .chain([self.port.wire.lock().next_alarm])
             .flatten()
+            .chain(self.slow_requests.iter().map(|it| it.0))
+            .chain(self.lost_answers.iter().map(|it| it.0))
             .min()
     }
 }
@@ -297,14 +316,22 @@ impl Process {
             return false;
         }
         self.inform_reads(now);
+        let has_slow_requests = self.resume_slow_steps(now);
         self.front.tasks.retain_mut(|task| poll(task).is_pending());
         let has_resized = self.poll_resize_task(now);
         self.front.repair.take_if(|repair| poll(repair).is_ready());
         self.front
             .changes
             .retain_mut(|change| poll(change).is_pending());
+        // A batch may answer its members without a request, so the connections have a turn after each of the batcher's.
         let mut connections = std::mem::take(&mut self.front.connections);
-        connections.retain(|caller, connection| self.serve(*caller, connection, clock, scene));
+        loop {
+            let Poll::Pending = poll(&mut self.front.batcher);
+            connections.retain(|caller, connection| self.serve(*caller, connection, clock, scene));
+            if !self.front.port.batcher().has_work() {
+                break;
+            }
+        }
         self.front.connections = connections;
         let port = self.front.port.clone();
         let mut queues = port.queues.borrow_mut();
@@ -328,7 +355,7 @@ impl Process {
                 self.inputs(shard).requests.push(request);
             }
         }
-        self.carry_out_reads(now, scene) || has_requests || has_resized
+        self.carry_out_reads(now, scene) || has_requests || has_slow_requests || has_resized
     }
 
     /// Returns whether the connection stays open.

@@ -4,8 +4,10 @@
 use std::time::Duration;
 
 use base::{ShardId, varint};
+use commands::cross::Outcome;
+use commands::cross::commit::{Ballot, DONE, Run, Standing};
 use commands::cross::mark::MARK;
-use commands::cross::protocol::HOLDING;
+use commands::cross::protocol::{HOLDING, PREPARE, ids, ids_argument};
 use commands::{Handler, ReadContext, Reply, log};
 use coordinator::{Freshness, Replicas};
 use keyspace::ShardState;
@@ -82,14 +84,82 @@ impl Process {
             self.respond(forged(request.ticket, yes), scene);
             return false;
         }
-        if step == ProtocolStep::Prepare && scene.has(Planted::CommitBeforePrepared) {
-            let yes = Reply::Array(vec![Reply::Integer(0)]);
+        let is_vote = matches!(step, ProtocolStep::Prepare | ProtocolStep::BatchStage);
+        if is_vote && scene.has(Planted::CommitBeforePrepared) {
+            let yes = Ballot::default().outcome().reply();
             let ticket = std::mem::replace(&mut request.ticket, IGNORED);
             self.respond(forged(ticket, yes), scene);
             return true;
         }
+        if !self.plant_in_recovery(step, shard, request, scene) {
+            return false;
+        }
         self.front.steps.insert(request.ticket.0, (step, shard));
         self.reach_step(step, shard, false, scene);
+        let slow = scene.slow_step.filter(|(slow, until)| {
+            slow.step == step && slow.shard.is_none_or(|it| it == shard.0) && scene.now() < *until
+        });
+        let Some((slow, _)) = slow else {
+            return true;
+        };
+        let at = clock.monotonic(scene.now()) + slow.delay;
+        if slow.is_answer_lost {
+            let ticket = std::mem::replace(&mut request.ticket, IGNORED);
+            self.front.lost_answers.push((at, ticket));
+        } else {
+            let (ticket, commands) = (request.ticket, std::mem::take(&mut request.commands));
+            self.front
+                .slow_requests
+                .push((at, shard, Request { ticket, commands }));
+        }
+        slow.is_answer_lost
+    }
+
+    /// Passes on what a slow step has held back until now. Returns whether shards have new requests.
+    pub(super) fn resume_slow_steps(&mut self, now: Duration) -> bool {
+        for (_, ticket) in self.front.lost_answers.extract_if(.., |it| it.0 <= now) {
+            let lost = Response {
+                outcome: Err(Refusal::Uncertain),
+                ..forged(ticket, Reply::Null)
+            };
+            (self.front.port.queues.borrow_mut().responses).insert(ticket.0, lost);
+        }
+        let due = Vec::from_iter(self.front.slow_requests.extract_if(.., |it| it.0 <= now));
+        let has_requests = !due.is_empty();
+        (due.into_iter()).for_each(|(_, shard, request)| self.inputs(shard).requests.push(request));
+        has_requests
+    }
+
+    /// The broken rules of recovery that show in a request. Returns whether it is to go to its shard.
+    fn plant_in_recovery(
+        &mut self,
+        step: ProtocolStep,
+        shard: ShardId,
+        request: &mut Request,
+        scene: &mut Scene,
+    ) -> bool {
+        let (command, db, args) = request.commands.call();
+        if step == ProtocolStep::Run
+            && let Some((run, _)) = Run::decode(&mut { args[1] })
+        {
+            if scene.has(Planted::SealIgnored) {
+                request.commands =
+                    Commands::at_once(command, db, &[args[0], &run.encode(true, &[])]);
+            } else if scene.has(Planted::DoneBeforeAllRan) {
+                let done = Commands::at_once(&DONE, db, &[b"done", &ids_argument([run.id])]);
+                self.front.after_answer.insert(request.ticket.0, done);
+            }
+        } else if step == ProtocolStep::Seal && scene.has(Planted::LateVoteAccepted) {
+            let id = ids(args[1]).next().expect("a seal names its transaction");
+            let locks = self.keyspace(shard).map(|state| &state.locks);
+            if locks.is_some_and(|it| it.holder(id).is_none() && !it.decisions.contains_key(&id)) {
+                self.respond(
+                    forged(request.ticket, Standing::Absent(None).reply()),
+                    scene,
+                );
+                return false;
+            }
+        }
         true
     }
 
@@ -122,6 +192,29 @@ impl Process {
             varint::take(&mut rest).expect("progress begins with its time");
             varint::put(&mut forged, time);
             *head = [&forged, rest].concat().into();
+        }
+        if let Some(commands) = self.front.after_answer.remove(&response.ticket.0) {
+            self.inputs(shard).requests.push(Request {
+                ticket: IGNORED,
+                commands,
+            });
+        }
+        if scene.has(Planted::RetriedAfterForgotten)
+            && let Ok([reply]) = response.outcome.as_deref_mut()
+        {
+            let generations = &mut self.front.generations;
+            if let (ProtocolStep::Seal, Some(Standing::Absent(Some(_)))) =
+                (step, Standing::of(reply.clone()))
+            {
+                let id = ids(response.commands.call().2[1]).next();
+                let voted = id.and_then(|id| generations.get(&(shard, id)));
+                *reply = Standing::Absent(voted.copied()).reply();
+            } else if let (ProtocolStep::Prepare, Ok(ballot)) =
+                (step, Ballot::of(Outcome::of(&PREPARE, reply.clone())))
+            {
+                let id = ids(response.commands.call().2[1]).next();
+                generations.extend(id.map(|id| ((shard, id), ballot.generation)));
+            }
         }
         if step == ProtocolStep::Holding && scene.has(Planted::DecisionDroppedEarly) {
             response.outcome = Ok(vec![Reply::Bulk(Vec::new().into())]);

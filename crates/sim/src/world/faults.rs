@@ -50,6 +50,9 @@ impl World {
                 self.scene.crashes.insert(machine, crash);
             }
             Fault::CrashAtStep(crash) => self.scene.step_crashes.push(crash),
+            Fault::SlowStep(slow) => {
+                self.scene.slow_step = Some((slow, self.scene.now() + slow.lasts))
+            }
             Fault::Pause {
                 machine,
                 lasts,

@@ -10,7 +10,7 @@ use keyspace::{Expiry, Holder, Settings, ShardState};
 use shard::{Commands, Response, Ticket};
 
 use super::*;
-use crate::Timers;
+use crate::{Batcher, Timers};
 
 const SHARDS: u32 = 40;
 const OTHER: TransactionId = TransactionId {
@@ -61,6 +61,7 @@ impl Cluster {
             claim,
             staged: b"staged"[..].into(),
             reserved_bytes: 0,
+            vote: None,
         });
     }
 
@@ -140,6 +141,10 @@ impl Host for Cluster {
 
     async fn broadcast(&self, _: &[u8]) -> Vec<Vec<u8>> {
         unreachable!("a cut sends no message")
+    }
+
+    fn batcher(&self) -> &Batcher {
+        unreachable!("a cut joins no batch")
     }
 
     fn adopt_settings(&self, _: Settings) {}

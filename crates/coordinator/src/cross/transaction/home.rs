@@ -1,4 +1,4 @@
-//! The commit in which one participant, the home, decides.
+//! The commit in which one participant, the home, decides: in format 2, and for a transaction of a single shard.
 
 use base::{ShardId, Timestamp};
 use commands::cross::Outcome;
@@ -18,10 +18,6 @@ impl Transaction<'_> {
         id: TransactionId,
         plan: &mut Plan,
     ) -> Result<(), Failure> {
-        if plan.has_writes() {
-            let commands = self.calls.iter().map(|call| call.bytes);
-            context.host.trace_transaction(id, commands);
-        }
         self.vote(context, &PREPARE, id, plan).await?;
         let others: Vec<ShardId> = plan
             .work
@@ -46,12 +42,7 @@ impl Transaction<'_> {
             }
         };
         self.holding.clear();
-        context.written.extend(
-            plan.work
-                .iter()
-                .filter(|(_, work)| work.has_writes())
-                .map(|(shard, _)| *shard),
-        );
+        context.written.extend(plan.written());
         let commit = |shard: &ShardId| {
             let mut commit = request(&COMMIT, &protocol::commit_argument(id, time));
             commit.set_caller(&context.client().caller);

@@ -11,8 +11,8 @@ use super::super::replay::{DECISION, Executed};
 use crate::op::Words;
 use crate::table::{Record, Request};
 
-/// For each transaction that was proposed with writes: its session, and the commands that the client had sent.
-pub type Proposals = BTreeMap<TransactionId, (usize, Vec<Words>)>;
+/// For each transaction that was proposed with writes: its sessions in order, each with the commands that its client had sent.
+pub type Proposals = BTreeMap<TransactionId, Vec<(usize, Vec<Words>)>>;
 
 /// A request takes effect.
 pub(super) struct Step {
@@ -46,16 +46,25 @@ pub(super) fn steps(
     for write in executed {
         let mut words = write.words.clone();
         let name = String::from_utf8_lossy(&write.words[0]);
-        let (session, requests) = match (&name[..], write.transaction) {
-            (DECISION, Some(id)) => match proposals.get(&id) {
-                Some((number, commands)) => proposed(records, *number, commands)?,
-                None => continue,
-            },
-            (_, Some(_)) | ("script" | "function", _) => continue,
-            ("exec", _) if write.reply == Reply::NullArray => continue,
+        let step = |session, request| Step {
+            session,
+            request,
+            progress: write.progress,
+            time: write.time,
+            take: (name == "take").then(|| write.words.clone()),
+        };
+        match (&name[..], write.transaction) {
+            (DECISION, Some(id)) => {
+                for (number, commands) in proposals.get(&id).into_iter().flatten() {
+                    let (session, requests) = proposed(records, *number, commands, &steps)?;
+                    steps.extend(requests.map(|request| step(session, request)));
+                }
+            }
+            (_, Some(_)) | ("script" | "function", _) => {}
+            ("exec", _) if write.reply == Reply::NullArray => {}
             // The probe of a client that waits for several shards.
-            ("take", _) if words[1] == b"ready" => continue,
-            _ if by_name(&words[0]).is_none() && !matches!(&name[..], "exec" | "take") => continue,
+            ("take", _) if words[1] == b"ready" => {}
+            _ if by_name(&words[0]).is_none() && !matches!(&name[..], "exec" | "take") => {}
             _ => {
                 if name == "exec" {
                     words.remove(1);
@@ -68,30 +77,26 @@ pub(super) fn steps(
                 let mut begun = all.filter(|(at, _)| records[*at].moments[0].0 <= write.progress);
                 let unknown = || format!("nobody sent {}", shown(&write.words));
                 let (session, request) = *begun.next_back().ok_or_else(unknown)?;
-                (session, request..request + 1)
+                steps.push(step(session, request));
             }
-        };
-        steps.extend(requests.map(|request| Step {
-            session,
-            request,
-            progress: write.progress,
-            time: write.time,
-            take: (name == "take").then(|| write.words.clone()),
-        }));
+        }
     }
     Ok(steps)
 }
 
-/// The requests of a transaction: a MULTI, or a part of a pipeline.
+/// The requests of a transaction: a MULTI, or a part of a pipeline. Of equal ones, those count that follow the `earlier` steps.
 fn proposed(
     records: &[&Record],
     number: usize,
     commands: &[Words],
+    earlier: &[Step],
 ) -> Result<(usize, std::ops::Range<usize>), String> {
     let session = records.iter().position(|record| record.number == number);
     let session = session.expect("all sessions have ended");
     let requests = &records[session].session.requests;
-    for first in 0..requests.len() {
+    let last = earlier.iter().rfind(|step| step.session == session);
+    let next = last.map_or(0, |step| step.request + 1);
+    for first in (next..requests.len()).chain(0..next) {
         let mut sent = Vec::new();
         for (last, request) in requests.iter().enumerate().skip(first) {
             sent.extend(request.commands());

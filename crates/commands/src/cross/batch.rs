@@ -1,0 +1,430 @@
+//! The requests of many clients as one transaction (format 3). See ADR 39.
+//!
+//! A batch consists of numbered *units*, each of which is atomic: a command, or a MULTI. A shard gets its parts of the units, and
+//! refuses those that cannot run now. It never waits. The coordinator skips the refused units everywhere.
+//!
+//! [`STAGE`] is a vote of [`commit`](super::commit). [`READ`] serves a batch without writes, and needs no log entry.
+
+mod read;
+
+use base::{Db, ShardId, Timestamp, varint};
+use keyspace::{
+    Claim, Holder, KeyMark, Kind, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Version,
+    Vote,
+};
+
+pub use read::{READ, Reading, Token};
+
+use super::commit::Ballot;
+use super::protocol::{self, MALFORMED, number, time};
+use super::{Halt, Outcome, decode, keys_of, runs_script, spans_keyspace};
+use crate::spec::{Flags, Growth, Returns};
+use crate::split::Split;
+use crate::table::internal;
+use crate::{Command, Handler, Reach, eviction, growth, log, returned, transaction, transient};
+
+/// A key that expires within this time gets an exclusive lock even for a read; see [`Terms::expires_at`](protocol::Terms).
+const EXPIRY_MARGIN_MS: u64 = 1000;
+/// The limit of the replies to a batch: on all its shards, and on one of them.
+const REPLY_BYTES: usize = 256 << 20;
+const SHARD_REPLY_BYTES: usize = 32 << 20;
+
+/// Takes [`Units::stage_argument`] and returns a [`Ballot`].
+pub static STAGE: Command = {
+    let handler =
+        Handler::Write(|state, args, _| stage(state, args[1]).map_or(MALFORMED, Outcome::reply));
+    let mut command = internal(624, "batch-stage", 2, handler).costing(protocol::decoding);
+    command.spec.growth = Growth::Of(|args, _| growth_of(args[1]));
+    command
+};
+
+pub(super) const COMMANDS: [&Command; 2] = [&STAGE, &READ];
+
+/// Whether a command can be part of a unit: it uses only the keys that it names, and what it adds does not depend on other keys.
+#[inline]
+pub fn admits(command: &Command) -> bool {
+    let spec = &command.spec;
+    matches!(
+        spec.growth,
+        Growth::Arguments | Growth::Delete | Growth::Extend(_)
+    ) && matches!(spec.split, Split::Never | Split::ByKey(_))
+        && !spec.keys.is_empty()
+        && spec.subcommands.is_empty()
+        && !runs_script(spec)
+        && !spans_keyspace(spec)
+        && command.id != transaction::WATCH.id
+}
+
+/// Why a shard has refused a unit. Of several, the last one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    /// A key has changed since the [`Token`]. The replies are those of a later moment.
+    Changed,
+    /// A key is locked, or the batch is full. A later batch may take the unit.
+    Conflict,
+    /// The unit needs the checks or the waits of a request of its own.
+    Alone,
+    /// So do the units behind it, most likely: they are large, or memory is short.
+    Unbatched,
+    /// A watched key has changed.
+    Watched,
+}
+
+impl Verdict {
+    const ALL: [Verdict; 5] = [
+        Verdict::Changed,
+        Verdict::Conflict,
+        Verdict::Alone,
+        Verdict::Unbatched,
+        Verdict::Watched,
+    ];
+
+    /// Appends the number of each unit and of its verdict.
+    pub(super) fn encode_all(verdicts: &[(u32, Verdict)], out: &mut Vec<u8>) {
+        for (unit, verdict) in verdicts {
+            varint::put(out, (*unit).into());
+            out.push(*verdict as u8);
+        }
+    }
+
+    /// Reads to the end.
+    pub(super) fn decode_all(bytes: &mut &[u8]) -> Option<Vec<(u32, Verdict)>> {
+        let mut verdicts = Vec::new();
+        while !bytes.is_empty() {
+            let unit = number(bytes)?.try_into().ok()?;
+            let verdict = Verdict::ALL.get(usize::from(*bytes.split_off_first()?))?;
+            verdicts.push((unit, *verdict));
+        }
+        Some(verdicts)
+    }
+}
+
+/// The parts of a batch's units for one shard, in the order of the units.
+#[derive(Default)]
+pub struct Units {
+    /// For each command and each watched key a varint: twice the distance from the unit before, plus 1 for a watched key.
+    table: Vec<u8>,
+    /// The commands, in their log encoding.
+    ops: Vec<u8>,
+    /// As for [`transaction::EXEC`].
+    watched: Vec<u8>,
+    last: u32,
+    growth_bytes: usize,
+}
+
+impl Units {
+    fn begin(&mut self, unit: u32, is_watched: bool) {
+        let distance = unit - std::mem::replace(&mut self.last, unit);
+        varint::put(
+            &mut self.table,
+            u64::from(distance) << 1 | u64::from(is_watched),
+        );
+    }
+
+    /// Adds a command that the batch [admits].
+    #[inline]
+    pub fn push(&mut self, unit: u32, command: &Command, db: Db, args: &[&[u8]]) {
+        self.begin(unit, false);
+        log::encode(&mut self.ops, command.id, db, &args[1..]);
+        self.growth_bytes += growth::of_arguments(command, args);
+    }
+
+    /// Makes a unit depend on a watched key. These go before its commands.
+    pub fn watch(&mut self, unit: u32, db: Db, version: Version, key: &[u8]) {
+        self.begin(unit, true);
+        transaction::put_watched(&mut self.watched, db, version, key);
+    }
+
+    /// What the arguments are expected to add; the id; the timeout; `until`; the number of participants and these; the table and
+    /// the watched keys, each behind its length; then the commands. `until` is the latest time that the coordinator has seen.
+    pub fn stage_argument(
+        &self,
+        id: TransactionId,
+        (timeout_ms, until): (u64, Timestamp),
+        shards: &[ShardId],
+    ) -> Vec<u8> {
+        let mut out = Vec::with_capacity(64 + self.table.len() + self.ops.len());
+        varint::put(&mut out, self.growth_bytes as u64);
+        id.encode(&mut out);
+        let head = [timeout_ms, until.millis(), shards.len() as u64];
+        for number in head.into_iter().chain(shards.iter().map(|it| it.0.into())) {
+            varint::put(&mut out, number);
+        }
+        varint::put_bytes(&mut out, &self.table);
+        varint::put_bytes(&mut out, &self.watched);
+        out.extend_from_slice(&self.ops);
+        out
+    }
+}
+
+/// The number of each unit in a [`Units::table`], and whether it is that of a watched key.
+fn entries(mut table: &[u8]) -> impl Iterator<Item = (u32, bool)> {
+    let mut unit = 0_u32;
+    std::iter::from_fn(move || {
+        let entry = number(&mut table)?;
+        unit = unit.checked_add((entry >> 1).try_into().ok()?)?;
+        Some((unit, entry & 1 != 0))
+    })
+}
+
+/// The growth that the argument of [`STAGE`] declares.
+pub(super) fn growth_of(mut argument: &[u8]) -> usize {
+    number(&mut argument).map_or(0, |bytes| bytes.min(RESERVED_BYTES_MAX) as usize)
+}
+
+/// The staged commands of the units that pass `keeps`. `units` has the number of each command's unit and its length.
+pub(super) fn retained(
+    mut staged: &[u8],
+    mut units: &[u8],
+    keeps: impl Fn(u32) -> bool,
+) -> Vec<u8> {
+    let mut out = Vec::with_capacity(staged.len());
+    while let (Some(unit), Some(len)) = (number(&mut units), number(&mut units))
+        && let Some(op) = staged.split_off(..len as usize)
+    {
+        if keeps(unit as u32) {
+            out.extend_from_slice(op);
+        }
+    }
+    out
+}
+
+/// The sizes of what a [`Staging`] has accepted.
+#[derive(Clone, Copy, Default)]
+struct Totals {
+    ops: usize,
+    units: usize,
+    marks: usize,
+    growth_bytes: usize,
+    reply_bytes: usize,
+}
+
+/// The units that a shard accepts.
+struct Staging<'s> {
+    state: &'s ShardState,
+    ops: Vec<u8>,
+    units: Vec<u8>,
+    marks: Vec<KeyMark>,
+    growth_bytes: usize,
+    reply_bytes: usize,
+    reply_limit: usize,
+    /// Before the current unit.
+    before: Totals,
+    horizon: Timestamp,
+    expires_at: Option<Timestamp>,
+    is_misrouted: bool,
+}
+
+impl Staging<'_> {
+    fn begin_unit(&mut self) {
+        self.before = Totals {
+            ops: self.ops.len(),
+            units: self.units.len(),
+            marks: self.marks.len(),
+            growth_bytes: self.growth_bytes,
+            reply_bytes: self.reply_bytes,
+        };
+    }
+
+    fn drop_unit(&mut self) {
+        self.ops.truncate(self.before.ops);
+        self.units.truncate(self.before.units);
+        self.marks.truncate(self.before.marks);
+        (self.growth_bytes, self.reply_bytes) = (self.before.growth_bytes, self.before.reply_bytes);
+    }
+
+    #[inline]
+    fn mark(&mut self, key: &[u8], mode: Mode) -> Result<KeyMark, Verdict> {
+        let (state, mark) = (self.state, self.state.locks.mark(key, mode));
+        self.is_misrouted |= state.slots.checks_owners() && !state.slots.is_for(key);
+        self.marks.push(mark);
+        match state.locks.may_mark(key, mark) {
+            true => Ok(mark),
+            false => Err(Verdict::Conflict),
+        }
+    }
+
+    /// Whether the key expires soon. Otherwise the transaction must run before it does.
+    fn expires_soon(&mut self, db: Db, key: &[u8]) -> bool {
+        let may_expire = !self.state.is_settled(db, Timestamp::from_millis(u64::MAX));
+        match may_expire
+            .then(|| self.state.first_expiry(db, key))
+            .flatten()
+        {
+            Some(at) if at <= self.horizon => return true,
+            Some(at) => self.expires_at = Some(self.expires_at.map_or(at, |it| it.min(at))),
+            None => {}
+        }
+        false
+    }
+
+    fn watch(&mut self, (db, version, key): (Db, Version, &[u8])) -> Result<(), Verdict> {
+        let mark = self.mark(key, Mode::Shared)?;
+        if !self.state.is_watched_at(db, key, version) {
+            return Err(Verdict::Watched);
+        }
+        // Whether an earlier unit changes it is not known yet.
+        if (self.marks[..self.before.marks].iter()).any(|earlier| earlier.conflicts(mark)) {
+            return Err(Verdict::Conflict);
+        }
+        match self.expires_soon(db, key) {
+            true => Err(Verdict::Alone),
+            false => Ok(()),
+        }
+    }
+
+    #[inline]
+    fn add(&mut self, command: &'static Command, db: Db, args: &[&[u8]]) -> Result<(), Verdict> {
+        let (spec, is_write) = (&command.spec, command.handler.is_write());
+        if !admits(command) {
+            return Err(Verdict::Alone);
+        }
+        for key in spec.key_positions(args).map(|at| args[at]) {
+            let mode = match is_write || self.expires_soon(db, key) {
+                true => Mode::Exclusive,
+                false => Mode::Shared,
+            };
+            self.mark(key, mode)?;
+        }
+        let extension = growth::predict(self.state, command, db, args);
+        if extension > SHARD_REPLY_BYTES {
+            return Err(Verdict::Alone);
+        }
+        self.growth_bytes += extension + growth::of_arguments(command, args);
+        if returned::may_hold_data(command, args) {
+            self.reply_bytes =
+                (self.reply_bytes).saturating_add(self.reply_size(command, db, args));
+        }
+        match self.reply_bytes {
+            all if all <= self.reply_limit => Ok(()),
+            all if all - self.before.reply_bytes > self.reply_limit / 16 => Err(Verdict::Unbatched),
+            _ => Err(Verdict::Conflict),
+        }
+    }
+
+    /// For a write that could return the same data again and again, an upper bound; otherwise a guess.
+    fn reply_size(&self, command: &'static Command, db: Db, args: &[&[u8]]) -> usize {
+        let spec = &command.spec;
+        if matches!(spec.reach, Reach::Sample) && args.len() > 2 {
+            return usize::MAX;
+        }
+        let is_pop = matches!(spec.returns, Returns::Popped | Returns::Counted);
+        let is_read = !command.handler.is_write();
+        let elements = match is_pop || is_read && spec.flags.contains(Flags::FAST) {
+            true => returned::pop_count(command, args).max(args.len()),
+            false => usize::MAX,
+        };
+        let stored = keys_of(spec, db, args).filter_map(|(db, key)| self.state.entry(db, key));
+        let stored = stored.map(|entry| {
+            // Each argument may name the same field.
+            let times = match elements == usize::MAX && !is_read && entry.kind() != Kind::String {
+                true => args.len(),
+                false => 1,
+            };
+            returned::of_elements(self.state, entry, elements).saturating_mul(times)
+        });
+        let added = match is_pop || is_read {
+            true => 0,
+            false => self.growth_bytes,
+        };
+        stored.fold(added + transient::ELEMENT_BYTES, usize::saturating_add)
+    }
+}
+
+fn stage(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
+    let bytes = &mut bytes;
+    number(bytes)?;
+    let (id, timeout_ms, until) = (TransactionId::decode(bytes)?, number(bytes)?, time(bytes)?);
+    let shards = (0..number(bytes)?).map(|_| number(bytes)?.try_into().ok().map(ShardId));
+    let shards: Vec<ShardId> = shards.collect::<Option<_>>()?;
+    let table = varint::take_bytes(bytes).ok()?;
+    let mut watched = transaction::watched(varint::take_bytes(bytes).ok()?);
+    if shards.is_empty() || state.locks.holder(id).is_some() {
+        return None;
+    }
+    if let Err(outcome) = protocol::may_join(state, id, &shards) {
+        return Some(outcome);
+    }
+    let since = state.stamp();
+    let mut staging = Staging {
+        state,
+        ops: Vec::with_capacity(bytes.len()),
+        units: Vec::with_capacity(3 * table.len()),
+        marks: Vec::with_capacity(table.len()),
+        growth_bytes: 0,
+        reply_bytes: 0,
+        reply_limit: SHARD_REPLY_BYTES.min(REPLY_BYTES / shards.len()),
+        before: Totals::default(),
+        horizon: Timestamp::from_millis(since.max(until).millis().saturating_add(EXPIRY_MARGIN_MS)),
+        expires_at: None,
+        is_misrouted: false,
+    };
+    let (mut refused, mut args, mut current) = (Vec::new(), Vec::new(), None);
+    for (unit, is_watched) in entries(table) {
+        if current.replace(unit) != Some(unit) {
+            staging.begin_unit();
+        }
+        let is_refused = refused.last().is_some_and(|(last, _)| *last == unit);
+        let checked = if is_watched {
+            let watched = watched.next()?;
+            (!is_refused).then(|| staging.watch(watched))
+        } else {
+            let start = *bytes;
+            let (command, db) = decode(bytes, &mut args)?;
+            (!is_refused).then(|| {
+                let op = &start[..start.len() - bytes.len()];
+                staging.ops.extend_from_slice(op);
+                varint::put(&mut staging.units, unit.into());
+                varint::put(&mut staging.units, op.len() as u64);
+                staging.add(command, db, &args)
+            })
+        };
+        if let Some(Err(verdict)) = checked {
+            staging.drop_unit();
+            refused.push((unit, verdict));
+        }
+    }
+    let Staging {
+        ops,
+        units,
+        marks,
+        growth_bytes,
+        expires_at,
+        is_misrouted,
+        ..
+    } = staging;
+    if is_misrouted {
+        return Some(Outcome::Halted(Halt::Moved(state.slots.map().clone())));
+    }
+    // The prediction leaves out the rounding of allocations. Each command must be refused or not as it would be by itself.
+    if growth_bytes > 0
+        && (state.is_full()
+            || state.is_full_after(2 * growth_bytes)
+            || growth_bytes >= state.memory_headroom())
+    {
+        return Some(Outcome::Refused(eviction::OOM));
+    }
+    let vote = Vote {
+        shards,
+        is_sealed: false,
+        units,
+        marks,
+    };
+    state.lock(Holder {
+        id,
+        since,
+        timeout_ms,
+        renewals: 0,
+        claim: Claim::default(),
+        staged: ops.into(),
+        reserved_bytes: growth_bytes,
+        vote: Some(vote),
+    });
+    let ballot = Ballot {
+        time: since,
+        expires_at,
+        generation: state.locks.generation(),
+        refused,
+    };
+    Some(ballot.outcome())
+}

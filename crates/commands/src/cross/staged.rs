@@ -1,0 +1,114 @@
+//! Runs the commands of a transaction that has committed. No limit may refuse one of its writes.
+
+use std::ops::Range;
+
+use base::{Db, Feature, Timestamp};
+use keyspace::{Budget, Keyspace, Located, ShardState, Sought, TransactionId};
+
+use super::{ops, work};
+use crate::table::run_within;
+use crate::transaction::{Collected, NOT_RUN, ReadBudget};
+use crate::{Applied, Command, Reply, transient};
+
+/// What becomes of the reads among the commands.
+pub(super) enum Reads {
+    /// Nobody awaits their replies, so each gets this one.
+    Skipped(Reply<'static>),
+    /// The vote has admitted their replies, by an estimate or a rehearsal.
+    Admitted,
+    /// The vote had only a guess. They are limited like the reads between the writes of a pipeline on one shard.
+    Budgeted,
+}
+
+/// Decodes commands several at a time, so that their keys are prefetched together.
+pub(super) struct Window<'o> {
+    rest: &'o [u8],
+    calls: Vec<(&'static Command, Db, Range<usize>)>,
+    args: Vec<&'o [u8]>,
+    located: [Located<'o>; Keyspace::PREFETCHED],
+}
+
+impl<'o> Window<'o> {
+    pub(super) fn new(ops: &'o [u8]) -> Window<'o> {
+        Window {
+            rest: ops,
+            calls: Vec::with_capacity(Keyspace::PREFETCHED),
+            args: Vec::with_capacity(4 * Keyspace::PREFETCHED),
+            located: [Located::NONE; Keyspace::PREFETCHED],
+        }
+    }
+
+    /// Moves on to the next commands; false if there are none.
+    pub(super) fn advance(&mut self, keyspace: &Keyspace) -> bool {
+        self.calls.clear();
+        self.args.clear();
+        while self.calls.len() < Keyspace::PREFETCHED {
+            let start = self.args.len();
+            let Some((command, db)) = ops::decode_appending(&mut self.rest, &mut self.args) else {
+                self.rest = &[];
+                break;
+            };
+            self.calls.push((command, db, start..self.args.len()));
+        }
+        keyspace.prefetch(&mut self.located[..self.calls.len()], |at| {
+            let (_, db, args) = &self.calls[at];
+            Sought::of_call(*db, &self.args[args.clone()])
+        });
+        !self.calls.is_empty()
+    }
+
+    pub(super) fn for_each(&self, mut visit: impl FnMut(&'static Command, Db, &[&'o [u8]])) {
+        for ((command, db, args), located) in self.calls.iter().zip(&self.located) {
+            let _reuse = located.reuse();
+            visit(command, *db, &self.args[args.clone()]);
+        }
+    }
+}
+
+/// Runs them at the transaction's time.
+pub(super) fn run(
+    state: &mut ShardState,
+    ops: &[u8],
+    (id, time): (TransactionId, Timestamp),
+    reads: &Reads,
+    reply: impl FnOnce(Vec<Reply<'static>>) -> Reply<'static>,
+) -> Applied {
+    let (mut all, mut window) = (Collected::new(state.format()), Window::new(ops));
+    let (budget, has_budgets) = (*state.budget(), state.format().has(Feature::ResultBudgets));
+    let mut read_budget = ReadBudget::default();
+    let mut run_one = |state: &mut ShardState, command: &'static Command, db, args: &[&[u8]]| {
+        let is_write = command.handler.is_write();
+        match reads {
+            _ if is_write => {}
+            Reads::Skipped(reply) => return all.push(reply.clone().into()),
+            Reads::Budgeted if read_budget.is_spent(state) => return all.push(NOT_RUN.into()),
+            Reads::Budgeted | Reads::Admitted => {}
+        }
+        if has_budgets {
+            state.set_budget(match is_write {
+                true => transient::at_commit(command, budget).unwrap_or(Budget::UNLIMITED),
+                false => budget,
+            });
+        }
+        let context = work::context(db, time, id.nonce, all.len());
+        let run =
+            |state: &mut ShardState| run_within(state, command, args, context, transient::limit);
+        let mut applied = run(state);
+        if !is_write {
+            if transient::is_refusal(&applied.reply) && work::writes_after(ops, all.len()) {
+                applied = transient::within(state, transient::admitted_limit(state), run);
+            }
+            read_budget.spend(&applied.reply);
+        }
+        all.push(applied);
+    };
+    state.at_time(time, |state| {
+        while window.advance(state) {
+            window.for_each(|command, db, args| run_one(state, command, db, args));
+        }
+    });
+    if has_budgets {
+        state.set_budget(budget);
+    }
+    all.finish(reply)
+}

@@ -1,0 +1,162 @@
+//! Runs the cross-shard requests of one thread's connections together (format 3). See ADR 39.
+//!
+//! Connections add their commands to a `draft` as its `member`s. One batch of `writes` at a time collects its votes, and one of
+//! `reads` is in flight. The next batch takes all that has arrived meanwhile, so no timer delays a request.
+
+mod draft;
+pub(super) mod member;
+mod reads;
+mod writes;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use base::{ShardId, Timestamp};
+use commands::cross::batch::Token;
+use commands::cross::commit::DONE;
+use keyspace::TransactionId;
+use shard::{Commands, HangUp};
+
+use self::draft::Draft;
+use super::commit::with_ids;
+use super::send_all;
+use super::silence::Silence;
+use crate::Host;
+use crate::host::InFlight;
+
+/// A shard learns of finished transactions with the next one, or after this time.
+const DONE_DELAY: Duration = Duration::from_millis(100);
+
+/// See the module. [`Batcher::run`] must be polled for as long as the thread has connections.
+#[derive(Default)]
+pub struct Batcher {
+    pub(super) writes: Lane,
+    pub(super) reads: Lane,
+    /// The highest epoch that a shard has asked for.
+    epoch: Cell<u64>,
+    /// The time of the last batch of writes.
+    time: Cell<Timestamp>,
+    /// Each shard's answer to the last batch of reads.
+    tokens: RefCell<BTreeMap<ShardId, Token>>,
+    /// The transactions whose decisions each shard may drop, and since when.
+    done: RefCell<BTreeMap<ShardId, (Duration, Vec<TransactionId>)>>,
+    is_flushing: Cell<bool>,
+    waker: RefCell<Option<Waker>>,
+}
+
+/// The batches of one kind.
+#[derive(Default)]
+pub(super) struct Lane {
+    /// Members join the last one.
+    drafts: RefCell<VecDeque<Draft>>,
+    /// The next batch waits for the one before.
+    is_busy: Cell<bool>,
+    pub(super) silence: Silence,
+}
+
+enum Job {
+    Write(Draft),
+    Read(Draft),
+    Flush,
+}
+
+impl Lane {
+    fn next(&self) -> Option<Draft> {
+        let draft = (!self.is_busy.get()).then(|| self.drafts.borrow_mut().pop_front())??;
+        self.is_busy.set(true);
+        Some(draft)
+    }
+}
+
+impl Batcher {
+    /// Sends the batches of this host's [`Host::batcher`].
+    pub async fn run(host: &impl Host) -> Infallible {
+        let batcher = host.batcher();
+        let run = async |job| match job {
+            Job::Write(draft) => writes::run(host, draft).await,
+            Job::Read(draft) => reads::run(host, draft).await,
+            Job::Flush => batcher.flush(host).await,
+        };
+        let mut jobs = InFlight::from_iter([]);
+        poll_fn(|context| {
+            loop {
+                // Earlier batches go first, so that their keys are free when the next one arrives.
+                let _ended = jobs.poll_next(context);
+                let Some(job) = batcher.next_job() else {
+                    batcher.waker.replace(Some(context.waker().clone()));
+                    return Poll::Pending;
+                };
+                jobs.push(run(job));
+            }
+        })
+        .await
+    }
+
+    /// Whether a connection has given [`Batcher::run`] something to do since it was polled.
+    pub fn has_work(&self) -> bool {
+        self.waker.borrow().is_none()
+    }
+
+    fn next_job(&self) -> Option<Job> {
+        let flushes = || !self.done.borrow().is_empty() && !self.is_flushing.replace(true);
+        (self.writes.next().map(Job::Write))
+            .or_else(|| self.reads.next().map(Job::Read))
+            .or_else(|| flushes().then_some(Job::Flush))
+    }
+
+    fn wake(&self) {
+        self.waker.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// A request of that kind has succeeded.
+    #[inline]
+    pub(super) fn note_answer(&self, shard: ShardId, has_writes: bool) {
+        self.reads.silence.set(shard, false);
+        if has_writes {
+            self.writes.silence.set(shard, false);
+        }
+    }
+
+    /// All these shards have run the transaction, and their replies are here.
+    pub(super) fn note_done(
+        &self,
+        id: TransactionId,
+        shards: impl Iterator<Item = ShardId>,
+        now: Duration,
+    ) {
+        let mut done = self.done.borrow_mut();
+        for shard in shards {
+            done.entry(shard).or_insert((now, Vec::new())).1.push(id);
+        }
+        if !self.is_flushing.get() {
+            self.wake();
+        }
+    }
+
+    /// If the request that carries them fails, recovery drops the decisions.
+    pub(super) fn take_done(&self, shard: ShardId) -> Vec<TransactionId> {
+        self.done.borrow_mut().remove(&shard).unwrap_or_default().1
+    }
+
+    async fn flush(&self, host: &impl Host) {
+        host.sleep(DONE_DELAY).await;
+        let now = host.monotonic();
+        let requests = (self.done.borrow_mut())
+            .extract_if(.., |_, (since, _)| *since + DONE_DELAY <= now)
+            .map(|(shard, (_, ids))| (shard, with_ids(&DONE, ids)))
+            .collect();
+        self.is_flushing.set(false);
+        send_all(host, requests).await;
+    }
+}
+
+/// Makes a request of many clients give up soon if its shard has no leader. Each of them then waits by itself, as long as it is connected.
+fn impatient(commands: &mut Commands) {
+    let hang_up = HangUp::default();
+    hang_up.set();
+    commands.set_hang_up(&hang_up);
+}

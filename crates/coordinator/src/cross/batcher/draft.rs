@@ -1,0 +1,244 @@
+//! One batch: its units by shard, and the connections that wait for their replies.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::ops::Range;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+
+use base::{Db, ShardId};
+use commands::cross::batch::{Units, Verdict};
+use commands::{Command, Reply};
+use keyspace::Version;
+
+/// A draft with so many commands and watched keys, or so many bytes of them, takes no further unit.
+const ITEMS_MAX: usize = 8192;
+const BYTES_MAX: usize = 1 << 20;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Draft {
+    pub(super) parts: BTreeMap<ShardId, Part>,
+    pub(super) members: Vec<Member>,
+    units: Vec<Unit>,
+    items: usize,
+    size_bytes: usize,
+}
+
+/// What one shard gets.
+#[derive(Default)]
+pub(super) struct Part {
+    pub(super) units: Units,
+    /// For each command its unit, and its position among its member's replies; `None` for a watched key.
+    items: Vec<(u32, Option<u32>)>,
+}
+
+struct Unit {
+    member: u32,
+    /// Its shard, unless it has several.
+    shard: Option<ShardId>,
+}
+
+/// The consecutive units of one connection.
+pub(super) struct Member {
+    units: Range<u32>,
+    /// The first refused unit.
+    refused: Option<(u32, Verdict)>,
+    replies: Vec<Option<Reply<'static>>>,
+    /// The number of replies that are neither here nor lost.
+    awaited: usize,
+    /// Taken when it gets its answer.
+    mailbox: Option<Rc<Mailbox>>,
+    /// Random.
+    pub(super) seed: u64,
+    /// See [`Host::traced_client`](crate::Host::traced_client): the client, and each unit's commands with whether they write.
+    pub(super) trace: Option<(usize, Vec<(Vec<u8>, bool)>)>,
+}
+
+/// What became of a member.
+pub(super) struct Answer {
+    /// So many of its units have run, or may have.
+    pub(super) units: usize,
+    /// Why the next one has not.
+    pub(super) verdict: Option<Verdict>,
+    /// The replies to the parts of their commands, in order; `None` where one is lost.
+    pub(super) replies: Vec<Option<Reply<'static>>>,
+}
+
+#[derive(Default)]
+pub(super) struct Mailbox {
+    answer: Cell<Option<Answer>>,
+    waker: Cell<Option<Waker>>,
+}
+
+impl Mailbox {
+    pub(super) async fn answer(&self) -> Answer {
+        poll_fn(|context| {
+            self.answer.take().map_or_else(
+                || {
+                    self.waker.set(Some(context.waker().clone()));
+                    Poll::Pending
+                },
+                Poll::Ready,
+            )
+        })
+        .await
+    }
+}
+
+impl Member {
+    /// The units that run.
+    pub(super) fn accepted(&self) -> Range<u32> {
+        self.units.start..self.refused.map_or(self.units.end, |(unit, _)| unit)
+    }
+
+    fn answer(&mut self) {
+        if let Some(mailbox) = self.mailbox.take() {
+            mailbox.answer.set(Some(Answer {
+                units: self.accepted().len(),
+                verdict: self.refused.map(|(_, verdict)| verdict),
+                replies: std::mem::take(&mut self.replies),
+            }));
+            mailbox.waker.take().into_iter().for_each(Waker::wake);
+        }
+    }
+}
+
+impl Draft {
+    pub(super) fn is_full(&self) -> bool {
+        self.items >= ITEMS_MAX || self.size_bytes >= BYTES_MAX
+    }
+
+    /// Begins a member that has about so many commands.
+    pub(super) fn add_member(
+        &mut self,
+        commands: usize,
+        seed: u64,
+        client: Option<usize>,
+    ) -> Rc<Mailbox> {
+        let (mailbox, first) = (Rc::<Mailbox>::default(), self.units.len() as u32);
+        self.members.push(Member {
+            units: first..first,
+            refused: None,
+            replies: Vec::with_capacity(commands),
+            awaited: 0,
+            mailbox: Some(Rc::clone(&mailbox)),
+            seed,
+            trace: client.map(|client| (client, Vec::new())),
+        });
+        mailbox
+    }
+
+    pub(super) fn last_member(&mut self) -> &mut Member {
+        self.members.last_mut().expect("a member has begun")
+    }
+
+    /// Begins a unit of the last member. `shard` is the only one that it has.
+    #[inline]
+    pub(super) fn add_unit(&mut self, shard: Option<ShardId>, size_bytes: usize) {
+        let member = self.members.len() as u32 - 1;
+        self.last_member().units.end += 1;
+        self.units.push(Unit { member, shard });
+        self.size_bytes += size_bytes;
+    }
+
+    /// Adds a command to the last unit.
+    #[inline]
+    pub(super) fn push(&mut self, shard: ShardId, command: &Command, db: Db, args: &[&[u8]]) {
+        let (unit, member) = (self.units.len() as u32 - 1, self.last_member());
+        let position = member.replies.len() as u32;
+        member.replies.push(None);
+        member.awaited += 1;
+        let part = self.parts.entry(shard).or_default();
+        part.units.push(unit, command, db, args);
+        part.items.push((unit, Some(position)));
+        self.items += 1;
+    }
+
+    /// Adds a watched key to the last unit.
+    pub(super) fn watch(&mut self, shard: ShardId, (db, version, key): (Db, Version, &[u8])) {
+        let (unit, part) = (
+            self.units.len() as u32 - 1,
+            self.parts.entry(shard).or_default(),
+        );
+        part.units.watch(unit, db, version, key);
+        part.items.push((unit, None));
+        self.items += 1;
+    }
+
+    /// Refuses a unit, and with it the later ones of its member.
+    pub(super) fn refuse(&mut self, unit: u32, verdict: Verdict) {
+        let Some(Unit { member, shard }) = self.units.get(unit as usize) else {
+            return;
+        };
+        // The replies of one shard are of one moment, which is later than that of the units before.
+        let unit = unit + u32::from(verdict == Verdict::Changed && shard.is_some());
+        let member = &mut self.members[*member as usize];
+        let is_first = |(first, worst)| (unit, worst) < (first, verdict);
+        if unit < member.units.end && member.refused.is_none_or(is_first) {
+            member.refused = Some((unit, verdict));
+        }
+    }
+
+    /// Refuses all units that have a part for that shard.
+    pub(super) fn refuse_part(&mut self, shard: ShardId, verdict: Verdict) {
+        let units: Vec<u32> = self.parts[&shard].items.iter().map(|it| it.0).collect();
+        (units.into_iter()).for_each(|unit| self.refuse(unit, verdict));
+    }
+
+    /// Forgets the parts of refused units, and answers the members that have no others. Returns these units.
+    pub(super) fn skip_refused(&mut self) -> Vec<Range<u32>> {
+        let refused = self.members.iter().filter(|it| it.refused.is_some());
+        let skipped: Vec<_> = refused.map(|it| it.accepted().end..it.units.end).collect();
+        if !skipped.is_empty() {
+            for part in self.parts.values_mut() {
+                part.items.retain(|(unit, position)| {
+                    let member = &mut self.members[self.units[*unit as usize].member as usize];
+                    let runs = member.accepted().contains(unit);
+                    member.awaited -= usize::from(!runs && position.is_some());
+                    runs
+                });
+            }
+            let idle = self.members.iter_mut().filter(|it| it.awaited == 0);
+            idle.for_each(Member::answer);
+        }
+        skipped
+    }
+
+    /// Whether every member has its answer.
+    pub(super) fn is_answered(&self) -> bool {
+        self.members.iter().all(|member| member.mailbox.is_none())
+    }
+
+    /// Hands out a shard's replies, and answers the members that await no others. Missing replies are lost.
+    pub(super) fn deliver(
+        &mut self,
+        shard: ShardId,
+        mut replies: impl Iterator<Item = Option<Reply<'static>>>,
+    ) {
+        let items = self
+            .parts
+            .get_mut(&shard)
+            .map(|it| std::mem::take(&mut it.items));
+        for (unit, position) in items.into_iter().flatten() {
+            let Some(position) = position else { continue };
+            let member = &mut self.members[self.units[unit as usize].member as usize];
+            member.replies[position as usize] = replies.next().flatten();
+            member.awaited -= 1;
+            if member.awaited == 0 {
+                member.answer();
+            }
+        }
+    }
+
+    /// Answers the remaining members: with a verdict none of their units has run, and without one their replies are lost.
+    pub(super) fn end(&mut self, verdict: Option<Verdict>) {
+        for member in &mut self.members {
+            member.refused = verdict
+                .map(|it| (member.units.start, it))
+                .or(member.refused);
+            member.answer();
+        }
+    }
+}

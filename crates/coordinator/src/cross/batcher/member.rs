@@ -1,0 +1,228 @@
+//! Turns the next commands of a connection into units of a batch, and the shards' replies into theirs.
+
+use base::{ShardId, SlotMap};
+use commands::cross::batch::{self, Verdict};
+use commands::split::{Gather, Route};
+use commands::transaction::{self, EXEC};
+use commands::{Reply, Traits, cross};
+
+use super::Lane;
+use super::draft::Draft;
+use crate::cross::{Call, Context};
+use crate::{Event, Host};
+
+/// A larger command is worth a transaction of its own.
+const UNIT_BYTES: usize = 256 << 10;
+/// The same for a MULTI with more watched keys.
+const WATCHED_MAX: usize = 64;
+
+/// What a batch has done for a connection.
+pub(crate) struct Progress {
+    /// The replies to the commands that have run, or may have; `None` where one is lost.
+    pub(crate) replies: Vec<Option<Reply<'static>>>,
+    /// Why the next command has not run, unless the batch was merely full.
+    pub(crate) verdict: Option<Verdict>,
+}
+
+/// How the replies to the parts of a command make its own.
+enum Shape {
+    Whole,
+    /// With the positions of each part's keys.
+    Split(Gather, Vec<Vec<u32>>),
+    Exec(Vec<Shape>),
+}
+
+/// Whether a command can be a unit, and if so whether it writes. `has_route` says that it needs no data from one shard at another.
+#[inline]
+pub(crate) fn admit(call: &Call<'_>, has_route: bool, slots: &SlotMap) -> Option<bool> {
+    if call.bytes.len() > UNIT_BYTES {
+        return None;
+    }
+    if call.command.id != EXEC.id {
+        return (has_route && batch::admits(call.command)).then(|| call.command.handler.is_write());
+    }
+    let (mut writes, mut shows_time) = (false, false);
+    for queued in Call::all(call.args[2]) {
+        let spec = &queued.command.spec;
+        batch::admits(queued.command).then_some(())?;
+        cross::route(spec, &queued.args, slots)?;
+        writes |= queued.command.handler.is_write();
+        shows_time |= spec.has(Traits::SHOWS_TIME);
+    }
+    let watched = transaction::watched(call.args[1]).count();
+    // Reads run at each shard's own time.
+    let fits = match writes {
+        true => watched <= WATCHED_MAX,
+        false => watched == 0 && !shows_time && !call.args[2].is_empty(),
+    };
+    fits.then_some(writes)
+}
+
+/// Runs as many of these [admitted](admit) commands as the next batch takes. Each comes with its shard, if it has only one.
+pub(crate) async fn run<'c, H: Host>(
+    context: &mut Context<'_, H>,
+    calls: impl ExactSizeIterator<Item = (&'c Call<'c>, Option<ShardId>)>,
+    writes: bool,
+) -> Progress {
+    let batcher = context.host.batcher();
+    let lane = if writes {
+        &batcher.writes
+    } else {
+        &batcher.reads
+    };
+    let (slots, seed) = (&*context.slots, context.rng.draw());
+    let (mut shapes, mut shards) = (Vec::with_capacity(calls.len()), Vec::new());
+    let (count, mut calls) = (calls.len(), calls.peekable());
+    let is_silent =
+        |(call, shard): &(&Call<'_>, Option<ShardId>)| uses_silent(lane, call, *shard, slots);
+    if calls.peek().is_none_or(is_silent) {
+        let (replies, verdict) = (Vec::new(), Some(Verdict::Alone));
+        return Progress { replies, verdict };
+    }
+    let mailbox = {
+        let mut drafts = lane.drafts.borrow_mut();
+        if drafts.back().is_none_or(Draft::is_full) {
+            drafts.push_back(Draft::default());
+        }
+        let draft = drafts.back_mut().expect("there is one");
+        let mailbox = draft.add_member(count, seed, context.host.traced_client());
+        while let Some((call, shard)) = calls.next_if(|it| !draft.is_full() && !is_silent(it)) {
+            let unit = shapes.len();
+            let mut uses = |shard| {
+                if !shards.iter().any(|(other, _)| *other == shard) {
+                    shards.push((shard, unit));
+                }
+            };
+            shapes.push(add_unit(draft, call, shard, slots, &mut uses));
+        }
+        mailbox
+    };
+    if !lane.is_busy.get() {
+        batcher.wake();
+    }
+    let answer = mailbox.answer().await;
+    shapes.truncate(answer.units);
+    shards.retain(|(_, first_unit)| *first_unit < answer.units);
+    if writes {
+        context
+            .written
+            .extend(shards.iter().map(|(shard, _)| *shard));
+    }
+    if answer.verdict == Some(Verdict::Conflict) {
+        context.host.note(Event::Conflict);
+    }
+    let commands = shapes.iter().map(Shape::commands).sum();
+    let mut parts = answer.replies.into_iter();
+    let replies = shapes
+        .into_iter()
+        .map(|shape| shape.reply(&mut parts, seed));
+    let (replies, verdict): (Vec<_>, _) = (replies.collect(), answer.verdict);
+    if replies.iter().any(Option::is_some) {
+        let shards = shards.len();
+        context.host.note(Event::Completed { commands, shards });
+    }
+    Progress { replies, verdict }
+}
+
+#[inline]
+fn uses_silent(lane: &Lane, call: &Call<'_>, shard: Option<ShardId>, slots: &SlotMap) -> bool {
+    let is_silent = |key| lane.silence.is_silent(slots.owner_of_key(key));
+    let names_silent = |call: &Call<'_>| {
+        let mut keys = call.command.spec.key_positions(&call.args);
+        keys.any(|at| lane.silence.is_silent(slots.owner_of_key(call.args[at])))
+    };
+    match shard {
+        _ if !lane.silence.has_silent() => false,
+        Some(shard) => lane.silence.is_silent(shard),
+        None if call.command.id == EXEC.id => {
+            transaction::watched(call.args[1]).any(|(_, _, key)| is_silent(key))
+                || Call::all(call.args[2]).any(|queued| names_silent(&queued))
+        }
+        None => names_silent(call),
+    }
+}
+
+/// `uses` sees the shard of each command.
+#[inline]
+fn add_unit(
+    draft: &mut Draft,
+    call: &Call<'_>,
+    shard: Option<ShardId>,
+    slots: &SlotMap,
+    uses: &mut impl FnMut(ShardId),
+) -> Shape {
+    draft.add_unit(shard, call.bytes.len());
+    let is_exec = call.command.id == EXEC.id;
+    if let Some((_, units)) = &mut draft.last_member().trace {
+        let bytes = if is_exec { call.args[2] } else { call.bytes };
+        let writes = Call::all(bytes).any(|it| it.command.handler.is_write());
+        units.push((bytes.to_vec(), writes));
+    }
+    if !is_exec {
+        return add_command(draft, call, shard, slots, uses);
+    }
+    for watched in transaction::watched(call.args[1]) {
+        draft.watch(slots.owner_of_key(watched.2), watched);
+    }
+    let queued = Call::all(call.args[2]).map(|it| add_command(draft, &it, shard, slots, uses));
+    Shape::Exec(queued.collect())
+}
+
+#[inline]
+fn add_command(
+    draft: &mut Draft,
+    call: &Call<'_>,
+    shard: Option<ShardId>,
+    slots: &SlotMap,
+    uses: &mut impl FnMut(ShardId),
+) -> Shape {
+    let mut push = |shard, args: &[&[u8]]| {
+        uses(shard);
+        draft.push(shard, call.command, call.db, args);
+    };
+    let route = || cross::route(&call.command.spec, &call.args, slots);
+    match shard.map(Route::One).or_else(route) {
+        Some(Route::One(shard)) => {
+            push(shard, &call.args);
+            Shape::Whole
+        }
+        Some(Route::Several(parts, gather)) => {
+            let places = parts.into_iter().map(|part| {
+                push(part.shard, &part.args);
+                part.places
+            });
+            Shape::Split(gather, places.collect())
+        }
+        _ => unreachable!("it was admitted by this map"),
+    }
+}
+
+impl Shape {
+    fn commands(&self) -> usize {
+        match self {
+            Shape::Exec(queued) => queued.len(),
+            _ => 1,
+        }
+    }
+
+    /// Takes its parts' replies, all of them even if one is lost.
+    #[inline]
+    fn reply(
+        self,
+        parts: &mut impl Iterator<Item = Option<Reply<'static>>>,
+        seed: u64,
+    ) -> Option<Reply<'static>> {
+        match self {
+            Shape::Whole => parts.next().flatten(),
+            Shape::Split(gather, places) => {
+                let part = |places| Some((places, parts.next().flatten()?));
+                let replies: Vec<_> = places.into_iter().map(part).collect();
+                Some(gather.gather(replies.into_iter().collect::<Option<_>>()?, seed))
+            }
+            Shape::Exec(queued) => {
+                let replies: Vec<_> = queued.into_iter().map(|it| it.reply(parts, seed)).collect();
+                replies.into_iter().collect::<Option<_>>().map(Reply::Array)
+            }
+        }
+    }
+}

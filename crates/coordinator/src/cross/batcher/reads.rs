@@ -1,0 +1,72 @@
+//! Serves a batch that only reads, in one round. `commands::cross::batch::READ` has the reason why that suffices.
+
+use base::ShardId;
+use commands::cross::Halt;
+use commands::cross::batch::{READ, Reading, Verdict};
+use commands::{Reply, wire};
+use shard::Refusal;
+
+use super::draft::Draft;
+use super::impatient;
+use crate::Host;
+use crate::cross::request;
+use crate::host::{InFlight, within};
+
+pub(super) async fn run(host: &impl Host, mut draft: Draft) {
+    let (tokens, lane) = (&host.batcher().tokens, &host.batcher().reads);
+    let mut awaited: Vec<ShardId> = draft.parts.keys().copied().collect();
+    let token = |shard: &ShardId| tokens.borrow().get(shard).copied().unwrap_or_default();
+    let now = awaited.iter().map(|shard| token(shard).now).max();
+    let read = |shard: &ShardId| {
+        let argument =
+            (draft.parts[shard].units).read_argument(token(shard), now.unwrap_or_default());
+        let mut commands = request(&READ, &argument);
+        impatient(&mut commands);
+        lane.silence.ask(host, *shard, commands)
+    };
+    let mut requests: InFlight<_> = awaited.iter().map(read).collect();
+    let timeout = lane.silence.timeout(&awaited);
+    let mut take_all = async |awaited: &mut Vec<ShardId>| {
+        while !requests.is_empty() {
+            for (shard, answer) in requests.next().await {
+                awaited.retain(|other| *other != shard);
+                take(host, &mut draft, shard, answer);
+            }
+        }
+    };
+    within(host, timeout, take_all(&mut awaited)).await;
+    lane.is_busy.set(false);
+    (awaited.iter()).for_each(|shard| lane.silence.set(*shard, true));
+    take_all(&mut awaited).await;
+    draft.end(None);
+}
+
+fn take(
+    host: &impl Host,
+    draft: &mut Draft,
+    shard: ShardId,
+    answer: Result<Reply<'static>, Refusal>,
+) {
+    let halt = answer.as_ref().ok().and_then(Halt::of);
+    let mut bytes = Vec::new();
+    match (answer.ok().and_then(Reading::of), halt) {
+        (Some(reading), _) => {
+            host.batcher()
+                .tokens
+                .borrow_mut()
+                .insert(shard, reading.token);
+            (reading.refused.into_iter()).for_each(|(unit, why)| draft.refuse(unit, why));
+            bytes = reading.replies;
+        }
+        (None, Some(Halt::Moved(slots))) => {
+            host.adopt_slots(&slots);
+            draft.refuse_part(shard, Verdict::Conflict);
+        }
+        (None, _) => draft.refuse_part(shard, Verdict::Alone),
+    }
+    let mut rest = &bytes[..];
+    draft.deliver(
+        shard,
+        std::iter::from_fn(|| wire::decode(&mut rest).ok().map(Some)),
+    );
+}

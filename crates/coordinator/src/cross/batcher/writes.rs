@@ -1,0 +1,168 @@
+//! Commits a batch that writes.
+
+use base::{Rng, ShardId, Timestamp};
+use commands::Reply;
+use commands::cross::batch::{STAGE, Verdict};
+use commands::cross::commit::{Ballot, NOT_KEPT, Run};
+use commands::cross::protocol::RELEASE;
+use commands::cross::{Halt, Outcome};
+use keyspace::TransactionId;
+use shard::{Commands, Refusal};
+
+use super::draft::Draft;
+use super::impatient;
+use crate::Host;
+use crate::cross::commit::{self, Fate, with_ids};
+use crate::cross::transaction::TIMEOUT_MS;
+use crate::cross::{Call, request, send, send_all};
+use crate::host::{InFlight, join};
+
+/// The yes votes.
+#[derive(Default)]
+struct Tally {
+    /// Each with the generation of its ballot.
+    voters: Vec<(ShardId, u64)>,
+    time: Timestamp,
+    expires_at: Option<Timestamp>,
+    /// The other shards that may hold the batch.
+    doubtful: Vec<ShardId>,
+}
+
+pub(super) async fn run(host: &impl Host, mut draft: Draft) {
+    let (batcher, lane) = (host.batcher(), &host.batcher().writes);
+    // It may have fallen silent since the members joined.
+    let (mut silent, shards): (Vec<ShardId>, Vec<ShardId>) =
+        (draft.parts.keys()).partition(|shard| lane.silence.is_silent(**shard));
+    let id = TransactionId {
+        nonce: Rng::new(draft.members[0].seed).draw(),
+        home: shards.last().copied().unwrap_or(ShardId(0)),
+        epoch: batcher.epoch.get(),
+    };
+    let stage = |shard: &ShardId| {
+        let terms = (TIMEOUT_MS, batcher.time.get());
+        let argument = draft.parts[shard].units.stage_argument(id, terms, &shards);
+        let mut commands = request(&STAGE, &argument);
+        impatient(&mut commands);
+        lane.silence.ask(host, *shard, commands)
+    };
+    let mut late: InFlight<_> = shards.iter().map(stage).collect();
+    let votes = commit::collect(host, &mut late, lane.silence.timeout(&shards)).await;
+    lane.is_busy.set(false);
+    silent.extend(
+        shards
+            .iter()
+            .filter(|it| votes.iter().all(|vote| vote.0 != **it)),
+    );
+    for shard in silent {
+        lane.silence.set(shard, true);
+        draft.refuse_part(shard, Verdict::Alone);
+    }
+    let mut tally = Tally::default();
+    for (shard, vote) in votes {
+        tally.count(host, &mut draft, shard, vote);
+    }
+    let doubtful = std::mem::take(&mut tally.doubtful);
+    let release_others = async {
+        let mut releases = InFlight::from_iter([]);
+        let release = |shard| send(host, shard, with_ids(&RELEASE, [id]));
+        doubtful
+            .into_iter()
+            .for_each(|it| releases.push(release(it)));
+        while !late.is_empty() || !releases.is_empty() {
+            let (votes, _) = join(late.next(), releases.next()).await;
+            let held = votes.iter().filter(|it| may_hold(&it.1));
+            held.for_each(|(shard, _)| releases.push(release(*shard)));
+        }
+    };
+    join(tally.decide(host, id, &mut draft), release_others).await;
+}
+
+fn may_hold(vote: &Result<Reply<'_>, Refusal>) -> bool {
+    matches!(vote, Ok(_) | Err(Refusal::Uncertain))
+}
+
+impl Tally {
+    fn count(
+        &mut self,
+        host: &impl Host,
+        draft: &mut Draft,
+        shard: ShardId,
+        vote: Result<Reply<'static>, Refusal>,
+    ) {
+        let verdict = match vote.map(|reply| Ballot::of(Outcome::of(&STAGE, reply))) {
+            Ok(Ok(ballot)) => {
+                self.voters.push((shard, ballot.generation));
+                self.time = self.time.max(ballot.time);
+                self.expires_at = self.expires_at.into_iter().chain(ballot.expires_at).min();
+                return (ballot.refused.into_iter())
+                    .for_each(|(unit, why)| draft.refuse(unit, why));
+            }
+            Ok(Err(Outcome::Stale(epoch))) => {
+                let known = &host.batcher().epoch;
+                known.set(known.get().max(epoch));
+                Verdict::Conflict
+            }
+            Ok(Err(Outcome::Halted(Halt::Moved(slots)))) => {
+                host.adopt_slots(&slots);
+                Verdict::Conflict
+            }
+            Ok(Err(_)) => Verdict::Unbatched,
+            Err(refusal) => {
+                self.doubtful
+                    .extend((refusal == Refusal::Uncertain).then_some(shard));
+                Verdict::Alone
+            }
+        };
+        draft.refuse_part(shard, verdict);
+    }
+
+    async fn decide(self, host: &impl Host, id: TransactionId, draft: &mut Draft) {
+        host.batcher().time.set(self.time);
+        if self.expires_at.is_some_and(|at| at <= self.time) {
+            draft.end(Some(Verdict::Unbatched));
+        }
+        let run = Run {
+            id,
+            time: self.time,
+            skipped: draft.skip_refused(),
+        };
+        if !draft.is_answered() {
+            trace(host, id, draft);
+            let complete = |commands: &mut Commands, is_decided: bool| {
+                if !is_decided {
+                    impatient(commands);
+                }
+            };
+            let deliver = |shard, replies: Option<Vec<Reply<'static>>>| {
+                let replies = replies.into_iter().flatten();
+                draft.deliver(shard, replies.map(|it| Some(it).filter(|it| !is_lost(it))));
+            };
+            match commit::decide(host, &run, &self.voters, complete, deliver).await {
+                Fate::Committed | Fate::Unknown => return draft.end(None),
+                Fate::Aborted(_) => draft.end(Some(Verdict::Alone)),
+            }
+        }
+        let releases = self
+            .voters
+            .iter()
+            .map(|it| (it.0, with_ids(&RELEASE, [id])));
+        send_all(host, releases.collect()).await;
+    }
+}
+
+#[inline]
+fn is_lost(reply: &Reply<'_>) -> bool {
+    matches!(reply, Reply::Push(_)) && *reply == NOT_KEPT
+}
+
+/// Shows each member's commands up to the last unit that writes.
+fn trace(host: &impl Host, id: TransactionId, draft: &Draft) {
+    for member in &draft.members {
+        if let Some((client, units)) = &member.trace
+            && let Some(last) = units[..member.accepted().len()].iter().rposition(|it| it.1)
+        {
+            let calls = units[..=last].iter().flat_map(|it| Call::all(&it.0));
+            host.trace_transaction(id, *client, calls.map(|call| call.bytes));
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Collects votes, and has the participants decide (format 3). `commands::cross::commit` has their part. See ADR 39.
+
+use std::time::Duration;
+
+use base::ShardId;
+use commands::cross::commit::{RUN, Run, SEAL, Standing};
+use commands::cross::protocol;
+use commands::{Command, Reply};
+use keyspace::TransactionId;
+use shard::{Commands, Refusal};
+
+use super::{request, send};
+use crate::Host;
+use crate::host::{InFlight, within};
+
+/// How often a step that can be repeated is sent before its answer counts as lost.
+const SENDS_MAX: u32 = 3;
+
+/// What became of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    Committed,
+    /// It has not run and never will; the caller releases it. Without a refusal, it has outlived its timeout.
+    Aborted(Option<Refusal>),
+    /// Only recovery can tell, and release it.
+    Unknown,
+}
+
+/// The answers that arrive in time. The other requests stay in flight.
+pub(super) async fn collect<F: Future>(
+    host: &impl Host,
+    requests: &mut InFlight<F>,
+    timeout: Duration,
+) -> Vec<F::Output> {
+    let mut answers = Vec::new();
+    let all = async {
+        while !requests.is_empty() {
+            answers.extend(requests.next().await);
+        }
+    };
+    within(host, timeout, all).await;
+    answers
+}
+
+/// What a participant has shown.
+enum Report {
+    /// It has run the transaction; the replies, unless they are lost.
+    Ran(Option<Vec<Reply<'static>>>),
+    /// The coordinator's [`RUN`] has had no effect there, and will have none.
+    NotRun(Option<Refusal>),
+    /// It has run the transaction, and may have kept the replies.
+    Decided,
+    Unknown,
+}
+
+/// Has the `voters` run a transaction; each comes with the generation of its ballot. `complete` finishes each request, and learns
+/// whether the transaction is decided by then. If it commits, `deliver` gets the replies of each voter as they arrive.
+pub(super) async fn decide<H: Host>(
+    host: &H,
+    run: &Run,
+    voters: &[(ShardId, u64)],
+    complete: impl Fn(&mut Commands, bool),
+    mut deliver: impl FnMut(ShardId, Option<Vec<Reply<'static>>>),
+) -> Fate {
+    let step = async |(shard, generation): (ShardId, u64), is_decided| {
+        let commands = || {
+            let done = host.batcher().take_done(shard);
+            let mut commands = request(&RUN, &run.encode(is_decided, &done));
+            complete(&mut commands, is_decided);
+            commands
+        };
+        let report = match is_decided {
+            true => finish(host, shard, commands).await,
+            false => propose(host, run.id, (shard, generation), commands()).await,
+        };
+        ((shard, generation), is_decided, report)
+    };
+    let mut steps: InFlight<_> = voters.iter().map(|voter| step(*voter, false)).collect();
+    let (mut fate, mut behind, mut finished) = (Fate::Aborted(None), Vec::new(), 0);
+    while !steps.is_empty() {
+        for (voter, was_decided, report) in steps.next().await {
+            fate = match (&report, fate) {
+                (Report::Ran(_) | Report::Decided, _) | (_, Fate::Committed) => Fate::Committed,
+                (Report::NotRun(new), Fate::Aborted(old)) => Fate::Aborted(old.or(*new)),
+                _ => Fate::Unknown,
+            };
+            match report {
+                Report::Ran(replies) => {
+                    finished += 1;
+                    deliver(voter.0, replies);
+                }
+                // It commits through recovery. Its keys stay locked until then.
+                _ if was_decided => deliver(voter.0, None),
+                _ => behind.push(voter),
+            }
+        }
+        if fate == Fate::Committed {
+            (behind.drain(..)).for_each(|voter| steps.push(step(voter, true)));
+        }
+    }
+    if finished == voters.len() {
+        let shards = voters.iter().map(|(shard, _)| *shard);
+        host.batcher().note_done(run.id, shards, host.monotonic());
+    }
+    fate
+}
+
+/// Sends the coordinator's only [`RUN`] to a participant.
+async fn propose(
+    host: &impl Host,
+    id: TransactionId,
+    (shard, generation): (ShardId, u64),
+    run: Commands,
+) -> Report {
+    match send(host, shard, run).await.map(Standing::of) {
+        Ok(Some(Standing::Applied(replies))) => Report::Ran(Some(replies)),
+        Ok(Some(Standing::Decided(_))) => Report::Ran(None),
+        // Had another participant made it run here, that one would show it too.
+        Ok(Some(Standing::Sealed | Standing::Absent(_))) => Report::NotRun(None),
+        Err(refusal) if refusal != Refusal::Uncertain => Report::NotRun(Some(refusal)),
+        Ok(None) | Err(_) => match seal(host, shard, id).await {
+            Some(Standing::Decided(_)) => Report::Decided,
+            Some(Standing::Sealed) => Report::NotRun(Some(Refusal::Uncertain)),
+            Some(Standing::Absent(now)) if now == Some(generation) => {
+                Report::NotRun(Some(Refusal::Uncertain))
+            }
+            _ => Report::Unknown,
+        },
+    }
+}
+
+/// Has a participant run a transaction that another one has run.
+async fn finish(host: &impl Host, shard: ShardId, run: impl Fn() -> Commands) -> Report {
+    match repeat(host, shard, run).await {
+        Some(Standing::Applied(replies)) => Report::Ran(Some(replies)),
+        Some(Standing::Decided(_) | Standing::Absent(_)) => Report::Ran(None),
+        Some(Standing::Sealed) | None => Report::Unknown,
+    }
+}
+
+/// `None` without an answer.
+pub(super) async fn seal(host: &impl Host, shard: ShardId, id: TransactionId) -> Option<Standing> {
+    repeat(host, shard, || with_ids(&SEAL, [id])).await
+}
+
+/// A request whose argument is these transactions.
+pub(super) fn with_ids(step: &Command, ids: impl IntoIterator<Item = TransactionId>) -> Commands {
+    request(step, &protocol::ids_argument(ids))
+}
+
+async fn repeat(host: &impl Host, shard: ShardId, step: impl Fn() -> Commands) -> Option<Standing> {
+    for _ in 0..SENDS_MAX {
+        match send(host, shard, step()).await {
+            Err(Refusal::Uncertain) => {}
+            outcome => return outcome.ok().and_then(Standing::of),
+        }
+    }
+    None
+}

@@ -1,0 +1,128 @@
+//! Which commands of a pipeline join a batch, and what follows when it refuses one.
+
+use std::time::Duration;
+
+use base::Feature;
+use commands::Reply;
+use commands::cross::Halt;
+use commands::cross::batch::Verdict;
+use shard::Refusal;
+
+use super::{End, Run, Scope};
+use crate::Host;
+use crate::cross::Context;
+use crate::cross::batcher::member::{self, Progress};
+
+/// The bounds of [`Batching::window`].
+const WINDOW_MIN: usize = 16;
+const WINDOW_MAX: usize = 4096;
+/// A command that so many batches have refused for a conflict runs by itself, and so waits for its locks.
+const CONFLICTS_MAX: u32 = 3;
+/// A client that has hung up during a longer wait may have timed out, and sent its writes again.
+const HUNG_UP_AFTER: Duration = Duration::from_millis(100);
+
+/// How the batches so far have gone for a pipeline.
+pub(super) struct Batching {
+    /// The most commands for the next one. Those behind a refused one are sent in vain, so it follows their progress.
+    window: usize,
+    /// How often the next command has been refused.
+    conflicts: u32,
+    /// The commands before this one join none.
+    from: usize,
+}
+
+impl Default for Batching {
+    fn default() -> Batching {
+        Batching {
+            window: WINDOW_MAX,
+            conflicts: 0,
+            from: 0,
+        }
+    }
+}
+
+impl Run<'_> {
+    /// How many of the next commands, at most `limit`, should join a batch; and whether one of them writes.
+    pub(super) fn batchable<H>(
+        &mut self,
+        context: &Context<'_, H>,
+        limit: usize,
+    ) -> Option<(usize, bool)> {
+        let (next, client) = (self.replies.len(), context.client());
+        // A batch has one request per shard, which cannot tell its clients apart.
+        let is_ordinary = !client.stale && !client.no_touch && client.caller.marks_writes.is_none();
+        if next < self.batching.from || !is_ordinary || client.format?.lacks(Feature::BatchCommit) {
+            return None;
+        }
+        let (calls, scopes) = (&self.calls[next..], &self.scopes[next..][..limit]);
+        let (mut count, mut writes, mut rounds, mut last) = (0, false, 0, None);
+        for (call, scope) in calls.iter().zip(scopes).take(self.batching.window) {
+            let has_route = scope.shard().is_some() || *scope == Scope::Split;
+            let Some(is_write) = member::admit(call, has_route, &context.slots) else {
+                // A transaction of the whole stretch does better than many short batches.
+                if count < WINDOW_MIN && matches!(scope, Scope::Shard(_) | Scope::Split) {
+                    return None;
+                }
+                break;
+            };
+            rounds += match scope.shard() {
+                Some(shard) => usize::from(last != Some(shard)),
+                None => super::REQUESTS_MAX,
+            };
+            (count, writes, last) = (count + 1, writes | is_write, scope.shard());
+        }
+        // A batch of reads takes one round, and one of writes two.
+        if rounds > 1 + usize::from(writes) {
+            return Some((count, writes));
+        }
+        *self.apart_until = next + count;
+        None
+    }
+
+    pub(super) async fn run_batched<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        count: usize,
+        writes: bool,
+    ) -> Result<(), End> {
+        let (next, start) = (self.replies.len(), context.host.monotonic());
+        let shards = self.scopes[next..next + count].iter().map(|it| it.shard());
+        let calls = self.calls[next..next + count].iter().zip(shards);
+        let Progress { replies, verdict } = member::run(context, calls, writes).await;
+        let done = replies.len();
+        if replies.iter().any(Option::is_none) {
+            self.batching.from = next + count;
+            return self.take_incomplete(replies);
+        }
+        self.replies.extend(replies.into_iter().flatten());
+        let batching = &mut self.batching;
+        if done > 0 {
+            (self.halts, context.waits, batching.conflicts) = (0, 0, 0);
+        }
+        let Some(verdict) = verdict else {
+            batching.window = WINDOW_MAX.min(2 * batching.window);
+            return Ok(());
+        };
+        context.learn(&Halt::Again);
+        // The first batch of reads after a while takes all keys for changed.
+        if verdict != Verdict::Changed || batching.window < WINDOW_MAX || next > 0 {
+            batching.window = (2 * done).clamp(WINDOW_MIN, WINDOW_MAX);
+        }
+        match verdict {
+            Verdict::Watched => self.replies.push(Reply::NullArray),
+            _ if context.client().hang_up.is_set()
+                && context.host.monotonic() >= start + HUNG_UP_AFTER =>
+            {
+                return Err(End::Refused(Refusal::Unreachable, 1));
+            }
+            Verdict::Changed | Verdict::Conflict if batching.conflicts + 1 < CONFLICTS_MAX => {
+                batching.conflicts += 1;
+            }
+            Verdict::Changed | Verdict::Conflict | Verdict::Alone => {
+                (*self.apart_until, batching.conflicts) = (next + done + 1, 0);
+            }
+            Verdict::Unbatched => batching.from = self.calls.len().min(next + WINDOW_MAX),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! Notices shards that do not answer, so that no transaction holds locks elsewhere while it waits for them.
+//!
+//! This only chooses how long to wait: a shard that is wrongly taken for silent costs a request, and never a reply.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base::ShardId;
+use commands::Reply;
+use shard::{Commands, Refusal};
+
+use super::send;
+use crate::Host;
+
+/// A shard is silent after this time and twice its usual one.
+const TIMEOUT: Duration = Duration::from_millis(100);
+/// Locks time out soon after this.
+const TIMEOUT_MAX: Duration = Duration::from_secs(1);
+
+/// How shards have answered one kind of request.
+#[derive(Default)]
+pub(super) struct Silence {
+    silent: RefCell<BTreeSet<ShardId>>,
+    /// The times of each shard's last two answers. One slow answer does not count.
+    latencies: RefCell<BTreeMap<ShardId, [Duration; 2]>>,
+}
+
+impl Silence {
+    #[inline]
+    pub(super) fn has_silent(&self) -> bool {
+        !self.silent.borrow().is_empty()
+    }
+
+    #[inline]
+    pub(super) fn is_silent(&self, shard: ShardId) -> bool {
+        self.silent.borrow().contains(&shard)
+    }
+
+    #[inline]
+    pub(super) fn set(&self, shard: ShardId, is_silent: bool) {
+        match is_silent {
+            true => self.silent.borrow_mut().insert(shard),
+            false => self.silent.borrow_mut().remove(&shard),
+        };
+    }
+
+    /// How long to wait for these shards.
+    pub(super) fn timeout(&self, shards: &[ShardId]) -> Duration {
+        let latencies = self.latencies.borrow();
+        let known = shards.iter().filter_map(|shard| latencies.get(shard));
+        let usual = known.map(|[one, other]| *one.min(other)).max();
+        TIMEOUT_MAX.min(TIMEOUT + 2 * usual.unwrap_or_default())
+    }
+
+    /// Sends a request, and takes note of its answer.
+    pub(super) async fn ask(
+        &self,
+        host: &impl Host,
+        shard: ShardId,
+        commands: Commands,
+    ) -> (ShardId, Result<Reply<'static>, Refusal>) {
+        let start = host.monotonic();
+        let outcome = send(host, shard, commands).await;
+        self.set(shard, outcome.is_err());
+        if outcome.is_ok() {
+            let mut latencies = self.latencies.borrow_mut();
+            let last = latencies.entry(shard).or_default();
+            *last = [host.monotonic().saturating_sub(start), last[0]];
+        }
+        (shard, outcome)
+    }
+}

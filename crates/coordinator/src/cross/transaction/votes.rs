@@ -1,0 +1,147 @@
+//! The commit in which all participants vote (format 3).
+
+use std::time::Duration;
+
+use base::ShardId;
+use commands::Reply;
+use commands::cross::Outcome;
+use commands::cross::commit::{Ballot, DONE, NOT_KEPT, Run};
+use commands::cross::protocol::{PREPARE, RELEASE};
+use keyspace::TransactionId;
+use shard::{Commands, Refusal};
+
+use super::{Transaction, failure_of_lost_reply, failure_of_vote, tell};
+use crate::Host;
+use crate::cross::Context;
+use crate::cross::commit::{self, Fate};
+use crate::cross::plan::{Failure, Plan};
+use crate::host::{InFlight, join, join_all};
+
+/// A shard gets a further millisecond for its vote for so many bytes of commands.
+const BYTES_PER_MS: usize = 20_000;
+
+/// Waits until those of these shards that were silent take writes again.
+pub(super) async fn await_silent<H: Host>(
+    context: &Context<'_, H>,
+    shards: impl Iterator<Item = ShardId>,
+) -> Result<(), Failure> {
+    let silence = &context.host.batcher().writes.silence;
+    let silent = shards.filter(|shard| silence.is_silent(*shard));
+    let probes = silent.map(|shard| silence.ask(context.host, shard, context.request(&DONE, &[])));
+    for (_, outcome) in join_all(probes).await {
+        match outcome {
+            Err(Refusal::Uncertain) if !context.client().hang_up.is_set() => {
+                return Err(Failure::Again);
+            }
+            outcome => outcome.map_err(|refusal| failure_of_vote(context, refusal))?,
+        };
+    }
+    Ok(())
+}
+
+impl Transaction<'_> {
+    pub(super) async fn commit_by_votes<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        id: TransactionId,
+        plan: &mut Plan,
+    ) -> Result<(), Failure> {
+        let voters = self.prepare_all(context, id, plan).await?;
+        // Other readers may have seen a key expire since speculation, and then read what this is about to write.
+        if plan.expires_at.is_some_and(|at| at <= plan.until) {
+            return Err(self.failure(context, Outcome::Expiring));
+        }
+        let run = Run {
+            id,
+            time: plan.time.unwrap_or(plan.until),
+            skipped: Vec::new(),
+        };
+        let client = context.client();
+        let complete = |commands: &mut Commands, is_decided: bool| {
+            commands.set_caller(&client.caller);
+            if !is_decided {
+                commands.set_hang_up(context.timed_out.as_ref().unwrap_or(&client.hang_up));
+            }
+        };
+        let deliver = |shard, replies: Option<Vec<Reply<'static>>>| {
+            let whole = replies.filter(|replies| !replies.contains(&NOT_KEPT));
+            plan.replies.extend(whole.map(|replies| (shard, replies)));
+        };
+        match commit::decide(context.host, &run, &voters, complete, deliver).await {
+            Fate::Committed => {
+                self.holding.clear();
+                context.written.extend(plan.written());
+                Ok(())
+            }
+            Fate::Unknown => {
+                self.holding.clear();
+                Err(failure_of_lost_reply(plan))
+            }
+            Fate::Aborted(Some(refusal)) => Err(failure_of_vote(context, refusal)),
+            Fate::Aborted(None) => Err(self.failure(context, Outcome::Expired)),
+        }
+    }
+
+    /// Returns the participants, each with the generation of its ballot.
+    async fn prepare_all<H: Host>(
+        &mut self,
+        context: &mut Context<'_, H>,
+        id: TransactionId,
+        plan: &mut Plan,
+    ) -> Result<Vec<(ShardId, u64)>, Failure> {
+        let (host, shards) = (context.host, Vec::from_iter(plan.work.keys().copied()));
+        let silence = &host.batcher().writes.silence;
+        await_silent(context, shards.iter().copied()).await?;
+        let (mut late, mut bytes) = (InFlight::from_iter([]), 0);
+        for shard in &shards {
+            let proposal = self.proposal(id, plan, *shard, &shards)?;
+            bytes += proposal.len();
+            late.push(silence.ask(host, *shard, context.request(&PREPARE, &proposal)));
+        }
+        let usual = silence.timeout(&shards) + Duration::from_millis((bytes / BYTES_PER_MS) as u64);
+        let (start, timeout) = (host.monotonic(), usual.max(self.vote_timeout));
+        let mut votes = commit::collect(host, &mut late, timeout).await;
+        let mut result = Ok(());
+        let mut held = std::mem::take(&mut self.holding);
+        if !late.is_empty() {
+            let answered = Vec::from_iter(votes.iter().map(|(shard, _)| *shard));
+            for shard in shards.iter().filter(|shard| !answered.contains(shard)) {
+                silence.set(*shard, true);
+            }
+            held.retain(|shard| !answered.contains(shard));
+            let rest = async {
+                while !late.is_empty() {
+                    votes.extend(late.next().await);
+                }
+            };
+            join(tell(host, &RELEASE, id, &answered), rest).await;
+            votes.retain(|(shard, vote)| !answered.contains(shard) || vote.is_err());
+            self.vote_timeout = 2 * host.monotonic().saturating_sub(start);
+            result = Err(Failure::Again);
+        }
+        votes.sort_by_key(|(shard, _)| *shard);
+        let mut voters = Vec::new();
+        for (shard, vote) in votes {
+            let ballot = vote.map(|reply| Ballot::of(Outcome::of(&PREPARE, reply)));
+            if matches!(ballot, Ok(Ok(_)) | Err(Refusal::Uncertain)) && !held.contains(&shard) {
+                held.push(shard);
+            }
+            let failure = match ballot {
+                Ok(Ok(ballot)) => {
+                    plan.until = plan.until.max(ballot.time);
+                    plan.expires_at = plan.expires_at.into_iter().chain(ballot.expires_at).min();
+                    voters.push((shard, ballot.generation));
+                    continue;
+                }
+                Ok(Err(other)) => self.failure(context, other),
+                Err(refusal) => failure_of_vote(context, refusal),
+            };
+            // Any other failure is final.
+            if matches!(result, Ok(()) | Err(Failure::Conflict | Failure::Again)) {
+                result = Err(failure);
+            }
+        }
+        self.holding = held;
+        result.map(|()| voters)
+    }
+}

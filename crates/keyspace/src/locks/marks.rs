@@ -1,0 +1,113 @@
+//! The locks of batches: hashes of keys in one flat table, which cost no allocation per key.
+//!
+//! Two keys with the same hash conflict although they need not. That is the same on every replica, and only makes one of them wait.
+
+use base::Slot;
+use hashbrown::HashTable;
+
+use super::Mode;
+use crate::tables::hasher::Hasher;
+
+/// The lock of one key: 49 bits of its hash, then its slot, then a bit that is set if the lock is exclusive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyMark(pub(super) u64);
+
+impl KeyMark {
+    const HASH_SHIFT: u32 = 15;
+
+    fn new(hash: u64, slot: Slot, mode: Mode) -> KeyMark {
+        let low = u64::from(slot.number()) << 1 | u64::from(mode == Mode::Exclusive);
+        KeyMark(hash << KeyMark::HASH_SHIFT | low)
+    }
+
+    /// The slot of its key.
+    pub fn slot(self) -> Slot {
+        Slot::new((self.0 >> 1) as u16 % Slot::COUNT as u16)
+    }
+
+    /// How its key is locked.
+    pub fn mode(self) -> Mode {
+        match self.0 & 1 {
+            0 => Mode::Shared,
+            _ => Mode::Exclusive,
+        }
+    }
+
+    /// Whether both cannot be held at once.
+    #[inline]
+    pub fn conflicts(self, other: KeyMark) -> bool {
+        self.is_like(other) && self.mode().conflicts(other.mode())
+    }
+
+    fn is_like(self, other: KeyMark) -> bool {
+        (self.0 ^ other.0) >> KeyMark::HASH_SHIFT == 0
+    }
+
+    /// The table uses the highest and the lowest bits.
+    fn spread(self) -> u64 {
+        (self.0 >> KeyMark::HASH_SHIFT).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    }
+}
+
+/// An index of the marks of all holders, each with its holder's position.
+#[derive(Debug, Default)]
+pub(super) struct Marks {
+    pub(super) seed: u64,
+    table: HashTable<(KeyMark, u64)>,
+}
+
+/// An index follows from the holders.
+impl PartialEq for Marks {
+    fn eq(&self, _: &Marks) -> bool {
+        true
+    }
+}
+
+impl Eq for Marks {}
+
+impl Marks {
+    /// An empty table keeps the memory for so many.
+    const KEPT: usize = 8192;
+
+    #[inline]
+    pub(super) fn of(&self, key: &[u8], mode: Mode) -> KeyMark {
+        let place = Hasher { seed: self.seed }.place(key);
+        KeyMark::new(place.hash, place.slot, mode)
+    }
+
+    /// The positions of the holders that conflict with a lock of that key.
+    #[inline]
+    pub(super) fn conflicting(&self, key: &[u8], mode: Mode) -> impl Iterator<Item = u64> {
+        // The slot takes longer to compute, and no part in the comparison.
+        let mark = || KeyMark::new(Hasher { seed: self.seed }.hash(key), Slot::new(0), mode);
+        let mark = (!self.table.is_empty()).then(mark);
+        mark.into_iter().flat_map(|mark| self.against(mark))
+    }
+
+    /// The same for a mark.
+    #[inline]
+    pub(super) fn against(&self, mark: KeyMark) -> impl Iterator<Item = u64> {
+        let like = self.table.iter_hash(mark.spread());
+        like.filter_map(move |(held, position)| held.conflicts(mark).then_some(*position))
+    }
+
+    pub(super) fn insert(&mut self, marks: &[KeyMark], position: u64) {
+        for &mark in marks {
+            let is_own = |(held, of): &(KeyMark, u64)| held.is_like(mark) && *of == position;
+            let entry = self.table.entry(mark.spread(), is_own, |it| it.0.spread());
+            entry.or_insert((mark, position)).into_mut().0.0 |= mark.0 & 1;
+        }
+    }
+
+    pub(super) fn remove(&mut self, marks: &[KeyMark], position: u64) {
+        for &mark in marks {
+            let is_own = |(held, of): &(KeyMark, u64)| held.is_like(mark) && *of == position;
+            if let Ok(entry) = self.table.find_entry(mark.spread(), is_own) {
+                entry.remove();
+            }
+        }
+        if self.table.is_empty() {
+            self.table.shrink_to(Marks::KEPT, |it| it.0.spread());
+        }
+    }
+}
