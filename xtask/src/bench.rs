@@ -12,6 +12,7 @@
 
 mod bare;
 mod bullmq;
+mod capacity;
 mod chart;
 mod cluster;
 mod comparison;
@@ -24,7 +25,6 @@ mod memory;
 mod replicated;
 mod restart;
 mod results;
-mod shards;
 pub(crate) mod sides;
 mod snapshots;
 mod speed;
@@ -81,7 +81,7 @@ const SUBJECTS: [(&str, Kind); 19] = [
     ("tls", Kind::Compared("TLS", tls::run)),
     ("restart", Kind::Compared("Restart", restart::run)),
     ("cluster", Kind::Printed(cluster::run)),
-    ("shards", Kind::Printed(shards::run)),
+    ("capacity", Kind::Printed(capacity::run)),
     ("failover", Kind::Printed(failover::run)),
     ("snapshots", Kind::Printed(snapshots::run)),
     ("growth", Kind::Printed(growth::run)),
@@ -108,6 +108,7 @@ pub(crate) struct Options {
     results: Option<PathBuf>,
     /// Nothing is measured: the saved samples are printed, and drawn into this file.
     chart: Option<PathBuf>,
+    capacity: capacity::Selection,
 }
 
 impl Options {
@@ -125,6 +126,7 @@ impl Options {
             baseline: None,
             results: None,
             chart: None,
+            capacity: capacity::Selection::default(),
         };
         let mut arguments = arguments.iter();
         while let Some(name) = arguments.next() {
@@ -152,6 +154,9 @@ impl Options {
                 "--baseline" => options.baseline = Some(value()?.into()),
                 "--results" => options.results = Some(value()?.into()),
                 "--chart" => options.chart = Some(value()?.into()),
+                "--layouts" | "--loads" | "--distributions" => {
+                    options.capacity.set(name, value()?)?
+                }
                 other => return Err(format!("`{other}` is no option of it")),
             }
         }
@@ -197,6 +202,8 @@ struct Bench<'a> {
     options: &'a Options,
     /// The server and the load generator.
     piccolo: PathBuf,
+    /// The server of `--baseline`.
+    baseline: Option<PathBuf>,
     /// None where nothing is compared with it.
     redis: Option<PathBuf>,
     /// Holds the folder of each comparison.
@@ -243,6 +250,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             Some(path) => path.clone(),
             None => built(&workspace)?,
         },
+        baseline: None,
         redis: None,
         home,
     };
@@ -304,6 +312,7 @@ fn programs(bench: &mut Bench<'_>, workspace: &Workspace, links: &Path) -> Resul
     bench.piccolo.clone_from(&programs[0].path);
     if let Some(baseline) = &bench.options.baseline {
         programs.push(Program::build("baseline", Role::Baseline, baseline, links)?);
+        bench.baseline = Some(programs[1].path.clone());
     }
     let mut subjects = bench.options.subjects();
     if subjects.any(|(name, kind)| name == "growth" || matches!(kind, Kind::Compared(..))) {
@@ -396,6 +405,7 @@ mod tests {
             baseline: None,
             results: None,
             chart: None,
+            capacity: capacity::Selection::default(),
         };
         assert_eq!(options, Ok(expected));
     }
@@ -425,6 +435,8 @@ mod tests {
             (&["--rounds", "0"], "`0`"),
             (&["--seconds", "NaN"], "`NaN`"),
             (&["--keys"], "lacks"),
+            (&["--layouts", "9"], "NODES:SHARDS"),
+            (&["--loads", "set,put"], "`set,put`"),
             (&["--fast"], "`--fast`"),
         ] {
             let problem = Options::parse(arguments).unwrap_err();

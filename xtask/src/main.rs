@@ -70,15 +70,18 @@ cargo xtask COMMAND
   bench    Piccolo against Redis, Valkey and etcd, as tables for docs/benchmarks.md; needs an idle machine
              --only NAMES     subjects, separated by commas: speed, replicated, publish, lua, memory, peak,
                               latency, values, mix, bullmq, keys (these together: overview), types, tls,
-                              restart, cluster, shards, failover, snapshots, growth
+                              restart, cluster, capacity, failover, snapshots, growth
              --rounds N       rounds per comparison; the median is reported [default: 5]
              --seconds S      duration of a throughput round [default: 3]
              --keys N         number of keys [default: 1000000; memory, restart, snapshots: 5000000;
-                              replicated, types, tls: 100000; cluster: 20000]
+                              replicated, types, tls: 100000; cluster: 20000; capacity: 200000]
              --binary PATH    uses this binary instead of building a release
              --baseline PATH  measures this other build in the same rounds
              --results DIR    where samples are saved [default: target/bench/results]
              --chart FILE     measures nothing: prints the saved tables and draws them as an SVG
+             --layouts N:S,...     capacity: clusters of N nodes and S shards [default: 3:2,6:2,9:3]
+             --loads NAMES         capacity: set, set-pipeline, get-pipeline, mset, jobs, 16-shards [default: all]
+             --distributions NAMES capacity: uniform, zipf [default: both]
 
 A check or a test that could not run is reported as SKIPPED, by name. The last line is:
 N passed, N failed, N skipped. Exit codes: 0 success, 1 failure, 2 usage error.";

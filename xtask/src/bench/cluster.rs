@@ -1,4 +1,4 @@
-//! Three nodes of Piccolo against three of etcd: puts and linearizable gets, with a sync before each acknowledgement.
+//! Three nodes of Piccolo against three of etcd: puts, linearizable gets and transactions of two puts, with a sync before each acknowledgement.
 //!
 //! Both clusters run at the same time in folders of one disk; a round drives one of them and then the other, and which
 //! is first alternates, so the other one idles meanwhile. The load comes from `benches/cluster`, one program for both,
@@ -70,7 +70,7 @@ pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
             let arguments = ["--op", "put", "--fill", "--seconds", "0.1"];
             drive(bench, &generator, cluster, 0, &arguments)?;
         }
-        for op in ["put", "get"] {
+        for op in ["put", "get", "txn"] {
             println!(
                 "{}",
                 compare(bench, &generator, [&piccolo, &etcd], shards, op)?
@@ -141,7 +141,7 @@ fn compare(
 }
 
 /// One run of the generator. One in which operations were refused, or found nothing, says nothing.
-pub(super) fn drive(
+fn drive(
     bench: &Bench<'_>,
     generator: &Path,
     cluster: &Cluster,

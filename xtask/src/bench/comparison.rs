@@ -105,7 +105,7 @@ impl Comparison<'_> {
 }
 
 /// The subjects of all rounds: A B C, C B A, A B C...
-fn order(rounds: u32, subjects: usize) -> impl Iterator<Item = usize> {
+pub(super) fn order(rounds: u32, subjects: usize) -> impl Iterator<Item = usize> {
     (0..rounds).flat_map(move |round| {
         (0..subjects).map(move |at| {
             if round.is_multiple_of(2) {

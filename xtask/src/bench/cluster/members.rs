@@ -1,4 +1,4 @@
-//! Clusters of three that were started here, and that end with their handle.
+//! Clusters that were started here, and that end with their handle.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
 /// How long an answer to a question may take.
 const ANSWER: Duration = Duration::from_secs(2);
 
-/// Three nodes that form one cluster.
+/// Nodes that form one cluster.
 pub(in crate::bench) struct Cluster {
     pub(super) name: &'static str,
     /// What the load generator is to speak.
@@ -40,7 +40,7 @@ pub(in crate::bench) struct Node {
 }
 
 impl Cluster {
-    /// Piccolo with its defaults but for ports, folders and these settings.
+    /// Three nodes of Piccolo with its defaults but for ports, folders and these settings.
     ///
     /// # Errors
     /// It does not form a cluster in time; with the ends of its logs.
@@ -49,14 +49,24 @@ impl Cluster {
         folder: &Path,
         settings: &[&str],
     ) -> Result<Cluster> {
-        let ports = ports()?;
+        Cluster::of_size(&bench.piccolo, folder, NODES, settings)
+    }
+
+    /// The same with any binary and number of nodes.
+    pub(in crate::bench) fn of_size(
+        binary: &Path,
+        folder: &Path,
+        nodes: usize,
+        settings: &[&str],
+    ) -> Result<Cluster> {
+        let ports = ports(nodes)?;
         let hosts: Vec<String> = ports
             .iter()
             .map(|(_, peer)| format!("\"127.0.0.1:{peer}\""))
             .collect();
         let start = |&(port, peer): &(u16, u16)| {
             let home = folder.join(peer.to_string());
-            let mut command = program(&bench.piccolo);
+            let mut command = program(binary);
             command.arg("start").envs(NO_HTTP);
             for setting in [
                 format!("discovery.hosts=[{}]", hosts.join(",")),
@@ -88,7 +98,7 @@ impl Cluster {
     /// # Errors
     /// It does not form a cluster in time; with the ends of its logs.
     pub(in crate::bench) fn etcd(folder: &Path) -> Result<Cluster> {
-        let ports = ports()?;
+        let ports = ports(NODES)?;
         let members: Vec<String> = ports
             .iter()
             .map(|(_, peer)| format!("n{peer}=http://127.0.0.1:{peer}"))
@@ -131,17 +141,17 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Waits until every Piccolo node reports a healthy cluster of three.
+    /// Waits until every Piccolo node reports a healthy and complete cluster.
     pub(in crate::bench) fn wait_until_ok(&self) -> Result<()> {
         self.wait(|node| {
             let mut connection = Connection::open(node.port, ANSWER)?;
             Ok(connection.info("piccolo", "cluster_state")? == "ok"
-                && connection.info("piccolo", "nodes_alive")? == NODES.to_string())
+                && connection.info("piccolo", "nodes_alive")? == self.nodes.len().to_string())
         })
     }
 
     /// Waits until it holds for each node. What a node that starts cannot answer yet is no error.
-    fn wait(&self, holds: impl Fn(&Node) -> Result<bool>) -> Result<()> {
+    pub(in crate::bench) fn wait(&self, holds: impl Fn(&Node) -> Result<bool>) -> Result<()> {
         let start = Instant::now();
         for node in &self.nodes {
             loop {
@@ -167,7 +177,7 @@ impl Cluster {
     }
 
     /// CPU time of each node so far.
-    pub(super) fn cpu_seconds(&self) -> Result<Vec<f64>> {
+    pub(in crate::bench) fn cpu_seconds(&self) -> Result<Vec<f64>> {
         let nodes = self.nodes.iter();
         nodes.map(|node| machine::cpu_seconds(node.pid())).collect()
     }
@@ -255,8 +265,8 @@ impl Drop for Node {
 }
 
 /// A port for clients and one for peers, for each node.
-fn ports() -> Result<Vec<(u16, u16)>> {
-    (0..NODES)
+fn ports(nodes: usize) -> Result<Vec<(u16, u16)>> {
+    (0..nodes)
         .map(|_| Ok((free_port()?, free_port()?)))
         .collect()
 }
