@@ -155,7 +155,7 @@ impl Options {
                 "--results" => options.results = Some(value()?.into()),
                 "--chart" => options.chart = Some(value()?.into()),
                 "--layouts" | "--loads" | "--distributions" => {
-                    options.capacity.set(name, value()?)?
+                    options.capacity.set(name, value()?)?;
                 }
                 other => return Err(format!("`{other}` is no option of it")),
             }
