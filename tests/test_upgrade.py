@@ -92,6 +92,9 @@ def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
     def data(node):
         return content(node, "*written_*")
 
+    def cross_shard_transactions():
+        return sum(node.client().info("stats")["cross_shard_transactions"] for node in cluster.nodes)
+
     def write_through(node, name):
         cluster.wait_until_balanced()
         write_all(node, f"written_{name}")
@@ -129,6 +132,11 @@ def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
         assert "starts once" not in ask(first, "status").stdout
         for load in loads:
             load.acknowledged_after(time.monotonic())
+        if shards > 1:
+            goal = cross_shard_transactions() + 100
+            wait_until(
+                lambda: cross_shard_transactions() >= goal, "transactions span shards in the new format", 60, 0.1
+            )
         for load in loads:
             load.judge(tmp_path)
     assert data(last) == expected
