@@ -15,6 +15,7 @@ use node::Calls;
 use node::wire::{Item, Kind};
 
 use crate::capture::{self, Files};
+use crate::cross::batcher::arbiter;
 use crate::host::until;
 use crate::message::{Capture, Message, Pace, REFUSED};
 use crate::{replication, save};
@@ -32,6 +33,15 @@ pub trait Link: Send + Sync {
     fn monotonic(&self) -> Duration;
     /// Resolves after that time.
     fn sleep(&self, time: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+}
+
+/// What a node receives when its [`Link`] sends to itself.
+pub fn own_item(kind: Kind, body: &[u8]) -> Item<'_> {
+    match kind {
+        Kind::Question => Item::Question(body),
+        Kind::Answer => Item::Answer(body),
+        _ => Item::Capture(body),
+    }
 }
 
 /// Why a call has no answer. It may have had its effect.
@@ -87,6 +97,11 @@ impl Endpoint {
         lock(&self.connected).clone()
     }
 
+    /// Whether that is this node or one of its [`Endpoint::peers`].
+    pub fn reaches(&self, node: NodeId) -> bool {
+        node == self.node || lock(&self.connected).contains(&node)
+    }
+
     /// This node and its [`Endpoint::peers`].
     pub fn reachable(&self) -> impl Iterator<Item = NodeId> + use<> {
         self.peers().into_iter().chain([self.node])
@@ -101,6 +116,16 @@ impl Endpoint {
     ) -> impl Future<Output = Outcome> + use<> {
         let send = |id: u64| (self.link).send(to, Kind::Question, &[&id.to_le_bytes(), message]);
         self.begin(to, timeout, &|id| to != self.node && send(id)).1
+    }
+
+    /// The same without a deadline, and the node may be this one.
+    pub(crate) fn call_any(
+        self: &Arc<Self>,
+        to: NodeId,
+        message: &[u8],
+    ) -> impl Future<Output = Outcome> + use<> {
+        let send = |id: u64| (self.link).send(to, Kind::Question, &[&id.to_le_bytes(), message]);
+        self.begin(to, Duration::MAX, &send).1
     }
 
     /// Calls all peers at once, even if the future is dropped. Resolves to the answers that arrive in time.
@@ -127,8 +152,7 @@ impl Endpoint {
         let deadline = now.saturating_add(timeout);
         let id = lock(&self.calls).begin(to, deadline, Arc::clone(&caller));
         // Checked after the call is registered, so that `lost` cannot miss it.
-        let is_reachable = to == self.node || lock(&self.connected).contains(&to);
-        if !is_reachable || !send(id) {
+        if !self.reaches(to) || !send(id) {
             self.end(|calls| calls.end(to, id), Err(CallError::Unreachable));
         }
         (
@@ -252,6 +276,9 @@ impl Request {
                 replication::answer(host, sync, &shards).await
             }
             Some(Message::Save(targets)) => save::answer(host, &targets).await,
+            Some(Message::Batch(seed, client, commands)) => {
+                arbiter::serve(host, seed, client, commands).await
+            }
             _ => REFUSED.to_vec(),
         };
         // The caller has no deadline, so a full send queue must not lose the answer.

@@ -10,7 +10,7 @@
 //! - `cut` reads all shards at one moment.
 //! - `recovery` finishes the transactions of coordinators that have died.
 
-mod batcher;
+pub(crate) mod batcher;
 pub(crate) mod blocking;
 mod commit;
 mod cut;

@@ -125,6 +125,11 @@ pub trait Host: Timers {
     /// That of this thread.
     fn batcher(&self) -> &Batcher;
 
+    /// The node's calls and the leader of shard 0, if it can be called.
+    fn arbiter(&self) -> Option<(&Arc<Endpoint>, NodeId)> {
+        None
+    }
+
     /// Counts the event, if this host keeps metrics.
     fn note(&self, _event: Event) {}
 

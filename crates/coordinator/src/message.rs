@@ -23,6 +23,7 @@ use crate::sentinel::Announcement;
 // The numbers of the calls that are not answered inline.
 const POSITIONS: u8 = 32;
 const SAVE: u8 = 33;
+const BATCH: u8 = 35;
 const SETTINGS: u8 = 64;
 const CLIENTS: u8 = 66;
 const SETTINGS_CHANGE: u8 = 82;
@@ -47,7 +48,7 @@ impl Pace {
     pub(crate) fn of(message: &[u8]) -> Pace {
         match message {
             [CLIENTS | SETTINGS | SETTINGS_CHANGE, ..] => Pace::Blocking,
-            [POSITIONS | SAVE, ..] => Pace::Task,
+            [POSITIONS | SAVE | BATCH, ..] => Pace::Task,
             _ => Pace::Inline,
         }
     }
@@ -68,6 +69,9 @@ pub enum Message<'m> {
     Save(Vec<u64>),
     /// Report those of these shards whose lease you hold. Answer: [`crate::read_index::answer`].
     ReadIndex(Vec<ShardId>),
+    /// Run these commands in your next batch; format 3. A seed, the traced client plus 1 or 0, and their log encoding. The module
+    /// `arbiter` has the answer.
+    Batch(u64, u64, &'m [u8]),
     /// Adopt these settings, as [`keyspace::Settings::encode`] writes them.
     Settings(&'m [u8]),
     /// If your settings have this version, make these changes; format 3. Answer: 1 if the node has the result, or 0.
@@ -103,6 +107,7 @@ tagged!(Message<'a>, "call", {
     POSITIONS => Positions(sync, shards: List),
     SAVE => Save(indexes: List),
     34 => ReadIndex(shards: Readable<Varint>),
+    BATCH => Batch(seed, client, commands: Rest),
     56 => Announce(announcement),
     57 => Referral(host: Mapped),
     SETTINGS => Settings(settings: Rest),
@@ -582,6 +587,7 @@ mod tests {
             Message::Scan(7),
             Message::SettingsVersion,
             Message::Password,
+            Message::Batch(7, 8, b"commands"),
         ];
         check("calls", calls.map(|it| it.encode()), |bytes| {
             Some(Message::decode(bytes)?.encode())

@@ -4,6 +4,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
 
+#[path = "pipelines/batches.rs"]
+mod batches;
 mod support;
 
 use std::cell::{Cell, RefCell};
@@ -19,7 +21,7 @@ use coordinator::acl::{Catalog, Users};
 use coordinator::{
     Batcher, Event, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View,
 };
-use keyspace::{Budget, Settings, ShardState};
+use keyspace::{Budget, LogPosition, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
 
 const NOW: Timestamp = Timestamp::from_millis(1_750_000_000_000);
@@ -40,6 +42,8 @@ struct Cluster {
     batcher: Batcher,
     routing: RefCell<Rc<SlotMap>>,
     transactions: Cell<usize>,
+    /// The name of the first command of each.
+    requests: RefCell<Vec<&'static str>>,
     /// The size of the most replies that a batch has held at once.
     held_bytes: Cell<usize>,
 }
@@ -60,6 +64,7 @@ impl Cluster {
             batcher: Batcher::default(),
             routing: RefCell::new(Rc::new(SlotMap::even(2))),
             transactions: Cell::new(0),
+            requests: RefCell::default(),
             held_bytes: Cell::new(0),
         }
     }
@@ -76,6 +81,8 @@ impl Cluster {
 
     fn run(&self, shard: ShardId, commands: &Commands) -> Vec<Reply<'static>> {
         let keyspace = &mut self.shards.borrow_mut()[shard.0 as usize];
+        let index = keyspace.position.map_or(0, |it| it.index) + u64::from(commands.has_writes());
+        keyspace.position = Some(LogPosition { term: 1, index });
         let (mut guard, mut replies) = (Guard::default(), Vec::new());
         commands.for_each(|command, db, args| {
             let (is_write, stamp) = (command.handler.is_write(), NOW);
@@ -98,8 +105,12 @@ impl Cluster {
         self.send_as(&mut Session::new(&USERS), calls)
     }
 
-    /// Sends a pipeline. Each call ends with `;`, and `~` stands for a space within an argument.
     fn send_as(&self, session: &mut Session, calls: &str) -> Vec<String> {
+        support::finish(self, self.talk(session, calls))
+    }
+
+    /// Sends a pipeline. Each call ends with `;`, and `~` stands for a space within an argument.
+    async fn talk(&self, session: &mut Session, calls: &str) -> Vec<String> {
         let (pool, mut replies) = (Pool::default(), Vec::new());
         let mut calls = calls.split_terminator(';').peekable();
         while calls.peek().is_some() {
@@ -110,6 +121,7 @@ impl Cluster {
                 let taken = match args[0] {
                     b"multi" => round.multi(session),
                     b"exec" => round.exec(session).0,
+                    b"watch" => round.watch(session, &args),
                     b"ping" => round.reply(Reply::Simple("PONG")),
                     name => round.execute(session, commands::by_name(name).unwrap(), &args, ()),
                 };
@@ -122,7 +134,7 @@ impl Cluster {
             }
             let mut rest = round.finish(session);
             while let Some(mut batch) = rest {
-                support::finish(self, batch.submit(self));
+                batch.submit(self).await;
                 let mut bytes = 0;
                 rest = session.complete(batch).for_each(&pool, |reply| {
                     let reply = reply.unwrap();
@@ -161,7 +173,9 @@ impl Timers for Cluster {
 
 impl Host for Cluster {
     fn submit(&self, shard: ShardId, commands: Commands) -> impl Future<Output = Response> {
-        let refusal = (self.fault)(self, shard, commands.call().0.spec.name, &commands);
+        let name = commands.call().0.spec.name;
+        self.requests.borrow_mut().push(name);
+        let refusal = (self.fault)(self, shard, name, &commands);
         ready(Response {
             ticket: Ticket(0),
             outcome: refusal.map_or_else(|| Ok(self.run(shard, &commands)), Err),
@@ -409,9 +423,10 @@ fn the_commands_before_an_unreachable_shard_run_and_wait_only_once() {
     );
     assert_eq!(waits.get(), 1);
 
-    // A client that has hung up may have sent them again.
+    // A client that has hung up may have sent them again. In format 2, the first command would run only after the wait.
     let mut session = Session::new(&USERS);
     session.hang_up.set();
+    cluster.format = Format::V2;
     assert_eq!(cluster.send_as(&mut session, calls), ["CLUSTERDOWN"; 4]);
     assert_eq!(cluster.send("get b"), ["1"]);
 }
@@ -449,7 +464,7 @@ fn a_lost_vote_is_repeated_only_for_a_client_that_still_waits() {
     for (has_hung_up, reply, values) in [(false, "Ok", "1 1"), (true, "CLUSTERDOWN", "Null Null")] {
         let (mut cluster, is_first) = (Cluster::new(), Cell::new(true));
         cluster.fault = Box::new(move |_, _, name, _| {
-            (name == "prepare" && is_first.replace(false)).then_some(Refusal::Uncertain)
+            (name == "batch-stage" && is_first.replace(false)).then_some(Refusal::Uncertain)
         });
         let mut session = Session::new(&USERS);
         if has_hung_up {
@@ -473,6 +488,7 @@ fn randomkey_of_an_empty_database_writes_to_no_log() {
 #[test]
 fn only_commands_whose_replies_were_lost_are_uncertain() {
     let mut cluster = Cluster::new();
+    cluster.format = Format::V2;
     cluster.send("rpush a x y z");
     cluster.fault = Box::new(|cluster, shard, name, commands| {
         (name == "commit").then(|| {
@@ -517,7 +533,7 @@ fn function_commands_wait_for_a_transaction_that_changes_libraries() {
         let (mut cluster, delayed) = (Cluster::new(), Rc::new(RefCell::new(None)));
         let commit = Rc::clone(&delayed);
         cluster.fault = Box::new(move |cluster, shard, name, commands| {
-            if name == "commit" && cluster.transactions.get() == 0 {
+            if name == "run" && shard == ShardId(0) && cluster.transactions.get() == 0 {
                 commit.replace(Some(commands.copy_of_call()));
                 return Some(Refusal::Unreachable);
             }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use base::{Clock, NodeId};
-use coordinator::calls::Link;
+use coordinator::calls::{Link, own_item};
 use coordinator::message::{Message, Pace};
 use coordinator::read_index;
 use node::wire::{Item, Kind, Outbox};
@@ -22,8 +22,8 @@ impl Link for StoreLink {
         let Some(store) = self.0.upgrade() else {
             return false;
         };
-        if to == store.config().node && kind == Kind::Capture {
-            store.receive_call(to, Item::Capture(&parts.concat()));
+        if to == store.config().node {
+            store.receive_call(to, own_item(kind, &parts.concat()));
             return true;
         }
         let mut outbox = Outbox::default();

@@ -117,6 +117,11 @@ impl Host for Core {
         &self.batcher
     }
 
+    fn arbiter(&self) -> Option<(&Arc<Endpoint>, NodeId)> {
+        let (calls, leader) = (&self.store().calls, self.leader(ShardId(0))?);
+        calls.reaches(leader).then_some((calls, leader))
+    }
+
     fn note(&self, event: Event) {
         metrics::note_event(event);
     }

@@ -7,6 +7,8 @@
 
 mod read;
 
+use std::time::Duration;
+
 use base::{Db, ShardId, Timestamp, varint};
 use keyspace::{
     Claim, Holder, KeyMark, Kind, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Version,
@@ -25,9 +27,13 @@ use crate::{Command, Handler, Reach, eviction, growth, log, returned, transactio
 
 /// A key that expires within this time gets an exclusive lock even for a read; see [`Terms::expires_at`](protocol::Terms).
 const EXPIRY_MARGIN_MS: u64 = 1000;
+/// An older lock is no sign of a hot key.
+const RECENT: Duration = Duration::from_millis(250);
 /// The limit of the replies to a batch: on all its shards, and on one of them.
 const REPLY_BYTES: usize = 256 << 20;
-const SHARD_REPLY_BYTES: usize = 32 << 20;
+const SHARD_REPLY_BYTES: usize = 8 << 20;
+/// A command that pads a string by more runs alone.
+const EXTENSION_BYTES: usize = 8 << 20;
 
 /// Takes [`Units::stage_argument`] and returns a [`Ballot`].
 pub static STAGE: Command = {
@@ -62,20 +68,27 @@ pub enum Verdict {
     Changed,
     /// A key is locked, or the batch is full. A later batch may take the unit.
     Conflict,
+    /// The same, and the lock is that of another transaction that has just arrived.
+    Contended,
     /// The unit needs the checks or the waits of a request of its own.
     Alone,
     /// So do the units behind it, most likely: they are large, or memory is short.
     Unbatched,
+    /// The coordinator has waited for the shard in vain.
+    Silent,
     /// A watched key has changed.
     Watched,
 }
 
 impl Verdict {
-    const ALL: [Verdict; 5] = [
+    /// By their numbers.
+    pub const ALL: [Verdict; 7] = [
         Verdict::Changed,
         Verdict::Conflict,
+        Verdict::Contended,
         Verdict::Alone,
         Verdict::Unbatched,
+        Verdict::Silent,
         Verdict::Watched,
     ];
 
@@ -238,9 +251,13 @@ impl Staging<'_> {
         let (state, mark) = (self.state, self.state.locks.mark(key, mode));
         self.is_misrouted |= state.slots.checks_owners() && !state.slots.is_for(key);
         self.marks.push(mark);
-        match state.locks.may_mark(key, mark) {
-            true => Ok(mark),
-            false => Err(Verdict::Conflict),
+        if state.locks.may_mark(key, mark) {
+            return Ok(mark);
+        }
+        let holder = (state.locks.blocker(Some(key), mode)).and_then(|id| state.locks.holder(id));
+        match holder.filter(|it| it.vote.is_some() && state.stamp().since(it.since) < RECENT) {
+            Some(_) => Err(Verdict::Contended),
+            None => Err(Verdict::Conflict),
         }
     }
 
@@ -287,7 +304,7 @@ impl Staging<'_> {
             self.mark(key, mode)?;
         }
         let extension = growth::predict(self.state, command, db, args);
-        if extension > SHARD_REPLY_BYTES {
+        if extension > EXTENSION_BYTES {
             return Err(Verdict::Alone);
         }
         self.growth_bytes += extension + growth::of_arguments(command, args);

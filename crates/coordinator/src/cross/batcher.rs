@@ -2,7 +2,9 @@
 //!
 //! Connections add their commands to a `draft` as its `member`s. One batch of `writes` at a time collects its votes, and one of
 //! `reads` is in flight. The next batch takes all that has arrived meanwhile, so no timer delays a request.
+//! Members with hot keys go to the `arbiter`.
 
+pub(crate) mod arbiter;
 mod draft;
 pub(super) mod member;
 mod reads;
@@ -21,6 +23,7 @@ use commands::cross::commit::DONE;
 use keyspace::TransactionId;
 use shard::{Commands, HangUp};
 
+use self::arbiter::Contention;
 use self::draft::Draft;
 use super::commit::with_ids;
 use super::send_all;
@@ -36,6 +39,7 @@ const DONE_DELAY: Duration = Duration::from_millis(100);
 pub struct Batcher {
     pub(super) writes: Lane,
     pub(super) reads: Lane,
+    pub(super) contention: Contention,
     /// The highest epoch that a shard has asked for.
     epoch: Cell<u64>,
     /// The time of the last batch of writes.

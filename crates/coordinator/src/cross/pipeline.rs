@@ -32,7 +32,7 @@ const SHARED_BYTES: usize = 1 << 20;
 
 /// How a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scope {
+pub(crate) enum Scope {
     /// On that shard, or as part of a transaction with its neighbours.
     Shard(ShardId),
     /// On that shard: a script, which may turn out to need others; an EXEC; or a command that can add far more than its
@@ -49,7 +49,7 @@ enum Scope {
 }
 
 impl Scope {
-    fn of(command: &'static Command, args: &[&[u8]], slots: &SlotMap) -> Scope {
+    pub(super) fn of(command: &'static Command, args: &[&[u8]], slots: &SlotMap) -> Scope {
         let (spec, is_write) = (&command.spec, command.handler.is_write());
         if command.id == EXEC.id {
             return Scope::of_transaction(args, slots);
@@ -104,7 +104,7 @@ impl Scope {
         }
     }
 
-    fn shard(self) -> Option<ShardId> {
+    pub(super) fn shard(self) -> Option<ShardId> {
         match self {
             Scope::Shard(shard) | Scope::Apart(shard) => Some(shard),
             _ => None,

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use coordinator::{Batcher, Host};
 
 /// Runs a connection's future beside the host's batcher. The shards must answer at once.
-pub fn finish<T>(host: &impl Host, future: impl Future<Output = T>) -> T {
+pub(crate) fn finish<T>(host: &impl Host, future: impl Future<Output = T>) -> T {
     let (mut future, mut batcher) = (pin!(future), pin!(Batcher::run(host)));
     let context = &mut Context::from_waker(Waker::noop());
     for _ in 0..10_000 {

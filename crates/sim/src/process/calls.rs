@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use base::NodeId;
-use coordinator::calls::{Link, Request};
+use coordinator::calls::{Link, Request, own_item};
 use coordinator::message::{Message, Pace};
 use coordinator::{Freshness, Host, Replicas, read_index};
 use keyspace::Settings;
@@ -45,7 +45,10 @@ impl Link for Wire {
     fn send(&self, to: NodeId, kind: Kind, parts: &[&[u8]]) -> bool {
         let is_lost = self.lock().loses_broadcasts
             && kind == Kind::Question
-            && !matches!(Message::decode(parts[1]), Some(Message::ReadIndex(_)));
+            && !matches!(
+                Message::decode(parts[1]),
+                Some(Message::ReadIndex(_) | Message::Batch(..))
+            );
         if !is_lost {
             self.lock().sent.push((to, kind, parts.concat()));
         }
@@ -151,7 +154,7 @@ impl Process {
         for (to, kind, body) in &sent {
             let calls = Arc::clone(&self.front.port.calls);
             if *to == calls.node {
-                let item = Item::Capture(body);
+                let item = own_item(*kind, body);
                 self.accept(calls.receive(*to, item, |_| unreachable!()), item);
             } else {
                 dispatch::send(&mut self.driver(scene), *to, *kind, body);

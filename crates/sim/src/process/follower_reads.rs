@@ -79,10 +79,12 @@ impl Process {
         (reads.heartbeat, reads.awaits_apply) = (self.settings.heartbeat, false);
         let replicas = self.shards.values().filter_map(|host| host.turn.shard());
         reads.applied = replicas.map(|it| (it.id(), it.applied())).collect();
+        let node = &mut *self.front.port.node.borrow_mut();
         if self.settings.has_calls {
-            let node = &mut *self.front.port.node.borrow_mut();
             (node.timeout, node.fsync) = (self.settings.patience, Some(self.fsync));
             node.shards = self.shard_count().unwrap_or(0);
+        }
+        if self.settings.has_calls || self.shards.len() > 1 {
             let hosts = self.shards.iter();
             node.leaders = hosts
                 .filter_map(|(id, it)| Some((*id, it.turn.leader()?)))

@@ -198,6 +198,11 @@ impl Host for Port {
         &self.batcher
     }
 
+    fn arbiter(&self) -> Option<(&Arc<Endpoint>, NodeId)> {
+        let leader = *self.node.borrow().leaders.get(&ShardId(0))?;
+        self.calls.reaches(leader).then_some((&self.calls, leader))
+    }
+
     fn traced_client(&self) -> Option<usize> {
         self.work
     }

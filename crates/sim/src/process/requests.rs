@@ -317,7 +317,6 @@ impl Process {
         }
         self.inform_reads(now);
         let has_slow_requests = self.resume_slow_steps(now);
-        self.front.tasks.retain_mut(|task| poll(task).is_pending());
         let has_resized = self.poll_resize_task(now);
         self.front.repair.take_if(|repair| poll(repair).is_ready());
         self.front
@@ -327,6 +326,7 @@ impl Process {
         let mut connections = std::mem::take(&mut self.front.connections);
         loop {
             let Poll::Pending = poll(&mut self.front.batcher);
+            self.front.tasks.retain_mut(|task| poll(task).is_pending());
             connections.retain(|caller, connection| self.serve(*caller, connection, clock, scene));
             if !self.front.port.batcher().has_work() {
                 break;

@@ -187,6 +187,16 @@ impl Draft {
         (units.into_iter()).for_each(|unit| self.refuse(unit, verdict));
     }
 
+    /// The number of units that are skipped for contention, and that of all.
+    pub(super) fn contention(&self) -> (usize, usize) {
+        let contended = |member: &&Member| matches!(member.refused, Some((_, Verdict::Contended)));
+        let skipped = |member: &Member| member.units.len() - member.accepted().len();
+        (
+            self.members.iter().filter(contended).map(skipped).sum(),
+            self.units.len(),
+        )
+    }
+
     /// Forgets the parts of refused units, and answers the members that have no others. Returns these units.
     pub(super) fn skip_refused(&mut self) -> Vec<Range<u32>> {
         let refused = self.members.iter().filter(|it| it.refused.is_some());

@@ -8,8 +8,9 @@ use commands::{Reply, Traits, cross};
 
 use super::Lane;
 use super::draft::Draft;
-use crate::cross::{Call, Context};
-use crate::{Event, Host};
+use crate::Host;
+use crate::cross::Call;
+use crate::cross::pipeline::Scope;
 
 /// A larger command is worth a transaction of its own.
 const UNIT_BYTES: usize = 256 << 10;
@@ -17,11 +18,21 @@ const UNIT_BYTES: usize = 256 << 10;
 const WATCHED_MAX: usize = 64;
 
 /// What a batch has done for a connection.
+#[derive(Default)]
 pub(crate) struct Progress {
     /// The replies to the commands that have run, or may have; `None` where one is lost.
     pub(crate) replies: Vec<Option<Reply<'static>>>,
     /// Why the next command has not run, unless the batch was merely full.
     pub(crate) verdict: Option<Verdict>,
+    /// The number of those commands, with the ones in a MULTI, and their shards.
+    pub(crate) commands: usize,
+    pub(crate) shards: Vec<ShardId>,
+}
+
+/// `None` for a reply that a replica has not kept.
+#[inline]
+pub(super) fn unless_lost(reply: Reply<'static>) -> Option<Reply<'static>> {
+    (!matches!(reply, Reply::Push(_))).then_some(reply)
 }
 
 /// How the replies to the parts of a command make its own.
@@ -32,13 +43,14 @@ enum Shape {
     Exec(Vec<Shape>),
 }
 
-/// Whether a command can be a unit, and if so whether it writes. `has_route` says that it needs no data from one shard at another.
+/// Whether a command can be a unit, and if so whether it writes.
 #[inline]
-pub(crate) fn admit(call: &Call<'_>, has_route: bool, slots: &SlotMap) -> Option<bool> {
+pub(crate) fn admit(call: &Call<'_>, scope: Scope, slots: &SlotMap) -> Option<bool> {
     if call.bytes.len() > UNIT_BYTES {
         return None;
     }
     if call.command.id != EXEC.id {
+        let has_route = scope.shard().is_some() || scope == Scope::Split;
         return (has_route && batch::admits(call.command)).then(|| call.command.handler.is_write());
     }
     let (mut writes, mut shows_time) = (false, false);
@@ -59,25 +71,29 @@ pub(crate) fn admit(call: &Call<'_>, has_route: bool, slots: &SlotMap) -> Option
 }
 
 /// Runs as many of these [admitted](admit) commands as the next batch takes. Each comes with its shard, if it has only one.
-pub(crate) async fn run<'c, H: Host>(
-    context: &mut Context<'_, H>,
+/// The seed is random, and the client that of [`Host::traced_client`].
+pub(crate) async fn run<'c>(
+    host: &impl Host,
+    slots: &SlotMap,
     calls: impl ExactSizeIterator<Item = (&'c Call<'c>, Option<ShardId>)>,
     writes: bool,
+    (seed, client): (u64, Option<usize>),
 ) -> Progress {
-    let batcher = context.host.batcher();
+    let batcher = host.batcher();
     let lane = if writes {
         &batcher.writes
     } else {
         &batcher.reads
     };
-    let (slots, seed) = (&*context.slots, context.rng.draw());
     let (mut shapes, mut shards) = (Vec::with_capacity(calls.len()), Vec::new());
     let (count, mut calls) = (calls.len(), calls.peekable());
     let is_silent =
         |(call, shard): &(&Call<'_>, Option<ShardId>)| uses_silent(lane, call, *shard, slots);
     if calls.peek().is_none_or(is_silent) {
-        let (replies, verdict) = (Vec::new(), Some(Verdict::Alone));
-        return Progress { replies, verdict };
+        return Progress {
+            verdict: Some(Verdict::Alone),
+            ..Progress::default()
+        };
     }
     let mailbox = {
         let mut drafts = lane.drafts.borrow_mut();
@@ -85,7 +101,7 @@ pub(crate) async fn run<'c, H: Host>(
             drafts.push_back(Draft::default());
         }
         let draft = drafts.back_mut().expect("there is one");
-        let mailbox = draft.add_member(count, seed, context.host.traced_client());
+        let mailbox = draft.add_member(count, seed, client);
         while let Some((call, shard)) = calls.next_if(|it| !draft.is_full() && !is_silent(it)) {
             let unit = shapes.len();
             let mut uses = |shard| {
@@ -103,25 +119,17 @@ pub(crate) async fn run<'c, H: Host>(
     let answer = mailbox.answer().await;
     shapes.truncate(answer.units);
     shards.retain(|(_, first_unit)| *first_unit < answer.units);
-    if writes {
-        context
-            .written
-            .extend(shards.iter().map(|(shard, _)| *shard));
-    }
-    if answer.verdict == Some(Verdict::Conflict) {
-        context.host.note(Event::Conflict);
-    }
     let commands = shapes.iter().map(Shape::commands).sum();
     let mut parts = answer.replies.into_iter();
     let replies = shapes
         .into_iter()
         .map(|shape| shape.reply(&mut parts, seed));
-    let (replies, verdict): (Vec<_>, _) = (replies.collect(), answer.verdict);
-    if replies.iter().any(Option::is_some) {
-        let shards = shards.len();
-        context.host.note(Event::Completed { commands, shards });
+    Progress {
+        replies: replies.collect(),
+        verdict: answer.verdict,
+        commands,
+        shards: shards.into_iter().map(|(shard, _)| shard).collect(),
     }
-    Progress { replies, verdict }
 }
 
 #[inline]

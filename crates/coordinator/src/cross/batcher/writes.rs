@@ -3,7 +3,7 @@
 use base::{Rng, ShardId, Timestamp};
 use commands::Reply;
 use commands::cross::batch::{STAGE, Verdict};
-use commands::cross::commit::{Ballot, NOT_KEPT, Run};
+use commands::cross::commit::{Ballot, Run};
 use commands::cross::protocol::RELEASE;
 use commands::cross::{Halt, Outcome};
 use keyspace::TransactionId;
@@ -11,6 +11,7 @@ use shard::{Commands, Refusal};
 
 use super::draft::Draft;
 use super::impatient;
+use super::member::unless_lost;
 use crate::Host;
 use crate::cross::commit::{self, Fate, with_ids};
 use crate::cross::transaction::TIMEOUT_MS;
@@ -55,12 +56,14 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
     );
     for shard in silent {
         lane.silence.set(shard, true);
-        draft.refuse_part(shard, Verdict::Alone);
+        draft.refuse_part(shard, Verdict::Silent);
     }
     let mut tally = Tally::default();
     for (shard, vote) in votes {
         tally.count(host, &mut draft, shard, vote);
     }
+    let (skipped, units) = draft.contention();
+    batcher.contention.note(skipped, units, host.monotonic());
     let doubtful = std::mem::take(&mut tally.doubtful);
     let release_others = async {
         let mut releases = InFlight::from_iter([]);
@@ -110,7 +113,7 @@ impl Tally {
             Err(refusal) => {
                 self.doubtful
                     .extend((refusal == Refusal::Uncertain).then_some(shard));
-                Verdict::Alone
+                Verdict::Silent
             }
         };
         draft.refuse_part(shard, verdict);
@@ -135,11 +138,11 @@ impl Tally {
             };
             let deliver = |shard, replies: Option<Vec<Reply<'static>>>| {
                 let replies = replies.into_iter().flatten();
-                draft.deliver(shard, replies.map(|it| Some(it).filter(|it| !is_lost(it))));
+                draft.deliver(shard, replies.map(unless_lost));
             };
             match commit::decide(host, &run, &self.voters, complete, deliver).await {
                 Fate::Committed | Fate::Unknown => return draft.end(None),
-                Fate::Aborted(_) => draft.end(Some(Verdict::Alone)),
+                Fate::Aborted(_) => draft.end(Some(Verdict::Silent)),
             }
         }
         let releases = self
@@ -148,11 +151,6 @@ impl Tally {
             .map(|it| (it.0, with_ids(&RELEASE, [id])));
         send_all(host, releases.collect()).await;
     }
-}
-
-#[inline]
-fn is_lost(reply: &Reply<'_>) -> bool {
-    matches!(reply, Reply::Push(_)) && *reply == NOT_KEPT
 }
 
 /// Shows each member's commands up to the last unit that writes.

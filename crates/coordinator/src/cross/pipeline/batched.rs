@@ -9,15 +9,18 @@ use commands::cross::batch::Verdict;
 use shard::Refusal;
 
 use super::{End, Run, Scope};
-use crate::Host;
 use crate::cross::Context;
+use crate::cross::batcher::arbiter;
 use crate::cross::batcher::member::{self, Progress};
+use crate::{Event, Host};
 
 /// The bounds of [`Batching::window`].
 const WINDOW_MIN: usize = 16;
 const WINDOW_MAX: usize = 4096;
 /// A command that so many batches have refused for a conflict runs by itself, and so waits for its locks.
 const CONFLICTS_MAX: u32 = 3;
+/// The same for contention, which the arbiter is likely to end. Those who queue for a hot key make others queue too.
+const CONTENDED_MAX: u32 = 12;
 /// A client that has hung up during a longer wait may have timed out, and sent its writes again.
 const HUNG_UP_AFTER: Duration = Duration::from_millis(100);
 
@@ -57,8 +60,7 @@ impl Run<'_> {
         let (calls, scopes) = (&self.calls[next..], &self.scopes[next..][..limit]);
         let (mut count, mut writes, mut rounds, mut last) = (0, false, 0, None);
         for (call, scope) in calls.iter().zip(scopes).take(self.batching.window) {
-            let has_route = scope.shard().is_some() || *scope == Scope::Split;
-            let Some(is_write) = member::admit(call, has_route, &context.slots) else {
+            let Some(is_write) = member::admit(call, *scope, &context.slots) else {
                 // A transaction of the whole stretch does better than many short batches.
                 if count < WINDOW_MIN && matches!(scope, Scope::Shard(_) | Scope::Split) {
                     return None;
@@ -85,10 +87,41 @@ impl Run<'_> {
         count: usize,
         writes: bool,
     ) -> Result<(), End> {
-        let (next, start) = (self.replies.len(), context.host.monotonic());
-        let shards = self.scopes[next..next + count].iter().map(|it| it.shard());
-        let calls = self.calls[next..next + count].iter().zip(shards);
-        let Progress { replies, verdict } = member::run(context, calls, writes).await;
+        let (host, next) = (context.host, self.replies.len());
+        let (calls, start) = (&self.calls[next..next + count], host.monotonic());
+        let terms = (context.rng.draw(), host.traced_client());
+        let is_hot = writes && host.batcher().contention.is_heavy(start);
+        let Progress {
+            replies,
+            verdict,
+            commands,
+            shards,
+        } = match is_hot.then(|| host.arbiter()).flatten() {
+            Some(arbiter) => Box::pin(arbiter::forward(arbiter, calls, terms)).await,
+            None => {
+                let shards = self.scopes[next..next + count].iter().map(|it| it.shard());
+                member::run(
+                    host,
+                    &context.slots,
+                    calls.iter().zip(shards),
+                    writes,
+                    terms,
+                )
+                .await
+            }
+        };
+        if matches!(verdict, Some(Verdict::Conflict | Verdict::Contended)) {
+            host.note(Event::Conflict);
+        }
+        if replies.iter().any(Option::is_some) {
+            host.note(Event::Completed {
+                commands,
+                shards: shards.len(),
+            });
+        }
+        context
+            .written
+            .extend(shards.into_iter().filter(|_| writes));
         let done = replies.len();
         if replies.iter().any(Option::is_none) {
             self.batching.from = next + count;
@@ -111,14 +144,19 @@ impl Run<'_> {
         match verdict {
             Verdict::Watched => self.replies.push(Reply::NullArray),
             _ if context.client().hang_up.is_set()
-                && context.host.monotonic() >= start + HUNG_UP_AFTER =>
+                && (verdict == Verdict::Silent || host.monotonic() >= start + HUNG_UP_AFTER) =>
             {
                 return Err(End::Refused(Refusal::Unreachable, 1));
             }
             Verdict::Changed | Verdict::Conflict if batching.conflicts + 1 < CONFLICTS_MAX => {
                 batching.conflicts += 1;
             }
-            Verdict::Changed | Verdict::Conflict | Verdict::Alone => {
+            Verdict::Contended if batching.conflicts + 1 < CONTENDED_MAX => batching.conflicts += 1,
+            Verdict::Changed
+            | Verdict::Conflict
+            | Verdict::Contended
+            | Verdict::Alone
+            | Verdict::Silent => {
                 (*self.apart_until, batching.conflicts) = (next + done + 1, 0);
             }
             Verdict::Unbatched => batching.from = self.calls.len().min(next + WINDOW_MAX),

@@ -1,0 +1,199 @@
+//! The requests of several connections share a batch, and each gets the replies that it would get alone.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use commands::cross::protocol::{self, FORGET, LOCK, RELEASE};
+use keyspace::{Claim, Mode, TransactionId};
+
+use super::*;
+
+const OTHER: TransactionId = TransactionId {
+    nonce: 1,
+    home: ShardId(0),
+    epoch: 0,
+};
+
+impl Cluster {
+    /// Each connection sends its pipeline at the same moment.
+    fn send_all(&self, sessions: &mut [Session], pipelines: &[String]) -> Vec<String> {
+        let talk = |(session, calls): (_, _)| (Box::pin(self.talk(session, calls)), None);
+        let pipelines = pipelines.iter().map(String::as_str);
+        let mut all: Vec<_> = sessions.iter_mut().zip(pipelines).map(talk).collect();
+        let replies = poll_fn(|context| {
+            for (talk, replies) in all.iter_mut().filter(|it| it.1.is_none()) {
+                if let Poll::Ready(new) = talk.as_mut().poll(context) {
+                    *replies = Some(new.join(" "));
+                }
+            }
+            let replies: Option<Vec<_>> = all.iter().map(|it| it.1.clone()).collect();
+            replies.map_or(Poll::Pending, Poll::Ready)
+        });
+        support::finish(self, replies)
+    }
+
+    /// The names of the requests since the last call.
+    fn requests(&self) -> String {
+        self.requests.take().join(" ")
+    }
+
+    fn step(&self, shard: u32, step: &commands::Command, argument: &[u8]) {
+        let args = [step.spec.name.as_bytes(), argument];
+        let commands = Commands::at_once(step, base::Db::default(), &args);
+        self.run(ShardId(shard), &commands);
+    }
+
+    fn is_unlocked(&self) -> bool {
+        self.shards.borrow().iter().all(|it| it.locks.is_empty())
+    }
+}
+
+fn sessions(count: usize) -> Vec<Session> {
+    (0..count).map(|_| Session::new(&USERS)).collect()
+}
+
+#[test]
+fn all_connections_share_two_rounds_even_with_the_same_keys() {
+    let cluster = Cluster::new();
+    let pipelines = vec!["incr a;incr b;mset a 0 {b}x 1;multi;incr b;get a;exec".to_owned(); 20];
+    let expected =
+        (0..20).map(|at| format!("1 {} Ok Ok Queued Queued {} 0", 2 * at + 1, 2 * at + 2));
+    let replies = cluster.send_all(&mut sessions(20), &pipelines);
+    assert_eq!(replies, Vec::from_iter(expected));
+    assert_eq!(cluster.requests(), "batch-stage batch-stage run run");
+    assert!(cluster.is_unlocked());
+}
+
+#[test]
+fn a_locked_key_holds_back_only_the_rest_of_its_own_pipeline() {
+    let (mut cluster, mut claim) = (Cluster::new(), Claim::default());
+    claim.add(Some(b"{b}locked"), Mode::Exclusive);
+    cluster.step(0, &LOCK, &protocol::lock_argument(OTHER, 1500, &claim));
+    let seen = Rc::new(RefCell::new(Vec::new()));
+    let before_release = Rc::clone(&seen);
+    cluster.fault = Box::new(move |cluster, _, name, _| {
+        if name == "await" {
+            let keys = ["{a}before", "{a}after", "{a}other"].map(str::as_bytes);
+            let shard = &cluster.shards.borrow()[1];
+            before_release.replace(
+                keys.map(|key| shard.entry(base::Db::default(), key).is_some())
+                    .into(),
+            );
+        }
+        if name == "await" {
+            cluster.step(0, &RELEASE, &protocol::ids_argument([OTHER]));
+        }
+        None
+    });
+    let pipelines = [
+        "incr {a}before;incr {b}locked;incr {a}after;incr b",
+        "incr {a}other;incr b;incr {a}other",
+    ];
+    let replies = cluster.send_all(&mut sessions(2), &pipelines.map(String::from));
+    assert_eq!(replies, ["1 1 1 2", "1 1 2"]);
+    assert_eq!(*seen.borrow(), [true, false, true]);
+}
+
+#[test]
+fn of_two_transactions_that_watch_and_write_one_key_one_fails() {
+    let (cluster, mut sessions) = (Cluster::new(), sessions(3));
+    for (session, key) in sessions.iter_mut().zip(["a", "a", "{a}own"]) {
+        cluster.send_as(session, &format!("watch {key}"));
+    }
+    let replies = cluster.send_all(
+        &mut sessions,
+        &vec!["multi;incr a;incr b;exec".to_owned(); 3],
+    );
+    let replies = replies.iter().map(|it| &it["Ok Queued Queued ".len()..]);
+    assert_eq!(Vec::from_iter(replies), ["1 1", "NullArray", "2 2"]);
+}
+
+#[test]
+fn reads_take_one_round_and_no_entry() {
+    let cluster = Cluster::new();
+    cluster.send("mset a 1 b 2");
+    cluster.send("mget a b");
+    cluster.send("set {a}other 1");
+    cluster.requests();
+    let replies = cluster.send_all(
+        &mut sessions(20),
+        &vec!["get a;get b;mget b a {a}none".to_owned(); 20],
+    );
+    assert_eq!(replies, ["1 2 2 1 Null"; 20]);
+    assert_eq!(cluster.requests(), "batch-read batch-read");
+}
+
+#[test]
+fn a_write_between_the_reads_of_two_shards_is_seen_whole_or_not_at_all() {
+    for (write, expected) in [("set", "2 2"), ("del", "Null Null")] {
+        let (mut cluster, is_armed) = (Cluster::new(), Rc::new(Cell::new(false)));
+        cluster.send("mset a 1 b 1");
+        cluster.send("mget a b");
+        is_armed.set(true);
+        cluster.fault = Box::new(move |cluster, shard, _, _| {
+            if shard == ShardId(1) && is_armed.replace(false) {
+                for (shard, key) in [(0, b"b"), (1, b"a")] {
+                    let command = commands::by_name(write.as_bytes()).unwrap();
+                    let args = [write.as_bytes(), key, b"2"];
+                    cluster.run(
+                        ShardId(shard),
+                        &Commands::at_once(command, base::Db::default(), &args),
+                    );
+                }
+            }
+            None
+        });
+        assert_eq!(cluster.send("mget a b"), [expected]);
+    }
+}
+
+#[test]
+fn no_key_is_locked_for_a_shard_that_is_known_to_be_silent() {
+    let mut cluster = Cluster::new();
+    cluster.fault =
+        Box::new(|_, shard, _, _| (shard == ShardId(1)).then_some(Refusal::Unreachable));
+    assert_eq!(cluster.send("mset a 1 b 1"), ["CLUSTERDOWN"]);
+    assert!(cluster.is_unlocked());
+    cluster.requests();
+    for (calls, requests) in [
+        ("mset a 1 b 1", "done"),
+        ("multi;incr a;append b x;strlen b;exec", "done"),
+    ] {
+        assert_eq!(cluster.send(calls).pop().unwrap(), "CLUSTERDOWN");
+        assert_eq!(cluster.requests(), requests);
+    }
+    cluster.fault = Box::new(|_, _, _, _| None);
+    assert_eq!(cluster.send("mset a 1 b 1;mget a b"), ["Ok", "1 1"]);
+}
+
+#[test]
+fn a_lost_decision_is_asked_for_again_and_repeated_only_if_it_was_never_made() {
+    for calls in [
+        "incr a;incr b;incr a",
+        "multi;incr a;incr b;rename a {b}a;rename {b}a a;incr a;exec",
+    ] {
+        for (has_arrived, is_forgotten) in [(false, false), (true, false), (true, true)] {
+            let (mut cluster, lost) = (Cluster::new(), Cell::new(0));
+            cluster.fault = Box::new(move |cluster, shard, name, commands| {
+                (name == "run" && lost.get() & 1 << shard.0 == 0).then(|| {
+                    lost.set(lost.get() | 1 << shard.0);
+                    if has_arrived {
+                        cluster.run(shard, commands);
+                    }
+                    if is_forgotten {
+                        let id = protocol::ids(commands.call().2[1]).next();
+                        cluster.step(shard.0, &FORGET, &protocol::ids_argument(id));
+                    }
+                    Refusal::Uncertain
+                })
+            });
+            let last = cluster.send(calls).pop().unwrap();
+            assert_eq!(
+                last.rsplit(' ').next(),
+                Some(if is_forgotten { "UNCERTAIN" } else { "2" })
+            );
+            assert_eq!(cluster.send("mget a b"), ["2 1"], "{calls}");
+            assert!(cluster.is_unlocked());
+        }
+    }
+}
