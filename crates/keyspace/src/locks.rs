@@ -157,7 +157,7 @@ impl Claim {
 pub struct Holder {
     /// The transaction.
     pub id: TransactionId,
-    /// The stamp at its arrival. No key that expires later is swept while it is here.
+    /// The stamp at its arrival, unless a seal has raised it. No key that expires later is swept while it is here.
     pub since: Timestamp,
     /// A leader that has seen it for this many ms resolves it.
     pub timeout_ms: u64,
@@ -282,15 +282,16 @@ impl Locks {
         }
     }
 
-    /// Sets [`Vote::is_sealed`]. False unless the shard has voted for the transaction.
-    pub fn seal(&mut self, id: TransactionId) -> bool {
-        let holder = self
-            .positions
-            .get(&id)
-            .and_then(|at| self.holders.get_mut(at));
-        let vote = holder.and_then(|holder| holder.vote.as_mut());
-        let vote = vote.filter(|vote| vote.is_cast());
-        vote.map(|vote| vote.is_sealed = true).is_some()
+    /// Sets [`Vote::is_sealed`], and [`Holder::since`] to `horizon`. False unless the shard has voted for the transaction.
+    pub fn seal(&mut self, id: TransactionId, horizon: Timestamp) -> bool {
+        let position = self.positions.get(&id);
+        match position.and_then(|at| self.holders.get_mut(at)) {
+            Some(Holder { vote: Some(vote), since, .. }) if vote.is_cast() => {
+                (vote.is_sealed, *since) = (true, horizon);
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Whether new transactions may involve that shard.
@@ -489,7 +490,10 @@ impl Locks {
 
     /// Keys that expire after this time must stay: a transaction may still run at a time before their expiry.
     pub(crate) fn sweep_horizon(&self) -> Option<Timestamp> {
-        self.holders.values().next().map(|holder| holder.since)
+        let is_sealed = |holder: &&Holder| holder.vote.as_ref().is_some_and(|vote| vote.is_sealed);
+        let sealed = self.holders.values().take_while(is_sealed);
+        let others = self.holders.values().find(|holder| !is_sealed(holder));
+        sealed.chain(others).map(|holder| holder.since).min()
     }
 }
 
@@ -651,7 +655,7 @@ mod tests {
             );
         }
         locks.insert(batch(locks, 6, &[("c", Mode::Exclusive)]));
-        assert!(locks.seal(id(6)));
+        assert!(locks.seal(id(6), Timestamp::from_millis(u64::MAX)));
         locks.swept = 3;
         locks.epoch = 9;
         locks.limit = Some(ShardLimit {

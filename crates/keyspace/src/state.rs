@@ -189,7 +189,7 @@ impl ShardState {
 
     /// Whether a sweep at `now` would remove something.
     pub fn can_sweep(&self, now: Timestamp) -> bool {
-        let until = self.locks.sweep_horizon().unwrap_or(now);
+        let until = self.locks.sweep_horizon().map_or(now, |it| it.min(now));
         self.imports.expiry_held_until() <= now
             && self.next_expiry().is_some_and(|next| next <= until)
     }
@@ -202,7 +202,7 @@ impl ShardState {
             return 0;
         }
         match self.locks.sweep_horizon() {
-            Some(horizon) => self.at_time(horizon, |state| state.sweep_due(limit)),
+            Some(horizon) => self.at_time(horizon.min(self.stamp), |state| state.sweep_due(limit)),
             None => self.sweep_due(limit),
         }
     }

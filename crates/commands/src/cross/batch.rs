@@ -255,7 +255,7 @@ impl Staging<'_> {
             return Ok(mark);
         }
         let holder = (state.locks.blocker(Some(key), mode)).and_then(|id| state.locks.holder(id));
-        match holder.filter(|it| it.vote.is_some() && state.stamp().since(it.since) < RECENT) {
+        match holder.filter(|it| it.vote.as_ref().is_some_and(|vote| !vote.is_sealed) && state.stamp().since(it.since) < RECENT) {
             Some(_) => Err(Verdict::Contended),
             None => Err(Verdict::Conflict),
         }

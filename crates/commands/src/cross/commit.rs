@@ -16,7 +16,7 @@ use keyspace::{Decision, Holder, ShardState, TransactionId};
 
 use super::batch::{self, Verdict};
 use super::protocol::{self, MALFORMED, number, time};
-use super::{Outcome, staged};
+use super::{Outcome, keys_of, spans_keyspace, staged, work};
 use crate::argument::owned;
 use crate::table::internal;
 use crate::{Applied, Command, Handler, Reply, wire};
@@ -211,13 +211,33 @@ fn seal(state: &mut ShardState, id: TransactionId) -> Standing {
     if let Some(decided) = decided(state, id) {
         return decided;
     }
-    if state.locks.seal(id) {
+    let horizon = state.locks.holder(id).cloned().map(|it| sweep_horizon(state, &it));
+    if horizon.is_some_and(|horizon| state.locks.seal(id, horizon)) {
         return Standing::Sealed;
     }
     // It is only queued for locks, or its vote has not been asked for yet. Now it never gets one.
     state.unlock(id);
     state.locks.epoch = state.locks.epoch.max(id.epoch.saturating_add(1));
     absent(state)
+}
+
+/// The time up to which expired keys can be swept although the transaction may still run: just before the first of its own.
+fn sweep_horizon(state: &mut ShardState, holder: &Holder) -> Timestamp {
+    if holder.vote.as_ref().is_none_or(|vote| vote.is_sealed) {
+        return holder.since;
+    }
+    let mut horizon = u64::MAX;
+    state.at_time(holder.since, |state| {
+        work::for_each(&holder.staged, |command, db, args| {
+            let keys = keys_of(&command.spec, db, args);
+            let first = keys.filter_map(|(db, key)| state.first_expiry(db, key)).min();
+            horizon = horizon.min(match spans_keyspace(&command.spec) {
+                true => holder.since.millis(),
+                false => first.map_or(u64::MAX, |at| at.millis().saturating_sub(1)),
+            });
+        });
+    });
+    holder.since.max(Timestamp::from_millis(horizon))
 }
 
 /// The staged commands that this decision runs.

@@ -197,3 +197,23 @@ fn a_lost_decision_is_asked_for_again_and_repeated_only_if_it_was_never_made() {
         }
     }
 }
+
+#[test]
+fn a_transaction_in_doubt_holds_back_only_the_expiry_of_its_own_keys() {
+    let mut cluster = Cluster::new();
+    for (key, ms) in [("{b}early", 100), ("b", 200), ("{b}late", 300)] {
+        cluster.send(&format!("set {key} 1 px {ms}"));
+    }
+    // Shard 0 is sealed, and shard 1 may have decided.
+    cluster.fault = Box::new(|_, shard, name, _| match name {
+        "run" => Some(Refusal::Uncertain),
+        "seal" if shard == ShardId(1) => Some(Refusal::Unreachable),
+        _ => None,
+    });
+    assert_eq!(cluster.send("multi;incr a;incr b;exec").pop().unwrap(), "UNCERTAIN");
+    let shard = &mut cluster.shards.borrow_mut()[0];
+    shard.set_stamp(Timestamp::from_millis(NOW.millis() + 250));
+    assert_eq!(shard.sweep(10), 1);
+    let is_there = |state: &mut ShardState| state.entry(base::Db::default(), b"b").is_some();
+    assert!(shard.at_time(NOW, is_there));
+}
