@@ -5,10 +5,17 @@ use sim::run::run;
 
 #[test]
 fn trials_are_kept_taken_back_and_killed() {
-    let mut trace = String::new();
-    for seed in 1..=12 {
+    let mut unseen = vec![
+        "open true, killed false",
+        "open true, killed true",
+        "open false, killed false",
+    ];
+    for seed in 1..=100 {
+        if seed > 12 && unseen.is_empty() {
+            return;
+        }
         let plan = Plan {
-            slice_steps: Some(40 * seed),
+            slice_steps: Some(40 * (1 + (seed - 1) % 12)),
             apply_allowance: None,
             ..Plan::with_table(seed)
         };
@@ -16,13 +23,7 @@ fn trials_are_kept_taken_back_and_killed() {
         if let Err(violation) = outcome.result {
             panic!("seed {seed}: {violation}\n{}", outcome.trace.join("\n"));
         }
-        trace.extend(outcome.trace);
+        unseen.retain(|end| !outcome.trace.iter().any(|line| line.contains(end)));
     }
-    for end in [
-        "open true, killed false",
-        "open true, killed true",
-        "open false, killed false",
-    ] {
-        assert!(trace.contains(end), "no trial ended with {end}");
-    }
+    assert!(unseen.is_empty(), "no trial ended with {unseen:?}");
 }

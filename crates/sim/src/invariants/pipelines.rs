@@ -215,8 +215,10 @@ impl Checker<'_> {
                 self.read(tag, Object::Pair(pair), &values[2 * pair])
             }),
             (Step::Multi | Step::Watch, Reply::Array(replies)) => {
-                let is_unchanged =
-                    observed.step == Step::Multi || replies[0] == observed.replies[1].1;
+                // A new leader has kept the replies to the writes of a batch, but not to its reads.
+                let read = &observed.replies[1].1;
+                let is_lost = Failure::of(read) == Some(Failure::Uncertain);
+                let is_unchanged = observed.step == Step::Multi || is_lost || replies[0] == *read;
                 require(is_unchanged, "ran although its watched key had changed")?;
                 self.read(tag, Object::Pair(observed.pair), &replies[0])
             }
