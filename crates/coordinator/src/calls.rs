@@ -3,6 +3,7 @@
 //! A call is sent once. From one node to another, calls arrive in the order in which they began. A question or an answer is
 //! the call's id, u64, and the message.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -118,14 +119,19 @@ impl Endpoint {
         self.begin(to, timeout, &|id| to != self.node && send(id)).1
     }
 
-    /// The same without a deadline, and the node may be this one.
+    /// The same without a deadline, and the node may be this one. `None` if it was not sent.
     pub(crate) fn call_any(
         self: &Arc<Self>,
         to: NodeId,
         message: &[u8],
-    ) -> impl Future<Output = Outcome> + use<> {
-        let send = |id: u64| (self.link).send(to, Kind::Question, &[&id.to_le_bytes(), message]);
-        self.begin(to, Duration::MAX, &send).1
+    ) -> Option<impl Future<Output = Outcome> + use<>> {
+        let is_sent = Cell::new(false);
+        let send = |id: u64| {
+            is_sent.set((self.link).send(to, Kind::Question, &[&id.to_le_bytes(), message]));
+            is_sent.get()
+        };
+        let (_, call) = self.begin(to, Duration::MAX, &send);
+        is_sent.get().then_some(call)
     }
 
     /// Calls all peers at once, even if the future is dropped. Resolves to the answers that arrive in time.

@@ -201,6 +201,11 @@ impl Holder {
         !self.staged.is_empty() && modes.any(|mode| mode == Mode::Exclusive)
     }
 
+    /// See [`Vote::is_sealed`].
+    pub fn is_sealed(&self) -> bool {
+        self.vote.as_ref().is_some_and(|vote| vote.is_sealed)
+    }
+
     /// The highest shard that may decide it.
     pub fn last_shard(&self) -> ShardId {
         let voters = self.vote.iter().flat_map(|vote| &vote.shards);
@@ -282,15 +287,13 @@ impl Locks {
         }
     }
 
-    /// Sets [`Vote::is_sealed`], and [`Holder::since`] to `horizon`. False unless the shard has voted for the transaction.
-    pub fn seal(&mut self, id: TransactionId, horizon: Timestamp) -> bool {
+    /// Sets [`Vote::is_sealed`], and [`Holder::since`] to `horizon`.
+    pub fn seal(&mut self, id: TransactionId, horizon: Timestamp) {
         let position = self.positions.get(&id);
-        match position.and_then(|at| self.holders.get_mut(at)) {
-            Some(Holder { vote: Some(vote), since, .. }) if vote.is_cast() => {
-                (vote.is_sealed, *since) = (true, horizon);
-                true
-            }
-            _ => false,
+        if let Some(holder) = position.and_then(|at| self.holders.get_mut(at))
+            && let Some(vote) = &mut holder.vote
+        {
+            (vote.is_sealed, holder.since) = (true, horizon);
         }
     }
 
@@ -490,9 +493,8 @@ impl Locks {
 
     /// Keys that expire after this time must stay: a transaction may still run at a time before their expiry.
     pub(crate) fn sweep_horizon(&self) -> Option<Timestamp> {
-        let is_sealed = |holder: &&Holder| holder.vote.as_ref().is_some_and(|vote| vote.is_sealed);
-        let sealed = self.holders.values().take_while(is_sealed);
-        let others = self.holders.values().find(|holder| !is_sealed(holder));
+        let sealed = self.holders.values().take_while(|it| it.is_sealed());
+        let others = self.holders.values().find(|it| !it.is_sealed());
         sealed.chain(others).map(|holder| holder.since).min()
     }
 }
@@ -655,7 +657,7 @@ mod tests {
             );
         }
         locks.insert(batch(locks, 6, &[("c", Mode::Exclusive)]));
-        assert!(locks.seal(id(6), Timestamp::from_millis(u64::MAX)));
+        locks.seal(id(6), Timestamp::from_millis(u64::MAX));
         locks.swept = 3;
         locks.epoch = 9;
         locks.limit = Some(ShardLimit {

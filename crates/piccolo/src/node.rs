@@ -518,7 +518,8 @@ impl ServingCore {
                 }
             })
         });
-        let serving = tokio::task::spawn_local(server::serve(self.arrivals, core, server.clone()));
+        let serving = server::serve(self.arrivals, std::rc::Rc::clone(&core), server.clone());
+        let serving = tokio::task::spawn_local(serving);
         // An error means that the node is gone, which is an end as well.
         drop(self.end.wait_for(|end| *end).await);
         if let Some(listening) = listening {
@@ -526,10 +527,8 @@ impl ServingCore {
         }
         serving.abort();
         server.hang_up();
-        if tokio::time::timeout(GOODBYE, server.emptied())
-            .await
-            .is_err()
-        {
+        let answered = async { tokio::join!(server.emptied(), core.finish_batches()) };
+        if tokio::time::timeout(GOODBYE, answered).await.is_err() {
             warn!(
                 clients = server.connected(),
                 "some clients did not read their last replies"

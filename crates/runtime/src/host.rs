@@ -132,6 +132,11 @@ impl Host for Core {
 }
 
 impl Core {
+    /// See [`Batcher::close`].
+    pub async fn finish_batches(&self) {
+        Batcher::close(self).await;
+    }
+
     /// Runs a batch that does not block: on this node's replicas if it can, and otherwise at the leaders.
     pub async fn run_batch(&self, batch: &mut Batch) {
         while batch.read_locally(self, &self.read_indexes) {

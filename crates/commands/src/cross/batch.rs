@@ -6,28 +6,28 @@
 //! [`STAGE`] is a vote of [`commit`](super::commit). [`READ`] serves a batch without writes, and needs no log entry.
 
 mod read;
+mod sizes;
 
 use std::time::Duration;
 
 use base::{Db, ShardId, Timestamp, varint};
 use keyspace::{
-    Claim, Holder, KeyMark, Kind, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Version,
-    Vote,
+    Claim, Holder, KeyMark, Mode, RESERVED_BYTES_MAX, ShardState, TransactionId, Version, Vote,
 };
 
 pub use read::{READ, Reading, Token};
 
 use super::commit::Ballot;
 use super::protocol::{self, MALFORMED, number, time};
-use super::{Halt, Outcome, decode, keys_of, runs_script, spans_keyspace};
-use crate::spec::{Flags, Growth, Returns};
+use super::{Halt, Outcome, decode, runs_script, spans_keyspace};
+use crate::spec::Growth;
 use crate::split::Split;
 use crate::table::internal;
-use crate::{Command, Handler, Reach, eviction, growth, log, returned, transaction, transient};
+use crate::{Command, Handler, eviction, growth, log, returned, transaction};
 
 /// A key that expires within this time gets an exclusive lock even for a read; see [`Terms::expires_at`](protocol::Terms).
 const EXPIRY_MARGIN_MS: u64 = 1000;
-/// An older lock is no sign of a hot key.
+/// A lock that is younger than this belongs to a transaction that is still running, and so shows a hot key.
 const RECENT: Duration = Duration::from_millis(250);
 /// The limit of the replies to a batch: on all its shards, and on one of them.
 const REPLY_BYTES: usize = 256 << 20;
@@ -61,7 +61,7 @@ pub fn admits(command: &Command) -> bool {
         && command.id != transaction::WATCH.id
 }
 
-/// Why a shard has refused a unit. Of several, the last one counts.
+/// Why a shard has refused a unit. Of several for one unit, the greatest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     /// A key has changed since the [`Token`]. The replies are those of a later moment.
@@ -218,6 +218,8 @@ struct Staging<'s> {
     ops: Vec<u8>,
     units: Vec<u8>,
     marks: Vec<KeyMark>,
+    /// Also by units that were refused later.
+    added: sizes::Added,
     growth_bytes: usize,
     reply_bytes: usize,
     reply_limit: usize,
@@ -254,10 +256,15 @@ impl Staging<'_> {
         if state.locks.may_mark(key, mark) {
             return Ok(mark);
         }
-        let holder = (state.locks.blocker(Some(key), mode)).and_then(|id| state.locks.holder(id));
-        match holder.filter(|it| it.vote.as_ref().is_some_and(|vote| !vote.is_sealed) && state.stamp().since(it.since) < RECENT) {
-            Some(_) => Err(Verdict::Contended),
-            None => Err(Verdict::Conflict),
+        let blocker = state.locks.blocker(Some(key), mode);
+        let holder = blocker.and_then(|id| state.locks.holder(id));
+        let is_running = |holder: &Holder| {
+            let is_open = holder.vote.is_some() && !holder.is_sealed();
+            is_open && state.stamp().since(holder.since) < RECENT
+        };
+        match holder.is_some_and(is_running) {
+            true => Err(Verdict::Contended),
+            false => Err(Verdict::Conflict),
         }
     }
 
@@ -281,7 +288,7 @@ impl Staging<'_> {
             return Err(Verdict::Watched);
         }
         // Whether an earlier unit changes it is not known yet.
-        if (self.marks[..self.before.marks].iter()).any(|earlier| earlier.conflicts(mark)) {
+        if self.added.of(mark).is_some() {
             return Err(Verdict::Conflict);
         }
         match self.expires_soon(db, key) {
@@ -296,6 +303,7 @@ impl Staging<'_> {
         if !admits(command) {
             return Err(Verdict::Alone);
         }
+        let first = self.marks.len();
         for key in spec.key_positions(args).map(|at| args[at]) {
             let mode = match is_write || self.expires_soon(db, key) {
                 true => Mode::Exclusive,
@@ -303,48 +311,35 @@ impl Staging<'_> {
             };
             self.mark(key, mode)?;
         }
-        let extension = growth::predict(self.state, command, db, args);
-        if extension > EXTENSION_BYTES {
-            return Err(Verdict::Alone);
+        let mut extension = 0;
+        if matches!(spec.growth, Growth::Extend(_)) {
+            extension = growth::predict(self.state, command, db, args);
+            // The prediction for another type is 0, but an earlier unit may remove that value.
+            let entry = self.state.entry(db, args[1]);
+            if extension > EXTENSION_BYTES || entry.is_some_and(|it| it.string().is_none()) {
+                return Err(Verdict::Alone);
+            }
         }
         self.growth_bytes += extension + growth::of_arguments(command, args);
+        let marks = &self.marks[first..];
+        let mut reply_bytes = 0;
         if returned::may_hold_data(command, args) {
-            self.reply_bytes =
-                (self.reply_bytes).saturating_add(self.reply_size(command, db, args));
+            let added = marks.iter().filter_map(|mark| self.added.of(*mark));
+            let added = added.fold(0, usize::saturating_add);
+            reply_bytes = sizes::of_reply(self.state, (command, db, args), added);
         }
+        if is_write {
+            // An element that it moves between its keys is in its reply or in its arguments.
+            let moved = if marks.len() > 1 { reply_bytes } else { 0 };
+            let bytes = (sizes::of_arguments(args) + extension).saturating_add(moved);
+            marks.iter().for_each(|mark| self.added.note(*mark, bytes));
+        }
+        self.reply_bytes = self.reply_bytes.saturating_add(reply_bytes);
         match self.reply_bytes {
             all if all <= self.reply_limit => Ok(()),
             all if all - self.before.reply_bytes > self.reply_limit / 16 => Err(Verdict::Unbatched),
             _ => Err(Verdict::Conflict),
         }
-    }
-
-    /// For a write that could return the same data again and again, an upper bound; otherwise a guess.
-    fn reply_size(&self, command: &'static Command, db: Db, args: &[&[u8]]) -> usize {
-        let spec = &command.spec;
-        if matches!(spec.reach, Reach::Sample) && args.len() > 2 {
-            return usize::MAX;
-        }
-        let is_pop = matches!(spec.returns, Returns::Popped | Returns::Counted);
-        let is_read = !command.handler.is_write();
-        let elements = match is_pop || is_read && spec.flags.contains(Flags::FAST) {
-            true => returned::pop_count(command, args).max(args.len()),
-            false => usize::MAX,
-        };
-        let stored = keys_of(spec, db, args).filter_map(|(db, key)| self.state.entry(db, key));
-        let stored = stored.map(|entry| {
-            // Each argument may name the same field.
-            let times = match elements == usize::MAX && !is_read && entry.kind() != Kind::String {
-                true => args.len(),
-                false => 1,
-            };
-            returned::of_elements(self.state, entry, elements).saturating_mul(times)
-        });
-        let added = match is_pop || is_read {
-            true => 0,
-            false => self.growth_bytes,
-        };
-        stored.fold(added + transient::ELEMENT_BYTES, usize::saturating_add)
     }
 }
 
@@ -368,6 +363,7 @@ fn stage(state: &mut ShardState, mut bytes: &[u8]) -> Option<Outcome> {
         ops: Vec::with_capacity(bytes.len()),
         units: Vec::with_capacity(3 * table.len()),
         marks: Vec::with_capacity(table.len()),
+        added: sizes::Added::default(),
         growth_bytes: 0,
         reply_bytes: 0,
         reply_limit: SHARD_REPLY_BYTES.min(REPLY_BYTES / shards.len()),

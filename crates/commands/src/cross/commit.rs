@@ -12,7 +12,7 @@
 use std::ops::Range;
 
 use base::{ShardId, Timestamp, varint};
-use keyspace::{Decision, Holder, ShardState, TransactionId};
+use keyspace::{Decision, Holder, ShardState, TransactionId, Vote};
 
 use super::batch::{self, Verdict};
 use super::protocol::{self, MALFORMED, number, time};
@@ -211,9 +211,19 @@ fn seal(state: &mut ShardState, id: TransactionId) -> Standing {
     if let Some(decided) = decided(state, id) {
         return decided;
     }
-    let horizon = state.locks.holder(id).cloned().map(|it| sweep_horizon(state, &it));
-    if horizon.is_some_and(|horizon| state.locks.seal(id, horizon)) {
-        return Standing::Sealed;
+    match state
+        .locks
+        .holder(id)
+        .filter(|it| it.vote.as_ref().is_some_and(Vote::is_cast))
+    {
+        Some(holder) if holder.is_sealed() => return Standing::Sealed,
+        Some(holder) => {
+            let (since, staged) = (holder.since, holder.staged.clone());
+            let horizon = sweep_horizon(state, &staged, since);
+            state.locks.seal(id, horizon);
+            return Standing::Sealed;
+        }
+        None => {}
     }
     // It is only queued for locks, or its vote has not been asked for yet. Now it never gets one.
     state.unlock(id);
@@ -222,22 +232,21 @@ fn seal(state: &mut ShardState, id: TransactionId) -> Standing {
 }
 
 /// The time up to which expired keys can be swept although the transaction may still run: just before the first of its own.
-fn sweep_horizon(state: &mut ShardState, holder: &Holder) -> Timestamp {
-    if holder.vote.as_ref().is_none_or(|vote| vote.is_sealed) {
-        return holder.since;
-    }
+fn sweep_horizon(state: &mut ShardState, staged: &[u8], since: Timestamp) -> Timestamp {
     let mut horizon = u64::MAX;
-    state.at_time(holder.since, |state| {
-        work::for_each(&holder.staged, |command, db, args| {
+    state.at_time(since, |state| {
+        work::for_each(staged, |command, db, args| {
             let keys = keys_of(&command.spec, db, args);
-            let first = keys.filter_map(|(db, key)| state.first_expiry(db, key)).min();
+            let first = keys
+                .filter_map(|(db, key)| state.first_expiry(db, key))
+                .min();
             horizon = horizon.min(match spans_keyspace(&command.spec) {
-                true => holder.since.millis(),
+                true => since.millis(),
                 false => first.map_or(u64::MAX, |at| at.millis().saturating_sub(1)),
             });
         });
     });
-    holder.since.max(Timestamp::from_millis(horizon))
+    since.max(Timestamp::from_millis(horizon))
 }
 
 /// The staged commands that this decision runs.
@@ -270,13 +279,15 @@ pub(super) fn run(state: &mut ShardState, mut bytes: &[u8], reads: bool) -> Appl
     let holder = state.unlock(run.id).expect("it holds the transaction");
     let vote = holder.vote.as_ref().expect("it has voted");
     state.catch_up(run.time);
-    let reads = match (reads, vote.marks.is_empty()) {
-        (false, _) => staged::Reads::Skipped(NOT_KEPT),
-        (true, true) => staged::Reads::Admitted,
-        (true, false) => staged::Reads::Budgeted,
-    };
+    let unread = (!reads).then_some(NOT_KEPT);
     let ops = ops_of(&holder, &run);
-    let applied = staged::run(state, &ops, (run.id, run.time), &reads, Reply::Array);
+    let applied = staged::run(
+        state,
+        &ops,
+        (run.id, run.time),
+        unread.as_ref(),
+        Reply::Array,
+    );
     if applied.reply.size_bytes() <= KEPT_REPLY_BYTES {
         let mut bytes = Vec::new();
         wire::encode(&applied.reply, &mut bytes);

@@ -22,9 +22,8 @@ use keyspace::{
 
 use super::commit::{self, Ballot, RUN};
 use super::handover::{ACCEPT, STAGE};
-use super::staged::{self, Reads};
 use super::work::{self, Work};
-use super::{Halt, Outcome, batch, keys_of, owner};
+use super::{Halt, Outcome, batch, keys_of, owner, staged};
 use crate::spec::{Flags, Growth};
 use crate::table::internal;
 use crate::{Applied, Command, Handler, ReadContext, Reply, eviction, growth};
@@ -556,12 +555,8 @@ fn run(
     reads: bool,
     outcome: impl FnOnce(Vec<Reply<'static>>) -> Outcome,
 ) -> Applied {
-    let reads = if reads {
-        Reads::Admitted
-    } else {
-        Reads::Skipped(Reply::Null)
-    };
-    staged::run(state, ops, (id, time), &reads, |replies| {
+    let unread = (!reads).then_some(Reply::Null);
+    staged::run(state, ops, (id, time), unread.as_ref(), |replies| {
         outcome(replies).reply()
     })
 }

@@ -7,18 +7,8 @@ use keyspace::{Budget, Keyspace, Located, ShardState, Sought, TransactionId};
 
 use super::{ops, work};
 use crate::table::run_within;
-use crate::transaction::{Collected, NOT_RUN, ReadBudget};
+use crate::transaction::Collected;
 use crate::{Applied, Command, Reply, transient};
-
-/// What becomes of the reads among the commands.
-pub(super) enum Reads {
-    /// Nobody awaits their replies, so each gets this one.
-    Skipped(Reply<'static>),
-    /// The vote has admitted their replies, by an estimate or a rehearsal.
-    Admitted,
-    /// The vote had only a guess. They are limited like the reads between the writes of a pipeline on one shard.
-    Budgeted,
-}
 
 /// Decodes commands several at a time, so that their keys are prefetched together.
 pub(super) struct Window<'o> {
@@ -65,24 +55,20 @@ impl<'o> Window<'o> {
     }
 }
 
-/// Runs them at the transaction's time.
+/// Runs them at the transaction's time. If nobody awaits the replies to the reads, each gets `unread` instead.
 pub(super) fn run(
     state: &mut ShardState,
     ops: &[u8],
     (id, time): (TransactionId, Timestamp),
-    reads: &Reads,
+    unread: Option<&Reply<'static>>,
     reply: impl FnOnce(Vec<Reply<'static>>) -> Reply<'static>,
 ) -> Applied {
     let (mut all, mut window) = (Collected::new(state.format()), Window::new(ops));
     let (budget, has_budgets) = (*state.budget(), state.format().has(Feature::ResultBudgets));
-    let mut read_budget = ReadBudget::default();
     let mut run_one = |state: &mut ShardState, command: &'static Command, db, args: &[&[u8]]| {
         let is_write = command.handler.is_write();
-        match reads {
-            _ if is_write => {}
-            Reads::Skipped(reply) => return all.push(reply.clone().into()),
-            Reads::Budgeted if read_budget.is_spent(state) => return all.push(NOT_RUN.into()),
-            Reads::Budgeted | Reads::Admitted => {}
+        if let Some(reply) = unread.filter(|_| !is_write) {
+            return all.push(reply.clone().into());
         }
         if has_budgets {
             state.set_budget(match is_write {
@@ -94,11 +80,10 @@ pub(super) fn run(
         let run =
             |state: &mut ShardState| run_within(state, command, args, context, transient::limit);
         let mut applied = run(state);
-        if !is_write {
-            if transient::is_refusal(&applied.reply) && work::writes_after(ops, all.len()) {
-                applied = transient::within(state, transient::admitted_limit(state), run);
-            }
-            read_budget.spend(&applied.reply);
+        // The vote has admitted its reply, by an estimate or a rehearsal.
+        if !is_write && transient::is_refusal(&applied.reply) && work::writes_after(ops, all.len())
+        {
+            applied = transient::within(state, transient::admitted_limit(state), run);
         }
         all.push(applied);
     };

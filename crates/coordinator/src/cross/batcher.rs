@@ -34,6 +34,9 @@ use crate::host::InFlight;
 /// A shard learns of finished transactions with the next one, or after this time.
 const DONE_DELAY: Duration = Duration::from_millis(100);
 
+/// The pause between two looks of [`Batcher::close`], in which the last answers leave.
+const CLOSING_PAUSE: Duration = Duration::from_millis(5);
+
 /// See the module. [`Batcher::run`] must be polled for as long as the thread has connections.
 #[derive(Default)]
 pub struct Batcher {
@@ -49,6 +52,10 @@ pub struct Batcher {
     /// The transactions whose decisions each shard may drop, and since when.
     done: RefCell<BTreeMap<ShardId, (Duration, Vec<TransactionId>)>>,
     is_flushing: Cell<bool>,
+    /// The number of batches of writes that have begun and not ended.
+    running: Cell<usize>,
+    /// It takes no more members from other threads.
+    is_closed: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
 
@@ -81,7 +88,11 @@ impl Batcher {
     pub async fn run(host: &impl Host) -> Infallible {
         let batcher = host.batcher();
         let run = async |job| match job {
-            Job::Write(draft) => writes::run(host, draft).await,
+            Job::Write(draft) => {
+                batcher.running.update(|it| it + 1);
+                writes::run(host, draft).await;
+                batcher.running.update(|it| it - 1);
+            }
             Job::Read(draft) => reads::run(host, draft).await,
             Job::Flush => batcher.flush(host).await,
         };
@@ -98,6 +109,15 @@ impl Batcher {
             }
         })
         .await
+    }
+
+    /// For a node that stops: refuses further requests to the arbiter, and waits until the others are answered and hold no locks.
+    pub async fn close(host: &impl Host) {
+        let batcher = host.batcher();
+        batcher.is_closed.set(true);
+        while batcher.running.get() > 0 || !batcher.writes.drafts.borrow().is_empty() {
+            host.sleep(CLOSING_PAUSE).await;
+        }
     }
 
     /// Whether a connection has given [`Batcher::run`] something to do since it was polled.

@@ -218,6 +218,9 @@ impl<'t> Transaction<'t> {
         {
             observer.report(ScriptEvent::Committed(&plan.trace));
         }
+        for shard in plan.work.keys() {
+            context.host.batcher().note_answer(*shard, false);
+        }
         let (commands, shards) = (self.calls.len(), plan.work.len());
         context.host.note(Event::Completed { commands, shards });
         if plan.changes_libraries && !libraries::spread(context.host).await {

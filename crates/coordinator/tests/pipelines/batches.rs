@@ -210,10 +210,68 @@ fn a_transaction_in_doubt_holds_back_only_the_expiry_of_its_own_keys() {
         "seal" if shard == ShardId(1) => Some(Refusal::Unreachable),
         _ => None,
     });
-    assert_eq!(cluster.send("multi;incr a;incr b;exec").pop().unwrap(), "UNCERTAIN");
+    assert_eq!(
+        cluster.send("multi;incr a;incr b;exec").pop().unwrap(),
+        "UNCERTAIN"
+    );
     let shard = &mut cluster.shards.borrow_mut()[0];
     shard.set_stamp(Timestamp::from_millis(NOW.millis() + 250));
     assert_eq!(shard.sweep(10), 1);
     let is_there = |state: &mut ShardState| state.entry(base::Db::default(), b"b").is_some();
     assert!(shard.at_time(NOW, is_there));
+}
+
+#[test]
+fn a_batch_counts_what_its_own_writes_make_of_a_key() {
+    let hgetex = format!("hgetex b fields 100 {};incr a;", ["f"; 100].join(" "));
+    for (stored, calls) in [
+        (
+            "rpush b x",
+            "del b;incr a;setrange b 100000000 x;incr a".to_owned(),
+        ),
+        (
+            "del b",
+            format!("hset b f {};incr a;{hgetex}", "x".repeat(200_000)),
+        ),
+        (
+            "del b",
+            format!("setrange b 8000000 x;{}", "incr a;get b;".repeat(3)),
+        ),
+        (
+            &format!(
+                "hset b f {} {}",
+                "x".repeat(MIB),
+                Vec::from_iter((0..2000).map(|it| it.to_string())).join(" ")
+            ),
+            "incr a;hget b f;".repeat(20),
+        ),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.send(stored);
+        cluster.fault = Box::new(|cluster, shard, name, commands| {
+            let is_batch =
+                cluster.requests.borrow().iter().rfind(|it| **it != "run") == Some(&"batch-stage");
+            if name == "run" && is_batch {
+                let replies = cluster.run(shard, commands);
+                let stored = cluster.shards.borrow()[0].data_bytes();
+                assert!(replies[0].size_bytes() <= 8 * MIB && stored <= 8 * MIB);
+                return Some(Refusal::Uncertain);
+            }
+            None
+        });
+        cluster.send(&calls);
+        assert!(cluster.requests().contains("batch-stage run"));
+    }
+}
+
+#[test]
+fn reads_are_batched_again_once_their_shard_answers() {
+    let mut cluster = Cluster::new();
+    cluster.fault =
+        Box::new(|_, _, name, _| (name == "batch-read").then_some(Refusal::Unreachable));
+    assert_eq!(cluster.send("mget a b"), ["Null Null"]);
+    cluster.fault = Box::new(|_, _, _, _| None);
+    cluster.requests();
+    cluster.send("mget a b");
+    assert!(cluster.requests().starts_with("batch-read"));
 }

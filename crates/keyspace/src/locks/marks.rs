@@ -33,19 +33,23 @@ impl KeyMark {
         }
     }
 
-    /// Whether both cannot be held at once.
+    /// Equal for all locks of its key.
+    pub fn hash(self) -> u64 {
+        self.0 >> KeyMark::HASH_SHIFT
+    }
+
     #[inline]
-    pub fn conflicts(self, other: KeyMark) -> bool {
+    fn conflicts(self, other: KeyMark) -> bool {
         self.is_like(other) && self.mode().conflicts(other.mode())
     }
 
     fn is_like(self, other: KeyMark) -> bool {
-        (self.0 ^ other.0) >> KeyMark::HASH_SHIFT == 0
+        self.hash() == other.hash()
     }
 
     /// The table uses the highest and the lowest bits.
     fn spread(self) -> u64 {
-        (self.0 >> KeyMark::HASH_SHIFT).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        self.hash().wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 }
 

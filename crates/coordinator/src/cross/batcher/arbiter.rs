@@ -15,11 +15,14 @@ use crate::Host;
 use crate::calls::Endpoint;
 use crate::cross::Call;
 use crate::cross::pipeline::Scope;
-use crate::message::Message;
+use crate::message::{Message, REFUSED};
 use crate::read_index::take_shard;
 
 /// How long a thread forwards its members before it tries a batch of its own again.
 const FORWARDING: Duration = Duration::from_secs(1);
+
+/// Further replies would not fit into a message, and count as lost.
+const ANSWER_BYTES: usize = 768 << 20;
 
 /// How a thread's batches have fared against those of others.
 #[derive(Default)]
@@ -52,7 +55,10 @@ pub(crate) async fn forward(
     let bytes: Vec<&[u8]> = commands.iter().map(|call| call.bytes).collect();
     let client = client.map_or(0, |client| client as u64 + 1);
     let message = Message::Batch(seed, client, &bytes.concat()).encode();
-    let answer = calls.call_any(arbiter, &message).await;
+    let answer = match calls.call_any(arbiter, &message) {
+        Some(call) => call.await,
+        None => Ok(REFUSED.to_vec()),
+    };
     let progress = answer.ok().and_then(|answer| decode(&answer));
     progress
         .filter(|it| it.replies.len() <= commands.len())
@@ -65,6 +71,9 @@ pub(crate) async fn forward(
 /// The answer to [`Message::Batch`]: 1, the verdict as its number plus 1 or 0, the number of commands, that of the shards and these,
 /// as varints; then the replies.
 pub(crate) async fn serve(host: &impl Host, seed: u64, client: u64, commands: &[u8]) -> Vec<u8> {
+    if host.batcher().is_closed.get() {
+        return REFUSED.to_vec();
+    }
     let (slots, calls) = (host.routing(), Vec::from_iter(Call::all(commands)));
     let admitted = calls.iter().map_while(|call| {
         let scope = Scope::of(call.command, &call.args, &slots);
@@ -86,6 +95,7 @@ pub(crate) async fn serve(host: &impl Host, seed: u64, client: u64, commands: &[
         varint::put(&mut out, number);
     }
     for reply in progress.replies {
+        let reply = reply.filter(|reply| out.len() + reply.size_bytes() <= ANSWER_BYTES);
         wire::encode(&reply.unwrap_or(NOT_KEPT), &mut out);
     }
     out

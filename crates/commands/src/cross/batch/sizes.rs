@@ -1,0 +1,90 @@
+//! Bounds the replies to the units of a batch, whichever of the earlier ones are skipped. Nothing limits them once the batch runs.
+
+use std::collections::BTreeMap;
+
+use base::Db;
+use keyspace::{KeyMark, Kind, NoTouch, ShardState};
+
+use crate::cross::keys_of;
+use crate::spec::{Flags, Returns};
+use crate::transient::{self, ELEMENT_BYTES};
+use crate::{Command, Handler, Reach, ReadContext, returned};
+
+/// A read of named elements in a larger value is measured by running it.
+const SMALL_BYTES: usize = 4 << 10;
+
+/// The most that the writes so far put into each key, as memory of a reply.
+#[derive(Default)]
+pub(super) struct Added {
+    /// Those that are not in the map yet. A batch without reads never needs it.
+    recent: Vec<(KeyMark, usize)>,
+    by_key: BTreeMap<u64, usize>,
+}
+
+impl Added {
+    #[inline]
+    pub(super) fn note(&mut self, key: KeyMark, bytes: usize) {
+        self.recent.push((key, bytes));
+    }
+
+    /// `None` if the key is not written.
+    pub(super) fn of(&mut self, key: KeyMark) -> Option<usize> {
+        for (key, bytes) in self.recent.drain(..) {
+            let sum = self.by_key.entry(key.hash()).or_default();
+            *sum = sum.saturating_add(bytes);
+        }
+        self.by_key.get(&key.hash()).copied()
+    }
+}
+
+/// What a write can put into a key by storing its arguments.
+#[inline]
+pub(super) fn of_arguments(args: &[&[u8]]) -> usize {
+    args.iter().map(|arg| arg.len() + ELEMENT_BYTES).sum()
+}
+
+/// The most memory that the reply to a call can take, after writes have `added` that much to its keys. A pop returns only what it
+/// removes, so average elements suffice for it.
+pub(super) fn of_reply(
+    state: &ShardState,
+    (command, db, args): (&'static Command, Db, &[&[u8]]),
+    added: usize,
+) -> usize {
+    let spec = &command.spec;
+    if matches!(spec.reach, Reach::Sample) && args.len() > 2 {
+        return usize::MAX;
+    }
+    let is_pop = matches!(spec.returns, Returns::Popped | Returns::Counted);
+    let elements = match is_pop {
+        true => returned::pop_count(command, args).max(1),
+        false => usize::MAX,
+    };
+    let (mut stored, mut has_collection) = (0_usize, false);
+    for entry in keys_of(spec, db, args).filter_map(|(db, key)| state.entry(db, key)) {
+        stored = stored.saturating_add(returned::of_elements(state, entry, elements));
+        has_collection |= entry.kind() != Kind::String;
+    }
+    // Each argument after the first key may name the same field.
+    let times = match is_pop || spec.group == "string" {
+        true => 1,
+        false => args.len().saturating_sub(2).max(1),
+    };
+    let of_stored = match command.handler {
+        Handler::Read(read)
+            if has_collection && stored > SMALL_BYTES && spec.flags.contains(Flags::FAST) =>
+        {
+            let (now, _no_touch) = (state.stamp(), NoTouch::begin());
+            let reply = read(state, args, ReadContext { db, now, random: 0 });
+            if transient::is_too_large(&reply) {
+                usize::MAX
+            } else {
+                reply.memory_bytes()
+            }
+        }
+        _ => stored.saturating_mul(times),
+    };
+    let of_added = added.saturating_mul(times);
+    of_stored
+        .saturating_add(of_added)
+        .saturating_add(ELEMENT_BYTES * args.len())
+}
