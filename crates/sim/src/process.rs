@@ -70,7 +70,7 @@ pub struct Settings {
     pub slice_steps: u64,
     /// A long apply that begins in this period lasts until its end.
     pub apply_stall: std::ops::Range<Duration>,
-    /// Whether clients run the multi-key workload, or pipelines that span shards.
+    /// Whether clients run the multi-key workload.
     pub has_transactions: bool,
     /// Whether the plan has exports, saves, waits and broadcasts. Otherwise every broadcast is lost.
     pub has_calls: bool,

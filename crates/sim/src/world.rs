@@ -185,8 +185,7 @@ impl World {
             apply_allowance: plan.apply_allowance.unwrap_or(commands::SHORT_BYTES),
             slice_steps: plan.slice_steps.unwrap_or(commands::watch::SLICE_STEPS),
             apply_stall: health::apply_stall(&plan),
-            has_transactions: !plan.work.is_empty()
-                || plan.shards > 1 && !plan.pipelines.is_empty(),
+            has_transactions: !plan.work.is_empty(),
             has_calls: plan.has_calls(),
             oldest_format: (planted.and_then(Planted::format)).unwrap_or(plan.oldest_format()),
             shards: plan.shards,

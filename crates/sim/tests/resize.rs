@@ -37,8 +37,6 @@ fn plan(seed: u64) -> Plan {
         work: Vec::new(),
         replicas: 3,
         disk_bytes: Plan::with_resizes(seed).disk_bytes,
-        // With them, a batch of slots takes seconds, and the run ends before the last one.
-        long_reads: false,
         wall_offsets: vec![0; machines.into()],
         turmoil: (Duration::from_secs(3), Duration::from_secs(32)),
         faults,

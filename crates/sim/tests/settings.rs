@@ -62,8 +62,6 @@ fn plan(seed: u64) -> Plan {
         work: Vec::new(),
         replicas: 3,
         lease: true,
-        // With them, the pipelines across three shards may not have ended when the run does.
-        long_reads: false,
         wall_offsets: vec![0; machines.into()],
         turmoil: (seconds(3), seconds(30)),
         faults,
